@@ -20,6 +20,10 @@ use crate::reason::Reason;
 use crate::settings::{self, Theirs};
 use crate::stream::Broken;
 
+/// By how many the streams reset before dispatch may outnumber the dispatched ones. This ends a
+/// sustained rapid-reset flood, while [`Limits::early_resets_max`] only bounds a single burst.
+const RESET_BALANCE_MAX: usize = 16 * 1024;
+
 /// What a client of HTTP/2 says first (RFC 9113, section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -87,6 +91,8 @@ pub(crate) struct Core {
     /// Streams that nobody has looked at.
     arrived: VecDeque<(u32, Arc<Head>)>,
     early_resets: usize,
+    /// Early resets that no dispatched stream has offset yet; at most [`RESET_BALANCE_MAX`].
+    reset_balance: usize,
     faults: usize,
     empty_frames: usize,
     window_changes: u32,
@@ -167,6 +173,7 @@ impl Core {
             is_leaving: false,
             arrived: VecDeque::new(),
             early_resets: 0,
+            reset_balance: 0,
             faults: 0,
             empty_frames: 0,
             window_changes: 0,
@@ -472,7 +479,10 @@ impl Core {
         self.check_begun(stream)?;
         if self.streams.get(stream).is_some_and(|entry| !entry.is_seen) {
             self.early_resets += 1;
-            if self.early_resets > self.limits.early_resets_max {
+            self.reset_balance += 1;
+            if self.early_resets > self.limits.early_resets_max
+                || self.reset_balance > RESET_BALANCE_MAX
+            {
                 return Err(Reason::ENHANCE_YOUR_CALM.into());
             }
         }
@@ -652,6 +662,7 @@ impl Core {
             }
             entry.handles = 1;
             entry.is_seen = true;
+            self.reset_balance = self.reset_balance.saturating_sub(1);
             let coming = &mut entry.coming;
             let is_whole = coming.is_over && coming.data.len() <= 1 && coming.trailers.is_none();
             let whole = is_whole.then(|| coming.data.pop_front().unwrap_or_default());

@@ -332,6 +332,26 @@ fn too_many_faults_end_the_connection_and_so_do_too_many_that_are_given_up_at_on
 }
 
 #[test]
+fn sustained_early_resets_close_the_connection_unless_served_requests_offset_them() {
+    let mut talk = Talk::new();
+    let mut streams = (1..).step_by(2);
+    for (with_requests, expected) in [(true, None), (false, Some(Reason::ENHANCE_YOUR_CALM))] {
+        for _ in 0..=16 * 1024 {
+            let stream = streams.next().unwrap();
+            talk.say(&[ask(stream), number(RST_STREAM, stream, 8)].concat());
+            assert!(talk.connection.arrival().is_none());
+            if with_requests {
+                talk.say(&ask(streams.next().unwrap()));
+                talk.arrival()
+                    .into_responder()
+                    .send_head(200, &HeaderMap::new(), true);
+            }
+        }
+        assert_eq!(talk.connection.ended().map(|ended| ended.0), expected);
+    }
+}
+
+#[test]
 fn frames_with_nothing_in_them_end_the_connection_when_nothing_else_comes() {
     let mut talk = Talk::new();
     talk.say(&[begin(1), frame(DATA, 0, 1, b"").repeat(1024)].concat());

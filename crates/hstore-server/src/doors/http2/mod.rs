@@ -42,7 +42,8 @@ const LIMITS: Limits = Limits {
     stream_window_bytes: 2 * 1024 * 1024,
     connection_window_bytes: 8 * 1024 * 1024,
     streams_max: 4096,
-    early_resets_max: 64,
+    // After a stall, every request that timed out arrives together with its reset.
+    early_resets_max: 4096,
     faults_max: 1024,
     head_bytes_max: super::HEAD_BYTES_MAX,
     out_bytes_max: 512 * 1024,

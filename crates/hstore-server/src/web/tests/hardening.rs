@@ -148,6 +148,20 @@ fn given_up(stream: u32) -> Vec<u8> {
 }
 
 #[tokio::test]
+async fn requests_that_timed_out_during_a_stall_do_not_close_the_connection() {
+    let world = world().await;
+    let mut backlog = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
+    backlog.extend((0..2 * 4096).flat_map(|stream| given_up(2 * stream + 1)));
+    backlog.extend(b"\0\0\x08\x06\0\0\0\0\0pingpong");
+    let mut stream = begin(world.address, &backlog).await;
+    let mut received = Vec::new();
+    while !received.windows(8).any(|bytes| bytes == b"pingpong") {
+        let read = timeout(LONG, stream.read_buf(&mut received)).await.unwrap();
+        assert_ne!(read.unwrap(), 0, "the connection was closed");
+    }
+}
+
+#[tokio::test]
 async fn who_only_begins_and_gives_up_is_shown_out() {
     let world = world().await;
     let mut says = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
