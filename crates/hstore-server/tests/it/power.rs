@@ -74,6 +74,38 @@ fn power_loss_on_all_nodes_at_once_loses_no_acknowledged_write() {
     assert!(journal.len() as u64 >= WRITES_A_ROUND * ROUNDS as u64);
 }
 
+#[test]
+fn the_store_is_reused_after_a_crash_in_a_container_but_not_after_a_remount() {
+    let case = "crash in a mount namespace";
+    if !can_run("unshare", &["-m", "true"]) {
+        return not_run(case, "unshare -m needs root");
+    }
+    let world = World::new();
+    let (image, at) = (world.path("disk.img"), world.path("disk"));
+    let mount = match loop_image(&image, IMAGE_MIB, &at) {
+        Ok(mount) => mount,
+        Err(why) => return not_run(case, &why),
+    };
+    // Starts the node in a new mount namespace, writes a key and kills it.
+    let reuses_store = |run: i64| {
+        let mut command = world.command("unshare");
+        command.arg("-m").arg(crate::harness::server_binary());
+        let node = Node::start_with(&world, "n1", command, &at.join("n1"), &["start"], &[]).ready();
+        node.kv().put(run.to_string(), "v").unwrap();
+        assert_eq!(node.kv().count().unwrap(), run);
+        node.talk()
+            .rsplit_once("reused=")
+            .unwrap()
+            .1
+            .starts_with("true")
+    };
+    assert!(!reuses_store(1));
+    assert!(reuses_store(2));
+    mount.unmount();
+    let _mount = loop_image(&image, IMAGE_MIB, &at).unwrap();
+    assert!(!reuses_store(3));
+}
+
 /// Starts the three nodes on the image: a new cluster the first time, the same one afterwards.
 fn power_on(world: &World, mount: &Mount, addresses: &mut Vec<[String; 2]>) -> Vec<Node> {
     let names = ["n1", "n2", "n3"];

@@ -65,7 +65,7 @@ impl Store {
             }
         };
         remove_others(setup.engines.as_ref(), content.in_use.number);
-        info!(?opened, applied = ?content.state.applied, "opened the store");
+        info!(reused = opened == Opened::Reused, applied = ?content.state.applied, "opened the store");
         Ok((Store::new(setup, content), opened))
     }
 

@@ -91,8 +91,9 @@ pub enum RebuildReason {
     /// There is none.
     #[error("it is not there")]
     Missing,
-    /// The machine was restarted without a clean stop, so unsynced bytes may be gone.
-    #[error("the machine stopped without a clean stop of the node")]
+    /// Unsynced bytes may be gone: the node did not stop cleanly, and a reboot or remount since
+    /// then cannot be ruled out.
+    #[error("the node did not stop cleanly, and the file system may have been remounted since")]
     PowerLoss,
     /// Another version wrote it.
     #[error("another version wrote it")]
