@@ -27,17 +27,19 @@ fn machine(told: &str) -> Option<u64> {
 /// (cgroups(7)). In a container the path may be that of the host, while the folder begins at the
 /// container's own group.
 fn bounds(root: &Path, line: &str) -> Vec<u64> {
-    let (folder, file, group) = match line.splitn(3, ':').collect::<Vec<&str>>()[..] {
-        // Version 2 has one tree for everything.
-        [_, "", group] => ("sys/fs/cgroup", "memory.max", group),
+    let (folder, files, group): (_, &[&str], _) = match line.splitn(3, ':').collect::<Vec<&str>>()[..]
+    {
+        // Version 2 has one tree for everything. Above `memory.high` the process is throttled.
+        [_, "", group] => ("sys/fs/cgroup", &["memory.max", "memory.high"], group),
         [_, kinds, group] if kinds.split(',').any(|kind| kind == "memory") => {
-            ("sys/fs/cgroup/memory", "memory.limit_in_bytes", group)
+            ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"], group)
         }
         _ => return Vec::new(),
     };
     let groups = Path::new(group.trim_start_matches('/')).ancestors();
-    let bounds = groups.filter_map(|group| {
-        let told = fs::read_to_string(root.join(folder).join(group).join(file)).ok()?;
+    let paths = groups.flat_map(|group| files.iter().map(move |file| group.join(file)));
+    let bounds = paths.filter_map(|path| {
+        let told = fs::read_to_string(root.join(folder).join(path)).ok()?;
         // It says `max` where there is no bound.
         told.trim().parse().ok()
     });
@@ -61,6 +63,8 @@ mod tests {
             ("0::/", "memory.max", "max", 8192),
             ("0::/a/b", "a/b/memory.max", "1073741824", 1024),
             ("0::/a/b", "a/memory.max", "1073741824", 1024),
+            ("0::/a/b", "a/memory.high", "1073741824", 1024),
+            ("0::/", "memory.high", "max", 8192),
             ("0::/a/b", "c/memory.max", "1073741824", 8192),
             (
                 "5:cpu:/\n4:memory:/a\n0::/",
