@@ -44,6 +44,7 @@ pub(super) async fn launch_node(
         speaks_from: None,
     })
     .await;
+    crate::otlp::flush().await;
     if let Some(terminal) = terminal {
         terminal.restore();
     }

@@ -30,6 +30,8 @@ pub(crate) struct Followed {
     trace: u128,
     own: u64,
     parent: Option<u64>,
+    /// The caller's `tracestate`.
+    state: Box<str>,
     path: &'static str,
     began: Instant,
     /// The span of the way to the leader, if there is one.
@@ -39,12 +41,18 @@ pub(crate) struct Followed {
 
 impl Followed {
     /// A call begins.
-    pub(super) fn begin(path: &'static str, context: Option<Context>, trace: u128) -> Followed {
+    pub(super) fn begin(
+        path: &'static str,
+        context: Option<Context>,
+        trace: u128,
+        state: String,
+    ) -> Followed {
         let mut followed = Followed {
             trace,
             own: drawn(),
             forward: drawn(),
             parent: context.map(|context| context.span),
+            state: state.into(),
             path,
             began: Instant::now(),
             journey: Arc::default(),
@@ -87,6 +95,9 @@ impl Followed {
             let mut span = span(self.trace, &clock, of_stage, name, from, to);
             span.parent_span_id = id(self.own);
             spans.push(span);
+        }
+        for span in &mut spans {
+            span.trace_state.push_str(&self.state);
         }
         spans
     }

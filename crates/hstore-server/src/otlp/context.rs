@@ -1,9 +1,15 @@
-//! Whose part a call is: the header `traceparent` (W3C Trace Context, level 1).
+//! Whose part a call is: the headers `traceparent` and `tracestate` (W3C Trace Context, level 1).
 
 use hyper::HeaderMap;
 
 /// The header.
 pub(crate) const TRACEPARENT: &str = "traceparent";
+
+/// The header with vendor-specific trace data.
+pub(crate) const TRACESTATE: &str = "tracestate";
+
+/// Entries of `tracestate` that do not fit into this size are dropped.
+const STATE_BYTES_MAX: usize = 512;
 
 /// What the caller says of the trace that its call belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +50,22 @@ impl Context {
     }
 }
 
+/// Joins the `key=value` entries of all `tracestate` headers.
+pub(super) fn trace_state(headers: &HeaderMap) -> String {
+    let values = headers.get_all(TRACESTATE).iter();
+    let entries = values
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(crate::settings::items);
+    let mut state = String::new();
+    for entry in entries {
+        if entry.contains('=') && state.len() + entry.len() <= STATE_BYTES_MAX {
+            state.extend([entry, ","]);
+        }
+    }
+    state.pop();
+    state
+}
+
 /// So many digits, lower case as the standard has them.
 fn hexadecimal(text: &str, digits: usize) -> Option<u128> {
     let lower = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
@@ -58,6 +80,15 @@ mod tests {
     use super::*;
 
     const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+
+    #[test]
+    fn trace_state_joins_headers_and_drops_oversized_entries() {
+        let mut headers = HeaderMap::new();
+        for value in ["a=1, b=2", &format!("c={}", "x".repeat(510)), "junk,d=4"] {
+            headers.append(TRACESTATE, value.parse().unwrap());
+        }
+        assert_eq!(trace_state(&headers), "a=1,b=2,d=4");
+    }
 
     #[test]
     fn what_a_caller_says_is_read_and_nonsense_is_not() {

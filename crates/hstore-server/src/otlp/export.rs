@@ -1,19 +1,20 @@
 //! Brings spans to a collector, some at a time.
 
+use std::error::Error as _;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use tonic::Request;
+use tokio_util::sync::CancellationToken;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
 use super::wire::{
     Attribute, ExportRequest, ExportResponse, Resource, ResourceSpans, Scope, ScopeSpans, Span,
 };
-use super::{DROPPED, EXPORTED};
+use super::{DROPPED, EXPORTED, SpanQueue};
 
 /// The method of a collector.
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
@@ -26,6 +27,12 @@ const GATHER: Duration = Duration::from_millis(200);
 
 /// How long a collector may take.
 const EXPORT_MAX: Duration = Duration::from_secs(5);
+
+/// How often a batch is sent again after a transient failure.
+const RETRIES_MAX: u32 = 5;
+
+/// The mean delay before the first retry. It doubles with each further one.
+const BACKOFF: Duration = Duration::from_millis(250);
 
 /// Where a collector is, if the text says so: `http://HOST:PORT`.
 pub(crate) fn endpoint(text: &str) -> Option<Endpoint> {
@@ -60,16 +67,25 @@ impl Exporter {
         }
     }
 
-    /// Runs until nobody makes spans any more.
-    pub(crate) async fn run(self, mut spans: mpsc::Receiver<Span>) {
+    /// Runs until the tracer has shut down and the queue is empty.
+    pub(crate) async fn run(self, queue: SpanQueue) {
+        let SpanQueue {
+            mut spans,
+            shutdown,
+        } = queue;
         let mut was_well = true;
         loop {
             let mut batch = Vec::new();
-            if spans.recv_many(&mut batch, BATCH_MAX).await == 0 {
+            tokio::select! {
+                biased; // Queued spans are exported before the shutdown takes effect.
+                _count = spans.recv_many(&mut batch, BATCH_MAX) => {}
+                () = shutdown.cancelled() => {}
+            }
+            if batch.is_empty() {
                 return;
             }
             if batch.len() < BATCH_MAX {
-                sleep(GATHER).await;
+                shutdown.run_until_cancelled(sleep(GATHER)).await;
                 while batch.len() < BATCH_MAX
                     && let Ok(span) = spans.try_recv()
                 {
@@ -77,7 +93,7 @@ impl Exporter {
                 }
             }
             let count = batch.len() as u64;
-            match self.export(batch).await {
+            match self.export_with_retries(batch, &shutdown).await {
                 Ok(rejected) => {
                     let rejected = rejected.min(count);
                     EXPORTED.add(count - rejected);
@@ -88,7 +104,9 @@ impl Exporter {
                     DROPPED.add(count);
                     // Once, not with every batch: it may be gone for a night.
                     if was_well {
-                        tracing::warn!("the collector of traces takes none: {why}");
+                        tracing::warn!(
+                            "dropping spans: the export to --otlp-endpoint failed: {why}"
+                        );
                     }
                     was_well = false;
                 }
@@ -96,8 +114,27 @@ impl Exporter {
         }
     }
 
+    /// Retries transient failures with jittered backoff. A shutdown leaves one immediate attempt.
+    async fn export_with_retries(
+        &self,
+        batch: Vec<Span>,
+        shutdown: &CancellationToken,
+    ) -> Result<u64, Status> {
+        for retry in 0..RETRIES_MAX {
+            match self.export(batch.clone()).await {
+                Err(status) if is_transient(&status) => {}
+                result => return result,
+            }
+            let delay = (BACKOFF * (1 << retry)).mul_f64(rand::random_range(0.5..1.5));
+            if shutdown.run_until_cancelled(sleep(delay)).await.is_none() {
+                break;
+            }
+        }
+        self.export(batch).await
+    }
+
     /// Brings a batch; how many of it the collector did not want.
-    async fn export(&self, spans: Vec<Span>) -> Result<u64, String> {
+    async fn export(&self, spans: Vec<Span>) -> Result<u64, Status> {
         let request = ExportRequest {
             resource_spans: vec![ResourceSpans {
                 resource: Some(self.resource.clone()),
@@ -112,15 +149,32 @@ impl Exporter {
         };
         let mut client = Grpc::new(self.channel.clone());
         let sent = timeout(EXPORT_MAX, async {
-            client.ready().await.map_err(|error| error.to_string())?;
+            client
+                .ready()
+                .await
+                .map_err(|error| Status::unavailable(error.to_string()))?;
             let codec: ProstCodec<ExportRequest, ExportResponse> = ProstCodec::default();
             let path = PathAndQuery::from_static(EXPORT);
             let answer = client.unary(Request::new(request), path, codec).await;
-            let answer = answer.map_err(|status| status.to_string())?.into_inner();
+            let answer = answer?.into_inner();
             let rejected = answer.partial_success.unwrap_or_default().rejected_spans;
             Ok(u64::try_from(rejected).unwrap_or(0))
         });
         sent.await
-            .unwrap_or_else(|_elapsed| Err("it did not answer in time".to_owned()))
+            .unwrap_or_else(|_elapsed| Err(Status::deadline_exceeded("no response in time")))
     }
+}
+
+/// Whether the transport failed, or the collector returned a code that OTLP defines as retryable.
+fn is_transient(status: &Status) -> bool {
+    status.source().is_some()
+        || matches!(
+            status.code(),
+            Code::Aborted
+                | Code::Cancelled
+                | Code::DataLoss
+                | Code::DeadlineExceeded
+                | Code::OutOfRange
+                | Code::Unavailable
+        )
 }

@@ -12,15 +12,18 @@ mod tests;
 mod wire;
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use hstore_node::{Guest, Journey};
 use hyper::HeaderMap;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 pub(crate) use call::Followed;
 use context::Context;
-pub(crate) use context::TRACEPARENT;
+pub(crate) use context::{TRACEPARENT, TRACESTATE};
 pub(crate) use export::{Exporter, endpoint};
 use wire::Span;
 
@@ -35,6 +38,9 @@ pub(crate) static DROPPED: Counter = Counter::new();
 /// So many spans wait for the exporter; one more is dropped.
 const QUEUE_MAX: usize = 4096;
 
+/// How long a shutdown waits for the export of queued spans.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// So many of a million calls that nobody else traces.
 pub(crate) const RATIO_ONE: u32 = 1_000_000;
 
@@ -46,14 +52,28 @@ static TRACER: OnceLock<Tracer> = OnceLock::new();
 pub(crate) struct Tracer {
     queue: mpsc::Sender<Span>,
     ratio: u32,
+    shutdown: CancellationToken,
+}
+
+/// The exporter's end of a [`Tracer`].
+#[derive(Debug)]
+pub(crate) struct SpanQueue {
+    spans: mpsc::Receiver<Span>,
+    shutdown: CancellationToken,
 }
 
 impl Tracer {
     /// A tracer, and what comes out of it. So many of a million calls are followed whose caller does
     /// not say whether they are.
-    pub(crate) fn new(ratio: u32) -> (Tracer, mpsc::Receiver<Span>) {
+    pub(crate) fn new(ratio: u32) -> (Tracer, SpanQueue) {
         let (queue, spans) = mpsc::channel(QUEUE_MAX);
-        (Tracer { queue, ratio }, spans)
+        let shutdown = CancellationToken::new();
+        let tracer = Tracer {
+            queue,
+            ratio,
+            shutdown: shutdown.clone(),
+        };
+        (tracer, SpanQueue { spans, shutdown })
     }
 
     /// Follows the calls of this process from now on.
@@ -77,7 +97,14 @@ impl Tracer {
         if context.is_none() && !is_drawn() {
             return None;
         }
-        Some(Followed::begin(path, context, trace))
+        // `tracestate` has no meaning without a valid `traceparent`.
+        let state = context.map(|_| context::trace_state(headers));
+        Some(Followed::begin(
+            path,
+            context,
+            trace,
+            state.unwrap_or_default(),
+        ))
     }
 
     fn end(&self, followed: &Followed, code: Code) {
@@ -96,6 +123,15 @@ impl Tracer {
 /// Whether this call is followed.
 pub(crate) fn begin(path: &'static str, headers: &HeaderMap) -> Option<Followed> {
     TRACER.get()?.begin(path, headers)
+}
+
+/// Exports the queued spans and stops the exporter.
+pub(crate) async fn flush() {
+    let Some(tracer) = TRACER.get() else { return };
+    tracer.shutdown.cancel();
+    if timeout(FLUSH_TIMEOUT, tracer.queue.closed()).await.is_err() {
+        tracing::warn!("dropping the remaining spans: the trace collector did not respond in time");
+    }
 }
 
 /// Makes spans of the writes of other nodes; ends with the node.

@@ -161,8 +161,9 @@ async fn a_collector_hears_of_a_write_and_of_a_read_room_by_room() {
         ..RangeRequest::default()
     };
     world.kv().range(range).await.unwrap();
-    let page =
-        format!("PUT /write/k HTTP/1.0\r\ntraceparent: {SAMPLED}\r\ncontent-length: 1\r\n\r\nv");
+    let page = format!(
+        "PUT /write/k HTTP/1.0\r\ntraceparent: {SAMPLED}\r\ntracestate: a=1\r\ncontent-length: 1\r\n\r\nv"
+    );
     let mut stream = TcpStream::connect(world.address).await.unwrap();
     stream.write_all(page.as_bytes()).await.unwrap();
     let mut told = Vec::new();
@@ -192,6 +193,7 @@ async fn a_collector_hears_of_a_write_and_of_a_read_room_by_room() {
         assert_eq!(stages(&spans, put), write);
         assert_eq!(put.status, None);
     }
+    assert_eq!(puts[1].trace_state, "a=1");
     let refused = puts[2];
     assert_eq!(refused.status.as_ref().unwrap().code, 2);
     assert!(refused.parent_span_id.is_empty() && refused.trace_id != TRACE);
@@ -298,7 +300,7 @@ async fn spans_that_nobody_takes_are_dropped_and_counted_and_nobody_waits() {
     let gone = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", gone.local_addr().unwrap());
     drop(gone);
-    drop(tracer);
+    tracer.shutdown.cancel();
     timeout(LONG, exporter(&address).run(spans)).await.unwrap();
     assert_eq!(DROPPED.get() - before, QUEUE_MAX as u64 + 10);
 }

@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 
 use crate::grpc::{Door, Source};
 use crate::meter::Told;
-use crate::otlp::TRACEPARENT;
+use crate::otlp::{TRACEPARENT, TRACESTATE};
 
 /// What a client may say beside its request.
 const PASSED: [&str; 6] = [
@@ -87,6 +87,12 @@ pub(super) fn passed(headers: &HeaderMap) -> HeaderMap {
             .or_else(|| headers.get(format!("{PASSED_AS}{name}")));
         if let Some(value) = value {
             told.insert(HeaderName::from_static(name), value.clone());
+        }
+    }
+    // Unlike the others, this header is a list that may span several lines.
+    for name in [TRACESTATE, "grpc-metadata-tracestate"] {
+        for value in headers.get_all(name) {
+            told.append(TRACESTATE, value.clone());
         }
     }
     told

@@ -1,6 +1,7 @@
-//! A write that enters at a node that does not lead is one trace, with what the leader did in it.
+//! Real nodes export traces: across a forwarded write, collector failures and a shutdown.
 
 use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use hstore_proto::etcdserverpb::PutRequest;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
 use prost::Message;
 use tokio::net::TcpListener;
+use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::body::Body;
@@ -15,7 +17,7 @@ use tonic::codegen::{BoxFuture, Service, StdError, http};
 use tonic::server::{Grpc, NamedService, UnaryService};
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use crate::harness::{SOON, World, endpoint, runtime, until};
@@ -68,6 +70,8 @@ struct Span {
     trace: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     id: Bytes,
+    #[prost(string, tag = "3")]
+    state: String,
     #[prost(bytes = "bytes", tag = "4")]
     parent: Bytes,
     #[prost(string, tag = "5")]
@@ -77,9 +81,12 @@ struct Span {
 #[derive(Clone, PartialEq, Message)]
 struct Exported {}
 
-/// Hears what nodes export.
+/// Reports every export, and fails the first ones with the given codes.
 #[derive(Clone)]
-struct Collector(mpsc::UnboundedSender<Export>);
+struct Collector(
+    mpsc::UnboundedSender<Export>,
+    Arc<Mutex<std::slice::Iter<'static, Code>>>,
+);
 
 impl UnaryService<Export> for Collector {
     type Response = Exported;
@@ -88,7 +95,11 @@ impl UnaryService<Export> for Collector {
     fn call(&mut self, request: Request<Export>) -> Self::Future {
         // The test may have heard enough.
         let _enough = self.0.send(request.into_inner());
-        Box::pin(async { Ok(Response::new(Exported {})) })
+        let response = match self.1.lock().unwrap().next() {
+            Some(code) => Err(Status::new(*code, "injected failure")),
+            None => Ok(Response::new(Exported {})),
+        };
+        Box::pin(async { response })
     }
 }
 
@@ -139,18 +150,41 @@ fn child<'a>(heard: &'a [Heard], name: &str, parent: &Bytes) -> Option<&'a Heard
         .find(|(_, span)| span.name == name && span.parent == *parent)
 }
 
+fn start_collector(
+    runtime: &Runtime,
+    failures: &'static [Code],
+) -> (String, mpsc::UnboundedReceiver<Export>) {
+    let (sender, exports) = mpsc::unbounded_channel();
+    let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    runtime.spawn(
+        Server::builder()
+            .add_service(Collector(sender, Arc::new(Mutex::new(failures.iter()))))
+            .serve_with_incoming(TcpIncoming::from(listener)),
+    );
+    (url, exports)
+}
+
+#[test]
+fn transient_export_failures_are_retried_and_a_shutdown_flushes_the_queue() {
+    let (world, runtime) = (World::new(), Runtime::new().unwrap());
+    let (url, mut exports) = start_collector(&runtime, &[Code::Unavailable, Code::InvalidArgument]);
+    let mut next = |what| until(what, SOON, || exports.try_recv().ok());
+    let mut node = world.start("n1", &["--otlp-endpoint", &url]);
+    node.kv().get("k").unwrap();
+    assert_eq!(next("the first export"), next("a retry"));
+    node.kv().put("k", "v").unwrap();
+    node.stop();
+    // The batch that was rejected as invalid must not come a third time.
+    let mut flushed = spans(next("the flushed spans"));
+    assert!(flushed.any(|(_, span)| span.name == "etcdserverpb.KV/Put"));
+}
+
 #[test]
 fn a_write_that_enters_at_a_follower_is_one_trace_with_what_the_leader_did() {
     let world = World::new();
     let runtime = runtime();
-    let (collector, mut exports) = mpsc::unbounded_channel();
-    let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
-    let collects = format!("http://{}", listener.local_addr().unwrap());
-    runtime.spawn(
-        Server::builder()
-            .add_service(Collector(collector))
-            .serve_with_incoming(TcpIncoming::from(listener)),
-    );
+    let (collects, mut exports) = start_collector(&runtime, &[]);
     let nodes = world.cluster(3, &["--otlp-endpoint", &collects, "--trace-ratio", "0"]);
     let leader = until("a node leads", SOON, || {
         nodes.iter().find(|node| node.leads())
@@ -166,6 +200,8 @@ fn a_write_that_enters_at_a_follower_is_one_trace_with_what_the_leader_did() {
         let parent = format!("00-{TRACE}-00f067aa0ba902b7-01");
         put.metadata_mut()
             .insert("traceparent", parent.parse().unwrap());
+        put.metadata_mut()
+            .insert("tracestate", "a=1".parse().unwrap());
         KvClient::new(channel).put(put).await.unwrap();
         let mut heard: Vec<Heard> = Vec::new();
         loop {
@@ -186,7 +222,8 @@ fn a_write_that_enters_at_a_follower_is_one_trace_with_what_the_leader_did() {
         .block_on(async { timeout(SOON, told).await })
         .expect("the leader tells its part");
     assert_eq!((&at, &by), (&follower.name, &leader.name));
-    for (_, span) in &heard {
+    for (node, span) in &heard {
+        assert!(*node != at || span.state == "a=1", "{span:?}");
         let trace: [u8; 16] = span.trace[..].try_into().unwrap();
         let trace = format!("{:032x}", u128::from_be_bytes(trace));
         assert_eq!(trace, TRACE, "{span:?}");
