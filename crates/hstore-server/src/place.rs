@@ -216,7 +216,7 @@ pub(crate) fn is_used(folder: &Path) -> bool {
     match std::fs::read_dir(folder) {
         Ok(entries) => entries.flatten().any(|entry| {
             let name = entry.file_name();
-            name != "LOCK" && name != crate::logging::FILE
+            name != "LOCK" && !name.to_string_lossy().starts_with(crate::logging::FILE)
         }),
         Err(error) => error.kind() != std::io::ErrorKind::NotFound,
     }

@@ -1,12 +1,12 @@
 //! Where log lines go and how they look: stderr, or a file when the terminal is not ours to write
 //! to. Data never goes here.
 
+mod file;
+mod filter;
 mod recent;
 
-use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal as _};
-use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
@@ -14,6 +14,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::reload::Handle;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+pub(crate) use self::file::LogFile;
 use self::recent::Remember;
 pub(crate) use self::recent::{Line, RECENT};
 
@@ -25,24 +26,28 @@ pub(crate) const FILE: &str = "server.log";
 
 /// Whether `text` says what to log.
 pub(crate) fn is_filter(text: &str) -> bool {
-    EnvFilter::builder().parse(text).is_ok()
+    filter::parse(text).is_some()
 }
 
 /// Starts logging, once a process: to the file when there is one, else to stderr.
-pub(crate) fn start(settings: &Settings, file: Option<File>) {
-    let filter = EnvFilter::builder()
-        .parse(with_quiet_libraries(&settings.log_level))
-        .unwrap_or_else(|_error| EnvFilter::new("info"));
+pub(crate) fn start(settings: &Settings, file: Option<LogFile>) {
+    let is_valid = is_filter(&settings.log_level);
+    let level = if is_valid {
+        &settings.log_level
+    } else {
+        "info"
+    }
+    .to_owned();
+    let filter = filter::parse(&level).expect("the level was validated");
     let ansi = file.is_none() && screen::colours(io::stderr().is_terminal());
     let writer = match file {
-        Some(file) => BoxMakeWriter::new(Arc::new(file)),
+        Some(file) => BoxMakeWriter::new(Mutex::new(file)),
         None => BoxMakeWriter::new(io::stderr),
     };
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(writer)
         .with_ansi(ansi);
-    let level = settings.log_level.clone();
     let started = match settings.log_format {
         LogFormat::Text => {
             let builder = builder.with_filter_reloading();
@@ -57,6 +62,12 @@ pub(crate) fn start(settings: &Settings, file: Option<File>) {
     };
     if let Err(error) = started {
         screen::talk(format_args!("logging does not start: {error}"));
+    }
+    if !is_valid {
+        tracing::warn!(
+            value = settings.log_level,
+            "ignoring the invalid log level in settings.toml; start the node with --log-level"
+        );
     }
 }
 
@@ -81,36 +92,20 @@ fn keep<S: 'static>(handle: Handle<EnvFilter, S>, at_start: String) {
         if *known == level {
             return;
         }
-        let filter = EnvFilter::builder().parse(with_quiet_libraries(level));
-        let changed = filter
-            .map_err(|error| error.to_string())
-            .and_then(|filter| handle.reload(filter).map_err(|error| error.to_string()));
-        match changed {
-            Ok(()) => {
-                level.clone_into(&mut known);
-                tracing::info!(level, "the log has another level");
-            }
-            Err(error) => tracing::warn!(level, error, "the log keeps its level"),
+        level.clone_into(&mut known);
+        // Earlier versions accepted, and replicated, any word as a level.
+        let Some(filter) = filter::parse(level) else {
+            tracing::warn!(
+                value = level,
+                "ignoring an invalid log level; replace it with `config set log-level`"
+            );
+            return;
+        };
+        match handle.reload(filter) {
+            Ok(()) => tracing::info!(value = level, "changed the log level"),
+            Err(error) => tracing::warn!(value = level, %error, "cannot change the log level"),
         }
     };
     // A second start of logging in one process finds that there is one.
     let _there = SET.set(Box::new(set));
-}
-
-/// Opens the log file of a data folder for appending.
-pub(crate) fn open(data: &Path) -> io::Result<File> {
-    OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(data.join(FILE))
-}
-
-/// A plain level speaks of hstore; the libraries below it speak up only when something is wrong.
-fn with_quiet_libraries(level: &str) -> String {
-    let plain = ["error", "warn", "info"];
-    if plain.contains(&level) {
-        format!("{level},openraft=off,sled=error,h2=error,hyper=error,tower=error,tonic=error")
-    } else {
-        level.to_owned()
-    }
 }

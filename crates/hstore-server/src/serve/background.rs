@@ -79,12 +79,6 @@ pub(crate) fn leave_terminal() -> Result<(), Fault> {
     }
 }
 
-/// Sends stderr, with everything that libraries and panics write there, to the log.
-pub(crate) fn redirect_stderr(log: &std::fs::File) -> std::io::Result<()> {
-    rustix::stdio::dup2_stderr(log)?;
-    Ok(())
-}
-
 /// Starts this program again in its own place, with the settings of the last start.
 pub(crate) fn start_again(data: &Path, background: bool, shell: bool, json: bool) -> Fault {
     use std::os::unix::process::CommandExt as _;

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Order;
-use super::background::{leave_terminal, redirect_stderr};
+use super::background::leave_terminal;
 use super::enrol::{self, Doors};
 use super::plan::{Plan, Wish, described};
 use super::voice::Voice;
@@ -159,7 +159,7 @@ pub(super) async fn start(
         let (tracer, spans) = otlp::Tracer::new(settings.trace_ratio);
         let cluster = &identity.cluster_name;
         let exporter = otlp::Exporter::new(&collector, &member.name, cluster, identity.node.0);
-        // It ends with the process: there is nothing to wait for in it.
+        // `otlp::flush` stops this task.
         tokio::spawn(exporter.run(spans));
         tracer.install();
         if let Some(guests) = node.guests() {
@@ -313,12 +313,8 @@ pub(crate) fn cannot_lock(error: &LockError, registry: &Registry) -> Fault {
 fn start_logging(order: &Order, settings: &Settings, data: &Path) -> Result<(), Fault> {
     let file = if order.background || order.shell {
         let path = data.join(logging::FILE);
-        let file = logging::open(data)
+        let file = logging::LogFile::open(data, order.background)
             .map_err(|error| Fault::of_file(path.display().to_string(), &error))?;
-        if order.background {
-            redirect_stderr(&file)
-                .map_err(|error| Fault::of_file(path.display().to_string(), &error))?;
-        }
         Some(file)
     } else {
         None

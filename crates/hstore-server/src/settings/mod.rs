@@ -480,9 +480,11 @@ impl Reader<'_> {
     fn level(&mut self) -> String {
         let wanted =
             "use error, warn, info, debug, trace, or a filter such as info,hstore_node=debug";
+        // Earlier versions recorded any word. Such a node must still start; it logs a warning.
+        let given = self.layer.get("log-level");
+        let is_recorded = given.is_some_and(|given| matches!(given.origin, Origin::Recorded(_)));
         self.parsed("log-level", "info".to_owned(), wanted, |value| {
-            let says = !value.is_empty() && crate::logging::is_filter(value);
-            says.then(|| value.to_owned())
+            (is_recorded || crate::logging::is_filter(value)).then(|| value.to_owned())
         })
     }
 
