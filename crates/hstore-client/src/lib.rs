@@ -27,6 +27,7 @@ mod credentials;
 mod dial;
 mod error;
 mod fault;
+pub mod health;
 mod kv;
 mod lease;
 pub mod local;

@@ -30,6 +30,9 @@ function store(told) {
 
 const STATES = { up: "✓ up", down: "✕ down", stopped: "■ stopped" };
 
+/** Whether a member responds but cannot serve clients. */
+const impaired = (row) => row.state === "up" && row.health !== "ok";
+
 function role(row) {
   if (row.state !== "up") return row.voter ? "voter" : "learner";
   return row.id === cluster.state.leader ? "★ leader" : row.role;
@@ -47,7 +50,7 @@ function cells(row) {
   const open = told && told.open_files_max ? `${count(told.open_files)} of ${count(told.open_files_max)}` : "–";
   return [
     plain(row.name),
-    STATES[row.state],
+    impaired(row) ? `! ${row.health}` : STATES[row.state],
     role(row),
     null,
     row.state === "up" ? count(row.lag) : "–",
@@ -95,6 +98,7 @@ const ACTIONS = [
 function loss(row) {
   if (!row.voter || row.state !== "up") return "";
   const tolerates = cluster.state.health.tolerates;
+  if (tolerates > 0 && impaired(row)) return "";
   if (tolerates > 0) return ` The cluster then tolerates ${tolerates - 1} more failure${tolerates === 2 ? "" : "s"}.`;
   return " The cluster cannot lose it: without it there is no majority, and nothing can be written.";
 }
@@ -123,7 +127,7 @@ function makeRow() {
 }
 
 function updateRow(line, row) {
-  line.className = row.state;
+  line.className = impaired(row) ? "up impaired" : row.state;
   line.title = row.problem || "";
   cells(row).forEach((cell, at) => {
     const place = line.children[at];

@@ -50,6 +50,7 @@ function kind(row) {
 
 function note(row) {
   if (row.state !== "up") return row.state;
+  if (row.health === "no quorum") return row.health;
   if (row.lag > 0) return `${count(row.lag)} behind`;
   return row.id === cluster.state.leader ? `leader, term ${row.term}` : `${row.role}, term ${row.term}`;
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use futures::future::join_all;
+use hstore_client::health::{self, ClusterHealth};
 use hstore_client::local::Registry;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::ClusterId;
@@ -19,13 +20,24 @@ use crate::settings::items;
 /// A cluster that answers.
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
-    /// As one of its nodes sees it.
+    /// The view of a node with quorum, if one responded.
     pub(crate) description: ClusterDescription,
-    /// The nodes of it that answered.
+    /// The nodes that responded, starting with the source of `description`.
     pub(crate) nodes: Vec<Remote>,
 }
 
 impl Found {
+    /// Merges the responses of all nodes that belong to the same cluster as the first.
+    fn merge(mut responses: Vec<(Remote, ClusterDescription)>) -> Option<Found> {
+        let views: Vec<_> = responses.iter().map(|(_, view)| view.clone()).collect();
+        let (first, others) = views.split_first()?;
+        let description = health::merge(first, others);
+        responses.retain(|(_, view)| view.cluster_id == description.cluster_id);
+        responses.sort_by_key(|(_, view)| view.node_id != description.node_id);
+        let nodes = responses.into_iter().map(|(node, _)| node).collect();
+        Some(Found { description, nodes })
+    }
+
     /// The cluster's id, as it is written.
     pub(crate) fn id(&self) -> String {
         ClusterId(self.description.cluster_id).to_string()
@@ -51,24 +63,33 @@ pub(crate) fn seeds_of_environment() -> Vec<String> {
     items(&seeds).map(str::to_owned).collect()
 }
 
-/// The cluster of the first of some hosts (with commas between) that answers.
+/// The cluster of the first of the comma-separated hosts that responds. If that node has no
+/// quorum, the remaining hosts are queried too.
 pub(crate) async fn through(hosts: &str) -> Result<Found, Fault> {
-    let mut last = None;
-    for host in items(hosts) {
-        let asked = async {
-            let node = Remote::connect(host).await?;
-            let description = node.describe().await?;
-            Ok(Found {
-                description,
-                nodes: vec![node],
-            })
-        };
-        match asked.await {
-            Ok(found) => return Ok(found),
-            Err(fault) => last = Some(fault),
+    let mut last = Fault::new(ErrorCode::InvalidArgument, "no host is named");
+    let mut responses = Vec::new();
+    let hosts: Vec<&str> = items(hosts).collect();
+    for (index, host) in hosts.iter().enumerate() {
+        match query(host).await {
+            Ok((node, view)) => {
+                let has_quorum = ClusterHealth::of(&view).has_quorum;
+                responses.push((node, view));
+                if !has_quorum {
+                    let others = join_all(hosts[index + 1..].iter().copied().map(query));
+                    responses.extend(others.await.into_iter().flatten());
+                }
+                break;
+            }
+            Err(fault) => last = fault,
         }
     }
-    Err(last.unwrap_or_else(|| Fault::new(ErrorCode::InvalidArgument, "no host is named")))
+    Found::merge(responses).ok_or(last)
+}
+
+async fn query(host: &str) -> Result<(Remote, ClusterDescription), Fault> {
+    let node = Remote::connect(host).await?;
+    let view = node.describe().await?;
+    Ok((node, view))
 }
 
 /// Every cluster that a node of this machine or a seed belongs to, by name. Where nodes are there
@@ -95,7 +116,7 @@ async fn at(hosts: impl Iterator<Item = &str>) -> (Vec<Found>, Option<Fault>) {
     let looked_up = join_all(hosts.map(addresses)).await;
     let candidates: BTreeSet<SocketAddr> = looked_up.into_iter().flatten().flatten().collect();
     let answers = join_all(candidates.into_iter().map(ask)).await;
-    let mut found: BTreeMap<u64, Found> = BTreeMap::new();
+    let mut found: BTreeMap<u64, Vec<_>> = BTreeMap::new();
     let mut refused = None;
     for answer in answers {
         let (remote, description) = match answer {
@@ -107,19 +128,12 @@ async fn at(hosts: impl Iterator<Item = &str>) -> (Vec<Found>, Option<Fault>) {
                 continue;
             }
         };
-        let cluster = found
+        found
             .entry(description.cluster_id)
-            .or_insert_with(|| Found {
-                description: description.clone(),
-                nodes: Vec::new(),
-            });
-        cluster.nodes.push(remote);
-        // The node with the newest term knows best who leads and who is a member.
-        if description.term > cluster.description.term {
-            cluster.description = description;
-        }
+            .or_default()
+            .push((remote, description));
     }
-    let mut found: Vec<Found> = found.into_values().collect();
+    let mut found: Vec<Found> = found.into_values().filter_map(Found::merge).collect();
     found.sort_by(|a, b| a.description.cluster_name.cmp(&b.description.cluster_name));
     (found, refused)
 }

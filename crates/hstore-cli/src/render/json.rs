@@ -168,7 +168,7 @@ fn cluster(cluster: &ClusterDescription) -> Value {
         "term": cluster.term,
         "revision": cluster.revision,
         "health": nodes::health(cluster).to_string(),
-        "nodes": cluster.members.iter().map(nodes::member_json).collect::<Vec<Value>>(),
+        "nodes": cluster.members.iter().map(|row| nodes::member_json(cluster, row)).collect::<Vec<Value>>(),
     })
 }
 

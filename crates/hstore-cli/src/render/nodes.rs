@@ -2,20 +2,21 @@
 
 use std::fmt;
 
+use hstore_client::health::{ClusterHealth, MemberHealth};
 use hstore_client::v1::{ClusterDescription, MemberStatus, NodeStatusResponse, Role};
 use serde_json::{Value, json};
 
 /// How a cluster is doing, as one node sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Health {
-    /// Every voter answers; so many more may fail.
+    /// Every voter is ok; so many more may fail.
     Healthy {
         /// How many voters may fail.
         spare: usize,
     },
-    /// There is a majority, but not everyone answers.
+    /// There is quorum, but not every voter is ok.
     Degraded {
-        /// How many voters answer.
+        /// How many voters are ok.
         up: usize,
         /// How many voters there are.
         of: usize,
@@ -35,7 +36,7 @@ impl fmt::Display for Health {
             Health::Healthy { spare: 0 } => write!(f, "healthy; tolerates no failure"),
             Health::Healthy { spare: 1 } => write!(f, "healthy; tolerates 1 failure"),
             Health::Healthy { spare } => write!(f, "healthy; tolerates {spare} failures"),
-            Health::Degraded { up, of } => write!(f, "degraded; {up} of {of} voters answer"),
+            Health::Degraded { up, of } => write!(f, "degraded; {up} of {of} voters are ok"),
             Health::NoQuorum { up, of } => write!(f, "no quorum; {up} of {of} voters answer"),
         }
     }
@@ -43,17 +44,21 @@ impl fmt::Display for Health {
 
 /// How a cluster is doing.
 pub(crate) fn health(cluster: &ClusterDescription) -> Health {
-    let voters = || cluster.members.iter().filter(|member| member.voter);
-    let of = voters().count();
-    let up = voters().filter(|member| member.reachable).count();
-    let majority = of / 2 + 1;
-    if up < majority || cluster.leader == 0 {
-        Health::NoQuorum { up, of }
-    } else if up < of {
-        Health::Degraded { up, of }
+    let health = ClusterHealth::of(cluster);
+    let of = health.voters;
+    if !health.has_quorum {
+        Health::NoQuorum {
+            up: health.responding,
+            of,
+        }
+    } else if health.healthy < of {
+        Health::Degraded {
+            up: health.healthy,
+            of,
+        }
     } else {
         Health::Healthy {
-            spare: up - majority,
+            spare: health.tolerated_failures(),
         }
     }
 }
@@ -87,7 +92,7 @@ pub(crate) fn name(member: &MemberStatus) -> String {
 }
 
 /// A member for programs.
-pub(super) fn member_json(status: &MemberStatus) -> Value {
+pub(super) fn member_json(cluster: &ClusterDescription, status: &MemberStatus) -> Value {
     let member = status.member.clone().unwrap_or_default();
     json!({
         "id": member.node_id,
@@ -96,6 +101,7 @@ pub(super) fn member_json(status: &MemberStatus) -> Value {
         "peer_address": member.peer_address,
         "voter": status.voter,
         "reachable": status.reachable,
+        "health": MemberHealth::of(cluster, status).as_str(),
         "role": role(status),
         "term": status.term,
         "leader": status.leader,
@@ -167,6 +173,11 @@ mod tests {
     #[test]
     fn health_counts_voters_and_wants_a_leader() {
         let member = |voter, reachable| MemberStatus {
+            member: Some(hstore_client::v1::Member {
+                node_id: 1,
+                ..Default::default()
+            }),
+            leader: 1,
             voter,
             reachable,
             ..MemberStatus::default()
@@ -191,7 +202,7 @@ mod tests {
             (
                 1,
                 vec![member(true, true), member(true, true), member(true, false)],
-                "degraded; 2 of 3 voters answer",
+                "degraded; 2 of 3 voters are ok",
             ),
             (
                 1,
@@ -200,6 +211,7 @@ mod tests {
             ),
         ] {
             let cluster = ClusterDescription {
+                node_id: 1,
                 leader,
                 members,
                 ..ClusterDescription::default()

@@ -4,6 +4,7 @@
 use std::io::{self, Write};
 
 use comfy_table::{CellAlignment, Table};
+use hstore_client::health::MemberHealth;
 use hstore_client::v1::{ClusterDescription, NodeStatusResponse};
 use hstore_client::{Change, History, Lease};
 
@@ -206,12 +207,7 @@ fn nodes(out: &mut dyn Write, view: View, cluster: &ClusterDescription) -> io::R
                 nodes::name(status),
                 member.node_id.to_string(),
                 member.client_address,
-                if status.reachable {
-                    "ok"
-                } else {
-                    "unreachable"
-                }
-                .to_owned(),
+                MemberHealth::of(cluster, status).as_str().to_owned(),
                 nodes::role(status).to_owned(),
                 known(status.term.to_string()),
                 known(status.lag.to_string()),
@@ -221,8 +217,9 @@ fn nodes(out: &mut dyn Write, view: View, cluster: &ClusterDescription) -> io::R
             ]
         })
         .collect();
-    let unreachable = |row: usize| !cluster.members[row].reachable;
-    columns(out, view, &head, &rows, &[1, 5, 6, 7, 8], unreachable)
+    let unhealthy =
+        |row: usize| MemberHealth::of(cluster, &cluster.members[row]) != MemberHealth::Ok;
+    columns(out, view, &head, &rows, &[1, 5, 6, 7, 8], unhealthy)
 }
 
 fn status(
@@ -266,7 +263,10 @@ fn status(
         ),
         (
             "term",
-            format!("{}, leader is node {}", node.term, node.leader),
+            match node.leader {
+                0 => format!("{}, no leader", node.term),
+                leader => format!("{}, leader is node {leader}", node.term),
+            },
         ),
         (
             "store",

@@ -46,6 +46,7 @@ fn cluster() -> ClusterDescription {
         reachable,
         role: role.into(),
         term: 3,
+        leader: 1,
         lag: id - 1,
         revision: 7,
         version: if reachable {

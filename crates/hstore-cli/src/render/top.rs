@@ -463,7 +463,7 @@ pub(super) fn json(picture: &Picture) -> Value {
     let sample = picture.samples.back().copied().unwrap_or_default();
     let alarms = cluster.alarms.iter();
     let rows = cluster.members.iter().map(|row| {
-        let mut value = nodes::member_json(row);
+        let mut value = nodes::member_json(cluster, row);
         value["vitals"] = row.vitals.as_ref().map_or(Value::Null, vitals);
         value
     });

@@ -24,6 +24,7 @@ fn member(id: u64, requests: f64) -> MemberStatus {
         }
         .into(),
         term: 4,
+        leader: 1,
         lag: id - 1,
         uptime_ms: 61_000 * id,
         version: "0.1.0".to_owned(),
@@ -257,5 +258,5 @@ fn a_program_gets_one_object() {
     assert_eq!(value["nodes"][0]["vitals"], Value::Null);
     assert_eq!(value["nodes"][1]["vitals"]["log_sync"]["p99_us"], 8_200);
     assert_eq!(value["alarms"][0]["kind"], "NOSPACE");
-    assert_eq!(value["health"], "degraded; 2 of 3 voters answer");
+    assert_eq!(value["health"], "degraded; 2 of 3 voters are ok");
 }

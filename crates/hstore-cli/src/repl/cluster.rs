@@ -167,6 +167,7 @@ mod tests {
             voter: role != Role::Learner,
             reachable,
             role: role.into(),
+            leader: 1,
             ..MemberStatus::default()
         }
     }

@@ -139,7 +139,7 @@ mod tests {
                 seen(true, 2, ill),
                 Some(
                     "n1 does not answer; connected to n2 at 127.0.0.1:2; \
-                     the cluster is degraded; 2 of 3 voters answer",
+                     the cluster is degraded; 2 of 3 voters are ok",
                 ),
             ),
             (

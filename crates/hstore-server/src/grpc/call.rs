@@ -66,10 +66,6 @@ impl Call {
 
     /// The same of the fields of a head.
     pub(super) fn of(headers: &HeaderMap, node: &Node, timeout: Duration) -> Result<Call, Status> {
-        let needs_leader = text(headers, &HAS_LEADER) == Some("true");
-        if needs_leader && node.standing().borrow().leader.is_none() {
-            return Err(status::failure(ErrorCode::NoQuorum, "no leader is known"));
-        }
         let request = text(headers, &REQUEST)
             .map(metadata::decode_request_id)
             .transpose()
@@ -85,9 +81,21 @@ impl Call {
             // nobody.
             author: identify(headers, node.cluster_id(), &node.auth()).unwrap_or(Author::Nobody),
             request,
-            needs_leader,
+            needs_leader: needs_leader(headers),
         })
     }
+}
+
+/// Rejects a request with `hasleader` metadata while the node has no leader.
+pub(super) fn check_leader(headers: &HeaderMap, node: &Node) -> Result<(), Status> {
+    if needs_leader(headers) && node.standing().borrow().leader.is_none() {
+        return Err(status::failure(ErrorCode::NoQuorum, "no leader is known"));
+    }
+    Ok(())
+}
+
+fn needs_leader(headers: &HeaderMap) -> bool {
+    text(headers, &HAS_LEADER) == Some("true")
 }
 
 /// Ends when no leader has been known for too long, if the caller of a stream wants to hear that;

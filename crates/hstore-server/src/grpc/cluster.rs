@@ -28,13 +28,10 @@ use tonic::{Request, Response, Status};
 use super::auth::check_root_now;
 use super::call::{Call, TIMEOUT_DEFAULT, node_error};
 use super::render;
+use super::survey::{MEMBER_ANSWER_TIMEOUT, describe};
 
 /// How long a node may take to catch up when the caller does not say; asking again resumes.
 const JOIN_TIMEOUT_DEFAULT: Duration = Duration::from_mins(10);
-
-/// How long the members have to say how they are; those that take longer are rows without an
-/// answer.
-const MEMBER_ANSWER_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// How often a watcher of the cluster hears of changes that are not changes of leader or
 /// membership.
@@ -73,8 +70,7 @@ impl Cluster for ClusterDoor {
             });
             return Ok(Response::new(answers.boxed()));
         }
-        let deadline = call.deadline.min(Instant::now() + MEMBER_ANSWER_TIMEOUT);
-        let description = describe(&self.node, vitals, deadline).await;
+        let description = describe(&self.node, vitals, Some(call.deadline)).await;
         Ok(Response::new(stream::iter([Ok(description)]).boxed()))
     }
 
@@ -224,8 +220,7 @@ impl Watcher {
                     () = tokio::time::sleep(DESCRIBE_INTERVAL) => {}
                 }
             }
-            let deadline = Instant::now() + MEMBER_ANSWER_TIMEOUT;
-            let description = describe(&self.node, self.vitals, deadline).await;
+            let description = describe(&self.node, self.vitals, None).await;
             let mut timeless = description.clone();
             for row in &mut timeless.members {
                 row.uptime_ms = 0;
@@ -236,11 +231,6 @@ impl Watcher {
             }
         }
     }
-}
-
-async fn describe(node: &Node, vitals: bool, deadline: Instant) -> ClusterDescription {
-    let members = node.cluster(deadline).await;
-    render::description(node.status(), members, vitals)
 }
 
 fn parse_member(request: AddMemberRequest) -> Result<(NodeId, Member), Status> {

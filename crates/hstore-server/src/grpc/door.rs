@@ -299,6 +299,7 @@ impl Door {
             return Err(status::failure(ErrorCode::NotForLearners, what));
         }
         meant::check(headers, self.services.replica.cluster_id())?;
+        super::call::check_leader(headers, &self.services.replica)?;
         let mut call = Call::begin(method, headers);
         let mut way = Way::NotFollowed;
         if let Some(followed) = otlp::begin(path, headers) {

@@ -3,7 +3,7 @@
 use hstore_core::alarm::{Alarm, AlarmChange, AlarmKind};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{NodeId, Revision};
-use hstore_node::{Node, NodeError, Role};
+use hstore_node::{Node, NodeError, Role, StoreStatus};
 use hstore_proto::etcdserverpb::alarm_request::AlarmAction;
 use hstore_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use hstore_proto::etcdserverpb::maintenance_server::Maintenance;
@@ -121,17 +121,17 @@ impl Maintenance for MaintenanceDoor {
     ) -> Result<Response<StatusResponse>, Status> {
         let status = self.node.status();
         let store = status.store;
+        let (db_size, db_size_in_use) = db_sizes(&store);
         Ok(Response::new(StatusResponse {
             header: Some(render::header(self.node.header(store.revision))),
             version: ETCD_VERSION.to_owned(),
-            // What the quota counts, as in etcd.
-            db_size: bytes(store.room_bytes),
+            db_size: bytes(db_size),
             leader: render::number(status.standing.leader),
             raft_index: render::index(status.committed),
             raft_term: status.standing.term.0,
             raft_applied_index: render::index(status.applied),
             errors: render::errors(&status),
-            db_size_in_use: bytes(store.live_bytes),
+            db_size_in_use: bytes(db_size_in_use),
             is_learner: status.standing.role == Role::Learner,
             storage_version: ETCD_VERSION.to_owned(),
             db_size_quota: bytes(status.quota_bytes.unwrap_or(0)),
@@ -267,4 +267,12 @@ fn is_version(text: &str) -> bool {
     let parts: Vec<&str> = text.split('.').collect();
     let is_number = |part: &&str| part.parse::<u32>().is_ok();
     (2..=3).contains(&parts.len()) && parts.iter().all(is_number)
+}
+
+/// etcd's `dbSize`, which the quota counts, and `dbSizeInUse`. Both are at least one page: an etcd
+/// database is never empty, and clients and alert rules divide by its size.
+pub(crate) fn db_sizes(store: &StoreStatus) -> (u64, u64) {
+    const PAGE_BYTES: u64 = 4096;
+    let size = store.room_bytes.max(PAGE_BYTES);
+    (size, store.live_bytes.clamp(PAGE_BYTES, size))
 }

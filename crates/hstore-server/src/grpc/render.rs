@@ -89,7 +89,7 @@ pub(super) fn errors(status: &NodeStatus) -> Vec<String> {
 }
 
 /// The whole cluster, with what each member says of how it works, if that is wanted.
-pub(crate) fn description(
+pub(super) fn description(
     status: NodeStatus,
     members: Vec<MemberStatus>,
     with_vitals: bool,
@@ -147,9 +147,14 @@ fn member_status(row: MemberStatus, committed: u64, with_vitals: bool) -> v1::Me
 }
 
 fn answered(told: v1::MemberStatus, answer: MemberAnswer, committed: u64) -> v1::MemberStatus {
+    // Peers of cluster version 1 keep reporting the leader role after they lose quorum.
+    let effective_role = match (answer.role, answer.leader) {
+        (Role::Leader, None) => Role::Follower,
+        (role, _) => role,
+    };
     v1::MemberStatus {
         reachable: true,
-        role: role(answer.role).into(),
+        role: role(effective_role).into(),
         term: answer.term.0,
         leader: number(answer.leader),
         commit_index: answer.committed.0,

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use hstore_client::health::{ClusterHealth, MemberHealth};
 use hstore_core::id::ClusterId;
 use hstore_proto::hstore::v1::{ClusterDescription, MemberStatus, Role};
 use serde::Serialize;
@@ -42,9 +43,6 @@ pub(crate) struct Row {
     pub(crate) uptime_ms: Option<u64>,
 }
 
-/// From this lag on a member is said to be behind.
-const BEHIND: u64 = 1_000;
-
 impl Row {
     /// A member as the cluster describes it.
     pub(crate) fn of(cluster: &ClusterDescription, status: &MemberStatus) -> Row {
@@ -57,7 +55,7 @@ impl Row {
             id: member.node_id,
             address: member.client_address,
             peer_address: member.peer_address,
-            health: health(status),
+            health: MemberHealth::of(cluster, status).as_str(),
             kind: kind(status),
             voter: status.voter,
             term: answered.then_some(status.term),
@@ -71,18 +69,6 @@ impl Row {
     fn uptime(&self) -> String {
         let uptime = self.uptime_ms.map(Duration::from_millis);
         uptime.map_or_else(|| "-".to_owned(), super::duration)
-    }
-}
-
-fn health(status: &MemberStatus) -> &'static str {
-    if !status.reachable {
-        "unreachable"
-    } else if status.leader == 0 {
-        "no quorum"
-    } else if status.lag >= BEHIND {
-        "behind"
-    } else {
-        "ok"
     }
 }
 
@@ -130,32 +116,28 @@ pub(crate) fn table(rows: &[Row]) -> String {
 
 /// One sentence about a cluster: how many more of its voters it can lose.
 pub(crate) fn sentence(cluster: &ClusterDescription) -> String {
-    let voters = cluster.members.iter().filter(|row| row.voter);
-    let (all, up) = voters.fold((0_usize, 0_usize), |(all, up), row| {
-        (all + 1, up + usize::from(row.reachable))
-    });
-    let quorum = all / 2 + 1;
+    let health = ClusterHealth::of(cluster);
+    let (all, up, quorum) = (health.voters, health.responding, health.majority());
     let name = &cluster.cluster_name;
-    let led = cluster
-        .members
-        .iter()
-        .any(|row| row.reachable && row.role() == Role::Leader);
-    if up < quorum {
-        return format!(
-            "cluster {name}: no quorum, {up} of {all} voters answer and {quorum} are needed"
-        );
+    if !health.has_quorum {
+        let cause = if up < quorum {
+            format!("and {quorum} are needed")
+        } else {
+            "but no leader is available".to_owned()
+        };
+        return format!("cluster {name}: no quorum, {up} of {all} voters answer {cause}");
     }
-    let health = match (led, up == all) {
-        (false, _) => "electing a leader",
-        (true, true) => "healthy",
-        (true, false) => "degraded",
+    let state = if health.healthy == all {
+        "healthy"
+    } else {
+        "degraded"
     };
-    let losses = match up - quorum {
+    let losses = match health.tolerated_failures() {
         0 => "cannot lose a voter".to_owned(),
         1 => "tolerates the loss of 1 voter".to_owned(),
         losses => format!("tolerates the loss of {losses} voters"),
     };
-    format!("cluster {name}: {health}, {losses}")
+    format!("cluster {name}: {state}, {losses}")
 }
 
 #[cfg(test)]
@@ -186,6 +168,8 @@ mod tests {
     fn cluster(members: Vec<MemberStatus>) -> ClusterDescription {
         ClusterDescription {
             cluster_id: 0xc1,
+            node_id: 1,
+            leader: u64::from(members[0].role() == Role::Leader),
             cluster_name: "k7f2".to_owned(),
             members,
             ..ClusterDescription::default()
@@ -234,7 +218,7 @@ mod tests {
             ),
             (
                 vec![up(1), up(2), up(3)],
-                "electing a leader, tolerates the loss of 1 voter",
+                "no quorum, 3 of 3 voters answer but no leader is available",
             ),
             (
                 vec![leader, up(2), up(3), up(4), up(5)],

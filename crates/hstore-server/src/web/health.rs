@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hstore_core::alarm::AlarmKind;
 use hstore_core::auth::Author;
+use hstore_core::error::ErrorCode;
 use hstore_core::key::KeyRange;
 use hstore_core::range::Range;
 use hstore_node::{Consistency, Node, Role, StopReason};
@@ -61,6 +62,10 @@ impl Check {
     async fn run(self, node: &Node) -> Result<(), String> {
         match self {
             Check::DataCorruption => data_corruption(node),
+            // The read would wait for a leader for longer than a probe waits for its response.
+            Check::LinearizableRead if !has_quorum(node) => {
+                Err(status::text(ErrorCode::NoQuorum).to_owned())
+            }
             Check::LinearizableRead => read(node, Consistency::Linearizable).await,
             Check::NonLearner => match node.standing().borrow().role {
                 Role::Learner => Err("the node has no vote".to_owned()),
@@ -69,6 +74,10 @@ impl Check {
             Check::SerializableRead => read(node, Consistency::Serializable).await,
         }
     }
+}
+
+fn has_quorum(node: &Node) -> bool {
+    node.standing().borrow().quorum
 }
 
 /// What was found on the disk of any member that was not written.
@@ -91,18 +100,12 @@ pub(super) async fn health(node: &Node, asked: Option<&str>) -> Response<Body> {
     } else {
         Consistency::Linearizable
     };
-    let led = {
-        let standing = node.standing();
-        let standing = standing.borrow();
-        // A leader whom no majority follows is none.
-        standing.leader.is_some() && standing.quorum
-    };
     let alarms = node.status().alarms;
     let mut raised = alarms.iter().map(|alarm| alarm.kind.as_str());
     let raised = raised.find(|alarm| query::values(asked, "exclude").all(|name| name != *alarm));
     let wrong = if let Some(alarm) = raised {
         Some(format!("ALARM {alarm}"))
-    } else if !serializable && !led {
+    } else if !serializable && !has_quorum(node) {
         Some("RAFT NO LEADER".to_owned())
     } else {
         let read = read(node, consistency).await;

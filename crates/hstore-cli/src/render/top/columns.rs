@@ -81,6 +81,8 @@ impl Column {
     pub(super) fn cell(&self, row: &MemberStatus) -> String {
         match self.leaves {
             0 => (self.cell)(row),
+            1 if row.reachable && row.leader == 0 => "NO QUORUM".to_owned(),
+            1 if row.reachable && !row.problem.is_empty() => "BEHIND".to_owned(),
             _ if row.reachable => (self.cell)(row),
             1 => "DOWN".to_owned(),
             _ => String::new(),

@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hstore_client::v1::{
-    ClusterDescription, DiskExamination, ExamineResponse, MemberStatus, NodeStatusResponse, Role,
-    Vitals,
+    ClusterDescription, DiskExamination, ExamineResponse, MemberStatus, NodeStatusResponse, Vitals,
 };
 
 use crate::render::nodes;
@@ -13,10 +12,8 @@ use crate::render::nodes;
 /// Everything that was seen.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Facts {
-    /// The cluster as the first node that answered sees it.
+    /// The cluster as a node with quorum sees it, if there is one.
     pub(crate) cluster: Option<ClusterDescription>,
-    /// The same at the end, a few moments later.
-    pub(crate) later: Option<ClusterDescription>,
     /// Every node that was looked for.
     pub(crate) nodes: Vec<NodeFacts>,
     /// A folder of this machine, where one was named.
@@ -156,8 +153,8 @@ impl NodeFacts {
     /// Its state in a word or two.
     pub(crate) fn state(&self) -> &'static str {
         match (&self.door, &self.status) {
-            (Door::Answers, Some(status)) => nodes::role_word(status.role()),
-            (Door::Answers, None) => nodes::role_word(Role::Unspecified),
+            (Door::Answers, Some(status)) if status.leader != 0 => nodes::role_word(status.role()),
+            (Door::Answers, _) => "no quorum",
             (Door::Refused, _) => "not running",
             (Door::Silent, _) => "silent",
             (Door::NoRoute(_), _) => "not reached",

@@ -7,13 +7,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::future::join_all;
 use hstore_client::local::{Registry, RunningNode};
 use hstore_client::v1::ExamineResponse;
-use hstore_client::{Address, Client, Error, ErrorCode};
+use hstore_client::{Address, Client, Error, ErrorCode, health};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
 use super::facts::{Clock, Door, Examined, Facts, NodeFacts, Process};
 use crate::failure::{Exit, Failure};
 use crate::run::Context;
+use crate::run::nodes::prefer_quorum;
 
 /// How long a connection may take.
 const KNOCK: Duration = Duration::from_millis(1500);
@@ -34,7 +35,7 @@ pub(super) async fn gather(context: &Context) -> Result<Facts, Failure> {
         .clone()
         .with_timeout(context.timeout.unwrap_or(QUESTION));
     let cluster = match timed.describe().await {
-        Ok(cluster) => Some(cluster),
+        Ok(cluster) => Some(prefer_quorum(&timed, cluster).await),
         // Who may not even see the members is told so; a node that is away is a finding.
         Err(error) if Exit::of(error.code()) == Exit::Permission => return Err(error.into()),
         Err(_away) => None,
@@ -55,13 +56,11 @@ pub(super) async fn gather(context: &Context) -> Result<Facts, Failure> {
     }
     let looks = join_all(nodes.into_iter().map(|node| look(client, node)));
     let nodes = looks.await;
-    let later = match &cluster {
-        Some(_) => timed.describe().await.ok(),
-        None => None,
-    };
+    // The members include nodes that were not among the given hosts.
+    let views: Vec<_> = nodes.iter().filter_map(|node| node.view.clone()).collect();
+    let cluster = cluster.map(|first| health::merge(&first, &views));
     Ok(Facts {
         cluster,
-        later,
         nodes,
         folder: None,
     })
@@ -226,6 +225,8 @@ async fn knock(address: &Address) -> Result<(), Door> {
 /// What a connection without an answer means.
 fn met(error: &Error) -> Door {
     match error.code() {
+        // Without quorum a node may be unable to verify credentials.
+        ErrorCode::NoQuorum => Door::Answers,
         ErrorCode::Timeout => Door::Silent,
         ErrorCode::Unreachable | ErrorCode::ShuttingDown => Door::Refused,
         _ => Door::Stranger(error.to_string()),

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use hstore_client::health::{ClusterHealth, MemberHealth};
+
 use super::facts::{Door, Examined, Facts, NodeFacts, Process, middle};
 use super::finding::{Code, Finding, Severity};
 use super::machine;
@@ -12,9 +14,6 @@ use Severity::{Note, Outage, Problem};
 
 /// A clock that is farther than this from the others is named, in microseconds.
 const CLOCK_OFFSET_US: i64 = 500_000;
-
-/// A node that is so many entries behind is named, when it is at both looks.
-const LAG_ENTRIES: u64 = 1_000;
 
 /// A node that takes longer to answer is far away, in microseconds.
 const ROUND_TRIP_US: u64 = 100_000;
@@ -54,22 +53,24 @@ fn quorum(facts: &Facts, found: &mut Vec<Finding>) {
         return;
     };
     let voters = cluster.members.iter().filter(|row| row.voter);
-    let silent = voters.clone().filter(|row| !row.reachable);
-    let silent: Vec<String> = silent.map(nodes::name).collect();
-    let silent: Vec<&str> = silent.iter().map(String::as_str).collect();
+    let unhealthy = voters
+        .clone()
+        .filter(|row| MemberHealth::of(cluster, row) != MemberHealth::Ok);
+    let unhealthy: Vec<String> = unhealthy.map(nodes::name).collect();
+    let unhealthy: Vec<&str> = unhealthy.iter().map(String::as_str).collect();
     match nodes::health(cluster) {
         Health::NoQuorum { up, of } => found.push(Finding::new(
             Code::NoQuorum,
             Outage,
-            &silent,
+            &unhealthy,
             format!("{up} of {of} voters answer, and there is no leader with a majority: nothing can be written"),
-            "start the nodes that are down; the cluster goes on by itself",
+            "start the nodes that are down and check the network between the peer ports; the cluster then recovers by itself",
         )),
-        Health::Degraded { up, of } if up == of / 2 + 1 => found.push(Finding::new(
+        Health::Degraded { up, of } if up <= of / 2 + 1 => found.push(Finding::new(
             Code::QuorumRisk,
             Problem,
-            &silent,
-            format!("{up} of {of} voters answer: one more failure stops writes"),
+            &unhealthy,
+            format!("{up} of {of} voters are ok: one more failure stops writes"),
             "bring back the nodes that are down, or replace them: hstore-server remove NODE, then join",
         )),
         // Who is down is said by name.
@@ -193,11 +194,16 @@ fn door(facts: &Facts, node: &NodeFacts, found: &mut Vec<Finding>) {
 
 /// A node that is cut off from the majority, where there is one.
 fn leader(facts: &Facts, node: &NodeFacts, found: &mut Vec<Finding>) {
-    let is_led = facts.cluster.as_ref().is_some_and(|it| it.leader != 0);
-    let Some(status) = node.status.as_ref().filter(|_| is_led) else {
+    let Some(cluster) = &facts.cluster else {
         return;
     };
-    if status.leader == 0 {
+    // A node that is not reachable from here may still report to its peers.
+    let mut rows = cluster.members.iter();
+    let row = rows.find(|row| row.member.as_ref().is_some_and(|it| it.node_id == node.id));
+    let reported = row.is_some_and(|row| MemberHealth::of(cluster, row) == MemberHealth::NoQuorum);
+    let observed =
+        node.door == Door::Answers && node.status.as_ref().is_none_or(|it| it.leader == 0);
+    if ClusterHealth::of(cluster).has_quorum && (reported || observed) {
         let name = &node.name;
         found.push(Finding::new(
             Code::NoLeader,
@@ -304,20 +310,14 @@ fn versions(facts: &Facts, found: &mut Vec<Finding>) {
     ));
 }
 
-/// Nodes that are behind, and still are at the second look.
+/// Nodes that are far behind or do not catch up.
 fn lag(facts: &Facts, found: &mut Vec<Finding>) {
-    let (Some(first), Some(later)) = (&facts.cluster, &facts.later) else {
+    let Some(cluster) = &facts.cluster else {
         return;
     };
-    for row in first.members.iter().filter(|row| row.reachable) {
-        let again = later
-            .members
-            .iter()
-            .find(|again| again.member == row.member);
-        let behind = again.filter(|again| again.reachable);
-        let behind = behind.map_or(0, |again| again.lag.min(row.lag));
-        if behind > LAG_ENTRIES {
-            let name = nodes::name(row);
+    for row in &cluster.members {
+        if MemberHealth::of(cluster, row) == MemberHealth::Behind {
+            let (name, behind) = (nodes::name(row), row.lag);
             found.push(Finding::new(
                 Code::Lag,
                 Problem,

@@ -27,6 +27,7 @@ fn member(id: u64) -> MemberStatus {
             Role::Follower
         }
         .into(),
+        leader: 1,
         applied_index: 90,
         state_hash: 7,
         ..MemberStatus::default()
@@ -85,7 +86,6 @@ fn node(id: u64) -> NodeFacts {
 fn well() -> Facts {
     Facts {
         cluster: Some(view(1)),
-        later: Some(view(1)),
         nodes: (1..=3).map(node).collect(),
         ..Facts::default()
     }
@@ -131,7 +131,7 @@ fn lose(facts: &mut Facts, door: Door) {
         ..NodeFacts::of(&member(3))
     };
     let own = facts.nodes.iter_mut().filter_map(|node| node.view.as_mut());
-    for view in own.chain(&mut facts.cluster).chain(&mut facts.later) {
+    for view in own.chain(&mut facts.cluster) {
         view.members[2].reachable = false;
     }
 }
@@ -303,15 +303,22 @@ fn a_clock_is_judged_by_the_others_and_not_by_this_machine_alone() {
 }
 
 #[test]
-fn who_is_behind_is_named_only_when_it_stays_behind() {
-    let behind = |first, later| {
-        move |facts: &mut Facts| {
-            facts.cluster.as_mut().unwrap().members[1].lag = first;
-            facts.later.as_mut().unwrap().members[1].lag = later;
-        }
+fn a_responding_member_that_cannot_serve_is_a_problem() {
+    let with = |index: usize, change: fn(&mut MemberStatus)| {
+        move |facts: &mut Facts| change(&mut facts.cluster.as_mut().unwrap().members[index])
     };
-    means(behind(9_000, 8_000), &["problem lag n2"]);
-    means(behind(9_000, 10), &[]);
+    let behind = ["problem lag n2", "problem quorum_risk n2"];
+    means(with(1, |row| row.lag = 51), &[]);
+    means(with(1, |row| row.lag = 9_000), &behind);
+    means(with(1, |row| row.problem = "stalled".to_owned()), &behind);
+    means(
+        with(1, |row| row.leader = 0),
+        &["problem no_leader n2", "problem quorum_risk n2"],
+    );
+    means(
+        with(0, |row| row.leader = 0),
+        &["outage no_quorum n1,n2,n3"],
+    );
 }
 
 #[test]

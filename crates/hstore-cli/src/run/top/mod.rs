@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use hstore_client::Client;
+use hstore_client::health::ClusterHealth;
 use hstore_client::v1::ClusterDescription;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -18,6 +19,7 @@ use crate::args::{Format, Top};
 use crate::failure::Failure;
 use crate::render::{self, Data};
 use crate::run::Context;
+use crate::run::nodes::prefer_quorum;
 
 #[cfg(test)]
 pub(crate) use picture::Wish;
@@ -56,6 +58,7 @@ pub(super) async fn run(context: &Context, args: Top) -> Result<Data, Failure> {
     }
     // What cannot be shown is said on an ordinary screen.
     let first = context.client.describe_with_vitals().await?;
+    let first = prefer_quorum(&context.client, first).await;
     let mut picture = Picture::new();
     picture.hear(Duration::ZERO, first);
     if one {
@@ -121,17 +124,23 @@ async fn show(context: &Context, mut picture: Picture) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Hears of the cluster from one node as long as that tells, then from another.
+/// Streams views of the cluster from one node, and switches nodes when it fails or loses quorum.
 async fn listen(client: Client, news: mpsc::Sender<Heard>) {
     let mut place = 0;
-    loop {
+    'connect: loop {
         let why = match client.vitals_changes().await {
             Ok(mut changes) => loop {
                 match timeout(SILENCE, changes.next()).await {
                     Ok(Some(Ok(cluster))) => {
-                        let heard = Heard::Cluster(Box::new(cluster));
-                        if news.send(heard).await.is_err() {
+                        let has_quorum = ClusterHealth::of(&cluster).has_quorum;
+                        let cluster = prefer_quorum(&client, cluster).await;
+                        if news.send(Heard::Cluster(Box::new(cluster))).await.is_err() {
                             return;
+                        }
+                        if !has_quorum {
+                            // Also drops the views that queued up while other nodes were queried.
+                            sleep(AGAIN).await;
+                            continue 'connect;
                         }
                     }
                     Ok(Some(Err(error))) => break error.to_string(),

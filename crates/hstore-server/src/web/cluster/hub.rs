@@ -18,13 +18,10 @@ use tokio::time::{Instant, sleep};
 
 use super::now_ms;
 use super::scene::{Election, Known, Scene};
-use crate::grpc::{Lifecycle, description};
+use crate::grpc::{Lifecycle, describe};
 
 /// The pause between two looks.
 const INTERVAL: Duration = Duration::from_millis(600);
-
-/// How long the members have to say how they are.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The most listeners.
 const LISTENERS_MAX: usize = 64;
@@ -153,8 +150,7 @@ impl Hub {
 
     /// The members, asked now.
     pub(super) async fn describe(&self) -> ClusterDescription {
-        let members = self.node.cluster(Instant::now() + ANSWER_TIMEOUT).await;
-        description(self.node.status(), members, true)
+        describe(&self.node, true, None).await
     }
 
     fn note(&self, standing: &Standing) {

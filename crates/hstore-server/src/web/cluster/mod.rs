@@ -42,7 +42,7 @@ async fn status(ask: Ask) -> Result<Response<Body>, Problem> {
 async fn health(ask: Ask) -> Result<Response<Body>, Problem> {
     let health = Health::of(&ask.web.hub.describe().await);
     let mut response = page(JSON, health.json().to_string());
-    if health.level == "no_quorum" {
+    if matches!(health.level, "electing" | "no_quorum") {
         *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
     }
     Ok(response)

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hstore_client::health::{ClusterHealth, MemberHealth};
 use hstore_core::id::ClusterId;
 use hstore_proto::hstore::v1::{CallRate, ClusterDescription, MemberStatus, Role, Timing, Vitals};
 use serde_json::{Map, Value, json};
@@ -49,7 +50,7 @@ impl Scene {
     ) -> Scene {
         let rows = told.members.iter().map(|member| {
             let id = member.member.as_ref().map_or(0, |member| member.node_id);
-            (id, row(member, known))
+            (id, row(member, MemberHealth::of(told, member), known))
         });
         Scene {
             head: head(told, elections),
@@ -143,7 +144,7 @@ fn head(
     }
 }
 
-fn row(status: &MemberStatus, known: &impl Known) -> Value {
+fn row(status: &MemberStatus, health: MemberHealth, known: &impl Known) -> Value {
     let member = status.member.clone().unwrap_or_default();
     let id = member.node_id;
     let state = match status.reachable {
@@ -159,6 +160,7 @@ fn row(status: &MemberStatus, known: &impl Known) -> Value {
         "peer_address": member.peer_address,
         "voter": status.voter,
         "state": state,
+        "health": health.as_str(),
         "problem": status.problem,
         "last_contact_ms": known.heard(id).map(|ago| ago.as_millis() as u64),
         "role": up.then(|| role(status.role())),
@@ -274,14 +276,11 @@ pub(super) struct Health {
 impl Health {
     /// Judged by who answers the node that was asked.
     pub(super) fn of(told: &ClusterDescription) -> Health {
-        let voters = told.members.iter().filter(|member| member.voter);
-        let (all, up) = voters.fold((0_usize, 0_usize), |(all, up), voter| {
-            (all + 1, up + usize::from(voter.reachable))
-        });
-        let needed = all / 2 + 1;
-        if up < needed {
+        let health = ClusterHealth::of(told);
+        let (all, up, needed) = (health.voters, health.responding, health.majority());
+        if !health.has_quorum && up < needed {
             let sentence = format!(
-                "no quorum: {up} of {all} voters answer{}, {needed} are needed; nothing can be written",
+                "no quorum: {up} of {all} voters answer{}, {needed} are needed; this node cannot accept writes",
                 if up == 1 { "s" } else { "" }
             );
             return Health {
@@ -290,7 +289,7 @@ impl Health {
                 sentence,
             };
         }
-        let tolerates = up - needed;
+        let tolerates = health.tolerated_failures();
         let losses = match tolerates {
             0 => "tolerates no failure".to_owned(),
             1 => "tolerates 1 more failure".to_owned(),
@@ -301,8 +300,20 @@ impl Health {
             .iter()
             .filter(|member| !member.reachable)
             .count();
-        let (level, what) = if told.leader == 0 || !told.quorum {
-            ("electing", "electing a leader".to_owned())
+        let impaired = told.members.iter().filter_map(|row| {
+            let name = &row.member.as_ref()?.name;
+            match MemberHealth::of(told, row) {
+                MemberHealth::Behind => Some(format!("{name} is behind")),
+                MemberHealth::NoQuorum => Some(format!("{name} has no leader")),
+                _ => None,
+            }
+        });
+        let impaired: Vec<String> = impaired.collect();
+        let (level, what) = if !health.has_quorum {
+            (
+                "electing",
+                "no leader: this node cannot accept writes".to_owned(),
+            )
         } else if !told.alarms.is_empty() {
             let kinds = told.alarms.iter().map(|alarm| alarm.kind.as_str());
             let kinds: Vec<&str> = kinds.collect();
@@ -310,6 +321,8 @@ impl Health {
         } else if silent > 0 {
             let node = if silent == 1 { "node does" } else { "nodes do" };
             ("degraded", format!("{silent} {node} not answer"))
+        } else if !impaired.is_empty() {
+            ("degraded", impaired.join(", "))
         } else {
             ("healthy", "healthy".to_owned())
         };
@@ -357,6 +370,7 @@ mod tests {
             }),
             voter: true,
             reachable: *up,
+            leader: 1,
             commit_index: 7,
             vitals: Some(Vitals::default()),
             ..MemberStatus::default()
@@ -393,7 +407,7 @@ mod tests {
             (
                 &[true, false, false],
                 "no_quorum",
-                "no quorum: 1 of 3 voters answers, 2 are needed; nothing can be written",
+                "no quorum: 1 of 3 voters answers, 2 are needed; this node cannot accept writes",
             ),
             (
                 &[true, true, true, false, false],
@@ -408,6 +422,12 @@ mod tests {
         let mut electing = told(&[true, true, true]);
         electing.leader = 0;
         assert_eq!(Health::of(&electing).level, "electing");
+        let mut impaired = told(&[true; 5]);
+        (impaired.members[1].leader, impaired.members[2].lag) = (0, 5_000);
+        assert_eq!(
+            Health::of(&impaired).sentence,
+            "n2 has no leader, n3 is behind; tolerates no failure"
+        );
         let mut alarmed = told(&[true, true, true]);
         alarmed.alarms.push(Alarm {
             node_id: 2,

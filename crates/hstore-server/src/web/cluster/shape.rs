@@ -22,6 +22,7 @@ pub(super) fn row() -> Value {
         "role": {"type": ["string", "null"]},
         "term": {"type": ["integer", "null"]},
         "leader": {"type": ["integer", "null"]},
+        "health": {"enum": ["ok", "behind", "no quorum", "unreachable"]},
         "commit": {"type": ["integer", "null"]},
         "applied": {"type": ["integer", "null"]},
         "lag": {"type": ["integer", "null"]},

@@ -5,7 +5,7 @@ use hstore_core::id::NodeId;
 use hstore_node::{NodeStatus, Role, RoundTrips};
 
 use super::text::{Kind, Text};
-use crate::grpc::ETCD_VERSION;
+use crate::grpc::{ETCD_VERSION, db_sizes};
 use crate::meter::{
     FILE_SYNC, LEADER_CHANGES, LOG_SYNC, PEERS, PROPOSALS_FAILED, PeerMeter, STORE_COMMIT, Snapshot,
 };
@@ -93,15 +93,16 @@ fn write_names(status: &NodeStatus, text: &mut Text) {
 
 fn write_store(status: &NodeStatus, text: &mut Text) {
     let store = &status.store;
+    let (db_size, db_size_in_use) = db_sizes(store);
     text.gauge(
         "etcd_mvcc_db_total_size_in_bytes",
         "What is kept takes so much; the quota counts it.",
-        store.room_bytes,
+        db_size,
     );
     text.gauge(
         "etcd_mvcc_db_total_size_in_use_in_bytes",
         "What of it holds records that can be read, about.",
-        store.live_bytes,
+        db_size_in_use,
     );
     text.gauge(
         "hstore_engine_bytes",
