@@ -289,3 +289,19 @@ fn bounds(prefix: &[u8]) -> (Bytes, Bytes) {
     }
     (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"))
 }
+
+/// Sends an HTTP request such as `GET /health`, and returns the status code and the body.
+pub(crate) fn http(address: &str, request: &str, body: &str) -> (u16, String) {
+    use std::io::Write as _;
+    let mut stream = std::net::TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(super::SOON)).unwrap();
+    let length = body.len();
+    let request = format!("{request} HTTP/1.0\r\ncontent-length: {length}\r\n\r\n{body}");
+    stream.write_all(request.as_bytes()).unwrap();
+    let response = std::io::read_to_string(stream).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    (
+        head.split(' ').nth(1).unwrap().parse().unwrap(),
+        body.to_owned(),
+    )
+}

@@ -12,7 +12,7 @@ mod wait;
 mod world;
 
 pub(crate) use clients::{
-    Kv, authenticate, code_of, endpoint, maintenance, members, runtime, scan, status,
+    Kv, authenticate, code_of, endpoint, http, maintenance, members, runtime, scan, status,
 };
 pub(crate) use journal::{Journal, Writers};
 pub(crate) use memory::Peak;

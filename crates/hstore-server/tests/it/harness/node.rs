@@ -102,6 +102,11 @@ impl Node {
         self
     }
 
+    /// The process id, which is known before the node is ready.
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Where clients reach it.
     pub(crate) fn address(&self) -> String {
         self.record().client_address.clone()

@@ -7,8 +7,12 @@ use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-/// Says that a case is not run, and why.
+/// Reports a skipped case. In CI, where every tool must be present, it fails the test.
 pub(crate) fn not_run(case: &str, why: &str) {
+    assert!(
+        std::env::var_os("CI").is_none(),
+        "cannot run `{case}` in CI: {why}; run .ci/install-tools, and run the tests as root"
+    );
     eprintln!("not run: {case}: {why}");
     let Some(path) = std::env::var_os("HSTORE_NOT_RUN") else {
         return;

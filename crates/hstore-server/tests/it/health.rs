@@ -1,0 +1,231 @@
+//! Every health report agrees with the outcome of real writes.
+
+use std::time::Duration;
+
+use hstore_links::{Addresses, Harm, Proxy, between};
+use hstore_proto::etcdserverpb::kv_client::KvClient;
+use hstore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use hstore_proto::etcdserverpb::watch_client::WatchClient;
+use hstore_proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest, StatusResponse};
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+use tonic::Request;
+
+use crate::harness::{Node, SOON, World, code_of, endpoint, http, maintenance, runtime, until};
+
+#[test]
+fn an_isolated_leader_reports_no_quorum_and_tools_use_the_view_of_the_majority() {
+    let (world, runtime, mut proxy) = (World::new(), Runtime::new().unwrap(), Proxy::new());
+    let mut nodes: Vec<Node> = Vec::new();
+    for number in 1..=3 {
+        let addresses = Addresses::take(number, true).unwrap();
+        runtime
+            .block_on(async { proxy.open_doors(number, &addresses) })
+            .unwrap();
+        let flags = format!(
+            "--listen {} --peer-listen {} --advertise {}",
+            addresses.client,
+            addresses.peer,
+            addresses.peer_told.ip()
+        );
+        let flags: Vec<&str> = flags.split(' ').collect();
+        let seed = nodes.first().map(Node::address);
+        let verb = seed
+            .as_ref()
+            .map_or(vec!["start"], |seed| vec!["join", seed]);
+        let node = Node::start(&world, &format!("n{number}"), &verb, &flags);
+        proxy.origins().runs(number, node.pid());
+        nodes.push(node.ready());
+    }
+    nodes[0].settled(3);
+    let leader = until("a leader", SOON, || nodes.iter().position(Node::leads));
+    proxy
+        .links()
+        .harm(between(&[leader as u32 + 1], &[1, 2, 3]), Harm::Cut);
+    // The tools query the isolated node first.
+    nodes.swap(0, leader);
+    let hosts = nodes
+        .iter()
+        .map(Node::address)
+        .collect::<Vec<_>>()
+        .join(",");
+
+    assert_node_reports(&world, &nodes[0], false);
+    let leaders = nodes[1..]
+        .iter()
+        .filter(|node| assert_node_reports(&world, node, true));
+    assert_eq!(leaders.count(), 1);
+    let findings = assert_tools_report(&world, &hosts, &nodes[0], "degraded");
+    let isolated = json!([nodes[0].name]);
+    for code in ["no_leader", "quorum_risk"] {
+        let finding = findings.iter().find(|finding| finding["code"] == code);
+        assert_eq!(finding.expect(code)["nodes"], isolated);
+    }
+
+    proxy.links().mend_all();
+    until("doctor finds no problem", SOON, || {
+        (world.cli(&["-h", &hosts, "doctor"]).code == 0).then_some(())
+    });
+    assert_node_reports(&world, &nodes[0], true);
+}
+
+#[test]
+fn a_follower_whose_peers_were_killed_reports_no_quorum() {
+    let world = World::new();
+    let mut nodes = world.cluster(3, &[]);
+    let follower = nodes.remove(nodes.iter().position(|node| !node.leads()).unwrap());
+    // The leader dies last, so that no election starts.
+    nodes.sort_by_cached_key(Node::leads);
+    drop(nodes);
+    assert_node_reports(&world, &follower, false);
+    assert_tools_report(&world, &follower.address(), &follower, "no quorum");
+}
+
+#[test]
+fn an_empty_store_reports_a_nonzero_size() {
+    let world = World::new();
+    let node = world.start("n1", &[]);
+    let status = etcd_status(&node);
+    assert!(
+        (1..=status.db_size).contains(&status.db_size_in_use),
+        "{status:?}"
+    );
+    assert_eq!(
+        metric(&node, "etcd_mvcc_db_total_size_in_bytes"),
+        status.db_size
+    );
+    assert_eq!(
+        metric(&node, "etcd_mvcc_db_total_size_in_use_in_bytes"),
+        status.db_size_in_use
+    );
+}
+
+/// Waits until puts at `node` succeed or fail as `writable` says, and checks that everything the
+/// node reports agrees. Returns whether it is the leader.
+fn assert_node_reports(world: &World, node: &Node, writable: bool) -> bool {
+    let address = node.address();
+    let get = |path: &str| http(&address, &format!("GET {path}"), "");
+    until("puts and /health have the expected outcome", SOON, || {
+        let put = node.kv().put_within("k", "v", Duration::from_secs(3));
+        (put.is_ok() == writable && (get("/health").0 == 200) == writable).then_some(())
+    });
+    let etcd = etcd_status(node);
+    let status = parse(&world.server(&["status", &address, "--output", "json"]).ok());
+    let dashboard = parse(&get("/cluster/status").1);
+    let row = row_of(&dashboard["members"], node);
+    let mut reports = vec![
+        ("/readyz", get("/readyz").0 == 200),
+        ("/cluster/health", get("/cluster/health").0 == 200),
+        ("Status.leader", etcd.leader != 0),
+        ("Status.errors", etcd.errors.is_empty()),
+        ("has_leader", metric(node, "etcd_server_has_leader") == 1),
+        ("has_quorum", metric(node, "hstore_has_quorum") == 1),
+        ("status problems", status["problems"] == json!([])),
+        ("dashboard leader", !dashboard["leader"].is_null()),
+        ("dashboard row", row["health"] == "ok"),
+    ];
+    reports.extend(runtime().block_on(accepted_with_hasleader(&address)));
+    reports.retain(|(_, healthy)| *healthy != writable);
+    assert_eq!(reports, [], "these disagree with puts at {}", node.name);
+    assert_eq!(get("/livez").0, 200);
+    assert!(!etcd.is_learner);
+
+    let is_leader = etcd.leader == node.record().node_id;
+    assert_eq!(metric(node, "etcd_server_is_leader") == 1, is_leader);
+    assert_eq!(status["role"] == "leader", is_leader);
+    assert_eq!(row["role"] == "leader", is_leader);
+    is_leader
+}
+
+/// Checks that the tools report `state` and name `isolated`. Returns the findings of `doctor`.
+fn assert_tools_report(world: &World, hosts: &str, isolated: &Node, state: &str) -> Vec<Value> {
+    world.server(&["list", "--host", hosts]).says(state);
+    let list = parse(&world.server(&["list", "--output", "json"]).ok());
+    assert_eq!(row_of(&list["nodes"], isolated)["health"], "no quorum");
+    let [nodes, top, doctor] = ["nodes", "top", "doctor"].map(|verb| {
+        let report = parse(&world.cli(&["-h", hosts, verb, "--json"]).out);
+        assert!(
+            report["health"].as_str().unwrap().starts_with(state),
+            "{verb}: {report}"
+        );
+        report
+    });
+    for report in [nodes, top] {
+        assert_eq!(row_of(&report["nodes"], isolated)["health"], "no quorum");
+    }
+    assert_eq!(doctor["worst"] == "outage", state == "no quorum");
+    doctor["findings"].as_array().unwrap().clone()
+}
+
+/// Sends each kind of request with `hasleader`, and reports which were not rejected at once.
+async fn accepted_with_hasleader(address: &str) -> [(&'static str, bool); 5] {
+    fn request<T>(message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        request
+            .metadata_mut()
+            .insert("hasleader", "true".parse().unwrap());
+        // A request that waited for a leader would outlast the test's own deadline.
+        request.set_timeout(2 * SOON);
+        request
+    }
+    async fn accepted<T>(call: impl Future<Output = tonic::Result<T>>) -> bool {
+        let result = tokio::time::timeout(SOON, call)
+            .await
+            .expect("a request with hasleader does not wait");
+        result
+            .inspect_err(|status| assert_eq!(code_of(status).1, "no_quorum"))
+            .is_ok()
+    }
+    let channel = endpoint(address).connect().await.unwrap();
+    let mut kv = KvClient::new(channel.clone());
+    let (mut watches, mut maintenance) = (
+        WatchClient::new(channel.clone()),
+        MaintenanceClient::new(channel),
+    );
+    let put = |bytes| {
+        request(PutRequest {
+            key: "k".into(),
+            value: vec![0; bytes].into(),
+            ..PutRequest::default()
+        })
+    };
+    let range = request(RangeRequest {
+        key: "k".into(),
+        serializable: true,
+        ..RangeRequest::default()
+    });
+    let watch = watches.watch(request(tokio_stream::pending()));
+    let status = maintenance.status(request(StatusRequest {}));
+    [
+        ("small put", accepted(kv.put(put(1))).await),
+        // A body of several frames bypasses the fast path.
+        ("large put", accepted(kv.put(put(100_000))).await),
+        ("serializable range", accepted(kv.range(range)).await),
+        ("watch", accepted(watch).await),
+        ("Status", accepted(status).await),
+    ]
+}
+
+fn etcd_status(node: &Node) -> StatusResponse {
+    maintenance(&node.address(), async |mut client| {
+        client.status(StatusRequest {}).await
+    })
+    .unwrap()
+}
+
+fn metric(node: &Node, name: &str) -> i64 {
+    let (_, page) = http(&node.address(), "GET /metrics", "");
+    let value = page
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.expect(name).parse().unwrap()
+}
+
+fn row_of<'a>(rows: &'a Value, node: &Node) -> &'a Value {
+    let mut rows = rows.as_array().unwrap().iter();
+    rows.find(|row| row["name"] == node.name).unwrap()
+}
+
+fn parse(text: &str) -> Value {
+    serde_json::from_str(text).expect(text)
+}

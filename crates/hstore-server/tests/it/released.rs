@@ -1,0 +1,100 @@
+//! Data written by released versions opens with nothing missing.
+//!
+//! `tests/released/7bff71c.tar.xz` was written by that commit and must not be regenerated. It holds
+//! a one-node cluster as a `stopped` and a `killed` data directory and as `backup.snap`, and the
+//! expected `export.jsonl`. Its recorded addresses are on loopback, and the harness overrides them.
+
+use serde_json::{Value, json};
+
+use crate::harness::{Node, World, server_binary};
+
+const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/7bff71c.tar.xz");
+
+#[test]
+fn a_cleanly_stopped_data_directory_opens() {
+    assert_complete(&unpack(), "stopped");
+}
+
+#[test]
+fn the_data_directory_of_a_killed_node_opens() {
+    assert_complete(&unpack(), "killed");
+}
+
+#[test]
+fn a_backup_restores() {
+    let world = unpack();
+    world
+        .server(&[
+            "restore",
+            "backup.snap",
+            "--data",
+            "restored",
+            "--name",
+            "n0",
+        ])
+        .ok();
+    assert_complete(&world, "restored");
+}
+
+fn unpack() -> World {
+    let world = World::new();
+    world
+        .finish(
+            world
+                .command("tar")
+                .args(["--no-same-owner", "-xf", ARCHIVE]),
+        )
+        .ok();
+    for directory in ["stopped", "killed"] {
+        let path = world.path(directory).join("settings.toml");
+        let record: toml::Table = std::fs::read_to_string(path).unwrap().parse().unwrap();
+        for key in ["client_address", "peer_address"] {
+            assert!(record[key].as_str().unwrap().starts_with("127.0.0.1:"));
+        }
+    }
+    world
+}
+
+fn assert_complete(world: &World, directory: &str) {
+    let (command, data) = (world.command(server_binary()), world.path(directory));
+    let node = Node::start_with(world, "n0", command, &data, &["start"], &[]).ready();
+    let run = |line: &str| {
+        let line = format!("-h {} {line}", node.address());
+        world.cli(&line.split(' ').collect::<Vec<_>>())
+    };
+    let query = |line: &str| -> Value {
+        let output = run(&format!("--user root:pw --json {line}")).ok();
+        serde_json::from_str(&output).unwrap()
+    };
+
+    run("get k").failed(6, "user_empty");
+    assert_eq!(query("user show root")["roles"], json!(["root"]));
+
+    let expected = std::fs::read_to_string(world.path("export.jsonl")).unwrap();
+    let export = run("--user root:pw export").ok();
+    assert!(export.lines().eq(expected.lines()), "the export differs");
+
+    let history = |key: &str, field: &str| -> Value {
+        let response = query(&format!("history {key}"));
+        let records = response["records"].as_array().unwrap().iter();
+        records
+            .map(|record| json!([record["mod_revision"], record[field]]))
+            .collect()
+    };
+    assert_eq!(
+        history("versioned", "value"),
+        json!([[20, "second"], [19, "first"]])
+    );
+    assert_eq!(
+        history("app/é7", "deleted"),
+        json!([[21, true], [3, false]])
+    );
+
+    let lease = query("lease show 3617deb42fd5dea6");
+    assert_eq!(lease["keys"], json!([{"key": "leased"}]));
+    assert_eq!(lease["ttl"], 32_400_000);
+
+    let setting = json!({"key": "cache-bytes", "origin": "cluster", "value": "32MiB"});
+    assert_eq!(query("config get cache-bytes"), setting);
+    assert_eq!(query("set after upgrade")["revision"], 24);
+}
