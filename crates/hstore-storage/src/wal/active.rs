@@ -52,6 +52,8 @@ pub(super) struct Active {
     pub(super) checksum: u32,
     /// Records that are not in the file yet.
     pub(super) buffer: Vec<u8>,
+    /// Whether the file has a close record at `written` that no later record replaces.
+    pub(super) has_seal: bool,
 }
 
 /// What to begin a segment with.
@@ -123,6 +125,7 @@ impl Active {
             ahead,
             checksum: beginning.previous,
             buffer: encode_preamble(mark.sequence()).to_vec(),
+            has_seal: false,
         };
         active.push(Kind::Head, None, &head)?;
         active.sync()?;
@@ -146,6 +149,7 @@ impl Active {
         id: Option<LogId>,
         payload: &[u8],
     ) -> Result<Place, WalError> {
+        self.has_seal = false;
         let offset = self.end();
         let header = Header {
             kind,
@@ -177,6 +181,19 @@ impl Active {
             .map_err(|error| WalError::io("sync", &self.path, error))?;
         self.synced = self.written;
         Ok(true)
+    }
+
+    /// Writes a close record after the synced records, without syncing it or advancing the end.
+    /// The next record overwrites it.
+    pub(super) fn write_seal(&mut self) -> Result<(), WalError> {
+        debug_assert_eq!(self.end(), self.synced);
+        let checksum = self.checksum;
+        self.push(Kind::Close, None, &[])?;
+        let write = self.file.write_at(self.written.into(), &self.buffer);
+        self.buffer.clear();
+        self.checksum = checksum;
+        self.has_seal = true;
+        write.map_err(|error| WalError::io("write", &self.path, error))
     }
 
     fn flush(&mut self) -> Result<(), WalError> {

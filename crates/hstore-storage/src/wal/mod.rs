@@ -29,6 +29,7 @@ mod record;
 mod recovery;
 mod replay;
 mod scan;
+mod torn;
 mod writer;
 
 use bytes::Bytes;

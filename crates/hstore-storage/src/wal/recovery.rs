@@ -33,6 +33,7 @@ use super::{
     record::Kind,
     replay::{Replay, first_segment_of_purge},
     scan::{Scan, Segment},
+    torn,
     writer::SPARES_MAX,
 };
 use crate::disk::{Disk, File, OpenMode};
@@ -105,7 +106,16 @@ pub(super) fn open(
     folder.clean(needed, &options)?;
     let (path, file) = folder.open(newest.sequence)?;
     let Scan { synced, end, .. } = newest.scan;
-    settle(file.as_ref(), &path, synced..end, newest.tail_end)?;
+    let segment = Segment {
+        file: &file,
+        path: &path,
+        sequence: newest.sequence,
+    };
+    let torn_end = newest
+        .tail_end
+        .max(segment.broken_record_end(&newest.scan)?);
+    torn::preserve(disk.as_ref(), dir, &segment, end..torn_end)?;
+    settle(file.as_ref(), &path, synced..end, torn_end)?;
     disk.sync_dir(dir).map_err(|error| failed("sync", error))?;
     let len = file
         .len()
@@ -126,6 +136,7 @@ pub(super) fn open(
         ahead: end,
         checksum,
         buffer: Vec::new(),
+        has_seal: false,
     };
     let state = LogState {
         purged: recovered.purged,

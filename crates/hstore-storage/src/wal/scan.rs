@@ -143,6 +143,20 @@ impl Segment<'_> {
         self.find_beyond(end, marks)
     }
 
+    /// Returns the end of the record that follows `scan`, if its header is recognizable despite
+    /// damage: it names this segment or the preceding checksum. Returns `scan.end` otherwise.
+    pub(super) fn broken_record_end(&self, scan: &Scan) -> Result<u32, WalError> {
+        const LENGTH_AT: usize = 4;
+        const PREVIOUS_AT: usize = 24;
+        let mut window = Window::new(self)?;
+        let header = window.get(scan.end, HEADER_BYTES)?.unwrap_or_default();
+        let is_record = u64_at(header, SEGMENT_AT as usize) == Some(scan.mark.0)
+            || u32_at(header, PREVIOUS_AT) == Some(scan.checksum);
+        let length = u32_at(header, LENGTH_AT).filter(|_| is_record);
+        let bytes = length.map_or(0, |length| record_bytes(length.min(WINDOW_BYTES)));
+        Ok(scan.end.saturating_add(bytes).min(window.len))
+    }
+
     fn find_beyond(&self, end: u32, marks: Marks) -> Result<Beyond, WalError> {
         let mut window = Window::new(self)?;
         let mut beyond = Beyond {

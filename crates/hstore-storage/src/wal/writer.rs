@@ -174,6 +174,15 @@ impl Wal {
         self.remember_failure(synced)
     }
 
+    /// Syncs, then records that the sync completed, so that recovery reports damage to the last
+    /// batch instead of cutting it as a torn write. The record itself is not synced: it survives a
+    /// process crash at once, and a power loss after the kernel has written it back.
+    pub fn sync_and_seal(&mut self) -> Result<(), WalError> {
+        self.sync()?;
+        let sealed = self.make_room(0).and_then(|()| self.active.write_seal());
+        self.remember_failure(sealed)
+    }
+
     /// Syncs and marks the end, so that the next open goes on in the same segment.
     pub fn close(mut self) -> Result<(), WalError> {
         self.check()?;
@@ -298,6 +307,10 @@ impl Wal {
 
     /// Begins the next segment, with room for a record of this payload.
     pub(super) fn roll(&mut self, payload: usize) -> Result<(), WalError> {
+        if self.active.has_seal {
+            // Nothing will overwrite the seal, so the next segment must chain from it.
+            self.active.push(Kind::Close, None, &[])?;
+        }
         self.sync_active()?;
         let sequence = self.active.mark.sequence() + 1;
         let head = Head {

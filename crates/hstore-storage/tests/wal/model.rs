@@ -233,6 +233,7 @@ impl Driver {
             Op::Sync => {
                 self.wal.sync()?;
                 self.settled();
+                self.wal.sync_and_seal()?;
                 Ok(())
             }
         }
