@@ -23,3 +23,4 @@ pub mod record;
 pub mod settings;
 mod spans;
 pub mod testing;
+pub mod version;

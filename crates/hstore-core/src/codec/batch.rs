@@ -4,6 +4,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
 
 use super::{DecodeError, frame, plain};
+use crate::command::Command;
 use crate::id::LeaseTime;
 
 /// Written by versions that knew no leases: without a time.
@@ -56,14 +57,49 @@ impl<B: AsRef<[u8]>> Batch<B> {
     }
 }
 
+/// The properties of a batch that a node needs to know before it applies it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BatchSummary {
+    /// A command may touch any number of keys.
+    pub is_broad: bool,
+    /// A command changes users or roles, or enables or disables authentication.
+    pub changes_auth: bool,
+    /// The batch or one of its commands was written by a newer release.
+    pub needs_newer_version: bool,
+}
+
+impl BatchSummary {
+    /// Summarizes an encoded batch.
+    pub fn of(bytes: Bytes) -> BatchSummary {
+        match Batch::decode(bytes) {
+            Ok(batch) => batch.summary(),
+            Err(error) => BatchSummary {
+                needs_newer_version: error.needs_newer_version(),
+                ..BatchSummary::default()
+            },
+        }
+    }
+}
+
 impl Batch {
     /// Whether a command in it may touch any number of keys.
     pub fn is_broad(&self) -> bool {
-        let mut others = self.proposals.iter().filter(|bytes| !plain::is_put(bytes));
-        others.any(|bytes| {
-            let proposal = super::decode_proposal(bytes.clone());
-            proposal.is_ok_and(|proposal| proposal.command.is_broad())
-        })
+        self.summary().is_broad
+    }
+
+    fn summary(&self) -> BatchSummary {
+        let mut summary = BatchSummary::default();
+        for bytes in self.proposals.iter().filter(|bytes| !plain::is_put(bytes)) {
+            match super::decode_proposal(bytes.clone()) {
+                Ok(proposal) => {
+                    summary.is_broad |= proposal.command.is_broad();
+                    summary.changes_auth |= matches!(proposal.command, Command::Auth(_));
+                }
+                Err(error) => summary.needs_newer_version |= error.needs_newer_version(),
+            }
+        }
+        summary
     }
 
     /// Decodes a batch; the proposals are slices of `bytes`.

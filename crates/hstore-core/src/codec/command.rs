@@ -23,9 +23,7 @@ impl TryFrom<wire::Proposal> for Proposal {
     type Error = DecodeError;
 
     fn try_from(proposal: wire::Proposal) -> Result<Self, DecodeError> {
-        let command = proposal
-            .command
-            .ok_or(DecodeError::Malformed("no command"))?;
+        let command = proposal.command.ok_or(DecodeError::UNKNOWN_COMMAND)?;
         Ok(Proposal {
             request: proposal.request.map(RequestId::from),
             author: wire::Author::read(proposal.author)?,

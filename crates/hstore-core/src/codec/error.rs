@@ -18,3 +18,13 @@ pub enum DecodeError {
     #[error("the bytes are not a valid message: {0}")]
     Malformed(&'static str),
 }
+
+impl DecodeError {
+    /// Protobuf skips unknown fields, so a proposal with a newer command appears to have none.
+    pub(crate) const UNKNOWN_COMMAND: DecodeError = DecodeError::Malformed("no command");
+
+    /// Returns whether a newer release may be able to decode the bytes.
+    pub fn needs_newer_version(&self) -> bool {
+        matches!(self, DecodeError::TooNew { .. }) || *self == DecodeError::UNKNOWN_COMMAND
+    }
+}

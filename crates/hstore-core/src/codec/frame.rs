@@ -8,27 +8,38 @@ use super::{DecodeError, VERSION};
 
 /// Encodes a message in one allocation of the right size.
 pub(crate) fn encode<M: Message>(message: &M) -> Bytes {
+    encode_as(VERSION, message)
+}
+
+/// Encodes a message with the given version byte.
+pub(crate) fn encode_as<M: Message>(version: u8, message: &M) -> Bytes {
     let len = message.encoded_len();
     let mut buffer = BytesMut::with_capacity(1 + encoded_len_varint(len as u64) + len);
-    buffer.put_u8(VERSION);
+    buffer.put_u8(version);
     encode_varint(len as u64, &mut buffer);
     message.encode_raw(&mut buffer);
     buffer.freeze()
 }
 
 /// Decodes a message that fills `bytes` to the end.
-pub(crate) fn decode<M: Message + Default>(mut bytes: Bytes) -> Result<M, DecodeError> {
-    version(&mut bytes)?;
+pub(crate) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, DecodeError> {
+    decode_up_to(bytes, VERSION).map(|(_version, message)| message)
+}
+
+/// Decodes a message whose version byte is at most `known`, and returns that byte with it.
+#[inline]
+pub(crate) fn decode_up_to<M: Message + Default>(
+    mut bytes: Bytes,
+    known: u8,
+) -> Result<(u8, M), DecodeError> {
+    let version = version_up_to(&mut bytes, known)?;
     let len = length(&mut bytes)?;
     if bytes.remaining() > len {
         return Err(DecodeError::Malformed("bytes behind the message"));
     }
-    M::decode(bytes).map_err(|_| DecodeError::Malformed("no protobuf message of this format"))
-}
-
-/// Takes the version byte of a format that is at its first version.
-fn version(bytes: &mut Bytes) -> Result<(), DecodeError> {
-    version_up_to(bytes, VERSION).map(|_first| ())
+    M::decode(bytes)
+        .map(|message| (version, message))
+        .map_err(|_| DecodeError::Malformed("no protobuf message of this format"))
 }
 
 /// Takes the version byte of a format whose newest version is `known`.

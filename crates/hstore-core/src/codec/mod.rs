@@ -18,7 +18,7 @@ use crate::outcome::Outcome;
 use crate::range::{Range, RangeResult};
 use crate::record::Record;
 
-pub use batch::Batch;
+pub use batch::{Batch, BatchSummary};
 pub use error::DecodeError;
 pub use version::is_later_version;
 
@@ -36,7 +36,7 @@ mod settings;
 mod version;
 pub(crate) mod wire;
 
-/// The newest version of each format but the batch; they are at their first.
+/// The newest version of each format but the batch and the machine state; they are at their first.
 const VERSION: u8 = 1;
 
 /// Encodes a proposal, once, at the door; the same bytes travel, are logged and are applied.

@@ -22,6 +22,7 @@ use crate::id::{LeaseTime, LogIndex, NodeId, Revision};
 use crate::outcome::{LeaseReply, LeaseState, Outcome, Refusal, Reply};
 use crate::planted::{self, Bug};
 use crate::settings::Settings;
+use crate::version::ClusterVersion;
 
 use ages::Ages;
 use alarms::Alarms;
@@ -79,6 +80,7 @@ pub struct Machine {
     nodes: Nodes,
     sessions: Sessions,
     settings: Arc<Settings>,
+    cluster_version: ClusterVersion,
     /// Counts the changes of what [`Notices`] say; no part of the state.
     noticed: u64,
 }
@@ -109,6 +111,7 @@ impl Default for Machine {
             nodes: Nodes::default(),
             sessions: Sessions::default(),
             settings: Arc::default(),
+            cluster_version: ClusterVersion::INITIAL,
             noticed: 0,
         }
     }
@@ -138,6 +141,16 @@ impl Machine {
     /// What is set for the cluster and its nodes; another one after every change.
     pub fn settings(&self) -> &Arc<Settings> {
         &self.settings
+    }
+
+    /// Returns the cluster version.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.cluster_version
+    }
+
+    /// Raises the cluster version. A lower version is ignored.
+    pub fn raise_cluster_version(&mut self, version: ClusterVersion) {
+        self.cluster_version = self.cluster_version.max(version);
     }
 
     /// The clock of the leases: the newest time that an entry was stamped with.

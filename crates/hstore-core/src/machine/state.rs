@@ -18,6 +18,7 @@ use crate::codec::{DecodeError, frame, wire};
 use crate::id::{Incarnation, LeaseTime, LogIndex, NodeId, Revision};
 use crate::outcome::LeaseState;
 use crate::planted::{self, Bug};
+use crate::version::ClusterVersion;
 
 /// No machine is larger than this when it is encoded: the kept outcomes, all sessions, all leases,
 /// all allocated ids, all users and roles, all settings together.
@@ -27,51 +28,60 @@ pub(super) fn encode(machine: &Machine) -> Bytes {
     let nodes = machine.nodes.by_incarnation.iter();
     let sessions = machine.sessions.by_client.iter();
     let leases = machine.leases.by_id.iter();
-    frame::encode(&wire::State {
-        revision: machine.revision.0,
-        compacted: machine.compacted.0,
-        hash: machine.hash.value(),
-        last_node: machine.nodes.last.0,
-        nodes: nodes
-            .map(|(incarnation, node)| wire::AllocatedNode {
-                node: node.0,
-                incarnation: incarnation.0,
-            })
-            .collect(),
-        evicted_up_to: machine.sessions.evicted_up_to.map(|index| index.0),
-        sessions: sessions
-            .filter(|_| !planted::is(Bug::SessionsLostInSnapshot))
-            .map(|(client, session)| session_to_wire(*client, session))
-            .collect(),
-        lease_clock: machine.leases.now.0,
-        leases: leases
-            .filter(|_| !planted::is(Bug::LeasesLostInSnapshot))
-            .map(|(lease, state)| wire::Lease {
-                id: *lease,
-                ttl: state.ttl,
-                ends: state.ends.0,
-            })
-            .collect(),
-        alarms: machine
-            .alarms
-            .all()
-            .filter(|_| !planted::is(Bug::AlarmsLostInSnapshot))
-            .map(wire::Alarm::from)
-            .collect(),
-        marks: machine.ages.marks.iter().map(mark_to_wire).collect(),
-        reserved: machine.nodes.reserved.iter().map(kept_to_wire).collect(),
-        learners: machine.nodes.learners.iter().map(|node| node.0).collect(),
-        auth: if planted::is(Bug::UsersLostInSnapshot) {
-            wire::Auth::of(&Auth::default())
-        } else {
-            wire::Auth::of(&machine.auth)
+    // The format version is the cluster version, so a release that would ignore newer fields
+    // refuses the whole state.
+    frame::encode_as(
+        format_of(machine.cluster_version),
+        &wire::State {
+            revision: machine.revision.0,
+            compacted: machine.compacted.0,
+            hash: machine.hash.value(),
+            last_node: machine.nodes.last.0,
+            nodes: nodes
+                .map(|(incarnation, node)| wire::AllocatedNode {
+                    node: node.0,
+                    incarnation: incarnation.0,
+                })
+                .collect(),
+            evicted_up_to: machine.sessions.evicted_up_to.map(|index| index.0),
+            sessions: sessions
+                .filter(|_| !planted::is(Bug::SessionsLostInSnapshot))
+                .map(|(client, session)| session_to_wire(*client, session))
+                .collect(),
+            lease_clock: machine.leases.now.0,
+            leases: leases
+                .filter(|_| !planted::is(Bug::LeasesLostInSnapshot))
+                .map(|(lease, state)| wire::Lease {
+                    id: *lease,
+                    ttl: state.ttl,
+                    ends: state.ends.0,
+                })
+                .collect(),
+            alarms: machine
+                .alarms
+                .all()
+                .filter(|_| !planted::is(Bug::AlarmsLostInSnapshot))
+                .map(wire::Alarm::from)
+                .collect(),
+            marks: machine.ages.marks.iter().map(mark_to_wire).collect(),
+            reserved: machine.nodes.reserved.iter().map(kept_to_wire).collect(),
+            learners: machine.nodes.learners.iter().map(|node| node.0).collect(),
+            auth: if planted::is(Bug::UsersLostInSnapshot) {
+                wire::Auth::of(&Auth::default())
+            } else {
+                wire::Auth::of(&machine.auth)
+            },
+            settings: if planted::is(Bug::SettingsLostInSnapshot) {
+                None
+            } else {
+                wire::Settings::of(&machine.settings)
+            },
         },
-        settings: if planted::is(Bug::SettingsLostInSnapshot) {
-            None
-        } else {
-            wire::Settings::of(&machine.settings)
-        },
-    })
+    )
+}
+
+fn format_of(version: ClusterVersion) -> u8 {
+    u8::try_from(version.0).unwrap_or(u8::MAX)
 }
 
 fn mark_to_wire(mark: &Mark) -> wire::Mark {
@@ -106,7 +116,8 @@ fn session_to_wire(client: u64, session: &Session) -> wire::Session {
 }
 
 pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
-    let state = frame::decode::<wire::State>(bytes)?;
+    let (format, state) =
+        frame::decode_up_to::<wire::State>(bytes, format_of(ClusterVersion::SUPPORTED))?;
     let (revision, compacted) = (Revision(state.revision), Revision(state.compacted));
     if revision < Revision::EMPTY || compacted < Revision(0) || compacted > revision {
         return Err(DecodeError::Malformed("impossible revisions"));
@@ -136,6 +147,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
         nodes: with_expected(nodes, state.reserved, state.learners)?,
         sessions,
         settings: Arc::new(wire::Settings::read(state.settings)?),
+        cluster_version: ClusterVersion(format.into()),
         noticed: 0,
     })
 }

@@ -17,6 +17,7 @@ use hstore_core::machine::{Machine, View};
 use hstore_core::outcome::Outcome;
 use hstore_core::planted::{self, Bug};
 use hstore_core::record::{Meta, Record};
+use hstore_core::version::ClusterVersion;
 
 use super::{ApplyItem, NO_PANIC, Store, StoreFault};
 use crate::slab::Slab;
@@ -30,6 +31,27 @@ impl Store {
         self.check_order(id)?;
         let applied = self.apply_next(&mut machine, id, item);
         self.keep_failure(applied)
+    }
+
+    /// Applies a log entry that raises the cluster version.
+    pub fn apply_cluster_version(
+        &self,
+        id: LogId,
+        version: ClusterVersion,
+    ) -> Result<(), StoreFault> {
+        self.check()?;
+        let mut machine = self.lock_machine();
+        self.check_order(id)?;
+        machine.raise_cluster_version(version);
+        let mut shared = self.write();
+        shared.applied = Some(id);
+        shared.cluster_version = machine.cluster_version();
+        Ok(())
+    }
+
+    /// Returns the cluster version as of the last applied entry.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.read().cluster_version
     }
 
     fn check_order(&self, id: LogId) -> Result<(), StoreFault> {

@@ -84,7 +84,13 @@ impl State {
         let message = StateMessage::decode(unseal(bytes)?).map_err(|_| BookError::Damaged)?;
         let damaged = |_| BookError::Damaged;
         let applied = message.applied.map(codec::decode_log_id).transpose();
-        let machine = Machine::decode_state(message.machine).map_err(damaged)?;
+        let machine = Machine::decode_state(message.machine).map_err(|error| {
+            if error.needs_newer_version() {
+                BookError::TooNew
+            } else {
+                BookError::Damaged
+            }
+        })?;
         if machine.revision().0 != message.revision {
             return Err(BookError::Damaged);
         }

@@ -55,6 +55,7 @@ use hstore_core::membership::Membership;
 use hstore_core::outcome::LeaseState;
 use hstore_core::record::Position;
 use hstore_core::settings::Settings;
+use hstore_core::version::ClusterVersion;
 
 use crate::cache::Cache;
 use crate::engine::{Engine, EngineNumber};
@@ -100,6 +101,7 @@ pub struct Store {
     setup: StoreSetup,
     cache: Cache,
     recent_hits: AtomicU64,
+    was_closed_cleanly: bool,
     /// How many leases there were when they were counted last.
     leases: AtomicU64,
     /// Set when somebody wants waste gone that is too little to be minded otherwise.
@@ -159,6 +161,7 @@ struct Shared {
     /// What a node must know of the state, as of `applied`, and the machine's number of it.
     notices: Arc<Notices>,
     noticed: u64,
+    cluster_version: ClusterVersion,
     /// The compaction up to which the index was swept, or is being swept.
     swept: Revision,
     /// The compaction whose waste is gone, as far as it pays.
@@ -345,6 +348,21 @@ impl Store {
 
     /// Flushes, syncs the engine and marks it clean. Every later call that needs the engine fails.
     pub fn close(&self) -> Result<(), StoreFault> {
+        self.close_as(true)
+    }
+
+    /// Closes a store that has not caught up since a crash. The next open treats it as crashed.
+    pub fn close_unrecovered(&self) -> Result<(), StoreFault> {
+        self.close_as(false)
+    }
+
+    /// Returns whether the store was opened with exactly the state that [`Store::close`] left.
+    /// Otherwise it may be behind the state that the previous process served.
+    pub fn was_closed_cleanly(&self) -> bool {
+        self.was_closed_cleanly
+    }
+
+    fn close_as(&self, is_current: bool) -> Result<(), StoreFault> {
         self.flush()?;
         let _writer = self.lock_writer();
         let machine = self.lock_machine();
@@ -360,7 +378,7 @@ impl Store {
         drop(machine);
         let InUse { number, engine } = in_use.ok_or(StoreFault::Closed)?;
         let is_synced = self.setup.engines.close(number, engine)?;
-        if clean.is_some() && is_synced {
+        if clean.is_some() && is_synced && is_current {
             self.save_marker(number, clean)?;
         }
         Ok(())

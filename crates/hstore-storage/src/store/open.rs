@@ -40,6 +40,7 @@ pub(super) struct Content {
     pub(super) in_use: InUse,
     pub(super) catalogue: Catalogue,
     pub(super) state: State,
+    was_closed_cleanly: bool,
 }
 
 impl Store {
@@ -75,6 +76,7 @@ impl Store {
             cache: Cache::new(setup.options.cache_bytes),
             setup,
             recent_hits: AtomicU64::new(0),
+            was_closed_cleanly: content.was_closed_cleanly,
             leases: AtomicU64::new(machine.leases().count() as u64),
             tidying: AtomicBool::new(false),
             failed: AtomicBool::new(false),
@@ -94,6 +96,7 @@ impl Shared {
             in_use,
             catalogue: Catalogue { index, directory },
             state,
+            ..
         } = content;
         Shared {
             index,
@@ -111,6 +114,7 @@ impl Shared {
             settings: Arc::clone(state.machine.settings()),
             notices: Arc::new(state.machine.notices()),
             noticed: state.machine.noticed(),
+            cluster_version: state.machine.cluster_version(),
             // Loading leaves out what compaction allows to go.
             swept: state.machine.compacted(),
             reclaimed: state.machine.compacted(),
@@ -150,6 +154,7 @@ fn reuse(setup: &StoreSetup) -> Result<Result<Content, RebuildReason>, StoreErro
         in_use,
         catalogue: loaded.catalogue,
         state: loaded.state,
+        was_closed_cleanly: clean.is_some(),
     }))
 }
 
@@ -289,6 +294,7 @@ pub(super) fn build(setup: &StoreSetup, snapshot: Option<&Path>) -> Result<Conte
             in_use: InUse { number, engine },
             catalogue,
             state,
+            was_closed_cleanly: false,
         }),
         Err(error) => {
             drop(engine);

@@ -1,0 +1,25 @@
+//! The cluster version: the feature level that every member supports.
+//!
+//! It is replicated state and never decreases. A release that adds a command, or changes the result
+//! of one, raises [`ClusterVersion::SUPPORTED`] and uses the feature only from that version on.
+
+use std::fmt;
+
+/// A feature level of the replicated state machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClusterVersion(pub u32);
+
+impl ClusterVersion {
+    /// The version of a cluster, or of a peer, that does not state one.
+    pub const INITIAL: ClusterVersion = ClusterVersion(1);
+
+    /// The highest version that this build supports. From version 2 on, every member stops at a
+    /// committed command that it does not know.
+    pub const SUPPORTED: ClusterVersion = ClusterVersion(2);
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
