@@ -91,6 +91,7 @@ impl Node {
     /// when the state is written down and can be read.
     pub async fn backup(&self, deadline: Instant) -> Result<Backup, NodeError> {
         self.check_working()?;
+        self.recovered(deadline).await?;
         let backups = &self.inner.backups;
         let Ok(place) = Arc::clone(&backups.places).try_acquire_owned() else {
             return Err(NodeError::Overloaded);

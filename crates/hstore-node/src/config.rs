@@ -45,9 +45,9 @@ pub struct NodeConfig {
     pub version: String,
     /// How often a leader shows that it is alive.
     pub heartbeat: Duration,
-    /// The shortest silence after which a follower calls an election.
+    /// The election timeout. A leader and its followers give up on each other after twice this time.
     pub election_min: Duration,
-    /// The longest silence after which a follower calls an election.
+    /// Extends that time if it is more than twice `election_min`.
     pub election_max: Duration,
     /// How many bytes the cache of values holds.
     pub cache_bytes: u64,

@@ -2,7 +2,7 @@
 
 use hstore_core::auth::AuthRefusal;
 use hstore_core::error::ErrorCode;
-use hstore_core::id::{ClusterId, NodeId};
+use hstore_core::id::{ClusterId, LogIndex, NodeId};
 
 /// Why the node gave no answer. What the state machine refuses is not an error but an outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -142,6 +142,21 @@ impl StopReason {
             StopReason::Internal(_) => ErrorCode::Internal,
         }
     }
+}
+
+/// A cause for stopping that the program around the node must act on. It refines [`StopReason`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Halt {
+    /// Another process runs as this member, at the given peer address.
+    #[error("this member is already running at {0}; the data directory is a copy")]
+    Duplicate(String),
+    /// The committed entry at this index is not understood.
+    #[error("log entry {0} needs a newer version of hstore")]
+    Outdated(LogIndex),
+    /// The node has a new id and must be started again to use it.
+    #[error("restarting as member {0}")]
+    Replaced(NodeId),
 }
 
 /// Why an incoming connection was refused. The server answers with the code and the text.

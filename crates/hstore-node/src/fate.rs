@@ -3,17 +3,18 @@
 //! Invariant: once a reason is set it never changes, and no answer leaves the node after it.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use hstore_core::error::ErrorCode;
 use tokio::sync::watch;
 
-use crate::error::StopReason;
+use crate::error::{Halt, StopReason};
 
 /// The one place where a node's end is decided.
 #[derive(Clone, Debug)]
 pub(crate) struct Fate {
     reason: Arc<watch::Sender<Option<StopReason>>>,
+    halt: Arc<OnceLock<Halt>>,
 }
 
 impl Fate {
@@ -21,6 +22,7 @@ impl Fate {
     pub(crate) fn new() -> Fate {
         Fate {
             reason: Arc::new(watch::Sender::new(None)),
+            halt: Arc::default(),
         }
     }
 
@@ -37,6 +39,26 @@ impl Fate {
             *present = Some(reason);
             true
         });
+    }
+
+    /// Stops the node for a cause that the program around it must act on.
+    pub(crate) fn halt(&self, halt: Halt) {
+        self.reason.send_if_modified(|present| {
+            if present.is_some() {
+                return false;
+            }
+            tracing::warn!("stopping: {halt}");
+            *present = Some(match self.halt.get_or_init(|| halt) {
+                Halt::Duplicate(_) | Halt::Replaced(_) => StopReason::Requested,
+                halt @ Halt::Outdated(_) => StopReason::Internal(halt.to_string()),
+            });
+            true
+        });
+    }
+
+    /// Returns the cause given to [`Fate::halt`], if that stopped the node.
+    pub(crate) fn halted(&self) -> Option<Halt> {
+        self.halt.get().cloned()
     }
 
     /// Why the node ended, if it has.

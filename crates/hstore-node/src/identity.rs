@@ -18,6 +18,9 @@ const FILE: &str = "identity";
 const UNFINISHED: &str = "identity.tmp";
 /// The byte that the file begins with.
 const VERSION: u8 = 1;
+/// The same layout, written once the cluster version is 2 or higher. Releases that predate cluster
+/// versions refuse it before they touch the log.
+const VERSION_UPGRADED: u8 = 2;
 /// More than any identity takes; a longer file is damaged.
 const BYTES_MAX: u64 = 64 * 1024;
 
@@ -119,10 +122,25 @@ impl Identity {
     /// Writes the identity into a data folder, which is made if it is not there. When it returns
     /// the identity survives a power loss; before, the folder has the old one or none.
     pub fn write(&self, disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityError> {
+        self.write_as(VERSION, disk, data_dir)
+    }
+
+    /// Rewrites the identity in the format that releases without cluster versions refuse.
+    pub(crate) fn upgrade(&self, disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityError> {
+        let mut version = [0];
+        disk.open(&data_dir.join(FILE), OpenMode::Read)?
+            .read_exact_at(0, &mut version)?;
+        if version == [VERSION_UPGRADED] {
+            return Ok(());
+        }
+        self.write_as(VERSION_UPGRADED, disk, data_dir)
+    }
+
+    fn write_as(&self, version: u8, disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityError> {
         disk.create_dir_all(data_dir)?;
         let unfinished = data_dir.join(UNFINISHED);
         let file = disk.open(&unfinished, OpenMode::Create)?;
-        let bytes = self.encode();
+        let bytes = self.encode(version);
         file.set_len(0)?;
         file.write_at(0, &bytes)?;
         file.sync_data()?;
@@ -131,7 +149,7 @@ impl Identity {
         Ok(())
     }
 
-    fn encode(&self) -> Vec<u8> {
+    fn encode(&self, version: u8) -> Vec<u8> {
         let wire = IdentityWire {
             cluster: self.cluster.0,
             cluster_name: self.cluster_name.clone(),
@@ -140,7 +158,7 @@ impl Identity {
             stage: self.stage.number(),
             member_since: self.member_since.map(|index| index.0),
         };
-        let mut bytes = vec![VERSION];
+        let mut bytes = vec![version];
         bytes.extend(wire.encode_to_vec());
         let checksum = crc32c::crc32c(&bytes);
         bytes.extend(checksum.to_le_bytes());
@@ -150,13 +168,15 @@ impl Identity {
     fn decode(bytes: &[u8]) -> Result<Identity, IdentityError> {
         // The version comes first: a newer format may have another checksum, or none.
         let version = *bytes.first().ok_or(IdentityError::Corrupt)?;
-        if is_later_version(version, VERSION) {
+        if is_later_version(version, VERSION_UPGRADED) {
             return Err(IdentityError::TooNew { found: version });
         }
         let (body, checksum) = bytes
             .split_last_chunk::<4>()
             .ok_or(IdentityError::Corrupt)?;
-        if version != VERSION || crc32c::crc32c(body) != u32::from_le_bytes(*checksum) {
+        if ![VERSION, VERSION_UPGRADED].contains(&version)
+            || crc32c::crc32c(body) != u32::from_le_bytes(*checksum)
+        {
             return Err(IdentityError::Corrupt);
         }
         let rest = body.get(1..).ok_or(IdentityError::Corrupt)?;
@@ -268,14 +288,14 @@ mod tests {
             1, 9, 7, 0, 0, 0, 0, 0, 0, 0, 18, 4, 104, 111, 109, 101, 24, 1, 33, 9, 0, 0, 0, 0, 0,
             0, 0, 40, 2,
         ];
-        let bytes = identity().encode();
+        let bytes = identity().encode(VERSION);
         assert_eq!(&bytes[..bytes.len() - 4], &golden);
         assert_eq!(Identity::decode(&bytes), Ok(identity()));
     }
 
     #[test]
     fn a_damaged_or_newer_identity_is_refused() {
-        let whole = identity().encode();
+        let whole = identity().encode(VERSION);
         for at in 0..whole.len() {
             let mut damaged = whole.clone();
             damaged[at] ^= 1;

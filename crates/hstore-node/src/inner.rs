@@ -1,14 +1,18 @@
 //! What all tasks of a node share.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{NodeId, Revision};
 use hstore_core::membership::Member;
 use hstore_core::settings::NodeType;
+use hstore_storage::disk::Disk;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -16,16 +20,17 @@ use crate::answers::Answers;
 use crate::backup::Backups;
 use crate::config::NodeConfig;
 use crate::env::{Env, Lane, Readers};
-use crate::error::NodeError;
+use crate::error::{NodeError, StopReason};
 use crate::fate::Fate;
 use crate::follow::Guests;
-use crate::identity::Identity;
+use crate::identity::{Identity, IdentityError};
 use crate::members::{Members, StepError, at_most};
-use crate::peer::{CallError, Caller, Directory, encode};
+use crate::peer::{CallError, Caller, Directory, Monitor, encode};
 use crate::propose::Queue;
 use crate::raft::wire::{ExpectWire, IndexWire, TypeWire, member_out};
 use crate::raft::{Consensus, Succession, kind};
 use crate::read::Reads;
+use crate::recovery::Recovered;
 use crate::status::{Header, JoinProgress, MemberAnswer, Standing};
 use crate::tasks::Tasks;
 use crate::watch::{Archive, Hub};
@@ -48,6 +53,10 @@ pub(crate) struct Inner {
     pub(crate) tasks: Tasks,
     pub(crate) directory: Directory,
     pub(crate) caller: Caller,
+    pub(crate) monitor: Monitor,
+    /// A random id that distinguishes this process from another one with the same identity.
+    pub(crate) process: u64,
+    pub(crate) recovered: watch::Sender<Recovered>,
     pub(crate) consensus: Consensus,
     pub(crate) members: Members,
     pub(crate) succession: Succession,
@@ -148,13 +157,13 @@ impl Inner {
 
     /// What this node says of itself to its peers.
     pub(crate) fn member_answer(&self) -> MemberAnswer {
-        let standing = self.consensus.standing();
+        let standing = self.reported_standing();
         let positions = self.consensus.positions();
         let store = self.consensus.store().stats();
         MemberAnswer {
             role: standing.role,
             term: standing.term,
-            leader: self.consensus.leader(),
+            leader: standing.leader,
             applied: store.applied.map(|id| id.index).unwrap_or_default(),
             committed: positions.committed.map(|id| id.index).unwrap_or_default(),
             last: positions.last.unwrap_or_default(),
@@ -182,19 +191,20 @@ impl Inner {
         }
     }
 
-    /// Writes the identity, on a lane.
-    pub(crate) async fn write_identity(&self, identity: Identity) -> Result<(), String> {
+    /// Changes identity files in the data directory. On failure, stops the node and returns false.
+    pub(crate) async fn write_files(
+        &self,
+        write: impl FnOnce(&dyn Disk, &Path) -> Result<(), IdentityError> + Send + 'static,
+    ) -> bool {
         let disk = self.env.disk.clone();
         let dir = self.config.data_dir.clone();
-        let written = self
-            .identity_lane
-            .run(move || identity.write(&*disk, &dir))
-            .await;
-        match written {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(closed) => Err(closed.to_string()),
-        }
+        let error = match self.identity_lane.run(move || write(&*disk, &dir)).await {
+            Ok(Ok(())) => return true,
+            Ok(Err(error)) => error.to_string(),
+            Err(closed) => closed.to_string(),
+        };
+        self.fate.end(StopReason::DiskFailed(error));
+        false
     }
 
     /// Has a leader do a step, again and again until it is done, refused, or too late.
@@ -324,21 +334,24 @@ impl Inner {
         let body = encode(&member_out(node, &member));
         let membership = self.consensus.standing().membership;
         let others = membership.members.keys().filter(|other| **other != node);
-        let asked = others.map(|other| {
-            let asking = self
-                .caller
-                .call(*other, kind::MOVED, body.clone(), deadline);
-            Box::pin(asking)
-        });
-        match futures::future::select_ok(asked.collect::<Vec<_>>()).await {
-            Ok(_taken) => Ok(()),
-            Err(CallError::Refused(refused)) => match StepError::of_refusal(refused) {
-                StepError::Again | StepError::Perhaps => Err(NodeError::NoQuorum),
-                StepError::Refused(error) => Err(error),
-            },
-            Err(CallError::Broken | CallError::Timeout | CallError::Unreachable(_)) => {
-                Err(NodeError::NoQuorum)
+        let mut asked: FuturesUnordered<_> = others
+            .map(|other| {
+                self.caller
+                    .call(*other, kind::MOVED, body.clone(), deadline)
+            })
+            .collect();
+        while let Some(response) = asked.next().await {
+            match response {
+                Ok(_accepted) => return Ok(()),
+                Err(CallError::Refused(refused)) if refused.code == ErrorCode::DataInUse => {
+                    return Err(NodeError::Refused {
+                        code: refused.code,
+                        reason: refused.reason,
+                    });
+                }
+                Err(error) => tracing::debug!(%error, "a member did not accept the new addresses"),
             }
         }
+        Err(NodeError::NoQuorum)
     }
 }

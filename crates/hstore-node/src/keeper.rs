@@ -12,18 +12,19 @@ use std::time::Duration;
 use hstore_core::auth::Author;
 use hstore_core::codec::encode_proposal;
 use hstore_core::command::{Command, Proposal};
+use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogIndex, NodeId};
 use hstore_core::membership::{Member, Membership};
 use hstore_core::planted::{self, Bug};
 use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, Settings, SettingsVersion};
+use hstore_core::version::ClusterVersion;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::error::StopReason;
+use crate::error::{Halt, StopReason};
 use crate::identity::{Identity, Stage};
 use crate::inner::Inner;
 use crate::raft::Applied;
-use crate::settings;
 use crate::status::{Role, Standing};
 
 /// How often the membership is looked at when nothing changes.
@@ -66,7 +67,6 @@ pub(crate) struct Keeper {
     inner: Arc<Inner>,
     identity: Identity,
     applied: watch::Receiver<Applied>,
-    standing: watch::Sender<Standing>,
     /// The newest applied membership that this node is part of.
     seen_in: Option<LogIndex>,
     joint_since: Option<Instant>,
@@ -74,28 +74,23 @@ pub(crate) struct Keeper {
     settings: watch::Receiver<Arc<Settings>>,
     /// What this node does is what these say.
     done: Option<Arc<Settings>>,
-    /// Whether the heart beats in another rhythm than that of the start, or did.
-    beats: bool,
+    /// Whether the identity file is known to have the format of an upgraded cluster.
+    is_upgraded: bool,
     /// When the membership was first, or last in vain, found to be other than it is set.
     unsettled_since: Option<Instant>,
 }
 
 impl Keeper {
-    pub(crate) fn new(
-        inner: Arc<Inner>,
-        identity: Identity,
-        standing: watch::Sender<Standing>,
-    ) -> Keeper {
+    pub(crate) fn new(inner: Arc<Inner>, identity: Identity) -> Keeper {
         Keeper {
             applied: inner.consensus.applied(),
             settings: inner.consensus.settings(),
             done: None,
-            beats: false,
+            is_upgraded: false,
             unsettled_since: None,
             seen_in: identity.member_since,
             inner,
             identity,
-            standing,
             joint_since: None,
             moved_at: None,
         }
@@ -122,7 +117,7 @@ impl Keeper {
         }
         let standing = self.inner.consensus.standing();
         self.do_as_set();
-        self.publish(&standing);
+        self.update_directory(&standing);
         self.look_at_applied().await;
         self.finish_joint(&standing).await;
         self.settle(&standing).await;
@@ -142,11 +137,6 @@ impl Keeper {
             tracing::info!(%version, ?effective, "the settings of the cluster hold here");
             let store = self.inner.consensus.store();
             store.set_cache_bytes(effective.cache_bytes);
-        }
-        if !self.beats && self.inner.own_heartbeat().is_some() {
-            self.beats = true;
-            let beating = settings::beat(self.inner.clone());
-            self.inner.tasks.spawn_vital("heartbeat", beating);
         }
         self.done = Some(settings);
     }
@@ -200,19 +190,12 @@ impl Keeper {
         });
     }
 
-    fn publish(&self, standing: &Standing) {
+    fn update_directory(&self, standing: &Standing) {
         if !standing.membership.members.is_empty() {
             self.inner.directory.learn(&standing.membership);
             let members = &standing.membership.members;
             self.inner.caller.retain(|node| members.contains_key(&node));
         }
-        self.standing.send_if_modified(|present| {
-            let changed = present != standing;
-            if changed {
-                present.clone_from(standing);
-            }
-            changed
-        });
     }
 
     async fn look_at_applied(&mut self) {
@@ -228,6 +211,7 @@ impl Keeper {
             if self.identity.stage != Stage::Member {
                 self.become_member(at).await;
             }
+            self.upgrade_identity().await;
         } else {
             if self.seen_in.is_some_and(|seen| seen < at) {
                 self.inner.fate.end(StopReason::Removed);
@@ -238,12 +222,22 @@ impl Keeper {
 
     async fn become_member(&mut self, since: LogIndex) {
         let identity = self.identity.clone().member(since);
-        let written = self.inner.write_identity(identity.clone()).await;
-        match written {
-            Ok(()) => self.identity = identity,
-            Err(error) => {
-                self.inner.fate.end(StopReason::DiskFailed(error));
-            }
+        self.identity = identity.clone();
+        self.inner
+            .write_files(move |disk, dir| identity.write(disk, dir))
+            .await;
+    }
+
+    /// Locks older releases out of the data directory once the cluster version has been raised.
+    async fn upgrade_identity(&mut self) {
+        if !self.is_upgraded
+            && self.inner.consensus.store().cluster_version() > ClusterVersion::INITIAL
+        {
+            let identity = self.identity.clone();
+            self.is_upgraded = self
+                .inner
+                .write_files(move |disk, dir| identity.upgrade(disk, dir))
+                .await;
         }
     }
 
@@ -282,8 +276,13 @@ impl Keeper {
         let inner = self.inner.clone();
         self.inner.tasks.spawn("report new addresses", async move {
             let deadline = Instant::now() + MOVE_MAX;
-            if let Err(error) = inner.moved(myself, deadline).await {
-                tracing::warn!("the new addresses were not taken: {error}");
+            match inner.moved(myself, deadline).await {
+                Ok(()) => {}
+                Err(error) if error.code() == ErrorCode::DataInUse => {
+                    let address = inner.recorded_address(node).unwrap_or_default();
+                    inner.fate.halt(Halt::Duplicate(address));
+                }
+                Err(error) => tracing::warn!("the new addresses were not taken: {error}"),
             }
         });
     }

@@ -197,6 +197,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<(Header, Result<KeyHash, Refusal>), NodeError> {
         self.check_alive()?;
+        self.recovered(deadline).await?;
         let Ok(place) = timeout_at(deadline, self.inner.hashes.acquire()).await else {
             return Err(NodeError::Timeout);
         };

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::membership::{Member, Membership};
@@ -15,8 +16,8 @@ use hstore_core::settings::NodeType;
 use tokio::time::{Instant, timeout};
 
 use crate::error::NodeError;
-use crate::peer::{Directory, Refused};
-use crate::raft::{ChangeError, Consensus};
+use crate::peer::{Caller, Monitor, Refused};
+use crate::raft::{ChangeError, Consensus, kind};
 use crate::status::{JoinProgress, Role, Standing};
 
 /// A learner that is at most so many entries behind has caught up.
@@ -72,14 +73,16 @@ impl StepError {
 #[derive(Clone)]
 pub(crate) struct Members {
     consensus: Consensus,
-    directory: Directory,
+    caller: Caller,
+    monitor: Monitor,
 }
 
 impl Members {
-    pub(crate) fn new(consensus: Consensus, directory: Directory) -> Members {
+    pub(crate) fn new(consensus: Consensus, caller: Caller, monitor: Monitor) -> Members {
         Members {
             consensus,
-            directory,
+            caller,
+            monitor,
         }
     }
 
@@ -121,6 +124,7 @@ impl Members {
             self.retire_namesakes(&membership, node, &member).await?;
             return Ok(JoinProgress::Voter);
         }
+        self.reject_outdated(&membership, node).await?;
         match self.consensus.behind(node) {
             Some(_) if self.is_ready(node) && self.stays_learner(node) => Ok(JoinProgress::Waits),
             Some(behind) if self.is_ready(node) => {
@@ -135,10 +139,35 @@ impl Members {
         }
     }
 
-    /// Whether a learner has caught up and answers.
-    fn is_ready(&self, node: NodeId) -> bool {
+    /// Removes a joining learner whose release cannot follow the log.
+    async fn reject_outdated(
+        &self,
+        membership: &Membership,
+        node: NodeId,
+    ) -> Result<(), StepError> {
+        let required = self.consensus.store().cluster_version();
+        if self
+            .monitor
+            .version(node)
+            .is_none_or(|version| version >= required)
+        {
+            return Ok(());
+        }
+        step(self.consensus.remove(membership, node)).await?;
+        Err(StepError::Refused(NodeError::Refused {
+            code: ErrorCode::FormatTooNew,
+            reason: format!(
+                "this node does not support cluster version {required}; upgrade hstore and join with an empty data directory"
+            ),
+        }))
+    }
+
+    /// Returns whether a peer has caught up, responds and supports the cluster version.
+    pub(crate) fn is_ready(&self, node: NodeId) -> bool {
         let behind = self.consensus.behind(node);
-        behind.is_some_and(|behind| behind <= CAUGHT_UP_ENTRIES) && self.consensus.answers(node)
+        behind.is_some_and(|behind| behind <= CAUGHT_UP_ENTRIES)
+            && self.consensus.answers(node)
+            && self.monitor.version(node) >= Some(self.consensus.store().cluster_version())
     }
 
     /// Whether a node gets no vote before somebody promotes it.
@@ -414,7 +443,7 @@ impl Members {
             }
             Some(to) => {
                 let handed = self.hand_over_to(to).await?;
-                return handed.ok_or_else(|| busy("the member does not run"));
+                return handed.ok_or_else(|| busy("the member does not respond"));
             }
             None => {}
         }
@@ -430,9 +459,16 @@ impl Members {
         }
     }
 
-    /// Asks a voter to take over; who leads then, or none if its process is gone.
+    /// Asks a voter to take over; who leads then, or none if it does not respond.
     async fn hand_over_to(&self, to: NodeId) -> Result<Option<NodeId>, StepError> {
-        if self.directory.is_gone(to).await {
+        // openraft cannot cancel a transfer, so one to an unresponsive node deposes the leader.
+        let deadline = Instant::now() + self.consensus.timing().election;
+        if self
+            .caller
+            .call(to, kind::STATUS, Bytes::new(), deadline)
+            .await
+            .is_err()
+        {
             return Ok(None);
         }
         self.consensus.hand_over(to).await;
@@ -445,7 +481,7 @@ impl Members {
                 }
             }
         };
-        let waiting = timeout(self.consensus.timing().election_max, succeeded);
+        let waiting = timeout(self.consensus.timing().lease, succeeded);
         waiting.await.map(Some).map_err(|_elapsed| StepError::Again)
     }
 }

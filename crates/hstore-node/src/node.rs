@@ -29,12 +29,13 @@ use crate::answers::Allowance;
 use crate::bent;
 use crate::config::NodeConfig;
 use crate::env::{Duplex, Env, Hello, LaneClosed};
-use crate::error::{AcceptError, NodeError, StartError, StopReason};
+use crate::error::{AcceptError, Halt, NodeError, StartError, StopReason};
 use crate::fate::reason_of;
 use crate::follow::{self, Guest};
 use crate::inner::{Done, Inner, Step};
 use crate::peer::RoundTrips;
 use crate::raft::kind;
+use crate::recovery::Recovered;
 use crate::serve;
 use crate::start;
 use crate::status::{
@@ -290,9 +291,12 @@ impl Node {
     }
 
     /// Opens a stream of watches. It tells what this node has applied, which may be behind what
-    /// others have, and ends when the node does.
+    /// others have, and ends when the node does. Fails until [`Node::is_recovered`].
     pub fn watch(&self) -> Result<WatchStream, NodeError> {
         self.check_working()?;
+        if !self.is_recovered() {
+            return Err(self.not_recovered());
+        }
         WatchStream::open(&self.inner.hub, self.inner.archive())
     }
 
@@ -303,7 +307,7 @@ impl Node {
         let mut without = 0;
         while without < LEADERLESS_TICKS {
             sleep(tick).await;
-            let is_led = self.inner.consensus.leader().is_some();
+            let is_led = self.inner.standing.borrow().quorum;
             without = if is_led { 0 } else { without + 1 };
         }
     }
@@ -399,6 +403,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<(), NodeError> {
         self.check_alive()?;
+        self.inner.check_moved(node, &member).await?;
         let step = Step::Moved(node, member);
         let moved = self.inner.tasks.seeded(self.inner.step(&step, deadline));
         moved.await.map(|_done| ())
@@ -487,7 +492,7 @@ impl Node {
         let positions = inner.consensus.positions();
         let stats = inner.consensus.store().stats();
         let (streams, watches, waiting_bytes) = inner.hub.figures();
-        let mut standing = inner.consensus.standing();
+        let mut standing = inner.reported_standing();
         if inner.fate.reason().is_some() {
             standing.role = Role::Stopped;
             standing.quorum = false;
@@ -657,6 +662,11 @@ impl Node {
         self.inner.fate.ended().await
     }
 
+    /// Returns why the node stopped itself, if the caller must act on it.
+    pub fn halted(&self) -> Option<Halt> {
+        self.inner.fate.halted()
+    }
+
     /// Tells why the node ended, if it has. It keeps nothing of the node alive.
     pub fn end_reason(&self) -> impl Fn() -> Option<StopReason> + Send + use<> {
         let fate = self.inner.fate.clone();
@@ -671,13 +681,13 @@ impl Node {
     ) -> Result<(), NodeError> {
         self.check_working()?;
         match consistency {
-            Consistency::Serializable => Ok(()),
+            Consistency::Serializable => self.recovered(deadline).await,
             Consistency::Linearizable => match self.confirmed(deadline).await {
                 Err(NodeError::ShuttingDown) => Err(self.stopped()),
                 Err(NodeError::Timeout) if self.inner.consensus.leader().is_none() => {
                     Err(NodeError::NoQuorum)
                 }
-                result => result,
+                result => result.inspect(|()| self.inner.mark_recovered(Recovered::Everything)),
             },
         }
     }

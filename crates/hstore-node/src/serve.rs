@@ -2,7 +2,6 @@
 //! the node.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -23,9 +22,6 @@ use crate::wire::{answer_out, progress_out};
 
 /// The most questions of one peer that are being answered; then its connection is not read.
 const QUESTIONS_IN_FLIGHT_MAX: usize = 64;
-
-/// How long a peer's question for the read index may wait for its round.
-const READ_INDEX_MAX: Duration = Duration::from_secs(1);
 
 /// Serves one connection until it ends.
 pub(crate) async fn serve(inner: Arc<Inner>, hello: Hello, duplex: Duplex) {
@@ -89,7 +85,7 @@ impl Inner {
                 if let Some(index) = index.await {
                     return Ok(index_answer(index));
                 }
-                let deadline = Instant::now() + READ_INDEX_MAX;
+                let deadline = Instant::now() + self.consensus.timing().read_round();
                 match self.reads.index(deadline).await {
                     Ok(index) => Ok(index_answer(index)),
                     Err(error) => Err(Refused {
@@ -102,6 +98,7 @@ impl Inner {
                 let answer = self.succession.answer(&body).await;
                 answer.ok_or_else(not_understood)
             }
+            kind::PROBE => Ok(self.respond_to_probe(from)),
             kind::STATUS => Ok(answer_out(&self.member_answer())),
             kind::ADVANCE => {
                 let wire: MemberWire = understood(&body)?;
@@ -152,6 +149,10 @@ impl Inner {
             kind::MOVED => {
                 let wire: MemberWire = understood(&body)?;
                 let (node, member) = member_in(wire);
+                if node == from {
+                    let checked = self.check_moved(node, &member).await;
+                    checked.map_err(|error| StepError::Refused(error).into_refusal())?;
+                }
                 let moved = self.members.moved(node, member).await;
                 moved
                     .map(|()| Bytes::new())

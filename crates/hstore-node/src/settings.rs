@@ -87,37 +87,6 @@ impl Inner {
         }
         effective
     }
-
-    /// How often this node is to speak as a leader, if it is not what it was started with.
-    pub(crate) fn own_heartbeat(&self) -> Option<Duration> {
-        let heartbeat = self.effective().heartbeat;
-        (heartbeat != self.config.heartbeat).then_some(heartbeat)
-    }
-}
-
-/// Speaks as a leader in the rhythm that is set, whenever that is another one than this node was
-/// started with: consensus has a clock of its own for that one, which cannot be changed while it
-/// runs, only silenced. Runs until the node ends.
-pub(crate) async fn beat(inner: Arc<Inner>) {
-    let mut changes = inner.consensus.settings();
-    loop {
-        changes.borrow_and_update();
-        let own = inner.own_heartbeat();
-        inner.consensus.beat_by_itself(own.is_none());
-        let Some(every) = own else {
-            if changes.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-            continue;
-        };
-        tokio::select! {
-            biased;
-            changed = changes.changed() => if changed.is_err() {
-                return std::future::pending().await;
-            },
-            () = tokio::time::sleep(every) => inner.consensus.beat().await,
-        }
-    }
 }
 
 impl Node {

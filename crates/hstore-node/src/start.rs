@@ -21,15 +21,18 @@ use crate::identity::{Identity, IdentityError, Stage};
 use crate::inner::Inner;
 use crate::keeper::Keeper;
 use crate::members::Members;
-use crate::peer::{Caller, Directory, Myself};
+use crate::peer::{Caller, Directory, Monitor, Myself};
 use crate::propose::{Bounds, Proposer};
 use crate::quota;
 use crate::raft::{Consensus, Opening, Succession};
 use crate::read;
+use crate::recovery::{self, Recovered};
+use crate::replacement::{self, Progress};
 use crate::status::Standing;
 use crate::tasks::{Seeds, Tasks};
 use crate::upkeep;
 use crate::watch::{self, Hub};
+use crate::{cluster_version, duplicate, events, leadership, probe};
 
 /// The most reads on read lanes at a time; a read more waits, within its deadline.
 const READS_ON_LANES_MAX: usize = 64;
@@ -38,7 +41,7 @@ const READS_ON_LANES_MAX: usize = 64;
 pub(crate) async fn start(config: NodeConfig, env: Env) -> Result<Arc<Inner>, StartError> {
     check(&config)?;
     let identity_lane = env.lanes.lane("identity");
-    let identity = read_identity(&config, &env, &identity_lane).await?;
+    let (identity, replacement) = read_identity(&config, &env, &identity_lane).await?;
     let fate = Fate::new();
     let tasks = Tasks::new(fate.clone(), Seeds::new(env.seed), env.gate.clone());
     let myself = Myself {
@@ -57,6 +60,7 @@ pub(crate) async fn start(config: NodeConfig, env: Env) -> Result<Arc<Inner>, St
         caller: caller.clone(),
         flusher: flusher.clone(),
         fate: fate.clone(),
+        is_fenced: matches!(replacement, Progress::Fenced(_)),
     };
     let consensus = tasks.seeded(opening.open()).await?;
     let bounds = Bounds {
@@ -72,8 +76,19 @@ pub(crate) async fn start(config: NodeConfig, env: Env) -> Result<Arc<Inner>, St
     let (standing_tx, standing) = channel::channel(Standing::default());
     let (closed_tx, closed) = channel::channel(false);
     let guests = Guests::new(config.follows_requests);
+    let monitor = Monitor::new(consensus.timing().lease);
+    let trusts_log = replacement == Progress::NotNeeded;
+    let is_new_cluster = identity.stage == Stage::Founding && consensus.positions().last.is_none();
+    let is_current = trusts_log && (is_new_cluster || consensus.store().was_closed_cleanly());
     let inner = Arc::new(Inner {
-        members: Members::new(consensus.clone(), directory.clone()),
+        members: Members::new(consensus.clone(), caller.clone(), monitor.clone()),
+        monitor,
+        process: tasks.random(),
+        recovered: channel::Sender::new(if is_current {
+            Recovered::Everything
+        } else {
+            Recovered::Nothing
+        }),
         succession: Succession::new(consensus.clone(), caller.clone()),
         started: Instant::now(),
         stopping: AtomicBool::new(false),
@@ -111,6 +126,16 @@ pub(crate) async fn start(config: NodeConfig, env: Env) -> Result<Arc<Inner>, St
             return Err(StartError::Internal(why));
         }
     }
+    inner
+        .directory
+        .learn(&inner.consensus.standing().membership);
+    if inner.recorded_address(identity.node).as_ref() != Some(&inner.config.peer_address) {
+        // Before this process can campaign or serve anything as that member.
+        inner.halt_if_duplicate().await;
+        if inner.fate.reason().is_some() {
+            return Ok(inner);
+        }
+    }
     let compactor = inner.env.lanes.lane("compact");
     tasks.spawn_vital("proposer", proposer.run());
     tasks.spawn_vital("read rounds", rounds.run());
@@ -125,8 +150,26 @@ pub(crate) async fn start(config: NodeConfig, env: Env) -> Result<Arc<Inner>, St
     );
     tasks.spawn_vital("watch tail", tail);
     tasks.spawn_vital("watch catch-up", watch::catch_up(hub, archive));
-    let keeper = Keeper::new(inner.clone(), identity, standing_tx);
+    let keeper = Keeper::new(inner.clone(), identity);
     tasks.spawn_vital("keeper", keeper.run());
+    tasks.spawn_vital("events", events::publish(inner.clone(), standing_tx));
+    let elections = inner
+        .consensus
+        .clone()
+        .run_elections(inner.caller.clone(), tasks.clone());
+    tasks.spawn_vital("elections", elections);
+    tasks.spawn_vital("heartbeats", leadership::send_heartbeats(inner.clone()));
+    tasks.spawn_vital(
+        "connectivity",
+        leadership::check_connectivity(inner.clone()),
+    );
+    tasks.spawn_vital("probes", probe::run(inner.clone()));
+    tasks.spawn_vital("duplicate check", duplicate::run(inner.clone()));
+    tasks.spawn_vital("replacement", replacement::run(inner.clone(), replacement));
+    tasks.spawn("cluster version", cluster_version::raise(inner.clone()));
+    if !is_current {
+        tasks.spawn("recovery", recovery::run(inner.clone(), trusts_log));
+    }
     tasks.spawn_vital("succession", inner.succession.clone().run());
     tasks.spawn_vital("expiry", expiry::expire(inner.clone()));
     tasks.spawn_vital("flusher", upkeep::flush(inner.clone(), flusher));
@@ -162,13 +205,21 @@ async fn read_identity(
     config: &NodeConfig,
     env: &Env,
     lane: &Lane,
-) -> Result<Identity, StartError> {
+) -> Result<(Identity, Progress), StartError> {
     let disk = env.disk.clone();
     let dir = config.data_dir.clone();
-    let read = lane.run(move || Identity::read(&*disk, &dir)).await;
+    let read = lane
+        .run(move || {
+            let Some(mut identity) = Identity::read(&*disk, &dir)? else {
+                return Ok(None);
+            };
+            let progress = replacement::prepare(&*disk, &dir, &mut identity)?;
+            Ok(Some((identity, progress)))
+        })
+        .await;
     match read {
-        Ok(Ok(Some(identity))) if identity.stage == Stage::Drawn => Err(StartError::NoCluster),
-        Ok(Ok(Some(identity))) => Ok(identity),
+        Ok(Ok(Some((identity, _)))) if identity.stage == Stage::Drawn => Err(StartError::NoCluster),
+        Ok(Ok(Some(found))) => Ok(found),
         Ok(Ok(None)) => Err(StartError::NoIdentity),
         Ok(Err(error)) => Err(match error {
             IdentityError::Corrupt => StartError::Corrupt(error.to_string()),
@@ -199,7 +250,15 @@ async fn close(inner: Arc<Inner>, flusher: Lane, closed: channel::Sender<bool>) 
     let whole = matches!(reason, StopReason::Requested | StopReason::Removed);
     consensus.stop().await;
     if whole {
-        match flusher.run(move || store.close()).await {
+        let is_current = inner.has_recovered(Recovered::Everything);
+        let close = move || {
+            if is_current {
+                store.close()
+            } else {
+                store.close_unrecovered()
+            }
+        };
+        match flusher.run(close).await {
             Ok(Ok(())) => {}
             Ok(Err(fault)) => tracing::warn!("the store was not closed cleanly: {fault}"),
             Err(lane) => tracing::warn!("the store was not closed: {lane}"),

@@ -139,6 +139,11 @@ impl Tasks {
         }
     }
 
+    /// Returns a random number derived from the node's seed.
+    pub(crate) fn random(&self) -> u64 {
+        self.seeds.draw()
+    }
+
     /// Whether the group was told to stop.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stop.is_cancelled()

@@ -147,6 +147,10 @@ pub(crate) async fn tend_log(inner: Arc<Inner>) {
             inner.identity.node,
             &inner.standing.borrow().membership,
         );
+        if inner.consensus.is_snapshot_damaged() {
+            // openraft ignores the request while a build is in progress.
+            inner.consensus.build_snapshot().await;
+        }
         let waiting = asked.is_some_and(|at| at.elapsed() < SNAPSHOT_MAX);
         if grown.saturating_sub(mark) > due && stats.applied.is_some() && !waiting {
             tracing::info!(log_bytes = grown - mark, "a snapshot is due");

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use hstore_core::id::{ClusterId, Incarnation, LogIndex, NodeId};
 use hstore_core::membership::{Member, Membership};
 use hstore_core::planted::{self, Bug};
@@ -21,6 +23,10 @@ use crate::fate::Fate;
 
 /// How long a connection may take to open.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
+
+/// The interval between parallel connection attempts. An attempt whose packets were dropped can
+/// hang for seconds after the link is back.
+pub(super) const REDIAL: Duration = Duration::from_millis(700);
 
 /// How often a dying process is dialled: it closes its connections and its door in any order.
 const DIALS: u32 = 5;
@@ -133,9 +139,16 @@ impl Directory {
             class,
             membership,
         };
-        let connecting = self
-            .transport
-            .connect(PeerAddress { node: to, address }, hello);
+        let peer = PeerAddress { node: to, address };
+        let connecting = async {
+            let mut attempts = FuturesUnordered::new();
+            loop {
+                attempts.push(self.transport.connect(peer.clone(), hello));
+                if let Ok(Some(result)) = timeout(REDIAL, attempts.next()).await {
+                    return result;
+                }
+            }
+        };
         match timeout(CONNECT_MAX, connecting).await {
             Ok(Err(TransportError::Refused { code, reason })) => {
                 if code == hstore_core::error::ErrorCode::NodeRemoved {

@@ -51,7 +51,8 @@ pub(crate) struct Proposer {
     waiting: Waiting,
     proposed: FuturesUnordered<BoxFuture<'static, Proposed>>,
     way: Way,
-    connecting: Option<oneshot::Receiver<Connected>>,
+    /// The leader that is being connected to, and the result.
+    connecting: Option<(NodeId, oneshot::Receiver<Connected>)>,
     stream: Option<Stream>,
     retired: Option<Stream>,
     not_before: Instant,
@@ -130,7 +131,7 @@ impl Proposer {
             event = next_of(self.retired.as_mut()) => Action::Retired(event),
             connected = async {
                 match self.connecting.as_mut() {
-                    Some(connecting) => connecting.await.ok(),
+                    Some((_leader, connecting)) => connecting.await.ok(),
                     None => std::future::pending().await,
                 }
             } => Action::Connected(connected),
@@ -268,6 +269,9 @@ impl Proposer {
 
     /// Retires the stream to a leader that leads no more, and ends it when it has been silent.
     fn tend_streams(&mut self, leader: Option<NodeId>, now: Instant) {
+        // An attempt to reach a former leader may hang for seconds.
+        self.connecting
+            .take_if(|(to, _)| leader.is_some_and(|leader| leader != *to));
         let other = |stream: &Stream| leader.is_some_and(|leader| stream.leader != leader);
         if self.stream.as_ref().is_some_and(other) {
             self.drop_retired();
@@ -276,7 +280,7 @@ impl Proposer {
                 stream
             });
         }
-        let silence = self.consensus.timing().election_max;
+        let silence = self.consensus.timing().election;
         if let Some(stream) = &self.retired {
             let over = stream.retired.is_none_or(|since| now > since + silence);
             if stream.is_empty() || over {
@@ -330,7 +334,7 @@ impl Proposer {
     fn connect(&mut self, leader: NodeId) {
         let (connected, wait) = oneshot::channel();
         let directory = self.directory.clone();
-        self.connecting = Some(wait);
+        self.connecting = Some((leader, wait));
         self.tasks.spawn("forward connect", async move {
             let result = directory.connect(leader, Class::Forward).await;
             // The proposer ends with the node, and so does this.

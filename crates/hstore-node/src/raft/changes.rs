@@ -177,7 +177,7 @@ impl Consensus {
         Some(data.last_log?.index.saturating_sub(matched.index))
     }
 
-    /// Whether a member answered this leader within the election time.
+    /// Whether a member answered this leader within the lease.
     pub(crate) fn answers(&self, node: NodeId) -> bool {
         if node == self.node {
             return true;
@@ -193,7 +193,7 @@ impl Consensus {
             .as_ref()
             .and_then(|heartbeat| heartbeat.get(&node.0).copied())
             .flatten();
-        answered.is_some_and(|at| at.elapsed() < self.timing.election_max)
+        answered.is_some_and(|at| at.elapsed() < self.timing.lease)
     }
 
     /// The voter that is nearest to taking over, this node and these aside.

@@ -11,6 +11,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use hstore_core::codec::{self, Batch};
 use hstore_core::command::Proposal;
 use hstore_core::id::LeaseTime;
+use hstore_core::version::ClusterVersion;
 use openraft::EntryPayload;
 use openraft::vote::RaftVote;
 use prost::Message;
@@ -19,12 +20,16 @@ use super::types::{Entry, LeaderId, Payload, RaftLogId, Vote, membership_parts, 
 
 /// The version byte of entry payloads.
 const ENTRY_VERSION: u8 = 1;
+/// The version byte of cluster version entries. Releases that predate them refuse it, and so cannot
+/// follow the log past that point.
+const ENTRY_VERSION_2: u8 = 2;
 /// The version byte of votes.
 const VOTE_VERSION: u8 = 1;
 
 const KIND_BLANK: u8 = 0;
 const KIND_BATCH: u8 = 1;
 const KIND_MEMBERSHIP: u8 = 2;
+const KIND_CLUSTER_VERSION: u8 = 3;
 
 /// How many bytes come before the body of a payload.
 const HEAD: usize = 2;
@@ -53,6 +58,17 @@ pub(crate) enum Body {
     Batch(Bytes),
     /// This membership, as it was encoded.
     Membership(Bytes),
+    /// The new cluster version.
+    ClusterVersion(ClusterVersion),
+}
+
+/// Encodes an entry that raises the cluster version.
+pub(crate) fn encode_cluster_version(version: ClusterVersion) -> Payload {
+    let mut bytes = vec![ENTRY_VERSION_2, KIND_CLUSTER_VERSION];
+    bytes.put_u32_le(version.0);
+    Payload {
+        bytes: bytes.into(),
+    }
 }
 
 /// The payload of an entry that carries these encoded proposals, stamped with the time.
@@ -92,7 +108,15 @@ pub(crate) fn decode_body(bytes: &Bytes) -> Result<Body, CodecError> {
         (Some(&ENTRY_VERSION), Some(&KIND_BLANK)) if bytes.len() == HEAD => Ok(Body::Blank),
         (Some(&ENTRY_VERSION), Some(&KIND_BATCH)) => Ok(Body::Batch(bytes.slice(HEAD..))),
         (Some(&ENTRY_VERSION), Some(&KIND_MEMBERSHIP)) => Ok(Body::Membership(bytes.slice(HEAD..))),
-        (Some(&found), _) if found > ENTRY_VERSION => Err(CodecError::TooNew { what: WHAT, found }),
+        (Some(&ENTRY_VERSION_2), Some(&KIND_CLUSTER_VERSION)) => match bytes[HEAD..].try_into() {
+            Ok(version) => Ok(Body::ClusterVersion(ClusterVersion(u32::from_le_bytes(
+                version,
+            )))),
+            Err(_length) => Err(CodecError::Malformed(WHAT)),
+        },
+        (Some(&found), _) if found > ENTRY_VERSION_2 => {
+            Err(CodecError::TooNew { what: WHAT, found })
+        }
         _ => Err(CodecError::Malformed(WHAT)),
     }
 }
@@ -114,7 +138,7 @@ pub fn proposals_of(payload: &Bytes) -> Vec<Option<Proposal>> {
 pub(crate) fn decode_entry(id: RaftLogId, bytes: Bytes) -> Result<Entry, CodecError> {
     let payload = match decode_body(&bytes)? {
         Body::Blank => EntryPayload::Blank,
-        Body::Batch(_) => EntryPayload::Normal(Payload { bytes }),
+        Body::Batch(_) | Body::ClusterVersion(_) => EntryPayload::Normal(Payload { bytes }),
         Body::Membership(body) => {
             let malformed = CodecError::Malformed("a membership in the log");
             let membership = codec::decode_membership(body).map_err(|_error| malformed.clone())?;

@@ -26,3 +26,5 @@ pub(crate) const PROMOTE: u32 = 13;
 pub(crate) const MAY_BE: u32 = 14;
 /// Make a member a voter, or a learner. Only a leader answers.
 pub(crate) const BECOME: u32 = 15;
+/// Tests the link and requests the peer's version and connectivity.
+pub(crate) const PROBE: u32 = 16;

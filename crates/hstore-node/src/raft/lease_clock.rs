@@ -10,10 +10,9 @@
 //! the clock of a leader before the last, which may be ahead; so a leader stamps nothing
 //! until it has applied an entry of its own term (ADR 0034).
 //!
-//! Invariants: (1) a reading goes back only to the stamp of another node; (2) only time that passed while
-//! this process ran is added: what a cluster slept is not counted against anybody; (3) nor is time in
-//! which nothing was committed although there are leases, or a batch that may grant the first one waits for
-//! it, but for a few seconds: nobody could renew.
+//! Invariants: (1) a reading goes back only to the stamp of another process, or towards the newest
+//! stamp after an outage; (2) only time during which this process ran is counted; (3) while leases exist or
+//! are being granted, time without commits is not counted, because no client could renew.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -49,9 +48,9 @@ impl Anchor {
         LeaseTime(self.time.0.saturating_add(passed as u64))
     }
 
-    fn stands_still(self) -> bool {
-        self.heard
-            .is_some_and(|heard| heard.elapsed() > SILENCE_MAX)
+    /// Returns for how long the clock has been stopped, if it is.
+    fn stopped_for(self) -> Option<Duration> {
+        self.heard?.elapsed().checked_sub(SILENCE_MAX)
     }
 }
 
@@ -107,7 +106,7 @@ impl LeaseClock {
         self.next_end.subscribe()
     }
 
-    /// Entries were applied, up to this time: all of them stamped by this very node, or some by
+    /// Entries were applied, up to this time: all of them stamped by this process, or some by
     /// another.
     pub(super) fn applied(&self, time: LeaseTime, own: bool, next_end: Option<LeaseTime>) {
         {
@@ -115,8 +114,16 @@ impl LeaseClock {
             let (now, read) = (Instant::now(), anchor.read());
             if !own || time > read {
                 (anchor.time, anchor.at) = (time, now);
-            } else if self.runs && anchor.stands_still() {
-                (anchor.time, anchor.at) = (read, now);
+                if !own {
+                    anchor.stamped = time;
+                }
+            } else if self.runs
+                && let Some(stopped) = anchor.stopped_for()
+            {
+                // The clock kept running until the outage was noticed. Refund that time, gradually, so
+                // that an election just over the threshold does not extend every lease by all of it.
+                let refunded = LeaseTime(read.0.saturating_sub(stopped.as_millis() as u64));
+                (anchor.time, anchor.at) = (refunded.max(time).max(anchor.stamped), now);
             }
             // What is stamped and not applied may bring the first lease.
             let waits = own && time < anchor.stamped;
@@ -167,8 +174,8 @@ mod tests {
         assert_eq!(clock.now(), LeaseTime(4000));
         // What was stamped long ago gets through, and from here on time passes again.
         clock.applied(LeaseTime(3500), true, end);
-        assert_eq!(clock.now(), LeaseTime(4000));
-        advance(Duration::from_secs(1)).await;
+        assert_eq!(clock.now(), LeaseTime(3500));
+        advance(Duration::from_millis(1500)).await;
         assert_eq!(clock.now(), LeaseTime(5000));
         // Without leases nobody has to stamp the log, and its history ages all the same.
         clock.applied(LeaseTime(5000), true, None);
@@ -184,12 +191,12 @@ mod tests {
         assert_eq!(stamp, LeaseTime(601_000));
         advance(Duration::from_secs(8)).await;
         clock.applied(stamp, true, Some(LeaseTime(606_000)));
-        assert_eq!(clock.now(), LeaseTime(604_000));
+        assert_eq!(clock.now(), LeaseTime(601_000));
         // A batch that grants nothing leaves nothing to wait for.
         clock.applied(clock.stamp(), true, None);
         clock.applied(clock.stamp(), true, None);
         advance(Duration::from_mins(10)).await;
-        assert_eq!(clock.now(), LeaseTime(1_204_000));
+        assert_eq!(clock.now(), LeaseTime(1_201_000));
     }
 
     #[tokio::test(start_paused = true)]

@@ -11,7 +11,8 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::{Stream, StreamExt};
-use hstore_core::id::{LogId, LogIndex};
+use hstore_core::codec::BatchSummary;
+use hstore_core::id::{LogId, LogIndex, Term};
 use hstore_core::planted::{self, Bug};
 use hstore_storage::wal::{LogEntry, Recovered, WalError, WalReader};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -86,6 +87,30 @@ impl Log {
     /// The last entry that readers can see.
     pub(crate) fn last(&self) -> Option<LogIndex> {
         self.extent().last.map(|last| last.index)
+    }
+
+    /// Returns the term of the saved vote.
+    pub(crate) fn term(&self) -> Term {
+        let vote = self.vote.lock().unwrap_or_else(PoisonError::into_inner);
+        Term(vote.map_or(0, |vote| vote.leader_id.term))
+    }
+
+    /// Returns false if no entry from `next` on changes the authentication state.
+    pub(crate) async fn may_change_auth(&self, mut next: u64) -> bool {
+        let changes_auth = |entry: &LogEntry| match codec::decode_body(&entry.payload) {
+            Ok(codec::Body::Batch(batch)) => BatchSummary::of(batch).changes_auth,
+            other => other.is_err(),
+        };
+        let end = self.last().map_or(0, |last| last.0 + 1);
+        while next < end {
+            match self.read_if_there(next, end, READ_BYTES_MAX).await {
+                Ok(Some(entries)) if !entries.iter().any(changes_auth) => {
+                    next += entries.len() as u64
+                }
+                _ => return true,
+            }
+        }
+        false
     }
 
     /// Bytes of entry payloads that were appended since the start.
@@ -318,6 +343,8 @@ impl RaftLogReader<TypeConfig> for Log {
     }
 }
 
+// `save_committed` keeps its default. A commit index that is not synced proves nothing after a power
+// loss, so `recovery` holds requests back instead.
 impl RaftLogStorage<TypeConfig> for Log
 where
     Log: OptionalSend + OptionalSync,

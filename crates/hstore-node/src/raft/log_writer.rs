@@ -35,6 +35,8 @@ enum Change {
     Vote(Bytes, Done),
     Truncate(Option<LogId>, Done),
     Purge(LogId),
+    /// Writes nothing; completes when all earlier changes are durable.
+    Barrier(Done),
 }
 
 /// What readers and the lane share.
@@ -103,6 +105,13 @@ impl LogWriter {
     pub(crate) async fn save_vote(&self, vote: Bytes) -> Result<(), std::io::Error> {
         let (done, wait) = oneshot::channel();
         self.submit(self.queue(), Change::Vote(vote, done));
+        wait.await.map_err(|_closed| gone())?
+    }
+
+    /// Waits until everything submitted so far is durable. It causes no sync of its own.
+    pub(crate) async fn durable(&self) -> Result<(), std::io::Error> {
+        let (done, wait) = oneshot::channel();
+        self.submit(self.queue(), Change::Barrier(done));
         wait.await.map_err(|_closed| gone())?
     }
 
@@ -223,7 +232,7 @@ impl LogWriter {
             waiting.push(change);
         }
         if let (Ok(()), Some(wal), false) = (&result, wal.as_mut(), unsynced) {
-            result = wal.sync().map_err(|error| self.failed(&error));
+            result = wal.sync_and_seal().map_err(|error| self.failed(&error));
             self.queue().stats = wal.stats();
             if let (Ok(()), Some(last)) = (&result, last) {
                 self.timeline.synced(last);
@@ -234,7 +243,7 @@ impl LogWriter {
             // Whoever waited may be gone; the change is durable all the same.
             match change {
                 Change::Append(_, done) => done.io_completed(repeat(&result)),
-                Change::Vote(_, done) | Change::Truncate(_, done) => {
+                Change::Vote(_, done) | Change::Truncate(_, done) | Change::Barrier(done) => {
                     let _gone = done.send(repeat(&result));
                 }
                 Change::Purge(_) => {}
@@ -252,6 +261,7 @@ impl LogWriter {
                 queue.unwritten.drain(..written);
                 Ok(())
             }
+            Change::Barrier(_) => Ok(()),
             Change::Vote(vote, _) => wal.save_vote(vote.clone()),
             Change::Truncate(last, _) => wal.truncate_after(*last),
             Change::Purge(upto) => {
@@ -281,7 +291,7 @@ impl LogWriter {
 fn last_of(changes: &[Change]) -> Option<LogIndex> {
     let entries = changes.iter().filter_map(|change| match change {
         Change::Append(entries, _) => entries.last(),
-        Change::Vote(..) | Change::Truncate(..) | Change::Purge(_) => None,
+        Change::Vote(..) | Change::Truncate(..) | Change::Barrier(_) | Change::Purge(_) => None,
     });
     entries.map(|entry| entry.id.index).max()
 }

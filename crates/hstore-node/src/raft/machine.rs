@@ -11,10 +11,11 @@ use std::io;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
-use hstore_core::codec::Batch;
-use hstore_core::id::{LogId, LogIndex, NodeId};
+use hstore_core::codec::BatchSummary;
+use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_core::membership::Membership;
 use hstore_core::settings::Settings;
+use hstore_core::version::ClusterVersion;
 use hstore_storage::store::{ApplyItem, Store, StoreFault};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
@@ -22,12 +23,15 @@ use tokio::sync::watch;
 
 use super::codec::{self, Body};
 use super::lease_clock::LeaseClock;
+use super::log::Log;
+use super::log_writer::LogWriter;
 use super::snapshot::{Builder, Meta, Shelf, Snapshot, SnapshotData};
 use super::types::{
     RaftLogId, StoredMembership, TypeConfig, log_id_of, membership_of, membership_parts,
     raft_log_id, stored_membership,
 };
 use crate::env::Lane;
+use crate::error::Halt;
 use crate::fate::{Fate, io_error, reason_of};
 use crate::follow::Timeline;
 
@@ -52,13 +56,21 @@ impl Applied {
     }
 }
 
+/// The executors that apply hands blocking work to.
+pub(crate) struct ApplyLanes {
+    pub(crate) flusher: Lane,
+    /// Applies entries that may touch any number of keys.
+    pub(crate) broad: Lane,
+}
+
 /// The state machine.
 pub(crate) struct Machine {
     store: Arc<Store>,
     shelf: Shelf,
-    flusher: Lane,
-    /// Where entries are applied that may touch any number of keys.
-    broad: Lane,
+    lanes: ApplyLanes,
+    log: LogWriter,
+    /// Entries up to this term were proposed before this process started.
+    start_term: Term,
     applied: watch::Sender<Applied>,
     settings: watch::Sender<Arc<Settings>>,
     clock: LeaseClock,
@@ -70,10 +82,10 @@ pub(crate) struct Machine {
 impl Machine {
     pub(crate) fn new(
         node: NodeId,
+        log: &Log,
         store: Arc<Store>,
         shelf: Shelf,
-        flusher: Lane,
-        broad: Lane,
+        lanes: ApplyLanes,
         fate: Fate,
         lease_clock_runs: bool,
     ) -> Machine {
@@ -83,8 +95,9 @@ impl Machine {
             clock: LeaseClock::new(time, next_end, lease_clock_runs),
             node,
             shelf,
-            flusher,
-            broad,
+            lanes,
+            log: log.writer().clone(),
+            start_term: log.term(),
             applied: watch::Sender::new(Applied {
                 last,
                 membership: Arc::new(membership),
@@ -126,6 +139,9 @@ impl Machine {
             EntryPayload::Blank => ApplyItem::Blank,
             EntryPayload::Normal(payload) => match codec::decode_body(&payload.bytes) {
                 Ok(Body::Batch(batch)) => ApplyItem::Batch(batch),
+                Ok(Body::ClusterVersion(version)) => {
+                    return self.apply_cluster_version(id, version).map(|()| Vec::new());
+                }
                 Ok(Body::Blank | Body::Membership(_)) | Err(_) => {
                     let what = format!("log entry {} is not a batch", id.index);
                     let code = hstore_core::error::ErrorCode::DataCorrupt;
@@ -139,14 +155,41 @@ impl Machine {
                 ApplyItem::Membership(membership)
             }
         };
-        let applied = if is_broad(&item) {
+        let summary = match &item {
+            ApplyItem::Batch(bytes) => BatchSummary::of(bytes.clone()),
+            ApplyItem::Blank | ApplyItem::Membership(_) => BatchSummary::default(),
+        };
+        if summary.needs_newer_version {
+            return Err(self.outdated(id));
+        }
+        if summary.changes_auth {
+            // Other nodes can commit an entry before it is durable here. `recovery` relies on finding
+            // every applied authentication change in the local log.
+            self.log.durable().await?;
+        }
+        let applied = if summary.is_broad {
             let store = Arc::clone(&self.store);
-            let applying = self.broad.run(move || store.apply(id, item)).await;
+            let applying = self.lanes.broad.run(move || store.apply(id, item)).await;
             applying.map_err(|closed| io::Error::other(closed.to_string()))?
         } else {
             self.store.apply(id, item)
         };
         applied.map_err(|fault| self.failed(&fault))
+    }
+
+    fn apply_cluster_version(&self, id: LogId, version: ClusterVersion) -> io::Result<()> {
+        if version > ClusterVersion::SUPPORTED {
+            return Err(self.outdated(id));
+        }
+        let applied = self.store.apply_cluster_version(id, version);
+        applied.map_err(|fault| self.failed(&fault))
+    }
+
+    /// Stops the node: skipping the entry would make this replica diverge.
+    fn outdated(&self, id: LogId) -> io::Error {
+        let halt = Halt::Outdated(id.index);
+        self.fate.halt(halt.clone());
+        io::Error::other(halt)
     }
 
     /// Remembers whom the next membership leaves out. It wakes nobody: that membership will, once it is
@@ -170,7 +213,7 @@ impl Machine {
     async fn make_room(&self) -> io::Result<()> {
         while self.store.recent_is_full() {
             let store = self.store.clone();
-            let flushed = self.flusher.run(move || store.flush()).await;
+            let flushed = self.lanes.flusher.run(move || store.flush()).await;
             match flushed {
                 Ok(Ok(())) => {}
                 Ok(Err(fault)) => return Err(self.failed(&fault)),
@@ -181,7 +224,7 @@ impl Machine {
     }
 
     /// Tells of what was applied, and of the membership if it may be another one; `own` says that no
-    /// other node stamped any of it.
+    /// other process stamped any of it.
     fn publish(&self, last: Option<LogId>, membership: Option<Membership>, own: bool) {
         let (time, next_end) = self.store.lease_clock();
         self.clock.applied(time, own, next_end);
@@ -204,14 +247,6 @@ impl Machine {
             }
         });
     }
-}
-
-/// Whether a command of the entry may touch any number of keys.
-fn is_broad(item: &ApplyItem) -> bool {
-    let ApplyItem::Batch(bytes) = item else {
-        return false;
-    };
-    Batch::decode(bytes.clone()).is_ok_and(|batch| batch.is_broad())
 }
 
 impl RaftStateMachine<TypeConfig> for Machine {
@@ -241,8 +276,13 @@ impl RaftStateMachine<TypeConfig> for Machine {
             let mut own = true;
             for item in chunk {
                 let (entry, responder) = item?;
-                let LogId { index, leader, .. } = log_id_of(&entry.log_id);
-                own &= leader == self.node || !matches!(entry.payload, EntryPayload::Normal(_));
+                let LogId {
+                    index,
+                    leader,
+                    term,
+                } = log_id_of(&entry.log_id);
+                let is_own = leader == self.node && term > self.start_term;
+                own &= is_own || !matches!(entry.payload, EntryPayload::Normal(_));
                 self.timeline.committed(index);
                 last = Some(index);
                 let outcomes = self.apply_one(entry).await?;

@@ -7,6 +7,8 @@
 
 mod changes;
 mod codec;
+mod config;
+mod election;
 pub(crate) mod kind;
 mod lease_clock;
 mod log;
@@ -28,24 +30,25 @@ mod unanswered;
 pub(crate) mod wire;
 
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_core::outcome::Outcome;
 use hstore_core::settings::Settings;
+use hstore_core::version::ClusterVersion;
 use hstore_storage::store::Store;
 use hstore_storage::wal::WalStats;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use openraft::metrics::RaftServerMetrics;
 use openraft::{Instant as _, ServerState};
-use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use changes::ChangeError;
 pub use codec::proposals_of;
+pub(crate) use config::Timing;
 pub(crate) use lease_clock::{LeaseClock, STAMP_EVERY};
 pub(crate) use machine::Applied;
 pub(crate) use open::Opening;
@@ -55,11 +58,12 @@ pub(crate) use succession::Succession;
 
 use crate::follow::Timeline;
 use crate::status::{Role, Standing};
+use election::Contact;
 use log::Log;
 use machine::Machine;
 use receive_snapshot::Inbox;
 use snapshot::Shelf;
-use types::{TypeConfig, Vote, log_id_of, membership_of, raft_log_id};
+use types::{TypeConfig, log_id_of, membership_of, raft_log_id};
 
 /// openraft over our state machine.
 type OpenRaft = openraft::Raft<TypeConfig, Machine>;
@@ -71,12 +75,6 @@ pub(crate) enum Rejected {
     NotProposed,
     /// It may be in a log, and may be applied now or later.
     Unknown,
-}
-
-/// Times that decisions hang on.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Timing {
-    pub(crate) election_max: Duration,
 }
 
 /// One replica's part in consensus. Clones are the same replica.
@@ -92,8 +90,10 @@ pub(crate) struct Consensus {
     settings: watch::Receiver<Arc<Settings>>,
     timeline: Timeline,
     clock: LeaseClock,
-    /// When a leader was last heard of.
-    heard: Arc<Mutex<Option<Instant>>>,
+    contact: Arc<Mutex<Contact>>,
+    resignations: Arc<Notify>,
+    /// Cancelled once this node is known to have lost log entries.
+    fence: CancellationToken,
     timing: Timing,
     /// How many changes of the membership this node is making.
     changing: Arc<AtomicUsize>,
@@ -134,16 +134,54 @@ impl Consensus {
         self.settings.clone()
     }
 
-    /// Whether consensus speaks to followers in its own rhythm, that of the start.
-    pub(crate) fn beat_by_itself(&self, by_itself: bool) {
-        self.raft.runtime_config().heartbeat(by_itself);
+    /// Returns whether this node is the leader of its term, with or without a quorum.
+    pub(crate) fn is_leader(&self) -> bool {
+        self.raft.server_metrics().borrow_watched().state == ServerState::Leader
     }
 
-    /// Speaks to the followers, if this node leads.
-    pub(crate) async fn beat(&self) {
-        if self.raft.server_metrics().borrow_watched().state == ServerState::Leader {
-            let _stopped = self.raft.trigger().heartbeat().await;
-        }
+    /// Sends a heartbeat to every follower, if this node is the leader.
+    pub(crate) async fn send_heartbeats(&self) {
+        let _stopped = self.raft.trigger().heartbeat().await;
+    }
+
+    /// Retries replication to a peer without waiting for the backoff.
+    pub(crate) async fn resume_replication(&self, peer: NodeId) {
+        let _stopped = self.raft.trigger().reset_backoff([peer.0]).await;
+    }
+
+    /// Returns whether this node has lost log entries. A fenced node never votes, campaigns or
+    /// acknowledges anything again. It still tracks the leader, to request its replacement.
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.fence.is_cancelled()
+    }
+
+    /// Waits until this node is fenced. Cancel safe.
+    pub(crate) async fn fenced(&self) {
+        self.fence.cancelled().await;
+    }
+
+    /// Appends an entry that raises the cluster version, and waits for the result. The caller reads
+    /// it from the store.
+    pub(crate) async fn propose_cluster_version(&self, version: ClusterVersion) {
+        let _result = self
+            .raft
+            .client_write(codec::encode_cluster_version(version))
+            .await;
+    }
+
+    /// Returns whether a log entry that is not applied yet may change the authentication state.
+    pub(crate) async fn has_unapplied_auth_change(&self) -> bool {
+        let next = self
+            .applied
+            .borrow()
+            .last
+            .map_or(0, |last| last.index.0 + 1);
+        self.log.may_change_auth(next).await
+    }
+
+    /// Returns whether the newest snapshot file failed verification.
+    pub(crate) fn is_snapshot_damaged(&self) -> bool {
+        self.shelf.is_damaged()
     }
 
     /// When entries were where.
@@ -256,7 +294,7 @@ impl Consensus {
         fresh.then_some(leader)
     }
 
-    /// Whether this leader is its own quorum, or one answered within the election time.
+    /// Whether this leader is its own quorum, or one answered within the lease.
     fn has_quorum(&self, server: &RaftServerMetrics<TypeConfig>) -> bool {
         let mut voters = server.membership_config.voter_ids();
         if voters.next().is_some_and(|first| first == self.node.0) && voters.next().is_none() {
@@ -264,7 +302,7 @@ impl Consensus {
         }
         let data = self.raft.data_metrics();
         let acked = data.borrow_watched().last_quorum_acked;
-        acked.is_some_and(|acked| acked.elapsed() < self.timing.election_max)
+        acked.is_some_and(|acked| acked.elapsed() < self.timing.lease)
     }
 
     /// The term, cheap.
@@ -360,19 +398,6 @@ impl Consensus {
         if let Err(error) = self.log.writer().close().await {
             tracing::warn!("the log was not closed cleanly: {error}");
         }
-    }
-
-    /// Hears a leader, before consensus acts on what it says: whoever then learns who leads finds
-    /// that it was heard. One that was voted out is not heard.
-    fn hear(&self, vote: &Vote) {
-        if *vote >= self.raft.server_metrics().borrow_watched().vote {
-            *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
-        }
-    }
-
-    fn leader_was_heard(&self) -> bool {
-        let heard = *self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.is_some_and(|heard| heard.elapsed() < self.timing.election_max)
     }
 }
 

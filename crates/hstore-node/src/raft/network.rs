@@ -10,6 +10,7 @@
 //! was sent after it, see `unanswered`.
 
 use std::future::Future;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,22 +20,25 @@ use futures::{Stream, StreamExt};
 use hstore_core::id::NodeId;
 use hstore_core::membership::Member;
 use openraft::OptionalSend;
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{
     NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
+use openraft::metrics::RaftDataMetrics;
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::kind;
 use super::send_snapshot;
 use super::snapshot::{Shelf, Snapshot, SnapshotData};
 use super::types::{TypeConfig, Vote};
 use super::unanswered::{Heard, Unanswered};
 use super::wire;
+use super::{OpenRaft, kind};
 use crate::env::{Class, Duplex, TransportError};
 use crate::peer::{CallError, Caller};
 
@@ -51,6 +55,8 @@ pub(crate) struct Network {
     caller: Caller,
     shelf: Shelf,
     silence: Duration,
+    /// Replication progress, available once openraft has started.
+    progress: Arc<OnceLock<WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>>>,
 }
 
 impl Network {
@@ -60,7 +66,26 @@ impl Network {
             caller,
             shelf,
             silence,
+            progress: Arc::default(),
         }
+    }
+
+    /// Gives the network access to the replication progress.
+    pub(super) fn observe(&self, raft: &OpenRaft) {
+        self.progress.get_or_init(|| raft.data_metrics());
+    }
+
+    /// Returns the index of the last entry that a follower acknowledged to this leader.
+    fn acknowledged(&self, follower: NodeId) -> Option<u64> {
+        let progress = self.progress.get()?.borrow_watched();
+        Some(
+            progress
+                .replication
+                .as_ref()?
+                .get(&follower.0)?
+                .as_ref()?
+                .index,
+        )
     }
 }
 
@@ -75,6 +100,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             target,
             heartbeats: false,
             line: None,
+            has_logged_loss: false,
         }
     }
 
@@ -98,6 +124,7 @@ pub(crate) struct Client {
     /// Whether what is appended are heartbeats, which are questions and wait behind nothing.
     heartbeats: bool,
     line: Option<Line>,
+    has_logged_loss: bool,
 }
 
 impl Client {
@@ -130,13 +157,32 @@ impl Client {
             let body = frames.swap_remove(0);
             let answer = match client.ask(kind::HEARTBEAT, body, &option).await {
                 Ok(answer) => wire::append_answer_in(&answer)
-                    .ok_or_else(|| broken("not an answer to a heartbeat")),
+                    .ok_or_else(|| broken("not an answer to a heartbeat"))
+                    .and_then(|result| client.check_conflict(result)),
                 Err(error) => Err(error),
             };
             let next = matches!(answer, Ok(Ok(_))).then_some((client, input, option));
             Some((answer, next))
         });
         beats.boxed()
+    }
+
+    /// Reports a follower that rejects an entry it has acknowledged as unreachable. Given the
+    /// conflict, openraft would retry without backoff and count the follower towards its quorum.
+    fn check_conflict(
+        &mut self,
+        result: wire::AppendResult,
+    ) -> Result<wire::AppendResult, RpcError> {
+        if let Err(StreamAppendError::Conflict(entry)) = &result
+            && (self.heartbeats || Some(entry.index) <= self.network.acknowledged(self.target))
+        {
+            let reason = "follower lost acknowledged log entries and must be replaced".to_owned();
+            if !std::mem::replace(&mut self.has_logged_loss, true) {
+                tracing::warn!(peer = %self.target, index = entry.index, "{reason}");
+            }
+            return Err(unreachable(&TransportError::Unreachable { reason }));
+        }
+        Ok(result)
     }
 
     fn timeout(&self, after: Duration) -> RpcError {
@@ -228,7 +274,9 @@ where
                             return Some(Err(broken("an answer came to nothing")));
                         }
                         // A refusal ends the stream, whatever it is of.
-                        Ok(Heard::Told) | Err(_) => return Some(Ok(answer)),
+                        Ok(Heard::Told) | Err(_) => {
+                            return Some(self.client.check_conflict(answer));
+                        }
                     }
                 }
                 Step::Silent => return Some(Err(self.client.timeout(silence))),

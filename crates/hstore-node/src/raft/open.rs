@@ -13,11 +13,12 @@ use hstore_storage::disk::Disk;
 use hstore_storage::snapshot::{self, SnapshotHeader};
 use hstore_storage::store::{LogRange, Opened, Store, StoreOptions, StoreSetup};
 use hstore_storage::wal::{Recovered, Wal, WalError, WalOptions};
-use openraft::SnapshotPolicy;
+use tokio_util::sync::CancellationToken;
 
+use super::config::raft_config;
 use super::log::Log;
 use super::log_writer::{LogWriter, wal_code};
-use super::machine::Machine;
+use super::machine::{ApplyLanes, Machine};
 use super::network::Network;
 use super::receive_snapshot::Inbox;
 use super::snapshot::{Shelf, snapshot_code};
@@ -31,12 +32,6 @@ use crate::identity::{Identity, Stage};
 use crate::peer::Caller;
 use crate::tasks::Seeds;
 
-/// The most entries that one append carries; its bytes are bounded by the log.
-const APPEND_ENTRIES_MAX: u64 = 1024;
-
-/// How long a peer may be silent while it receives a snapshot.
-const SNAPSHOT_SILENCE_MS: u64 = 10_000;
-
 /// Everything a replica is opened with.
 pub(crate) struct Opening<'a> {
     pub(crate) config: &'a NodeConfig,
@@ -45,6 +40,8 @@ pub(crate) struct Opening<'a> {
     pub(crate) caller: Caller,
     pub(crate) flusher: Lane,
     pub(crate) fate: Fate,
+    /// Whether an earlier run found that this node lost log entries.
+    pub(crate) is_fenced: bool,
 }
 
 /// What was found in the data folder.
@@ -105,10 +102,13 @@ impl Opening<'_> {
         );
         let machine = Machine::new(
             self.identity.node,
+            &log,
             found.store.clone(),
             shelf.clone(),
-            self.flusher.clone(),
-            self.env.lanes.lane("apply"),
+            ApplyLanes {
+                flusher: self.flusher.clone(),
+                broad: self.env.lanes.lane("apply"),
+            },
             self.fate.clone(),
             self.config.lease_clock_runs,
         )
@@ -116,21 +116,24 @@ impl Opening<'_> {
         let applied = machine.applied();
         let settings = machine.settings();
         let clock = machine.lease_clock();
-        let timing = Timing {
-            election_max: self.config.election_max,
-        };
+        let timing = Timing::of(self.config);
         // Longer than any election, so that a slow sync of a follower breaks no healthy stream.
-        let silence = 2 * timing.election_max;
+        let silence = 2 * timing.lease;
         let network = Network::new(self.caller.clone(), shelf.clone(), silence);
         let raft = OpenRaft::new(
             self.identity.node.0,
-            Arc::new(self.raft_config()?),
-            network,
+            Arc::new(raft_config(&self.identity.cluster_name, timing)?),
+            network.clone(),
             log.clone(),
             machine,
         )
         .await
         .map_err(|fatal| self.start_error(&fatal))?;
+        network.observe(&raft);
+        let fence = CancellationToken::new();
+        if self.is_fenced {
+            fence.cancel();
+        }
         Ok(Consensus {
             raft,
             node: self.identity.node,
@@ -142,32 +145,12 @@ impl Opening<'_> {
             settings,
             timeline,
             clock,
-            heard: Arc::default(),
+            contact: Arc::default(),
+            resignations: Arc::default(),
+            fence,
             timing,
             changing: Arc::default(),
         })
-    }
-
-    fn raft_config(&self) -> Result<openraft::Config, StartError> {
-        let millis = |duration: std::time::Duration| duration.as_millis() as u64;
-        openraft::Config {
-            cluster_name: self.identity.cluster_name.clone(),
-            heartbeat_interval: millis(self.config.heartbeat),
-            election_timeout_min: millis(self.config.election_min),
-            election_timeout_max: millis(self.config.election_max),
-            install_snapshot_timeout: SNAPSHOT_SILENCE_MS,
-            max_payload_entries: APPEND_ENTRIES_MAX,
-            snapshot_policy: SnapshotPolicy::Never,
-            // What stays in the log below a snapshot is decided in `Consensus::purge`.
-            max_in_snapshot_log_to_keep: u64::MAX,
-            enable_pre_vote: Some(true),
-            enable_leader_restore: Some(false),
-            allow_log_reversion: Some(false),
-            backoff: "20ms 50ms 100ms 200ms".to_owned(),
-            ..openraft::Config::default()
-        }
-        .validate()
-        .map_err(|error| StartError::Config(error.to_string()))
     }
 
     /// The error of a failed start: the reason that ended the node, if there is one.

@@ -40,7 +40,7 @@ impl Consensus {
         let vote = self.raft.with_raft_state(|state| *state.vote_ref());
         let vote = vote.await.ok()?;
         let followed = vote.leader_id();
-        (followed.node_id == leader.0).then_some(Term(followed.term))
+        (followed.node_id == leader.0 && !self.is_fenced()).then_some(Term(followed.term))
     }
 
     /// The read index for a voter that followed this node in this term when its reads were there already;

@@ -19,7 +19,7 @@ use super::network::{broken, unreachable};
 use super::snapshot::{Shelf, Snapshot, SnapshotData};
 use super::types::{TypeConfig, Vote};
 use super::wire::{SnapshotPull, SnapshotPush, snapshot_begin_out, vote_in};
-use crate::env::{Class, Duplex};
+use crate::env::{Class, Duplex, TransportError};
 use crate::peer::{Directory, decode, encode};
 
 /// The size of a piece.
@@ -42,9 +42,14 @@ pub(super) async fn send(
     let SnapshotData::File(path) = snapshot.snapshot else {
         return Err(broken("a snapshot that is not a file cannot be sent").into());
     };
+    if shelf.is_damaged() {
+        return Err(retry_later("the snapshot is being rebuilt"));
+    }
     // The file may just have been replaced by a newer one: openraft asks again for the newest.
-    let opened = shelf.open(path).await;
-    let reader = opened.map_err(|error| broken(&error.to_string()))?;
+    let reader = match shelf.open(path).await {
+        Ok(reader) => reader,
+        Err(error) => return Err(suspect_file(shelf, &error.to_string()).await),
+    };
     let connecting = timeout(ttl, directory.connect(to, Class::Snapshot)).await;
     let mut duplex = match connecting {
         Ok(connected) => connected.map_err(|error| unreachable(&error))?,
@@ -63,6 +68,7 @@ pub(super) async fn send(
     let mut received = match pull(&mut duplex, ttl).await? {
         Pulled::Received(received) => received,
         Pulled::Done(response) => return Ok(response),
+        Pulled::Rejected(reason) => return Err(retry_later(&reason)),
     };
     let mut sent = received;
     loop {
@@ -79,9 +85,30 @@ pub(super) async fn send(
         }
         match pull(&mut duplex, ttl).await? {
             Pulled::Received(now) => received = now,
+            Pulled::Rejected(reason) => {
+                tracing::warn!(peer = %to, reason, "peer rejected the snapshot");
+                // The peer verifies checksums only after the last byte.
+                return Err(if received >= len {
+                    suspect_file(shelf, &reason).await
+                } else {
+                    retry_later(&reason)
+                });
+            }
             Pulled::Done(response) => return Ok(response),
         }
     }
+}
+
+/// Returns an error after which openraft backs off.
+fn retry_later(reason: &str) -> SendError {
+    let reason = reason.to_owned();
+    unreachable(&TransportError::Unreachable { reason }).into()
+}
+
+/// Handles a failure that damage to the local file would explain.
+async fn suspect_file(shelf: &Shelf, reason: &str) -> SendError {
+    shelf.verify_newest().await;
+    retry_later(reason)
 }
 
 async fn piece(
@@ -96,8 +123,8 @@ async fn piece(
         .await;
     match read {
         Ok(Ok(bytes)) if !bytes.is_empty() => Ok(bytes),
-        Ok(Ok(_empty)) => Err(broken("the snapshot file is shorter than it was").into()),
-        Ok(Err(error)) => Err(broken(&error.to_string()).into()),
+        Ok(Ok(_empty)) => Err(suspect_file(shelf, "the snapshot file was truncated").await),
+        Ok(Err(error)) => Err(suspect_file(shelf, &error.to_string()).await),
         Err(closed) => Err(broken(&closed.to_string()).into()),
     }
 }
@@ -112,6 +139,7 @@ async fn push(duplex: &Duplex, ttl: Duration, message: SnapshotPush) -> Result<(
 
 enum Pulled {
     Received(u64),
+    Rejected(String),
     Done(SnapshotResponse<TypeConfig>),
 }
 
@@ -126,7 +154,7 @@ async fn pull(duplex: &mut Duplex, ttl: Duration) -> Result<Pulled, SendError> {
         return Err(broken("a frame was not understood").into());
     };
     if !message.failed.is_empty() {
-        return Err(broken(&message.failed).into());
+        return Ok(Pulled::Rejected(message.failed));
     }
     Ok(match message.done {
         Some(vote) => Pulled::Done(SnapshotResponse::new(vote_in(vote))),

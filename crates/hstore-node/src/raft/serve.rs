@@ -11,6 +11,7 @@ use hstore_core::id::NodeId;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError};
 use tokio::sync::mpsc;
 
+use super::election::NO_SUCCESSOR;
 use super::types::TypeConfig;
 use super::wire::{self, AppendWire};
 use super::{Consensus, kind};
@@ -21,6 +22,7 @@ impl Consensus {
     /// Answers a question of consensus; none when it is of another kind.
     pub(crate) async fn answer(&self, kind: u32, body: &Bytes) -> Option<Result<Bytes, Refused>> {
         let answer = match kind {
+            kind::VOTE | kind::PRE_VOTE | kind::TRANSFER if self.is_fenced() => Err(fenced()),
             kind::VOTE => match wire::vote_request_in(body) {
                 Some(request) => self.raft.vote(request).await.map_err(stopped),
                 None => return Some(Err(malformed())),
@@ -32,7 +34,12 @@ impl Consensus {
             }
             .map(|response| wire::vote_response_out(&response)),
             kind::TRANSFER => match wire::transfer_in(body) {
-                Some(request) => self.raft.handle_transfer_leader(request).await,
+                Some(request) => {
+                    if *request.to_node_id() == NO_SUCCESSOR {
+                        self.record_resignation(*request.from_leader());
+                    }
+                    self.raft.handle_transfer_leader(request).await
+                }
                 None => return Some(Err(malformed())),
             }
             .map_err(stopped)
@@ -49,17 +56,31 @@ impl Consensus {
         Some(answer)
     }
 
-    async fn heartbeat(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<Bytes, Refused> {
+    async fn heartbeat(
+        &self,
+        mut request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<Bytes, Refused> {
         self.hear(&request.vote);
+        if self.is_fenced() {
+            // Take only the leader's identity from it.
+            (request.prev_log_id, request.leader_commit) = (None, None);
+        }
         let prev = request.prev_log_id;
         let response = self.raft.append_entries(request).await.map_err(stopped)?;
         let result = match response {
+            _ if self.is_fenced() => return Err(fenced()),
             AppendEntriesResponse::Success => Ok(prev),
             AppendEntriesResponse::PartialSuccess(matching) => Ok(matching),
-            AppendEntriesResponse::Conflict => match prev {
-                Some(prev) => Err(StreamAppendError::Conflict(prev)),
-                None => Ok(None),
-            },
+            AppendEntriesResponse::Conflict => {
+                // A heartbeat names the last entry that this node acknowledged as durable.
+                tracing::error!(
+                    acknowledged = prev.map(|id| id.index),
+                    last = self.log.last().map(|index| index.0),
+                    "acknowledged log entries are missing: the data directory was rolled back"
+                );
+                self.fence.cancel();
+                return Err(fenced());
+            }
             AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
         };
         Ok(wire::append_answer_out(&result))
@@ -74,6 +95,9 @@ impl Consensus {
         let state = (rx, listener, asked);
         let requests = futures::stream::unfold(state, |(mut rx, listener, asked)| async move {
             let (request, is_notice) = read_append(&mut rx).await?;
+            if listener.is_fenced() {
+                return None;
+            }
             listener.hear(&request.vote);
             asked.send(is_notice).ok()?;
             Some((request, (rx, listener, asked)))
@@ -96,7 +120,9 @@ impl Consensus {
 
     /// Serves one snapshot connection of a leader.
     pub(crate) async fn serve_snapshot(&self, from: NodeId, duplex: Duplex) {
-        self.inbox.serve(from, self.raft.clone(), duplex).await;
+        if !self.is_fenced() {
+            self.inbox.serve(from, self.raft.clone(), duplex).await;
+        }
     }
 }
 
@@ -115,6 +141,13 @@ async fn read_append(
         tracing::warn!("a peer sent an append that is not understood; the connection ends");
     }
     request.map(|request| (request, is_notice))
+}
+
+fn fenced() -> Refused {
+    Refused {
+        code: ErrorCode::DataCorrupt,
+        reason: "this member lost log entries and is being replaced".to_owned(),
+    }
 }
 
 fn malformed() -> Refused {

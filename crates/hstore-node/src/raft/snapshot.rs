@@ -8,6 +8,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use hstore_core::error::ErrorCode;
@@ -51,6 +52,8 @@ pub(crate) struct Shelf {
     newest: Arc<Mutex<Option<(PathBuf, SnapshotHeader)>>>,
     /// The files that are being sent; used on the lane alone.
     sending: Arc<Mutex<Vec<Sending>>>,
+    /// Whether the newest file failed verification. A new file clears it.
+    is_damaged: Arc<AtomicBool>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     lane: Lane,
@@ -68,6 +71,7 @@ impl Shelf {
         Shelf {
             newest: Arc::new(Mutex::new(newest)),
             sending: Arc::default(),
+            is_damaged: Arc::default(),
             disk,
             dir,
             lane,
@@ -118,6 +122,26 @@ impl Shelf {
         .await
     }
 
+    /// Verifies the newest file and flags it for a rebuild if it cannot be read.
+    pub(crate) async fn verify_newest(&self) {
+        let shelf = self.clone();
+        let verify = move || {
+            if let Some((path, _header)) = shelf.newest()
+                && let Err(error) =
+                    SnapshotReader::open(&*shelf.disk, &path).and_then(SnapshotReader::verify)
+            {
+                tracing::error!(%error, "the newest snapshot is unusable; rebuilding it");
+                shelf.is_damaged.store(true, Ordering::Relaxed);
+            }
+        };
+        let _stopping = self.lane.run(verify).await;
+    }
+
+    /// Returns whether the newest file is waiting for a rebuild.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Relaxed)
+    }
+
     /// The lane on which files are read and written.
     pub(crate) fn lane(&self) -> &Lane {
         &self.lane
@@ -159,6 +183,7 @@ impl Shelf {
 
     fn put(&self, path: PathBuf, header: SnapshotHeader) {
         *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Some((path, header));
+        self.is_damaged.store(false, Ordering::Relaxed);
         let mut sending = self.sending.lock().unwrap_or_else(PoisonError::into_inner);
         sending.retain(|(_path, reader)| reader.strong_count() > 0);
         let is_free = |file: &Path| sending.iter().all(|(path, _reader)| path != file);

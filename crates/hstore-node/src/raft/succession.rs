@@ -97,7 +97,7 @@ impl Succession {
         else {
             return;
         };
-        let until = Instant::now() + self.consensus.timing.election_max;
+        let until = Instant::now() + self.consensus.timing.lease;
         while Instant::now() < until && self.consensus.followed() == Some(vote) {
             if self.agreed(&vote, &membership).await {
                 tracing::info!("this node led before it began anew, and nobody has since");
@@ -142,7 +142,7 @@ impl Succession {
             .rev()
             .filter(|node| *node != own.1 && *node != leader_of(vote));
         let others: Vec<NodeId> = others.collect();
-        let at_most = ANSWER_MAX.max(self.consensus.timing.election_max / 3);
+        let at_most = ANSWER_MAX.max(self.consensus.timing.lease / 3);
         let mut agreed = vec![own];
         for few in others.chunks(ASKED_AT_ONCE) {
             let deadline = Instant::now() + at_most;
@@ -206,11 +206,11 @@ impl Consensus {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
         let follows = server.state == ServerState::Follower && server.vote.committed;
-        follows.then_some(server.vote)
+        (follows && !self.is_fenced()).then_some(server.vote)
     }
 
     /// The last entry of this node's log.
-    fn last_log(&self) -> Option<RaftLogId> {
+    pub(super) fn last_log(&self) -> Option<RaftLogId> {
         self.raft.data_metrics().borrow_watched().last_log
     }
 

@@ -28,7 +28,7 @@ use openraft::{EntryPayload, OptionalSend, StorageError};
 use super::codec;
 use super::log::Log;
 use super::log_writer::LogWriter;
-use super::machine::Machine;
+use super::machine::{ApplyLanes, Machine};
 use super::open::Setup;
 use super::runtime::Runtime;
 use super::snapshot::{Meta, Shelf, Snapshot, SnapshotData};
@@ -148,10 +148,13 @@ impl Builder {
         let flusher = lanes.lane("flush");
         let machine = Machine::new(
             NodeId(1),
+            &log,
             found.store,
             shelf,
-            flusher,
-            lanes.lane("apply"),
+            ApplyLanes {
+                flusher,
+                broad: lanes.lane("apply"),
+            },
             fate,
             true,
         );

@@ -30,9 +30,6 @@ use crate::way::Way;
 /// The pause after a round that brought nothing.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// How long one round may take before the next one is tried.
-const ROUND_MAX: Duration = Duration::from_secs(1);
-
 /// The most reads that join a round at once; the others join the next.
 const JOINED_MAX: usize = 4096;
 
@@ -266,7 +263,7 @@ impl Asker {
             return Some(index);
         }
         let leader = self.consensus.leader()?;
-        let deadline = Instant::now() + ROUND_MAX;
+        let deadline = Instant::now() + self.consensus.timing().read_round();
         if leader == self.consensus.node() {
             return timeout_at(deadline, self.consensus.read_index())
                 .await

@@ -1,0 +1,97 @@
+//! Publishes the node's role, leader and membership, and logs their changes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hstore_core::id::NodeId;
+use hstore_core::membership::Membership;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::inner::Inner;
+use crate::status::{Role, Standing};
+
+/// Gaining or losing a quorum raises no event in openraft, so it is polled.
+const POLL: Duration = Duration::from_millis(100);
+
+/// The interval while a new leader waits for its first acknowledgements.
+const POLL_NEW_LEADER: Duration = Duration::from_millis(10);
+
+impl Inner {
+    /// Returns the standing as clients experience it: a node that cannot get a request to a quorum
+    /// has no leader and is not one.
+    pub(crate) fn reported_standing(&self) -> Standing {
+        let mut standing = self.consensus.standing();
+        let is_cut_off = standing
+            .leader
+            .is_none_or(|leader| self.monitor.is_inbound_only(leader));
+        if !standing.quorum || is_cut_off || self.consensus.is_fenced() {
+            standing.quorum = false;
+            standing.leader = None;
+            if standing.role == Role::Leader {
+                standing.role = Role::Follower;
+            }
+        }
+        standing
+    }
+}
+
+/// Runs until the node stops.
+pub(crate) async fn publish(inner: Arc<Inner>, published: watch::Sender<Standing>) {
+    let mut changes = inner.consensus.changes();
+    loop {
+        let now = inner.reported_standing();
+        if *published.borrow() != now {
+            log_change(&published.send_replace(now.clone()), &now);
+        }
+        let is_new_leader = !now.quorum && inner.consensus.is_leader();
+        let poll = if is_new_leader { POLL_NEW_LEADER } else { POLL };
+        let _elapsed = timeout(poll, changes.next()).await;
+    }
+}
+
+fn log_change(before: &Standing, now: &Standing) {
+    let (membership, term) = (&now.membership, now.term);
+    if before.membership != *membership && !membership.is_joint() {
+        let list = |votes: bool| {
+            let members = membership.members.iter();
+            let members = members.filter(|(node, _)| membership.is_voter(**node) == votes);
+            let described = members.map(|(node, member)| {
+                format!("{} ({node}) at {}", member.name, member.peer_address)
+            });
+            described.collect::<Vec<_>>().join(", ")
+        };
+        let verb = if before.membership.members.is_empty() {
+            "loaded"
+        } else {
+            "changed"
+        };
+        tracing::info!(
+            voters = list(true),
+            learners = list(false),
+            "membership {verb}"
+        );
+    }
+    let role = now.role.as_str();
+    match (before.leader, now.leader) {
+        (former, Some(leader)) if former != now.leader || before.term != term => {
+            let name = name(membership, leader);
+            tracing::info!(%leader, name, %term, role, "leader established");
+        }
+        (_, None) if before.term != term => {
+            tracing::info!(%term, role, "term changed; no leader yet")
+        }
+        (Some(leader), None) => {
+            let name = name(&before.membership, leader);
+            tracing::warn!(%leader, name, %term, "lost the leader: no contact with a quorum");
+        }
+        _ => {}
+    }
+}
+
+fn name(membership: &Membership, node: NodeId) -> Option<&str> {
+    membership
+        .members
+        .get(&node)
+        .map(|member| member.name.as_str())
+}

@@ -1,0 +1,190 @@
+//! Tracks which peers are reachable, in each direction, from the results of probes.
+//!
+//! Two nodes are *linked* if each has recently completed a request on a connection that it opened.
+//! A follower can serve clients only while it is linked to the leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use hstore_core::id::NodeId;
+use hstore_core::version::ClusterVersion;
+use tokio::time::Instant;
+
+use super::directory::REDIAL;
+
+/// The response to a probe.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Report {
+    /// The highest cluster version that the node supports.
+    #[prost(uint32, tag = "1")]
+    pub(crate) version: u32,
+    /// The peers with which it has an established link.
+    #[prost(uint64, repeated, tag = "2")]
+    pub(crate) links: Vec<u64>,
+    /// A random id of the process.
+    #[prost(fixed64, tag = "3")]
+    pub(crate) process: u64,
+    /// The peer address that the process advertises.
+    #[prost(string, tag = "4")]
+    pub(crate) peer_address: String,
+    /// Whether it lost log entries and is waiting to be replaced.
+    #[prost(bool, tag = "5")]
+    pub(crate) is_fenced: bool,
+}
+
+/// A series of contacts without a gap as long as the timeout.
+#[derive(Clone, Copy)]
+struct Streak {
+    first: Instant,
+    last: Instant,
+}
+
+impl Streak {
+    fn extend(streak: &mut Option<Streak>, timeout: Duration) {
+        let last = Instant::now();
+        let ongoing = streak.filter(|streak| streak.last.elapsed() < timeout);
+        let first = ongoing.map_or(last, |streak| streak.first);
+        *streak = Some(Streak { first, last });
+    }
+}
+
+struct Peer {
+    tracked_since: Instant,
+    /// Responses to this node's probes.
+    outbound: Option<Streak>,
+    /// Probes received from the peer.
+    inbound: Option<Streak>,
+    /// The result of the latest probe if it succeeded, and when that probe was sent.
+    report: Option<(Report, Instant)>,
+}
+
+impl Peer {
+    /// Returns the latest period of contact in both directions.
+    fn link(&self) -> Option<Streak> {
+        let (outbound, inbound) = self.outbound.zip(self.inbound)?;
+        Some(Streak {
+            first: outbound.first.max(inbound.first),
+            last: outbound.last.min(inbound.last),
+        })
+    }
+
+    fn silence(&self) -> Duration {
+        self.outbound
+            .map_or(self.tracked_since, |streak| streak.last)
+            .elapsed()
+    }
+}
+
+/// The reachability of the peers that this node probes. Clones share the state.
+#[derive(Clone)]
+pub(crate) struct Monitor {
+    peers: Arc<Mutex<BTreeMap<NodeId, Peer>>>,
+    /// The silence after which a peer is unreachable.
+    timeout: Duration,
+}
+
+impl Monitor {
+    pub(crate) fn new(timeout: Duration) -> Monitor {
+        Monitor {
+            peers: Arc::default(),
+            timeout,
+        }
+    }
+
+    fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets the peers to track.
+    pub(crate) fn track(&self, nodes: &BTreeSet<NodeId>) {
+        let mut peers = self.peers();
+        peers.retain(|node, _| nodes.contains(node));
+        for node in nodes {
+            peers.entry(*node).or_insert_with(|| Peer {
+                tracked_since: Instant::now(),
+                outbound: None,
+                inbound: None,
+                report: None,
+            });
+        }
+    }
+
+    /// Records the result of a probe that this node sent.
+    pub(crate) fn record_outbound(&self, node: NodeId, sent: Instant, report: Option<Report>) {
+        if let Some(peer) = self.peers().get_mut(&node) {
+            if report.is_some() {
+                Streak::extend(&mut peer.outbound, self.timeout);
+            }
+            peer.report = report.map(|report| (report, sent));
+        }
+    }
+
+    /// Records a probe from a peer.
+    pub(crate) fn record_inbound(&self, node: NodeId) {
+        if let Some(peer) = self.peers().get_mut(&node) {
+            Streak::extend(&mut peer.inbound, self.timeout);
+        }
+    }
+
+    /// Returns whether a tracked peer has not responded within the timeout.
+    pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
+        self.peers()
+            .get(&node)
+            .is_some_and(|peer| peer.silence() >= self.timeout)
+    }
+
+    /// Returns whether a peer keeps reaching this node although this node cannot reach it.
+    pub(crate) fn is_inbound_only(&self, node: NodeId) -> bool {
+        let inbound = self.peers().get(&node).and_then(|peer| peer.inbound);
+        let is_steady = |streak: Streak| {
+            streak.last - streak.first >= self.timeout && streak.last.elapsed() < self.timeout
+        };
+        inbound.is_some_and(is_steady) && self.is_unreachable(node)
+    }
+
+    /// Returns the highest cluster version that a peer supports, if its latest probe succeeded.
+    pub(crate) fn version(&self, node: NodeId) -> Option<ClusterVersion> {
+        let peers = self.peers();
+        let (report, _sent) = peers.get(&node)?.report.as_ref()?;
+        Some(ClusterVersion(report.version))
+    }
+
+    /// Returns the linked peers.
+    pub(crate) fn links(&self) -> BTreeSet<NodeId> {
+        self.links_older_than(Duration::ZERO)
+    }
+
+    /// Returns the peers that have been linked for long enough that every other node has had time
+    /// to reconnect to them too.
+    pub(crate) fn established_links(&self) -> BTreeSet<NodeId> {
+        self.links_older_than(REDIAL + self.timeout)
+    }
+
+    fn links_older_than(&self, age: Duration) -> BTreeSet<NodeId> {
+        let is_up =
+            |link: Streak| link.last.elapsed() < self.timeout && link.first.elapsed() >= age;
+        let peers = self.peers();
+        let linked = peers
+            .iter()
+            .filter(|(_, peer)| peer.link().is_some_and(is_up));
+        linked.map(|(node, _)| *node).collect()
+    }
+
+    /// Returns the links that each reachable peer reports.
+    ///
+    /// Nodes notice a failed peer at different times. Reports from shortly after this node lost a
+    /// link are left out, because they would make an ordinary crash look like a partial partition.
+    pub(crate) fn reported_links(&self) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
+        let peers = self.peers();
+        let contacts = peers.values().filter_map(|peer| Some(peer.link()?.last));
+        let last_lost = contacts.filter(|last| last.elapsed() >= self.timeout).max();
+        let settled = last_lost.map(|last| last + self.timeout * 3 / 2);
+        let reports = peers.iter().filter_map(|(node, peer)| {
+            let (report, sent) = peer.report.as_ref()?;
+            let links = report.links.iter().copied().map(NodeId);
+            (Some(*sent) >= settled).then(|| (*node, links.collect()))
+        });
+        reports.collect()
+    }
+}

@@ -1,0 +1,153 @@
+//! Probes peers periodically, feeds the results to the monitor and logs reachability changes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use hstore_core::error::ErrorCode;
+use hstore_core::id::NodeId;
+use hstore_core::version::ClusterVersion;
+use tokio::time::{Instant, sleep_until};
+
+use crate::inner::Inner;
+use crate::peer::{CallError, Refused, Report, decode, encode};
+use crate::raft::kind;
+use crate::status::Standing;
+
+/// Up to this many voters all probe each other. Beyond it, and for learners, only the links to the
+/// leader are probed, so that traffic stays linear in the size of the cluster.
+const MESH_VOTERS_MAX: usize = 9;
+
+/// Runs until the node stops.
+pub(crate) async fn run(inner: Arc<Inner>) {
+    let inner = &*inner;
+    let mut changes = inner.consensus.changes();
+    let mut probes = FuturesUnordered::new();
+    let mut in_flight = BTreeSet::new();
+    let mut unreachable = BTreeSet::new();
+    let mut due = Instant::now();
+    loop {
+        let now = Instant::now();
+        if now >= due {
+            due = now + inner.consensus.timing().lease / 4;
+            let targets = targets(inner.identity.node, &inner.consensus.standing());
+            inner.monitor.track(&targets);
+            unreachable.retain(|peer| targets.contains(peer));
+            for peer in targets.into_iter().filter(|peer| in_flight.insert(*peer)) {
+                probes.push(async move { (peer, now, inner.probe(peer).await) });
+            }
+        }
+        tokio::select! {
+            // Results first: they free the peer for its next probe.
+            biased;
+            Some((peer, sent, result)) = probes.next() => {
+                in_flight.remove(&peer);
+                record(inner, peer, sent, result, &mut unreachable).await;
+            }
+            () = changes.next() => due = now,
+            () = sleep_until(due) => {}
+        }
+    }
+}
+
+async fn record(
+    inner: &Inner,
+    peer: NodeId,
+    sent: Instant,
+    result: Result<Report, CallError>,
+    unreachable: &mut BTreeSet<NodeId>,
+) {
+    let error = match &result {
+        Ok(report) if report.is_fenced => {
+            Some("it lost log entries and is being replaced".to_owned())
+        }
+        Ok(_) => None,
+        Err(error) => Some(error.to_string()),
+    };
+    inner
+        .monitor
+        .record_outbound(peer, sent, result.ok().filter(|_| error.is_none()));
+    let member = || {
+        inner
+            .consensus
+            .standing()
+            .membership
+            .members
+            .remove(&peer)
+            .unwrap_or_default()
+    };
+    if let Some(error) = error {
+        if inner.monitor.is_unreachable(peer) && unreachable.insert(peer) {
+            let (name, address) = (member().name, member().peer_address);
+            tracing::warn!(%peer, name, address, error, "peer is unreachable");
+        }
+    } else if unreachable.remove(&peer) {
+        tracing::info!(%peer, name = member().name, "peer is reachable again");
+        inner.consensus.resume_replication(peer).await;
+    }
+}
+
+fn targets(node: NodeId, standing: &Standing) -> BTreeSet<NodeId> {
+    let membership = &standing.membership;
+    let is_small = membership
+        .voters
+        .iter()
+        .all(|voters| voters.len() <= MESH_VOTERS_MAX);
+    let is_target = |peer: &NodeId| {
+        let pair = [node, *peer];
+        let in_mesh = is_small && pair.iter().all(|node| membership.is_voter(*node));
+        *peer != node && (in_mesh || standing.leader.is_some_and(|leader| pair.contains(&leader)))
+    };
+    membership
+        .members
+        .keys()
+        .copied()
+        .filter(is_target)
+        .collect()
+}
+
+impl Inner {
+    /// Probes the process at a member's recorded address.
+    pub(crate) async fn probe(&self, peer: NodeId) -> Result<Report, CallError> {
+        let deadline = Instant::now() + self.consensus.timing().lease;
+        match self
+            .caller
+            .call(peer, kind::PROBE, Bytes::new(), deadline)
+            .await
+        {
+            Ok(body) => decode(&body).ok_or(CallError::Broken),
+            Err(CallError::Refused(Refused {
+                code: ErrorCode::Unsupported,
+                ..
+            })) => {
+                // The peer predates probes. It sends none, so assume that the way back works.
+                self.monitor.record_inbound(peer);
+                Ok(Report {
+                    version: ClusterVersion::INITIAL.0,
+                    ..Report::default()
+                })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Handles a probe from a peer.
+    pub(crate) fn respond_to_probe(&self, from: NodeId) -> Bytes {
+        self.monitor.record_inbound(from);
+        let mut links = self.monitor.established_links();
+        if self.stopping.load(Ordering::SeqCst) {
+            // A stopping node must not attract leadership.
+            links.clear();
+        }
+        encode(&Report {
+            version: ClusterVersion::SUPPORTED.0,
+            links: links.into_iter().map(|peer| peer.0).collect(),
+            process: self.process,
+            peer_address: self.config.peer_address.clone(),
+            is_fenced: self.consensus.is_fenced(),
+        })
+    }
+}

@@ -1,0 +1,94 @@
+//! The timing of consensus, and every openraft option.
+
+use std::time::Duration;
+
+use openraft::{Config, SnapshotPolicy, StepDownPolicy};
+
+use crate::config::NodeConfig;
+use crate::error::StartError;
+
+/// Timeouts derived from the node's configuration.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timing {
+    /// The configured election timeout. Peer round trips may take up to three quarters of it.
+    pub(crate) election: Duration,
+    /// How long contact with a leader, a quorum or a peer stays valid. Reads never rely on it.
+    ///
+    /// openraft has one heartbeat in flight per follower and dates an acknowledgement from when the
+    /// heartbeat was requested, so this must cover two round trips and one heartbeat interval.
+    pub(crate) lease: Duration,
+}
+
+impl Timing {
+    pub(crate) fn of(config: &NodeConfig) -> Timing {
+        Timing {
+            election: config.election_min,
+            lease: config.election_max.max(2 * config.election_min),
+        }
+    }
+
+    /// Returns the timeout of one ReadIndex round. A follower's round may wait for a connection,
+    /// the leader's round in progress and the leader's next round.
+    pub(crate) fn read_round(self) -> Duration {
+        (3 * self.lease).max(Duration::from_secs(1))
+    }
+}
+
+/// Builds openraft's configuration. There is no `..Default::default()`, so an option added by an
+/// openraft upgrade does not compile until it has been reviewed.
+#[expect(deprecated, reason = "`send_snapshot_timeout` must be named as well")]
+pub(super) fn raft_config(cluster_name: &str, timing: Timing) -> Result<Config, StartError> {
+    let lease_ms = timing.lease.as_millis() as u64;
+    Config {
+        cluster_name: cluster_name.to_owned(),
+
+        // openraft uses its intervals as RPC timeouts too, which ties failure detection to link
+        // latency. `election` and `leadership` run the timers instead, leaving these three values
+        // as the leader lease, the vote timeout and the heartbeat timeout. They must be decreasing.
+        enable_elect: false,
+        enable_heartbeat: false,
+        election_timeout_max: lease_ms,
+        election_timeout_min: lease_ms.saturating_sub(1),
+        heartbeat_interval: lease_ms.saturating_sub(2),
+        enable_tick: true,
+        // Heartbeats also detect lost log entries, so replication does not suppress them.
+        heartbeat_min_interval: Some(0),
+        // A leader without quorum steps down instead, which frees its followers a lease sooner.
+        quorum_loss_probe_interval: None,
+
+        enable_pre_vote: Some(true),
+        // The commit index is not persisted, so a restored leader could confirm a stale read.
+        enable_leader_restore: Some(false),
+        // A follower that lost entries may also have lost a vote; see `replacement`.
+        allow_log_reversion: Some(false),
+        // A fallback: a leader normally transfers leadership before it is removed.
+        removed_leader_step_down: StepDownPolicy::After(150),
+        backoff: "20ms 50ms 100ms 200ms ...1s".to_owned(),
+        reset_backoff_on_transfer_leader: Some(true),
+
+        // `upkeep` triggers snapshots and purges by bytes, and `send_snapshot` sizes its own chunks.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        purge_batch_size: 1,
+        snapshot_max_chunk_size: 3 << 20,
+        // Bounds the silence of a receiver, not the whole transfer.
+        install_snapshot_timeout: 10_000,
+        send_snapshot_timeout: 0,
+        // Only openraft's blocking `add_learner` reads it, which is not used.
+        replication_lag_threshold: 5000,
+
+        // The log reader bounds appends in bytes, and the proposal queue bounds the channels' use.
+        max_payload_entries: 1024,
+        max_append_entries: Some(4096),
+        api_channel_size: Some(65_536),
+        notification_channel_size: Some(65_536),
+        state_machine_channel_size: Some(1024),
+        // Proposals are batched before they reach openraft, and a lone request never waits.
+        api_batch_capacity: 4096,
+        api_batch_linger_ms: 0,
+        broadcast_submitted_on_append: Some(false),
+        log_stage_capacity: None,
+    }
+    .validate()
+    .map_err(|error| StartError::Config(error.to_string()))
+}
