@@ -12,7 +12,7 @@ use hstore_core::id::Revision;
 use hstore_node::{Consistency, Node};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::invariants::{Court, Logs, Sight};
+use crate::invariants::{Court, Logs, Served, Sight};
 use crate::ledger::Tape;
 use crate::steward::Steward;
 use crate::stranger;
@@ -36,6 +36,7 @@ pub struct Observer {
     clients: Clients,
     court: Arc<Mutex<Court>>,
     logs: Arc<Mutex<Logs>>,
+    served: Arc<Mutex<Served>>,
     /// The committed log, where it is judged.
     tape: Option<Arc<Mutex<Tape>>>,
 }
@@ -50,6 +51,7 @@ impl Observer {
             clients,
             court: Arc::default(),
             logs: Arc::default(),
+            served: Arc::default(),
         }
     }
 
@@ -81,6 +83,12 @@ impl Observer {
         if let Some(tape) = &self.tape {
             let mut tape = tape.lock().unwrap_or_else(PoisonError::into_inner);
             tape.take(&sight);
+        }
+        let mut served = self.served.lock().unwrap_or_else(PoisonError::into_inner);
+        for node in self.world.running() {
+            if let Err(broken) = served.check(&node) {
+                self.court().hear(broken);
+            }
         }
         for broken in self.court().look(&sight) {
             self.world.trace.say(&format!("broken: {broken}"));

@@ -12,10 +12,12 @@ mod membership;
 mod monotone;
 mod quorum;
 mod sameness;
+mod served;
 mod settings;
 mod sight;
 mod vote;
 
+pub(crate) use self::served::Served;
 pub use self::sight::{Kept, Logbook, Logs, Seen, Sight};
 
 /// One law.

@@ -57,6 +57,10 @@ struct State {
     links: Vec<Weak<Link>>,
     /// How often each address was dialled.
     dials: BTreeMap<String, u64>,
+    /// Pairs of dialer and listener between which no connection opens.
+    blocked: BTreeSet<(String, String)>,
+    /// The time that opening a connection takes on top of one frame's delay.
+    handshake: Duration,
 }
 
 /// The network. Clones are the same network.
@@ -82,6 +86,8 @@ impl Net {
                 effects: BTreeMap::new(),
                 links: Vec::new(),
                 dials: BTreeMap::new(),
+                blocked: BTreeSet::new(),
+                handshake: Duration::ZERO,
             })),
             changed: Arc::new(watch::Sender::new(0)),
         }
@@ -203,10 +209,34 @@ impl Net {
         pairs.map(|pair| self.impose(reset(pair))).to_vec()
     }
 
+    /// Silently drops the connections that `from` opens to `to`, established ones included, as a
+    /// stateful firewall does. Connections that `to` opens still carry traffic both ways.
+    pub fn block_connections(&self, from: &str, to: &str) {
+        let mut state = self.state();
+        state.blocked.insert((from.to_owned(), to.to_owned()));
+        for link in state.links.iter().filter_map(Weak::upgrade) {
+            if link.from == from && link.to == to {
+                link.dead.send_replace(true);
+            }
+        }
+    }
+
+    /// Adds a round-trip time to every link. Opening a connection takes two round trips: the TCP
+    /// handshake and the hello.
+    pub fn add_round_trip(&self, round_trip: Duration) {
+        self.state().handshake += round_trip * 3 / 2;
+        self.impose(Rule::Delay {
+            min: round_trip / 2,
+            max: round_trip / 2 + DELAY_MAX,
+        });
+    }
+
     /// Everything is well again.
     pub fn heal(&self) {
         let mut state = self.state();
         state.rules.clear();
+        state.blocked.clear();
+        state.handshake = Duration::ZERO;
         drop(state);
         self.notify();
     }
@@ -332,9 +362,11 @@ impl Net {
         hello: Hello,
     ) -> Result<Duplex, TransportError> {
         *self.state().dials.entry(to.address.clone()).or_default() += 1;
-        sleep(self.delay(&from, &to.address)).await;
+        let handshake = self.state().handshake;
+        sleep(handshake + self.delay(&from, &to.address)).await;
         self.wait_while_waiting(&from, &to.address).await;
-        let silent = self.is_dark(&to.address);
+        let pair = (from.clone(), to.address.clone());
+        let silent = self.is_dark(&to.address) || self.state().blocked.contains(&pair);
         if silent || self.is_cut(&from, &to.address) || self.is_cut(&to.address, &from) {
             // Nobody answers; the caller gives up.
             sleep(PATIENCE).await;

@@ -194,6 +194,13 @@ impl World {
         seat.incarnation = incarnation;
     }
 
+    /// Gives a stopped node another disk, such as an earlier copy of its own, and no working store.
+    pub fn swap_disk(&self, at: usize, disk: MemoryDisk) {
+        let mut state = self.state();
+        state.seats[at].disk = disk;
+        state.seats[at].engines = Arc::new(MemorySource::new());
+    }
+
     /// Starts the node of a seat that has an identity.
     pub async fn start(&self, at: usize) -> Node {
         self.try_start(at).await.expect("the node starts")

@@ -1,6 +1,7 @@
 //! Users and roles in a whole cluster: every node judges alike, whatever it missed.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_core::auth::{Access, AuthCommand, AuthRefusal, Author, Identity, Permission, TokenKey};
@@ -144,4 +145,25 @@ fn etcd_14571_who_missed_a_change_of_users_judges_like_the_others() {
         }
         world.check(&expected).await;
     });
+}
+
+/// The followers commit the change while the leader's own disk is stuck.
+#[test]
+fn authentication_state_is_not_trusted_after_a_crash_that_may_have_undone_a_change() {
+    for is_disk_stuck in [false, true] {
+        run(1, async |world| {
+            let nodes = world.cluster(3).await;
+            world.settle().await;
+            if is_disk_stuck {
+                world.weather(0).stick();
+            }
+            let _may_hang = tokio::time::timeout(Duration::from_secs(1), guard(&nodes[0])).await;
+            let served = nodes[0].auth().revision();
+            (0..3).for_each(|at| world.cut_power(at));
+            let node = world.start(0).await;
+            let is_trusted = node.auth_recovered(soon()).await.is_ok();
+            assert_eq!(is_trusted, node.auth().revision() == served);
+            assert_eq!(is_trusted, is_disk_stuck);
+        });
+    }
 }

@@ -307,7 +307,7 @@ fn of_many_nodes_that_lose_their_leader_not_everybody_asks_everybody() {
 }
 
 #[test]
-fn a_leader_that_one_node_alone_is_refused_by_stays_the_leader() {
+fn one_broken_link_moves_leadership_once_to_the_third_node() {
     run(11, async |world| {
         let nodes = world.cluster(3).await;
         let leader = world.led().await;
@@ -324,7 +324,8 @@ fn a_leader_that_one_node_alone_is_refused_by_stays_the_leader() {
         world.settle().await;
         for node in &nodes {
             let standing = node.status().standing;
-            assert_eq!(standing.term, term, "an election disturbed the leader");
+            assert_eq!(standing.term.0, term.0 + 1);
+            assert_eq!(standing.leader, Some(world.id((leader + 2) % 3)));
         }
     });
 }

@@ -14,13 +14,48 @@ mod leases;
 mod life;
 mod locks;
 mod membership;
+mod progress;
+mod repair;
+mod rollback;
 mod room;
 mod safety;
 mod settings;
 mod starts;
 mod unseen;
+mod versions;
 
-use hstore_sim::world::World;
+use std::time::Duration;
+
+use hstore_core::auth::Author;
+use hstore_core::command::{Command, Proposal};
+use hstore_core::id::Revision;
+use hstore_core::key::KeyRange;
+use hstore_core::range::Range;
+use hstore_node::{Consistency, Node, NodeError};
+use hstore_sim::world::{World, soon};
+use tokio::time::Instant;
+
+/// Applies a command that must succeed.
+async fn execute(node: &Node, command: Command) {
+    let proposal = Proposal {
+        request: None,
+        author: Author::Node,
+        command,
+    };
+    let (_header, outcome) = node.propose(proposal, soon()).await.unwrap();
+    outcome.result.unwrap();
+}
+
+/// Returns the revision at which a node serves a read.
+async fn read_revision(
+    node: &Node,
+    consistency: Consistency,
+    timeout: Duration,
+) -> Result<Revision, NodeError> {
+    let range = Range::of(KeyRange::all());
+    let read = node.range(&Author::Node, range, consistency, Instant::now() + timeout);
+    Ok(read.await?.0.revision)
+}
 
 /// Nodes that start from now on make snapshots soon, and keep little of the log below them.
 fn keep_little_log(world: &World) {

@@ -1,0 +1,36 @@
+//! No rollback: a node never serves a revision below one that it served before, even across
+//! restarts. Unlike the other invariants, this one sends requests instead of reading the status.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use hstore_core::auth::Author;
+use hstore_core::id::{NodeId, Revision};
+use hstore_core::key::KeyRange;
+use hstore_core::range::Range;
+use hstore_node::{Consistency, Node};
+
+use crate::world::soon;
+
+/// The highest revision that each node has served.
+#[derive(Default)]
+pub(crate) struct Served(BTreeMap<NodeId, Revision>);
+
+impl Served {
+    /// Sends a serializable read and checks the response, if there is one without waiting.
+    pub(crate) fn check(&mut self, node: &Node) -> Result<(), String> {
+        let range = Range::of(KeyRange::One(Bytes::from_static(b"absent")));
+        let read = node.range(&Author::Node, range, Consistency::Serializable, soon());
+        let Some(Ok((header, _result))) = read.now_or_never() else {
+            return Ok(());
+        };
+        match self.0.insert(header.member, header.revision) {
+            Some(before) if header.revision < before => Err(format!(
+                "no_rollback: node {} served revision {} after {before}",
+                header.member, header.revision
+            )),
+            _ => Ok(()),
+        }
+    }
+}

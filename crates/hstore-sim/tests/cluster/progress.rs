@@ -1,0 +1,262 @@
+//! Progress and truthful status while a network fault is still in place.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use hstore_core::command::Command;
+use hstore_core::settings::{ChangeSettings, SettingChange, SettingValue};
+use hstore_node::{Class, Consistency, Duplex, Hello, Node, Role};
+use hstore_sim::net::Rule;
+use hstore_sim::world::{World, run, soon, write, write_by};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{execute, read_revision};
+
+/// A connected majority serves requests again within this time.
+const RECOVERY_MAX: Duration = Duration::from_secs(2);
+
+/// How long a client waits before it retries.
+const ATTEMPT: Duration = Duration::from_millis(150);
+
+/// How a directed link fails.
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    DropPackets,
+    BlockConnections,
+}
+
+/// Starts a cluster with the server's default timing. Node 0 leads.
+async fn cluster(world: &World, size: usize) -> Vec<Node> {
+    world.set(|config| {
+        config.election_min = Duration::from_millis(400);
+        config.election_max = Duration::from_millis(500);
+    });
+    let nodes = world.cluster(size).await;
+    sleep(Duration::from_millis(2000 + world.draw() % 200)).await;
+    assert_eq!(world.led().await, 0);
+    nodes
+}
+
+/// Returns whether a write and a linearizable read succeed.
+async fn serves(node: &Node, timeout: Duration) -> bool {
+    let write = write_by(node, "k", "v", Instant::now() + timeout);
+    let read = read_revision(node, Consistency::Linearizable, timeout);
+    tokio::try_join!(write, read).is_ok()
+}
+
+fn links(size: usize) -> impl Iterator<Item = (usize, usize)> {
+    let pairs = (0..size).flat_map(move |from| (0..size).map(move |to| (from, to)));
+    pairs.filter(|(from, to)| from != to)
+}
+
+/// Returns whether a node is part of any majority with no cut between its members.
+fn in_connected_majority(size: usize, cuts: &[(usize, usize)], node: usize) -> bool {
+    (0..1_u32 << size).any(|set| {
+        let has = |at: usize| set >> at & 1 == 1;
+        let is_cut = cuts.iter().any(|(from, to)| has(*from) && has(*to));
+        has(node) && set.count_ones() as usize > size / 2 && !is_cut
+    })
+}
+
+fn check_partition(seed: u64, size: usize, fault: Fault, cuts: &[(usize, usize)]) {
+    let case = format!("seed {seed}, {fault:?} on {cuts:?}");
+    run(seed, async |world| {
+        let nodes = cluster(&world, size).await;
+        for (from, to) in cuts {
+            let (from, to) = (world.address(*from), world.address(*to));
+            match fault {
+                Fault::DropPackets => drop(world.net.impose(Rule::Cut { from, to })),
+                Fault::BlockConnections => world.net.block_connections(&from, &to),
+            }
+        }
+        let deadline = Instant::now() + RECOVERY_MAX;
+        let client = async |at: usize| {
+            let must_serve = in_connected_majority(size, cuts, at);
+            while Instant::now() < deadline + RECOVERY_MAX {
+                let (served, ()) = tokio::join!(serves(&nodes[at], ATTEMPT), sleep(ATTEMPT));
+                let is_late = must_serve && Instant::now() > deadline;
+                assert!(served || !is_late, "{case}: node {at} makes no progress");
+            }
+        };
+        join_all((0..size).map(client)).await;
+        let mut leaders = 0;
+        for (at, node) in nodes.iter().enumerate() {
+            let served = serves(node, ATTEMPT).await;
+            let status = node.status().standing;
+            let reported = (status.quorum, status.leader.is_some());
+            assert_eq!(reported, (served, served), "{case}: status of node {at}");
+            leaders += usize::from(status.role == Role::Leader);
+        }
+        assert!(leaders <= 1, "{case}: {leaders} leaders");
+    });
+}
+
+fn check_all_cuts_of_three(fault: Fault) {
+    for set in 0..64 {
+        let chosen = links(3).enumerate().filter(|(bit, _)| set >> bit & 1 == 1);
+        let cuts: Vec<_> = chosen.map(|(_bit, link)| link).collect();
+        check_partition(set, 3, fault, &cuts);
+    }
+}
+
+/// `HSTORE_PARTITION_SAMPLES` raises the number of samples.
+fn check_sampled_cuts_of_five(fault: Fault) {
+    let samples = std::env::var("HSTORE_PARTITION_SAMPLES");
+    for seed in 0..samples.map_or(16, |count| count.parse().unwrap()) {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let share = rng.random_range(0.1..0.45);
+        let cuts: Vec<_> = links(5).filter(|_| rng.random_bool(share)).collect();
+        check_partition(seed, 5, fault, &cuts);
+    }
+}
+
+#[test]
+fn three_nodes_make_progress_when_any_links_drop_packets() {
+    check_all_cuts_of_three(Fault::DropPackets);
+}
+
+#[test]
+fn three_nodes_make_progress_when_connections_open_in_one_direction() {
+    check_all_cuts_of_three(Fault::BlockConnections);
+}
+
+#[test]
+fn five_nodes_make_progress_when_links_drop_packets() {
+    check_sampled_cuts_of_five(Fault::DropPackets);
+}
+
+#[test]
+fn five_nodes_make_progress_when_connections_open_in_one_direction() {
+    check_sampled_cuts_of_five(Fault::BlockConnections);
+}
+
+#[test]
+fn leader_without_quorum_releases_its_last_follower() {
+    let cuts = [(0, 2), (0, 3), (4, 0), (4, 1), (4, 2), (4, 3)];
+    check_partition(1, 5, Fault::DropPackets, &cuts);
+}
+
+#[test]
+fn slow_links_serve_requests_and_elect_a_leader() {
+    for (size, round_trip_ms) in [(3, 80), (3, 150), (3, 300), (5, 300)] {
+        run(round_trip_ms, async |world| {
+            let nodes = cluster(&world, size).await;
+            world
+                .net
+                .add_round_trip(Duration::from_millis(round_trip_ms));
+            let term = nodes[0].status().standing.term;
+            for _ in 0..100 {
+                sleep(Duration::from_millis(47)).await;
+                assert!(nodes.iter().all(|node| node.status().standing.quorum));
+            }
+            let all_serve = async |timeout| {
+                let running = world.running();
+                let served = join_all(running.iter().map(|node| serves(node, timeout))).await;
+                assert!(!served.contains(&false), "{round_trip_ms} ms: {served:?}");
+            };
+            for _ in 0..5 {
+                all_serve(RECOVERY_MAX).await;
+            }
+            assert_eq!(nodes[0].status().standing.term, term);
+            world.crash(0).await;
+            sleep(RECOVERY_MAX).await;
+            all_serve(2 * RECOVERY_MAX).await;
+            for at in 0..size {
+                world.crash(at).await;
+                world.start(at).await;
+            }
+            all_serve(4 * RECOVERY_MAX).await;
+            world.join(world.seat(), &world.running()[0]).await;
+        });
+    }
+}
+
+#[test]
+fn heartbeat_interval_changes_at_runtime() {
+    run(1, async |world| {
+        let nodes = cluster(&world, 3).await;
+        for interval_ms in [20, 125] {
+            let changes = vec![SettingChange::set(
+                None,
+                SettingValue::HeartbeatMs(interval_ms),
+            )];
+            let change = ChangeSettings {
+                expected: None,
+                changes,
+            };
+            execute(&nodes[0], Command::ChangeSettings(change)).await;
+            let sent = || nodes[0].round_trips().last().unwrap().1.count;
+            let before = sent();
+            sleep(Duration::from_millis(40 * interval_ms)).await;
+            assert!(
+                (36..=42).contains(&(sent() - before)),
+                "{}",
+                sent() - before
+            );
+        }
+    });
+}
+
+#[test]
+fn losing_and_regaining_a_follower_causes_no_election() {
+    for seed in 0..8 {
+        run(seed, async |world| {
+            let nodes = cluster(&world, 3).await;
+            let term = nodes[0].status().standing.term;
+            world.net.add_round_trip(Duration::from_millis(seed * 40));
+            world.crash(2).await;
+            sleep(Duration::from_millis(3000 + world.draw() % 2000)).await;
+            world.start(2).await;
+            sleep(Duration::from_secs(5)).await;
+            assert_eq!(nodes[0].status().standing.term, term, "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn transfer_to_an_unresponsive_follower_keeps_the_leader() {
+    run(1, async |world| {
+        let nodes = cluster(&world, 3).await;
+        let term = nodes[0].status().standing.term;
+        world.pause(1);
+        let transfer = nodes[0].transfer_leader(Some(world.id(1)), soon());
+        assert!(transfer.await.is_err());
+        write(&nodes[0], "k", "v").await.unwrap();
+        assert_eq!(nodes[0].status().standing.term, term);
+    });
+}
+
+/// A follower's read index request counts towards the quorum only if it names the leader's term.
+#[test]
+fn leader_checks_the_term_in_a_read_index_request() {
+    for (term_offset, is_confirmed) in [(0, true), (-1, false), (1, false)] {
+        run(1, async |world| {
+            let nodes = cluster(&world, 3).await;
+            let follower = nodes[1].status();
+            world
+                .net
+                .cut(&world.address(0), &[&world.address(1), &world.address(2)]);
+            let hello = Hello {
+                cluster: follower.cluster,
+                from: follower.node,
+                incarnation: follower.incarnation,
+                to: world.id(0),
+                class: Class::Control,
+                membership: None,
+            };
+            let (mut ours, theirs) = Duplex::pair();
+            nodes[0].accept(&hello, theirs).unwrap();
+            let term = (follower.standing.term.0 as i8 + term_offset) as u8;
+            // Request 1 of kind 5 (read index), whose body names the term.
+            let request = Bytes::from(vec![1, 8, 1, 16, 5, 26, 3, 1, 8, term]);
+            ours.tx.send(request).await.unwrap();
+            let response = timeout(3 * RECOVERY_MAX, ours.rx.recv()).await;
+            // Field 2 holds the index; a refusal has field 3 instead.
+            let has_index = response.unwrap().unwrap().starts_with(&[1, 8, 1, 18]);
+            assert_eq!(has_index, is_confirmed, "term offset {term_offset}");
+        });
+    }
+}

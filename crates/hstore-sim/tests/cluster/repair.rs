@@ -1,0 +1,188 @@
+//! Data directories that were rolled back, cloned or damaged.
+
+use std::time::Duration;
+
+use hstore_core::auth::Author;
+use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValue};
+use hstore_node::{Node, Role};
+use hstore_sim::world::{World, data_dir, ended, everything, run, soon, until, write, write_by};
+use hstore_storage::disk::Disk;
+use tokio::time::{Instant, sleep};
+
+use crate::keep_little_log;
+
+/// Stops node 2 and removes five acknowledged writes from its disk.
+async fn roll_back(world: &World, leader: &Node) {
+    world.settle().await;
+    let old = world.disk(2).copy();
+    for key in 0..5 {
+        write(leader, &key.to_string(), "v").await.unwrap();
+    }
+    world.settle().await;
+    sleep(Duration::from_millis(100)).await;
+    world.kill(2).await;
+    world.swap_disk(2, old);
+}
+
+/// Restarts node 2 whenever it stops, until it has replaced its old member.
+async fn supervise_replacement(world: &World, leader: &Node) -> Node {
+    leader.caught_up(soon()).await.unwrap();
+    let (old, deadline) = (world.id(2), soon());
+    loop {
+        assert!(Instant::now() < deadline, "the old member stays");
+        if world.node(2).is_none() || world.ended(2).is_some() {
+            if world.disk(2).is_dark() {
+                world.crash(2).await;
+            }
+            let _may_lose_power = world.try_start(2).await;
+        } else if !leader
+            .status()
+            .standing
+            .membership
+            .members
+            .contains_key(&old)
+        {
+            break;
+        }
+        sleep(Duration::from_millis(200)).await;
+    }
+    // Also discards a power loss that is still pending.
+    world.kill(2).await;
+    let node = world.start(2).await;
+    assert_eq!(everything(&node).await.len(), 5);
+    assert_eq!(leader.status().standing.membership.members.len(), 3);
+    let kept = data_dir().join(format!("replaced-{old}/wal"));
+    assert!(!world.disk(2).list(&kept).unwrap().is_empty());
+    node
+}
+
+#[test]
+fn member_that_lost_entries_rejoins_under_a_new_id_with_its_settings() {
+    for (kind, role) in [
+        (NodeType::Voter, Role::Follower),
+        (NodeType::Learner, Role::Learner),
+    ] {
+        run(1, async |world| {
+            let nodes = world.cluster(3).await;
+            for value in [
+                SettingValue::Type(kind),
+                SettingValue::Name("renamed".into()),
+            ] {
+                let changes = vec![SettingChange::set(Some(world.id(2)), value)];
+                let change = ChangeSettings {
+                    expected: None,
+                    changes,
+                };
+                nodes[0]
+                    .change_settings(&Author::Node, change, soon())
+                    .await
+                    .unwrap();
+            }
+            roll_back(&world, &nodes[0]).await;
+            let status = supervise_replacement(&world, &nodes[0]).await.status();
+            assert_eq!(
+                (status.standing.role, &*status.member.name),
+                (role, "renamed")
+            );
+        });
+    }
+}
+
+#[test]
+fn replacement_survives_power_loss_at_any_step() {
+    for operations in 0..70 {
+        run(operations, async |world| {
+            let nodes = world.cluster(3).await;
+            roll_back(&world, &nodes[0]).await;
+            world.disk(2).cut_power_after(operations);
+            supervise_replacement(&world, &nodes[0]).await;
+            world.crash(1).await;
+            write(&nodes[0], "k", "v").await.unwrap();
+        });
+    }
+}
+
+/// Node 1 never received the writes and node 2 lost them, so a leader elected by these two would
+/// discard acknowledged data.
+#[test]
+fn member_that_lost_entries_does_not_vote_even_after_a_restart() {
+    run(2, async |world| {
+        let nodes = world.cluster(3).await;
+        world.settle().await;
+        world.kill(1).await;
+        roll_back(&world, &nodes[0]).await;
+        let dials = world.net.dials(&world.address(2));
+        world.start(2).await;
+        sleep(Duration::from_secs(3)).await;
+        let dials = world.net.dials(&world.address(2)) - dials;
+        assert!(dials < 40, "the leader connected {dials} times");
+        world.crash(0).await;
+        world.crash(2).await;
+        world.start(2).await;
+        let behind = world.start(1).await;
+        let deadline = Instant::now() + Duration::from_secs(10);
+        assert!(write_by(&behind, "k", "v", deadline).await.is_err());
+        supervise_replacement(&world, &world.start(0).await).await;
+    });
+}
+
+#[test]
+fn cloned_directory_is_refused_while_the_original_runs() {
+    for obstacle in [
+        "none",
+        "cannot reach the original",
+        "no quorum",
+        "same address",
+    ] {
+        run(3, async |world| {
+            let nodes = world.cluster(3).await;
+            world.settle().await;
+            let membership = nodes[2].status().standing.membership;
+            let (clone, original) = (world.seat(), world.address(2));
+            world.swap_disk(clone, world.disk(2).copy());
+            match obstacle {
+                "cannot reach the original" => {
+                    drop(world.net.cut(&original, &[&world.address(clone)]))
+                }
+                "no quorum" => (0..2).for_each(|at| world.kill_now(at)),
+                "same address" => {
+                    world.rename(clone, "n2");
+                    world.set(move |config| config.peer_address.clone_from(&original));
+                }
+                _ => {}
+            }
+            ended(&world.start(clone).await).await;
+            assert_eq!(world.ended(2), None, "{obstacle}");
+            assert_eq!(
+                nodes[2].status().standing.membership,
+                membership,
+                "{obstacle}"
+            );
+        });
+    }
+}
+
+#[test]
+fn leader_rebuilds_a_damaged_or_missing_snapshot() {
+    for offset in [Some(20), Some(600), None] {
+        run(4, async |world| {
+            keep_little_log(&world);
+            let leader = world.found().await;
+            for key in 0..40 {
+                write(&leader, &key.to_string(), &"v".repeat(2000))
+                    .await
+                    .unwrap();
+            }
+            until("the log is purged", || leader.status().purged).await;
+            sleep(Duration::from_secs(1)).await;
+            let (disk, dir) = (world.disk(0), data_dir().join("snapshots"));
+            let newest = dir.join(disk.list(&dir).unwrap().pop().unwrap());
+            match offset {
+                Some(offset) => assert!(disk.flip(&newest, offset, 1)),
+                None => disk.remove_file(&newest).unwrap(),
+            }
+            let joined = world.join(world.seat(), &leader).await;
+            assert_eq!(everything(&joined).await.len(), 40);
+        });
+    }
+}

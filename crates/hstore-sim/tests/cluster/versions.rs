@@ -1,0 +1,71 @@
+//! The cluster version, and log entries written by a newer release.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use hstore_core::id::{LogId, LogIndex};
+use hstore_core::version::ClusterVersion;
+use hstore_sim::world::{data_dir, ended, run, until, write};
+use hstore_storage::wal::{LogEntry, Wal, WalOptions};
+
+#[test]
+fn cluster_version_is_raised_and_survives_snapshots() {
+    run(1, async |world| {
+        crate::keep_little_log(&world);
+        world.found_at(world.seat());
+        let leader = world.start(0).await;
+        assert!(
+            leader
+                .require_cluster_version(ClusterVersion::SUPPORTED)
+                .is_err()
+        );
+        for key in 0..40 {
+            write(&leader, &key.to_string(), &"v".repeat(2000))
+                .await
+                .unwrap();
+        }
+        until("the log is purged", || leader.status().purged).await;
+        world.join(world.seat(), &leader).await;
+        world.crash(0).await;
+        world.crash(1).await;
+        let alone = world.start(1).await;
+        assert_eq!(
+            alone.require_cluster_version(ClusterVersion::SUPPORTED),
+            Ok(())
+        );
+    });
+}
+
+#[test]
+fn node_stops_at_a_committed_entry_that_it_does_not_understand() {
+    let payloads: [&[u8]; 4] = [
+        // A batch with one proposal whose command has the unassigned tag 15.
+        &[1, 1, 2, 0, 1, 4, 1, 2, 122, 0],
+        // A proposal of format 9.
+        &[1, 1, 2, 0, 1, 1, 9],
+        // A batch of format 9.
+        &[1, 1, 9],
+        // Cluster version 99.
+        &[2, 3, 99, 0, 0, 0],
+    ];
+    for payload in payloads {
+        run(1, async |world| {
+            write(&world.found().await, "k", "v").await.unwrap();
+            world.kill(0).await;
+            let (disk, dir) = (Arc::new(world.disk(0)), data_dir().join("wal"));
+            let (mut wal, recovered) = Wal::open(disk, &dir, WalOptions::default()).unwrap();
+            let last = recovered.last.unwrap();
+            let id = LogId {
+                index: LogIndex(last.index.0 + 1),
+                ..last
+            };
+            let payload = Bytes::from_static(payload);
+            wal.append(vec![LogEntry { id, payload }]).unwrap();
+            wal.close().unwrap();
+            let node = world.start(0).await;
+            let reason = ended(&node).await.to_string();
+            assert!(reason.contains("newer version of hstore"), "{reason}");
+            assert_eq!(node.status().applied, Some(last));
+        });
+    }
+}
