@@ -111,6 +111,32 @@ pub(crate) fn choose(
     }
 }
 
+/// Returns the stopped node that a command line without `--name` and `--data` identifies: the one
+/// with its `--listen` port or, if no port is given, the only node below the working directory.
+pub(crate) fn implied_member(
+    settings: &Settings,
+    here: &Path,
+    registry: &Registry,
+) -> Option<Place> {
+    if settings.name.is_some() || settings.data.is_some() {
+        return None;
+    }
+    let mut nodes = used(&here.join(ROOT));
+    if let Some(port) = settings.listen.as_ref().and_then(|listen| listen.port) {
+        nodes.retain(|node| node.record.client_address.ends_with(&format!(":{port}")));
+    }
+    let [Used { data, record }] = <[Used; 1]>::try_from(nodes).ok()?;
+    let is_running = registry
+        .running()
+        .iter()
+        .any(|node| same(&node.data, &data));
+    (!is_running).then(|| Place {
+        data,
+        name: Some(record.name.clone()),
+        record: Some(record),
+    })
+}
+
 fn named_folder(
     data: &Path,
     settings: &Settings,

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use hstore_client::local::{Registry, RunningNode, process_start};
 use hstore_core::error::ErrorCode;
-use hstore_node::StopReason;
+use hstore_node::{Halt, StopReason};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -94,7 +94,15 @@ pub(super) async fn wait(
         }
         Why::ShellLeft => (Ending::Stop, Ok(())),
         Why::NotReady(fault) => (Ending::StopNow, Err(fault)),
-        Why::Failed(reason) => (Ending::StopNow, of_reason(&reason, &started, registry, led)),
+        Why::Failed(reason) => match started.node.halted() {
+            Some(Halt::Replaced(_)) => {
+                // The record names the old id.
+                let _may_be_absent = registry.withdraw(&record(&started));
+                (Ending::Restart, Ok(()))
+            }
+            Some(halt) => (Ending::StopNow, Err(halted(&started.member.name, &halt))),
+            None => (Ending::StopNow, of_reason(&reason, &started, registry, led)),
+        },
     };
     match ending {
         Ending::Restart => supervisor.restarting(),
@@ -202,6 +210,21 @@ fn of_reason(
         return Ok(());
     }
     failure(&name, reason).map_or(Ok(()), Err)
+}
+
+fn halted(name: &str, halt: &Halt) -> Fault {
+    let (code, hint) = if matches!(halt, Halt::Duplicate(_)) {
+        (
+            ErrorCode::DataInUse,
+            "to move the member, stop the original first; to add one, join with an empty data directory",
+        )
+    } else {
+        (
+            ErrorCode::FormatTooNew,
+            "upgrade hstore on this machine and start the node again; its data is intact",
+        )
+    };
+    Fault::new(code, format!("node {name} has stopped: {halt}")).hint(hint)
 }
 
 fn stopped(name: &str, reason: &StopReason) -> Fault {

@@ -2,13 +2,16 @@
 //! founds, resumes or joins, and through whom.
 //!
 //! Invariants: (1) nothing is founded in a folder that was used, nor beside a running cluster
-//! unless it was said; (2) `join` never founds.
+//! unless it was said; (2) `join` never founds; (3) a member resumes without any other node.
 
 use std::path::Path;
+use std::time::Duration;
 
 use hstore_client::local::Registry;
 use hstore_core::error::ErrorCode;
-use tokio::time::{Instant, sleep};
+use hstore_node::{Identity, Stage};
+use hstore_storage::os::OsDisk;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::enrol;
 use super::voice::Voice;
@@ -21,6 +24,9 @@ use crate::settings::{Layer, Record, Settings, Sources};
 /// What came before the command line: the settings that a record keeps for a plain `start`.
 /// Addresses and the name belong to the node; the rest belongs to whoever starts it.
 const KEPT: [&str; 4] = ["name", "listen", "peer-listen", "advertise"];
+
+/// How long a resuming member tries to confirm that the join host belongs to its cluster.
+const HOST_CHECK_MAX: Duration = Duration::from_secs(1);
 
 /// What a start is going to do.
 #[derive(Debug)]
@@ -71,8 +77,36 @@ impl Wish<'_> {
         }
         match self.intent {
             Intent::Start => self.found(settings, place).await,
-            Intent::Join { host } => self.join(settings, host.as_deref()).await,
+            Intent::Join { host } => match self.joined_before(&settings, host.as_deref()).await {
+                Some((place, record)) => self.resume(place, &record).await,
+                None => self.join(settings, host.as_deref()).await,
+            },
         }
+    }
+
+    /// Returns the stopped member that the same `join` created earlier without `--name` or `--data`.
+    /// A member that the cluster has removed, or that belongs to another one, is not resumed.
+    async fn joined_before(
+        &self,
+        settings: &Settings,
+        host: Option<&str>,
+    ) -> Option<(Place, Record)> {
+        let place = place::implied_member(settings, self.here, self.registry)?;
+        let record = place
+            .record
+            .clone()
+            .filter(|record| !self.avoid.contains(&record.name))?;
+        let identity = member_identity(&place.data).filter(|identity| identity.node.0 != 1)?;
+        let is_wanted =
+            |name: &String| *name == identity.cluster_name || *name == identity.cluster.to_string();
+        let has_member = |found: Found| {
+            let mut members = found.description.members.iter().flat_map(|row| &row.member);
+            members.any(|member| member.incarnation == identity.incarnation.0)
+        };
+        let hosts = host.map_or_else(|| settings.seeds.join(","), str::to_owned);
+        let is_same = settings.cluster.as_ref().is_none_or(is_wanted)
+            && try_host(&hosts).await.is_none_or(has_member);
+        is_same.then_some((place, record))
     }
 
     fn choose(&self, settings: &Settings, members: &[String]) -> Result<Place, Fault> {
@@ -92,11 +126,15 @@ impl Wish<'_> {
         }
         let layer = self.sources.merge_over(kept)?;
         let settings = Settings::of(&layer)?;
-        let asked = match (&record.joining, self.intent) {
-            (None, Intent::Join { host: Some(host) }) => Some(discover::through(host).await?),
+        let joining = record
+            .joining
+            .as_ref()
+            .filter(|_| member_identity(&place.data).is_none());
+        let asked = match (joining, self.intent) {
+            (None, Intent::Join { host: Some(host) }) => try_host(host).await,
             _ => None,
         };
-        let join = match (&record.joining, self.intent) {
+        let join = match (joining, self.intent) {
             (None, _) => None,
             (Some(_), Intent::Join { host: Some(host) }) => Some(discover::through(host).await?),
             (Some(hosts), _) => Some(self.find_again(&settings, hosts).await?),
@@ -238,6 +276,20 @@ impl Wish<'_> {
             asked: None,
         })
     }
+}
+
+/// Returns the identity in a data directory whose node has been added to its cluster.
+fn member_identity(data: &Path) -> Option<Identity> {
+    let identity = Identity::read(&OsDisk::new(), data).ok()??;
+    (identity.stage == Stage::Member).then_some(identity)
+}
+
+/// Describes a host's cluster, unless the host is down, slow or requires credentials.
+async fn try_host(host: &str) -> Option<Found> {
+    timeout(HOST_CHECK_MAX, discover::through(host))
+        .await
+        .ok()?
+        .ok()
 }
 
 fn named(place: &Place) -> String {

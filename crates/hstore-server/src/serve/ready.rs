@@ -7,6 +7,7 @@ use std::time::Duration;
 use hstore_client::local::{Registry, RunningNode};
 use hstore_core::error::ErrorCode;
 use hstore_core::membership::Membership;
+use hstore_node::JoinProgress;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::end::record;
@@ -42,6 +43,8 @@ pub(super) async fn become_ready(
     let joined = started.join.is_some();
     if joined {
         join(started, order.voice).await?;
+    } else if started.record.joining.is_some() {
+        finish_join(started).await;
     }
     tokio::select! {
         has_leader = wait_for_leader(started) => *led = has_leader,
@@ -98,6 +101,34 @@ async fn join(started: &mut Started, voice: Voice) -> Result<(), Fault> {
     started.record.joining = None;
     write_record(started);
     Ok(())
+}
+
+/// Finishes a join that was interrupted after the node became a learner. It uses the peer protocol,
+/// which needs no credentials, and continues in the background while there is no quorum.
+async fn finish_join(started: &mut Started) {
+    let (node, id, member) = (
+        started.node.clone(),
+        started.identity.node,
+        started.member.clone(),
+    );
+    let promotion = tokio::spawn(async move {
+        while node.end_reason()().is_none() {
+            let mut steps = node.add_member(id, member.clone(), Instant::now() + enrol::STUCK);
+            while let Some(step) = steps.recv().await {
+                match step {
+                    Ok(JoinProgress::Voter | JoinProgress::Waits) => return true,
+                    Ok(_) => {}
+                    Err(error) => tracing::warn!(%error, "the join is not complete; retrying"),
+                }
+            }
+            sleep(LEADER).await;
+        }
+        false
+    });
+    if let Ok(Ok(true)) = timeout(LEADER, promotion).await {
+        started.record.joining = None;
+        write_record(started);
+    }
 }
 
 /// A free name, if the present one is taken.

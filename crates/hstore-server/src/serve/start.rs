@@ -99,8 +99,7 @@ pub(super) async fn start(
     nursery::check_finished(&data)?;
     start_logging(order, &settings, &data)?;
 
-    let identity = Identity::read(&disk, &data)
-        .map_err(|error| Fault::new(error.code(), format!("{}: {error}", data.display())))?;
+    let identity = read_identity(disk, &data)?;
     check(
         &settings,
         &data,
@@ -120,7 +119,9 @@ pub(super) async fn start(
     record.name.clone_from(&name);
     record.client_address = client.bound.to_string();
     record.peer_address = peer.bound.to_string();
-    record.joining = join.as_ref().map(|doors| doors.hosts().to_vec());
+    if let Some(doors) = &join {
+        record.joining = Some(doors.hosts().to_vec());
+    }
     record.detached = order.background;
     record.note(&layer);
     record
@@ -149,6 +150,12 @@ pub(super) async fn start(
     };
     let threads = Threads::start().map_err(|error| no_threads(&error))?;
     let node = start_node(order, &settings, &data, &member, disk, &threads).await?;
+    // Starting completes a pending replacement, which changes the id.
+    let identity = read_identity(disk, &data)?.unwrap_or(identity);
+    let member = Member {
+        incarnation: identity.incarnation,
+        ..member
+    };
     let effective = node.effective();
     logging::set_level(effective.log_level.as_deref());
     // What the cluster calls it goes before what it was started as.
@@ -391,6 +398,11 @@ async fn enrol_identity(
     Ok(identity)
 }
 
+fn read_identity(disk: OsDisk, data: &Path) -> Result<Option<Identity>, Fault> {
+    Identity::read(&disk, data)
+        .map_err(|error| Fault::new(error.code(), format!("{}: {error}", data.display())))
+}
+
 fn write_identity(identity: &Identity, disk: OsDisk, data: &Path) -> Result<(), Fault> {
     identity
         .write(&disk, data)
@@ -426,8 +438,6 @@ async fn start_node(
     );
     config.heartbeat = settings.heartbeat;
     config.election_min = settings.election;
-    // A dead leader costs the longest time (its lease) and then one drawn from between the two. A
-    // quarter is spread enough for a few voters, since a lost pre-vote costs no term.
     config.election_max = settings.election * 5 / 4;
     if let Some(bytes) = memory_bytes(order, settings) {
         config.fit(bytes);

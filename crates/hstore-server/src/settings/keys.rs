@@ -169,7 +169,7 @@ pub(crate) const KEYS: &[Key] = &[
         Kind::Text,
         Some("400ms"),
         "TIME",
-        "Silence of the leader after which a follower stands for election",
+        "Election timeout; a silent leader is replaced after about twice this time",
     ),
     key(
         "snapshot-log-bytes",

@@ -71,6 +71,10 @@ impl Check {
                 Role::Learner => Err("the node has no vote".to_owned()),
                 Role::Candidate | Role::Follower | Role::Leader | Role::Stopped => Ok(()),
             },
+            // A node that is catching up is alive: restarting it would only delay recovery.
+            Check::SerializableRead if !node.is_recovered() && node.end_reason()().is_none() => {
+                Ok(())
+            }
             Check::SerializableRead => read(node, Consistency::Serializable).await,
         }
     }

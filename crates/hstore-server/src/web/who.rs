@@ -1,6 +1,7 @@
 //! Who asks for a page: a token, or a name and a password that are proved for this one request.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,11 +9,15 @@ use hstore_core::error::ErrorCode;
 use hstore_node::Node;
 use hstore_proto::etcdserverpb::AuthenticateRequest;
 use hyper::header::{self, HeaderMap, HeaderValue};
+use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use super::problem::Problem;
 use super::service::{AUTHENTICATE, Service};
 use crate::grpc::Door;
+
+/// How long a request with a password waits for the node to catch up after a crash.
+const RECOVERY_WAIT: Duration = Duration::from_secs(3);
 
 /// The headers with a token in the place of a name and a password. The password is compared as
 /// `Authenticate` does it, with its pauses for those who guess; so it costs what that costs.
@@ -32,6 +37,9 @@ pub(super) async fn proved(
         return Ok(told);
     };
     told.remove(header::AUTHORIZATION);
+    // Otherwise the credentials would be dropped because a crash undid `auth enable`.
+    let recovered = node.auth_recovered(Instant::now() + RECOVERY_WAIT).await;
+    recovered.map_err(|error| Problem::new(error.code(), error))?;
     if !node.auth().is_enabled() {
         return Ok(told);
     }

@@ -34,6 +34,7 @@ mod power;
 mod quota;
 mod ranges;
 mod real_input;
+mod recovery;
 mod released;
 mod settings;
 mod supervised;

@@ -21,7 +21,7 @@ fn run_as(world: &World, node: &Node, user: &str, line: &[&str], input: &str) ->
 }
 
 /// Makes root, a worker who may do everything below "app/", and asks from now on.
-fn guard(world: &World, node: &Node) {
+pub(crate) fn guard(world: &World, node: &Node) {
     let run = |line: &[&str], input: &str| run_as(world, node, "", line, input).ok();
     run(&["user", "add", "root"], "toor\n");
     run(&["user", "grant", "root", "root"], "");

@@ -6,7 +6,7 @@
 //! has applied, and none older than its token; (2) a call is refused as of everything that was
 //! committed before it came: somebody whom another node was told to let in is not shown out by one
 //! that has not heard of it yet. A node that cannot catch up refuses as of what it knows, which never
-//! lets in who should stay out.
+//! lets in who should stay out; (3) after a crash, no decision is based on rolled-back state.
 
 use std::time::Duration;
 
@@ -36,6 +36,8 @@ pub(in crate::grpc) enum Verdict {
 pub(in crate::grpc) enum Doubt {
     /// Its token says that it is newer than what this node has applied.
     Newer,
+    /// The node has not caught up since a crash.
+    Recovering,
     /// It would be refused with this.
     Refused(Status),
 }
@@ -44,6 +46,14 @@ pub(in crate::grpc) enum Doubt {
 pub(in crate::grpc) fn check(node: &Node, need: Need, headers: &HeaderMap) -> Verdict {
     if need == Need::Anyone {
         return Verdict::Pass;
+    }
+    let is_recovered = if need == Need::Keys {
+        node.is_recovered()
+    } else {
+        node.is_auth_recovered()
+    };
+    if !is_recovered {
+        return Verdict::Doubt(Doubt::Recovering);
     }
     let auth = node.auth();
     // A node that starts may not have come to where everybody began to be asked.
@@ -71,20 +81,32 @@ pub(in crate::grpc) async fn settle(
     node: &Node,
     need: Need,
     headers: &HeaderMap,
-    doubt: Doubt,
+    mut doubt: Doubt,
 ) -> Result<(), Status> {
     let mut deadline: Instant = deadline_of(headers);
+    while matches!(doubt, Doubt::Recovering) {
+        let recovered = if need == Need::Keys {
+            node.recovered(deadline).await
+        } else {
+            node.auth_recovered(deadline).await
+        };
+        recovered.map_err(|error| node_error(&error))?;
+        match check(node, need, headers) {
+            Verdict::Pass => return Ok(()),
+            Verdict::Doubt(next) => doubt = next,
+        }
+    }
     if matches!(doubt, Doubt::Refused(_)) {
         deadline = deadline.min(Instant::now() + NEWS_MAX);
     }
     if let Err(error) = node.caught_up(deadline).await {
         return Err(match doubt {
-            Doubt::Newer => node_error(&error),
+            Doubt::Newer | Doubt::Recovering => node_error(&error),
             Doubt::Refused(status) => status,
         });
     }
     decide(node, &node.auth(), need, headers).map_err(|doubt| match doubt {
-        Doubt::Newer => Unknown::Behind.status(),
+        Doubt::Newer | Doubt::Recovering => Unknown::Behind.status(),
         Doubt::Refused(status) => status,
     })
 }

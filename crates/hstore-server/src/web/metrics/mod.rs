@@ -26,6 +26,11 @@ pub(super) const KIND: &str = "text/plain; version=0.0.4; charset=utf-8";
 pub(super) fn metrics(node: &Node) -> Response<Body> {
     let mut text = Text::new();
     node::write(&node.status(), &mut text);
+    text.gauge(
+        "hstore_cluster_version",
+        "The feature level that every member supports.",
+        node.cluster_version().0,
+    );
     calls::write(&mut text);
     node::write_peers(&node.round_trips(), &mut text);
     node::write_disk(&mut text);

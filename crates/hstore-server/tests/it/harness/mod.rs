@@ -21,4 +21,4 @@ pub(crate) use node::Node;
 pub(crate) use noise::noise;
 pub(crate) use notes::{can_run, not_run};
 pub(crate) use wait::{SOON, until};
-pub(crate) use world::{Done, World, cli_binary, server_binary};
+pub(crate) use world::{Done, World, cli_binary, server_binary, tool};

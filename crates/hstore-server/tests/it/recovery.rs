@@ -1,0 +1,189 @@
+//! Restarts after crashes, and data directories that were rolled back, cloned or damaged.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::Command;
+
+use crate::harness::{Done, Node, SOON, World, http, ports, tool, until};
+
+fn cli(world: &World, node: &Node, line: &str) -> Done {
+    let line = format!("-h {} {line}", node.address());
+    world.cli(&line.split(' ').collect::<Vec<_>>())
+}
+
+fn copy(from: &Path, to: &Path) {
+    tool(Command::new("cp").arg("-a").arg(from).arg(to));
+}
+
+#[test]
+fn crashed_members_restart_without_credentials_and_serve_nothing_stale() {
+    let world = World::new();
+    let mut nodes = world.cluster(3, &[]);
+    cli(&world, &nodes[1], "set secret old").ok();
+    nodes[1].stop();
+    nodes[1] = world.join("n2", &nodes[0], &[]);
+    cli(&world, &nodes[1], "set secret new").ok();
+    crate::users::guard(&world, &nodes[0]);
+    cli(&world, &nodes[1], "--user root:toor get secret").ok();
+    nodes.iter_mut().for_each(Node::kill);
+    // As after a power loss, whenever the store was last flushed.
+    fs::remove_dir_all(world.data("n2").join("store")).unwrap();
+
+    // The join host is down.
+    let alone = world.join("n2", &nodes[0], &[]);
+    for line in [
+        "get secret --serializable",
+        "snapshot save stale.snap",
+        "status",
+    ] {
+        let refused = cli(&world, &alone, &format!("--timeout 1s {line}"));
+        assert_ne!(refused.code, 0, "{line}");
+        refused.says("no_quorum");
+    }
+    assert!(!world.path("stale.snap").exists());
+    assert_eq!(
+        ["/livez", "/readyz"].map(|path| http(&alone.address(), path).0),
+        [200, 503]
+    );
+
+    // The join host runs, but cannot authenticate without a quorum.
+    let mut third = world.join("n3", &alone, &[]);
+    assert_eq!(
+        cli(&world, &alone, "--user root:toor get secret --serializable").ok(),
+        "new\n"
+    );
+    cli(&world, &alone, "get secret --serializable").failed(6, "user_empty");
+
+    // The join host requires credentials.
+    third.kill();
+    let third = world.join("n3", &alone, &[]);
+    cli(&world, &third, "--user root:toor set k v").ok();
+}
+
+#[test]
+fn join_without_a_name_resumes_the_member_that_it_created() {
+    let world = World::new();
+    let founder = world.start("first", &[]);
+    let (client, peer) = ports::of(&world.path("unnamed"));
+    let [client, peer] = [client, peer].map(|port| format!("127.0.0.1:{port}"));
+    let join = || {
+        world
+            .server(&[
+                "join",
+                &founder.address(),
+                "--detach",
+                "--listen",
+                &client,
+                "--peer-listen",
+                &peer,
+            ])
+            .ok();
+        world
+            .running()
+            .into_iter()
+            .find(|node| node.name != "first")
+            .unwrap()
+    };
+    let before = join();
+    world.server(&["kill", &before.name]).ok();
+    assert_eq!(join().node_id, before.node_id);
+    founder.settled(2);
+}
+
+#[test]
+fn rolled_back_follower_replaces_itself_without_credentials() {
+    let world = World::new();
+    let mut nodes = world.cluster(3, &[]);
+    let (data, old_id) = (world.data("n3"), nodes[2].record().node_id);
+    nodes[2].stop();
+    copy(&data, &world.path("old"));
+    nodes[2] = world.start("n3", &[]);
+    crate::users::guard(&world, &nodes[0]);
+    cli(&world, &nodes[2], "--user root:toor set k v").ok();
+    cli(&world, &nodes[2], "--user root:toor get k").ok();
+    nodes[2].stop();
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(world.path("old"), &data).unwrap();
+
+    let replaced = Node::start(&world, "n3", &["join", &nodes[0].address()], &[]);
+    until("n3 is replaced", SOON, || {
+        replaced
+            .talk()
+            .contains("replacement complete")
+            .then_some(())
+    });
+    assert!(data.join(format!("replaced-{old_id}/wal")).is_dir());
+    nodes[1].kill();
+    cli(&world, &nodes[0], "--user root:toor set other v").ok();
+    assert_eq!(cli(&world, &nodes[2], "--user root:toor get k").ok(), "v\n");
+
+    drop(replaced);
+    for event in [
+        "leader established",
+        "membership changed",
+        "peer is unreachable",
+        "lost the leader",
+        "stepping down",
+    ] {
+        until(event, SOON, || {
+            nodes[0].talk().contains(event).then_some(())
+        });
+    }
+}
+
+#[test]
+fn copy_of_a_running_members_directory_is_refused() {
+    let world = World::new();
+    let mut nodes = world.cluster(2, &[]);
+    nodes[1].stop();
+    copy(&world.data("n2"), &world.data("copy"));
+    // Without its recorded addresses, the copy gets ports of its own.
+    fs::remove_file(world.data("copy").join("settings.toml")).unwrap();
+    nodes[1] = world.start("n2", &[]);
+    let (code, output) = Node::start(&world, "copy", &["start"], &[]).end();
+    assert!(
+        code != 0 && output.contains("error[data_in_use]"),
+        "{output}"
+    );
+    cli(&world, &nodes[1], "set k v").ok();
+}
+
+#[test]
+fn damage_to_the_last_acknowledged_write_is_not_taken_for_a_torn_write() {
+    let world = World::new();
+    let mut node = world.start("n1", &[]);
+    cli(&world, &node, "set k MARKER").ok();
+    node.kill();
+    let wal = world.data("n1").join("wal");
+    let path = wal.join("00000000000000000001.wal");
+    let find = |path: &Path, text: &[u8]| {
+        fs::read(path)
+            .unwrap()
+            .windows(text.len())
+            .position(|window| window == text)
+            .unwrap() as u64
+    };
+    let at = find(&path, b"MARKER");
+    let segment = fs::File::options().write(true).open(&path).unwrap();
+    segment.write_all_at(b"L", at).unwrap();
+    let (code, output) = Node::start(&world, "n1", &["start"], &[]).end();
+    assert!(
+        code != 0 && output.contains("error[data_corrupt]"),
+        "{output}"
+    );
+
+    // With nothing after it, the record is a torn write: cut, logged and kept.
+    segment.write_all_at(&[0; 4096], at + 6).unwrap();
+    assert!(
+        world
+            .start("n1", &[])
+            .talk()
+            .contains("cutting an incomplete write")
+    );
+    let mut files = fs::read_dir(&wal).unwrap().map(|file| file.unwrap().path());
+    let kept = files
+        .find(|path| path.extension().unwrap() == "torn")
+        .unwrap();
+    assert!(find(&kept, b"LARKER") > 0);
+}
