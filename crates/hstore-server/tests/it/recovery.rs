@@ -43,7 +43,7 @@ fn crashed_members_restart_without_credentials_and_serve_nothing_stale() {
     }
     assert!(!world.path("stale.snap").exists());
     assert_eq!(
-        ["/livez", "/readyz"].map(|path| http(&alone.address(), path).0),
+        ["GET /livez", "GET /readyz"].map(|request| http(&alone.address(), request, "").0),
         [200, 503]
     );
 
