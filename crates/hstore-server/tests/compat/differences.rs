@@ -107,7 +107,8 @@ struct Row {
     case: String,
     theirs: Option<String>,
     ours: Option<String>,
-    seen: bool,
+    /// The oracles that showed this difference.
+    seen: BTreeSet<String>,
 }
 
 impl Listed {
@@ -132,7 +133,7 @@ impl Listed {
             let mut allowed = false;
             for row in &mut self.rows {
                 if row.allows(difference) {
-                    row.seen = true;
+                    row.seen.insert(difference.oracle.clone());
                     allowed = true;
                 }
             }
@@ -143,8 +144,8 @@ impl Listed {
         unknown
     }
 
-    /// The rows that allowed nothing, though their etcd was asked and their cases were run.
-    pub(super) fn unseen(&self, oracles: &[&str], cases: &[Case]) -> Vec<&str> {
+    /// Returns each oracle and row where the row's cases ran without showing its difference.
+    pub(super) fn unseen<'a>(&self, oracles: &[&'a str], cases: &[Case]) -> Vec<(&'a str, &str)> {
         let methods: BTreeSet<_> = cases.iter().flat_map(Case::methods).collect();
         let names: BTreeSet<_> = cases.iter().map(|case| case.name.as_str()).collect();
         let asked = |row: &&Row| {
@@ -152,10 +153,16 @@ impl Listed {
             let is_page = !method.contains('.');
             (is_page || methods.contains(method))
                 && (row.case == ANY || names.contains(row.case.as_str()))
-                && oracles.iter().any(|oracle| row.is_of(oracle))
         };
-        let rows = self.rows.iter().filter(|row| !row.seen).filter(asked);
-        rows.map(|row| row.text.as_str()).collect()
+        let mut unseen = Vec::new();
+        for row in self.rows.iter().filter(asked) {
+            for &oracle in oracles {
+                if row.is_of(oracle) && !row.seen.contains(oracle) {
+                    unseen.push((oracle, row.text.as_str()));
+                }
+            }
+        }
+        unseen
     }
 }
 
@@ -177,7 +184,7 @@ impl Row {
             case: case.to_owned(),
             theirs: exact(theirs),
             ours: exact(ours),
-            seen: false,
+            seen: BTreeSet::new(),
         }
     }
 
@@ -261,6 +268,7 @@ mod tests {
         assert_eq!(listed.unseen(&["etcd 3.5.1"], &cases).len(), 1);
         let found = [difference("a", "more", "x")];
         assert!(listed.sort_out(&found).is_empty());
+        assert_eq!(listed.unseen(&["etcd 3.5.30"], &cases).len(), 1);
         assert_eq!(listed.unseen(&["etcd 3.5.1"], &cases).len(), 0);
     }
 }
