@@ -3,10 +3,10 @@
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --release --locked --package hstore-server --package hstore-cli --bins \
+RUN cargo build --profile dist --locked --package hstore-server --package hstore-cli --bins \
     && mkdir /out \
-    && strip -o /out/hstore-server target/release/hstore-server \
-    && strip -o /out/hstore-cli target/release/hstore-cli
+    && strip -o /out/hstore-server target/dist/hstore-server \
+    && strip -o /out/hstore-cli target/dist/hstore-cli
 
 FROM debian:bookworm-slim
 RUN useradd --system --uid 10001 --no-create-home --shell /usr/sbin/nologin hstore \
