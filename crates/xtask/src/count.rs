@@ -82,14 +82,14 @@ fn build() -> Result<PathBuf> {
     let mut build = shell::cargo();
     build.args([
         "build",
-        "--release",
+        "--profile=dist",
         "--locked",
         "--package",
         "hstore-storage",
     ]);
     build.args(["--bin", "hstore-micro", "--features", "micro"]);
     shell::run(&mut build)?;
-    Ok(shell::target()?.join("release").join("hstore-micro"))
+    Ok(shell::target()?.join("dist").join("hstore-micro"))
 }
 
 fn names(program: &Path) -> Result<Vec<Piece>> {

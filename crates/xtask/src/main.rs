@@ -23,13 +23,19 @@ mod cluster;
 mod count;
 mod failover;
 mod fleet;
+mod http;
 mod interrupt;
+mod kubernetes;
 mod page_check;
 mod process;
+mod released;
 mod rest_check;
 mod shell;
 mod sim;
+mod soak;
 mod tidy;
+mod tools;
+mod undecided;
 mod verify;
 
 use std::process::ExitCode;
@@ -61,6 +67,8 @@ enum Task {
     Failover(failover::Options),
     /// Format the tree and apply what clippy can mend by itself. Writes to the tree.
     Fix,
+    /// Run kube-apiserver on three nodes through crashes, a partition and slow links.
+    Kubernetes(kubernetes::Options),
     /// Drive a real browser at the dashboard of a cluster that is started for it.
     PageCheck(page_check::Options),
     /// Ask a node for what its description of the API says, well and badly, some thousand times.
@@ -69,10 +77,14 @@ enum Task {
     Scale(bench::scale::Options),
     /// Run seeds of the simulator, or one seed, or take one apart.
     Sim(sim::Options),
+    /// Run the long versions of the simulator and fault tests. Takes hours.
+    Soak,
     /// Build everything and run every test.
     Test(verify::TestOptions),
     /// Check the rules that no compiler knows: crate edges, sizes, heads, error pages, paths.
     Tidy,
+    /// Upgrade three nodes from the previous release, one at a time and under load.
+    Upgrade(chaos::upgrade::Options),
     /// Everything that must hold before a change lands. Never writes to the tree.
     Verify(verify::Options),
 }
@@ -86,12 +98,15 @@ fn main() -> ExitCode {
         Task::Count(options) => count::run(&options),
         Task::Failover(options) => failover::run(&options),
         Task::Fix => verify::fix(),
+        Task::Kubernetes(options) => kubernetes::run(&options),
         Task::PageCheck(options) => page_check::run(&options),
         Task::RestCheck(options) => rest_check::run(&options),
         Task::Scale(options) => bench::scale::run(&options),
         Task::Sim(options) => sim::run(&options),
+        Task::Soak => soak::run(),
         Task::Test(options) => verify::test(&options),
         Task::Tidy => tidy::run(),
+        Task::Upgrade(options) => chaos::upgrade::run(&options),
         Task::Verify(options) => verify::run(&options),
     };
     match result {

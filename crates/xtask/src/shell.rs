@@ -77,17 +77,14 @@ pub(crate) fn works(program: &str, arguments: &[&str]) -> bool {
         .is_ok_and(|output| output.status.success())
 }
 
-/// Builds the server and this task for release, and runs the same task from there: a debug build
-/// of a load or of a judge is slower than what it looks at.
-pub(crate) fn build_for_release_and_run_again() -> Result<()> {
-    build_as_and_run_again("release")
-}
-
-/// The same with another profile than that of releases.
-pub(crate) fn build_as_and_run_again(profile: &str) -> Result<()> {
-    let mut build = cargo();
-    build.args(["build", "--profile", profile, "--locked"]);
-    run(build.args(["--package", "hstore-server", "--package", "xtask"]))?;
+/// Builds xtask, and optionally the server, with `profile` and reruns the current task from that
+/// build. An unoptimized load generator or checker would be the bottleneck.
+pub(crate) fn build_as_and_run_again(profile: &str, with_server: bool) -> Result<()> {
+    let mut build = build(profile);
+    if with_server {
+        build.args(["--package", "hstore-server"]);
+    }
+    run(&mut build)?;
     let folder = if profile == "dev" { "debug" } else { profile };
     let binary = target()?.join(folder).join("xtask");
     let arguments = std::env::args_os().skip(1);
@@ -96,18 +93,32 @@ pub(crate) fn build_as_and_run_again(profile: &str) -> Result<()> {
     Err(error).context("the task did not start again")
 }
 
-/// Builds the programs that people start. This task is named among them since the set of packages
-/// decides on the features of what they share: without it, that would be built once more.
+/// Builds the server and the command-line client.
 pub(crate) fn build_programs(release: bool) -> Result<()> {
+    let mut build = build(if release { "release" } else { "dev" });
+    run(build.args(["--package", "hstore-server", "--package", "hstore-cli"]))
+}
+
+/// Returns the given server binary, or builds this tree's.
+pub(crate) fn server_or_debug_build(server: Option<&Path>) -> Result<PathBuf> {
+    if let Some(server) = server {
+        return Ok(server.to_owned());
+    }
+    build_programs(false)?;
+    Ok(target()?.join("debug/hstore-server"))
+}
+
+/// Starts a `cargo build` command. It always selects xtask, whose manifest enables the dependency
+/// features of the whole workspace, so that all tasks share one build of the dependencies.
+fn build(profile: &str) -> Command {
     let mut build = cargo();
-    build.args(["build", "--locked", "--bins"]);
-    for package in ["hstore-server", "hstore-cli", "xtask"] {
-        build.args(["--package", package]);
+    build.args(["build", "--locked", "--bins", "--package", "xtask"]);
+    build.args(["--profile", profile]);
+    if profile != "dev" {
+        // Keeps tokio's `test-util` out of optimized servers.
+        build.arg("--no-default-features");
     }
-    if release {
-        build.arg("--release");
-    }
-    run(&mut build)
+    build
 }
 
 /// A binary beside this one.

@@ -118,7 +118,13 @@ pub(crate) fn test(options: &TestOptions) -> Result<()> {
     let notes = shell::target()?.join("not-run.txt");
     fs::write(&notes, "")?;
     let mut command = shell::cargo();
+    let mut doctests = Ok(());
     if shell::works("cargo-nextest", &["nextest", "--version"]) {
+        // nextest does not run doctests, and its filters do not apply to them.
+        if options.rest.is_empty() {
+            doctests =
+                shell::run(shell::cargo().args(["test", "--workspace", "--doc", "--locked"]));
+        }
         command
             .args(["nextest", "run", "--workspace", "--locked"])
             .args(["--profile", &options.profile])
@@ -135,5 +141,5 @@ pub(crate) fn test(options: &TestOptions) -> Result<()> {
     for note in fs::read_to_string(&notes)?.lines() {
         println!("not run: {note}");
     }
-    result
+    result.and(doctests)
 }

@@ -22,6 +22,7 @@ mod system;
 mod watch;
 mod wire;
 
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -34,7 +35,7 @@ use self::layout::Layout;
 use self::operation::{Operation, Shape};
 use self::rival::Rival;
 use self::system::{Cluster, LARGE_DEADLINE, System};
-use crate::{process, shell};
+use crate::{process, shell, tools};
 
 /// How long a key is.
 const KEY_BYTES: u64 = 16;
@@ -69,15 +70,19 @@ pub(crate) struct Options {
     #[arg(long = "rival", value_name = "NAME=PATH", value_parser = Rival::parse)]
     rivals: Vec<&'static Rival>,
     /// Measure only this system (`etcd`, `hstore`, `redis`, `consul` or the name of a rival), and write
-    /// no document.
-    #[arg(long)]
-    only: Option<String>,
+    /// no document. Separate several with commas.
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<String>,
     /// Only this cluster, `1`, `3` or `3-apart`, and write no document.
     #[arg(long, value_parser = Layout::parse)]
     nodes: Option<Layout>,
     /// Only phases whose line in the table contains this, such as `put | 64`, and write no document.
+    /// May be repeated.
     #[arg(long)]
-    phase: Option<String>,
+    phase: Vec<String>,
+    /// Measure this server binary instead of building one. Writes no document without `--output`.
+    #[arg(long, value_name = "PATH")]
+    server: Option<PathBuf>,
     /// Where the document goes [default: docs/benchmarks.md, if everything was measured].
     #[arg(long)]
     output: Option<PathBuf>,
@@ -89,22 +94,26 @@ pub(crate) struct Options {
 impl Options {
     /// Whether everything is measured.
     fn whole(&self) -> bool {
-        !self.quick && self.only.is_none() && self.nodes.is_none() && self.phase.is_none()
+        !self.quick && self.only.is_empty() && self.nodes.is_none() && self.phase.is_empty()
     }
 
     /// What is to be measured, in the order of a round.
     fn systems(&self) -> Vec<System> {
         let rivals = self.rivals.iter().copied().map(System::Rival);
         let mut systems: Vec<_> = System::ALL.into_iter().chain(rivals).collect();
-        systems.retain(|system| self.only.as_ref().is_none_or(|only| only == system.name()));
+        systems.retain(|system| {
+            self.only.is_empty() || self.only.iter().any(|only| only == system.name())
+        });
         systems
     }
 
     fn phases(&self, system: System, layout: Layout) -> Vec<Phase> {
         let mut phases = plan::phases(layout);
         phases.retain(|phase| {
-            let named = self.phase.as_ref();
-            plan::fits(system, phase) && named.is_none_or(|named| phase.to_string().contains(named))
+            let line = phase.to_string();
+            let selected =
+                self.phase.is_empty() || self.phase.iter().any(|part| line.contains(part));
+            plan::fits(system, phase) && selected
         });
         phases
     }
@@ -114,7 +123,7 @@ impl Options {
 pub(crate) fn run(options: &Options) -> Result<()> {
     if !options.built {
         // The load generator must be as fast as it can.
-        return shell::build_for_release_and_run_again();
+        return shell::build_as_and_run_again("dist", options.server.is_none());
     }
     let mut options = options.clone();
     if options.quick {
@@ -127,10 +136,22 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 async fn measure(options: &Options) -> Result<()> {
-    let binaries = std::env::current_exe()?
-        .parent()
-        .context("a binary is in a folder")?
-        .to_path_buf();
+    // Holds the data of all clusters, and links to the selected hstore and etcd binaries.
+    let directory = tempfile::TempDir::with_prefix_in("bench-", shell::target()?)?;
+    let binaries = directory.path().to_owned();
+    let server = match &options.server {
+        Some(server) => std::path::absolute(server)?,
+        None => shell::beside("hstore-server")?,
+    };
+    ensure!(
+        server.is_file(),
+        "{} is missing; pass the server binary as --server",
+        server.display()
+    );
+    symlink(server, binaries.join("hstore-server"))?;
+    if options.systems().contains(&System::Etcd) {
+        symlink(tools::find("etcd", "etcd")?, binaries.join("etcd"))?;
+    }
     // Each client of Consul has a connection, and a server that is started here may have as many.
     crowd::allow_all_handles()?;
     let mut systems = Vec::new();
@@ -174,7 +195,9 @@ async fn measure(options: &Options) -> Result<()> {
     println!("{text}");
     let output = match &options.output {
         Some(path) => Some(path.clone()),
-        None if options.whole() => Some(shell::root().join("docs/benchmarks.md")),
+        None if options.whole() && options.server.is_none() => {
+            Some(shell::root().join("docs/benchmarks.md"))
+        }
         None => None,
     };
     if let Some(path) = output {
@@ -253,7 +276,7 @@ async fn measure_cluster(
             put(What::Of(phase, metric), value);
         }
     }
-    if system.is_needed() && options.phase.is_none() {
+    if system.is_needed() && options.phase.is_empty() {
         put(What::Restart, cluster.restart().await?.as_secs_f64());
         if layout.nodes > 1 {
             put(

@@ -58,13 +58,13 @@ fn command(options: &Options) -> Result<String> {
         let file = rival.path.file_name().unwrap_or_default();
         write!(command, " --rival {}={}", rival.name, file.display())?;
     }
-    if let Some(only) = &options.only {
+    for only in &options.only {
         write!(command, " --only {only}")?;
     }
     if let Some(nodes) = options.nodes {
         write!(command, " --nodes {nodes}")?;
     }
-    if let Some(phase) = &options.phase {
+    for phase in &options.phase {
         write!(command, " --phase '{phase}'")?;
     }
     Ok(command)

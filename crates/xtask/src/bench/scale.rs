@@ -150,7 +150,7 @@ struct Cost {
 /// Measures and prints.
 pub(crate) fn run(options: &Options) -> Result<()> {
     if !options.built {
-        return shell::build_for_release_and_run_again();
+        return shell::build_as_and_run_again("dist", true);
     }
     let runtime = shell::two_workers()?;
     let binaries = std::env::current_exe()?;

@@ -41,7 +41,7 @@ pub(super) const LARGE_DEADLINE: Duration = Duration::from_mins(15);
 /// A system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum System {
-    /// Debian's etcd.
+    /// Debian's newest etcd.
     Etcd,
     /// This project, built for release.
     Hstore,
@@ -81,7 +81,7 @@ impl System {
 
     fn program(self, binaries: &Path) -> PathBuf {
         match self {
-            System::Etcd => PathBuf::from("etcd"),
+            System::Etcd => binaries.join("etcd"),
             System::Hstore => binaries.join("hstore-server"),
             System::Redis => PathBuf::from("redis-server"),
             System::Consul => PathBuf::from("consul"),
@@ -99,10 +99,7 @@ impl System {
             .await
             .with_context(|| format!("{shown} does not say its version"))?
             .with_context(|| {
-                format!(
-                    "{shown} does not start (Debian has etcd-server and redis-server, conda-forge \
-                     has consul)"
-                )
+                format!("{shown} does not start (Debian has redis-server, conda-forge has consul)")
             })?;
         let text = String::from_utf8_lossy(&output.stdout);
         let line = text.lines().next().unwrap_or_default();

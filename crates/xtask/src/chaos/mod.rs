@@ -24,13 +24,14 @@ mod rounds;
 mod strike;
 mod summary;
 mod tenant;
+pub(crate) mod upgrade;
 mod warden;
 
 use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -42,10 +43,9 @@ use rand::rngs::SysRng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use self::book::Book;
 use self::chronicle::Chronicle;
 use self::fault::{Abilities, Fault, Need};
-use self::nemesis::{Tally, World};
+use self::nemesis::World;
 use self::people::Gate;
 use self::plan::Rounds;
 use self::summary::Summary;
@@ -82,24 +82,14 @@ pub(crate) struct Options {
     /// How long faults are struck, such as 90s or 5m.
     #[arg(long, default_value = "1m", value_parser = duration, conflicts_with = "rounds")]
     duration: Duration,
-    /// The seed of the plan and of the load [default: another one each time].
-    #[arg(long)]
-    seed: Option<u64>,
     /// Only these faults: names or first words, with commas between.
     #[arg(long, value_name = "FAULTS", conflicts_with = "rounds")]
     faults: Option<String>,
     /// One strike after the other until so many victims were struck, such as kill=200,power=60.
     #[arg(long, value_name = "FAULT=COUNT,...")]
     rounds: Option<String>,
-    /// How many clients.
-    #[arg(long, default_value_t = 8)]
-    clients: u64,
-    /// Nobody is asked who they are, so no rights change.
-    #[arg(long)]
-    open: bool,
-    /// Keep the history and the logs of the nodes in this folder, also when nothing is wrong.
-    #[arg(long, value_name = "DIR")]
-    history: Option<PathBuf>,
+    #[command(flatten)]
+    load: LoadOptions,
     /// Strike a debug build: slower, with every check, and built already where tests ran.
     #[arg(long)]
     checked: bool,
@@ -109,6 +99,46 @@ pub(crate) struct Options {
     /// The server's binary, when it is not beside this one.
     #[arg(long, hide = true, requires = "built")]
     server: Option<PathBuf>,
+}
+
+/// The workload options that `chaos` and `upgrade` share.
+#[derive(Clone, Debug, clap::Args)]
+struct LoadOptions {
+    /// The seed of the plan and of the load [default: another one each time].
+    #[arg(long)]
+    seed: Option<u64>,
+    /// How many clients.
+    #[arg(long, default_value_t = 8)]
+    clients: u64,
+    /// Nobody is asked who they are, so no rights change.
+    #[arg(long)]
+    open: bool,
+    /// Keep the history and the logs of the nodes in this folder, also when nothing is wrong.
+    #[arg(long, value_name = "DIR")]
+    history: Option<PathBuf>,
+}
+
+impl LoadOptions {
+    /// The credentials that nodes join with.
+    fn manager(&self) -> Option<(String, String)> {
+        let (name, password) = people::ROOT;
+        (!self.open).then(|| (name.to_owned(), password.to_owned()))
+    }
+
+    /// Chooses the seed and returns the empty summary of a run.
+    fn summary(&self, nodes: u32) -> Result<Summary> {
+        let seed = match self.seed {
+            Some(seed) => seed,
+            // Short, since people type it.
+            None => u64::from(SysRng.try_next_u32()?),
+        };
+        Ok(Summary {
+            seed,
+            nodes,
+            clients: self.clients,
+            ..Summary::default()
+        })
+    }
 }
 
 /// Starts, strikes, heals, judges.
@@ -129,7 +159,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         .transpose()?;
     if !options.built {
         let profile = if options.checked { "dev" } else { "release" };
-        return shell::build_as_and_run_again(profile);
+        return shell::build_as_and_run_again(profile, true);
     }
     let runtime = shell::two_workers()?;
     let summary = runtime.block_on(interrupt::or(storm(options, rounds, wanted)))?;
@@ -168,18 +198,11 @@ async fn storm(
     let by_name = rounds.is_some() || wanted.is_some();
     let lacking = |fault: &Fault| abilities.lacks(*fault).map(ToOwned::to_owned);
     let mut summary = Summary {
-        seed: match options.seed {
-            Some(seed) => seed,
-            // Short, since people type it.
-            None => u64::from(SysRng.try_next_u32()?),
-        },
-        nodes: options.nodes,
-        clients: options.clients,
         not_run: asked
             .iter()
             .filter_map(|fault| Some((*fault, lacking(fault)?, by_name)))
             .collect(),
-        ..Summary::default()
+        ..options.load.summary(options.nodes)?
     };
     let faults: Vec<Fault> = asked.into_iter().filter(|f| lacking(f).is_none()).collect();
     println!("chaos: seed {}, {} nodes", summary.seed, options.nodes);
@@ -200,26 +223,27 @@ async fn storm(
         } else {
             None
         },
-        manager: (!options.open).then(|| {
-            let (name, password) = people::ROOT;
-            (name.to_owned(), password.to_owned())
-        }),
+        manager: options.load.manager(),
     };
-    let world = Arc::new(World {
-        fleet: Fleet::start(&design).await?,
-        book: Arc::new(Book::new()),
-        tally: Mutex::new(Tally::default()),
-    });
-    weather(options, &world, rounds, &faults, &mut summary).await;
+    let world = Arc::new(World::new(Fleet::start(&design).await?));
+    let seed = summary.seed;
+    let scenario = async {
+        if let Some(rounds) = rounds {
+            rounds::run(&world, seed, &rounds, &faults).await
+        } else {
+            let plan = plan::by_the_clock(seed, &faults, options.duration);
+            nemesis::follow(&world, plan, options.duration).await
+        }
+    };
+    run_under_load(&options.load, &world, scenario, &mut summary).await;
     Ok(summary)
 }
 
-/// The load and the strikes, and what is found afterwards.
-async fn weather(
-    options: &Options,
+/// Runs `scenario` under load, then heals the cluster and checks the recorded history.
+async fn run_under_load(
+    options: &LoadOptions,
     world: &Arc<World>,
-    rounds: Option<Vec<Rounds>>,
-    faults: &[Fault],
+    scenario: impl Future<Output = Result<()>>,
     summary: &mut Summary,
 ) {
     let (stop, stopped) = watch::channel(false);
@@ -246,12 +270,7 @@ async fn weather(
     let first = summary.take(aftermath::measure(world).await);
 
     let begin = Instant::now();
-    let struck = if let Some(rounds) = rounds {
-        rounds::run(world, summary.seed, &rounds, faults).await
-    } else {
-        let plan = plan::by_the_clock(summary.seed, faults, options.duration);
-        nemesis::follow(world, plan, options.duration).await
-    };
+    let struck = scenario.await;
     summary.lasted = begin.elapsed();
     summary.take(struck);
 
@@ -300,7 +319,7 @@ async fn weather(
 
 /// Everybody who asks, until they are told to stop.
 fn clients(
-    options: &Options,
+    options: &LoadOptions,
     world: &World,
     seed: u64,
     gate: &Gate,
@@ -359,7 +378,7 @@ async fn hear_out(
 }
 
 /// Every node serves, all agree, and all show the same log.
-async fn settle(options: &Options, world: &World, chronicle: &mut Chronicle) -> Result<()> {
+async fn settle(options: &LoadOptions, world: &World, chronicle: &mut Chronicle) -> Result<()> {
     aftermath::serve(world, options.clients).await?;
     aftermath::converge(world).await?;
     for (place, asker) in world.fleet.askers.iter().enumerate() {
@@ -372,7 +391,7 @@ async fn settle(options: &Options, world: &World, chronicle: &mut Chronicle) -> 
 
 /// Keeps the history where it was asked for, or where it is needed.
 async fn keep(
-    options: &Options,
+    options: &LoadOptions,
     world: &World,
     history: &History,
     summary: &Summary,

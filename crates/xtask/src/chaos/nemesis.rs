@@ -58,6 +58,14 @@ pub(super) enum Hit {
 }
 
 impl World {
+    pub(super) fn new(fleet: Fleet) -> World {
+        World {
+            fleet,
+            book: Arc::new(Book::new()),
+            tally: Mutex::default(),
+        }
+    }
+
     /// Notes what came of a strike.
     pub(super) fn note(&self, fault: Fault, hit: Hit) -> u64 {
         let mut tally = self.tally();

@@ -245,7 +245,7 @@ async fn transfer(world: &World, strike: &Strike) -> Result<Hit> {
     }
 }
 
-async fn id(world: &World, place: usize) -> Option<u64> {
+pub(super) async fn id(world: &World, place: usize) -> Option<u64> {
     let status = world.fleet.askers[place].status().await?;
     Some(status.member?.node_id)
 }

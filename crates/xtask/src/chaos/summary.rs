@@ -14,6 +14,7 @@ use hstore_check::rights::Findings;
 use super::aftermath::Use;
 use super::fault::Fault;
 use super::nemesis::Tally;
+use crate::undecided;
 
 /// How many violations are shown.
 const SHOWN_MAX: usize = 10;
@@ -87,6 +88,19 @@ impl Summary {
             found.push(format!(
                 "{some} of {all} grants of the lock are beyond the log"
             ));
+        }
+        let rights = &self.rights;
+        for (checks, count, total) in [
+            ("search windows", told.undecided, told.windows),
+            ("responses", told.unchecked, told.answered),
+            ("watch events", told.watch_unchecked, told.watch_events),
+            (
+                "permission checks",
+                rights.undecided,
+                rights.judged + rights.undecided,
+            ),
+        ] {
+            found.extend(undecided::excess(checks, count, total));
         }
         found.extend(self.wrong.iter().cloned());
         found.extend(self.tally.ended.iter().cloned());
@@ -270,9 +284,26 @@ mod tests {
     #[test]
     fn the_verdict_says_how_much_of_the_rights_was_judged() {
         let mut summary = Summary::default();
-        (summary.rights.judged, summary.rights.undecided) = (3, 6);
+        (summary.rights.judged, summary.rights.undecided) = (8, 1);
         let text = summary.to_string();
-        assert!(text.ends_with("rights in 3 of 9 requests"), "{text}");
+        assert!(text.ends_with("rights in 8 of 9 requests"), "{text}");
+    }
+
+    #[test]
+    fn too_many_undecided_results_fail_the_run() {
+        let setters: [fn(&mut Summary, u64); 4] = [
+            |s, n| (s.report.undecided, s.report.windows) = (n, 100),
+            |s, n| (s.report.unchecked, s.report.answered) = (n, 100),
+            |s, n| (s.report.watch_unchecked, s.report.watch_events) = (n, 100),
+            |s, n| (s.rights.undecided, s.rights.judged) = (n, 100 - n),
+        ];
+        for set in setters {
+            let mut summary = Summary::default();
+            set(&mut summary, 25);
+            assert!(summary.is_good());
+            set(&mut summary, 26);
+            assert!(!summary.is_good());
+        }
     }
 
     #[test]

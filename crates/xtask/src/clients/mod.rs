@@ -17,7 +17,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail};
 
 use crate::fleet::{Design, Fleet};
-use crate::shell;
+use crate::{shell, tools};
 
 /// How many nodes a cluster has that is started here.
 const NODES: u32 = 3;
@@ -119,22 +119,15 @@ fn clients() -> Result<Vec<Client>> {
     let folder = shell::root().join("clients");
     let target = shell::target()?;
     let mut clients = Vec::new();
-    for program in [
-        PathBuf::from("etcdctl"),
-        target.join(install::NEWER_ETCDCTL),
-    ] {
-        // The newer one is an extra: where it is not installed nobody misses it.
-        if program.is_absolute() && !program.exists() {
-            continue;
-        }
-        let works = shell::works(&program.to_string_lossy(), &["version"]);
-        let command = if works {
+    let system_etcdctl = shell::works("etcdctl", &["version"])
+        .then(|| PathBuf::from("etcdctl"))
+        .context("it is not installed (package etcd-client)");
+    for program in [system_etcdctl, tools::find("etcd", "etcdctl")] {
+        let command = program.map(|program| {
             let mut command = Command::new(folder.join("etcdctl/run.sh"));
-            command.env("ETCDCTL", &program);
-            Ok(command)
-        } else {
-            Err(anyhow::anyhow!("it is not installed (package etcd-client)"))
-        };
+            command.env("ETCDCTL", program);
+            command
+        });
         clients.push(Client {
             name: "etcdctl".to_owned(),
             command,

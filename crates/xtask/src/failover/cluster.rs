@@ -32,8 +32,8 @@ const CONNECT: Duration = Duration::from_millis(500);
 /// A system.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum System {
-    /// The one that is installed.
-    Etcd,
+    /// etcd, with its binary. `etcdctl` is in the same directory.
+    Etcd(PathBuf),
     /// This one, with its server's binary.
     Hstore(PathBuf),
 }
@@ -42,7 +42,7 @@ impl System {
     /// Its name in tables.
     pub(super) fn name(&self) -> &'static str {
         match self {
-            System::Etcd => "etcd",
+            System::Etcd(_) => "etcd",
             System::Hstore(_) => "hstore",
         }
     }
@@ -89,7 +89,7 @@ impl Cluster {
         }
         for place in 0..cluster.nodes.len() {
             cluster.spawn(place)?;
-            if cluster.system != System::Etcd {
+            if matches!(cluster.system, System::Hstore(_)) {
                 // Those of hstore join one by one; those of etcd wait for each other.
                 cluster.await_whole(place + 1).await?;
             }
@@ -106,7 +106,7 @@ impl Cluster {
     /// Starts a node, again if it was there before.
     pub(super) fn spawn(&mut self, place: usize) -> Result<()> {
         let mut command = match &self.system {
-            System::Etcd => self.etcd(place),
+            System::Etcd(etcd) => self.etcd(place, etcd),
             System::Hstore(server) => self.hstore(place, server),
         };
         let log = self.folder.path().join(format!("n{}.log", place + 1));
@@ -157,8 +157,8 @@ impl Cluster {
             .context("every answer has a header")?
             .member_id;
         let leader = self.nodes[from].addresses.client;
-        if self.system == System::Etcd {
-            let mut command = Command::new("etcdctl");
+        if let System::Etcd(etcd) = &self.system {
+            let mut command = Command::new(etcd.with_file_name("etcdctl"));
             command
                 .env("ETCDCTL_API", "3")
                 .arg(format!("--endpoints={leader}"));
@@ -244,14 +244,14 @@ impl Cluster {
         self.folder.path().join(format!("n{}", place + 1))
     }
 
-    fn etcd(&self, place: usize) -> Command {
+    fn etcd(&self, place: usize, etcd: &Path) -> Command {
         let of = &self.nodes[place].addresses;
         let name = |place: usize| format!("n{}", place + 1);
         let nodes = self.nodes.iter().enumerate();
         let all: Vec<_> = nodes
             .map(|(place, node)| format!("{}=http://{}", name(place), node.addresses.peer_told))
             .collect();
-        let mut command = Command::new("etcd");
+        let mut command = Command::new(etcd);
         command
             .args(["--name", &name(place), "--data-dir"])
             .arg(self.data(place))

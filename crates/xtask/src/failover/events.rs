@@ -66,7 +66,7 @@ events! {
 pub(super) type Gaps = BTreeMap<Event, Vec<Duration>>;
 
 /// Has everything happen so many times to a system.
-pub(super) async fn all(system: &System, rounds: usize) -> Result<Gaps> {
+pub(super) async fn all(system: &System, rounds: usize, kills_only: bool) -> Result<Gaps> {
     let mut gaps = Gaps::new();
     let mut cluster = Cluster::start(system.clone(), false).await?;
     let mut load = Load::start(cluster.channels());
@@ -76,11 +76,16 @@ pub(super) async fn all(system: &System, rounds: usize) -> Result<Gaps> {
         sleep(FLOWS).await;
         note(&mut gaps, Event::Nothing, &load, begin);
         killed(&mut cluster, &load, &mut gaps).await?;
-        paused(&cluster, &load, &mut gaps).await?;
-        moved(&cluster, &load, &mut gaps).await?;
-        rolling(&mut cluster, &load, &mut gaps).await?;
+        if !kills_only {
+            paused(&cluster, &load, &mut gaps).await?;
+            moved(&cluster, &load, &mut gaps).await?;
+            rolling(&mut cluster, &load, &mut gaps).await?;
+        }
         load.forget_before(begin);
         println!("{}: round {round} of {rounds}", system.name());
+    }
+    if kills_only {
+        return Ok(gaps);
     }
     // The same nodes through the proxy would be measured with its latency, so these are others.
     drop(load);

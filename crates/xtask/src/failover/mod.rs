@@ -15,7 +15,7 @@ use anyhow::{Context, Result};
 
 use self::cluster::System;
 use self::events::Gaps;
-use crate::{interrupt, shell};
+use crate::{interrupt, shell, tools};
 
 /// What `failover` takes.
 #[derive(Clone, Debug, clap::Args)]
@@ -29,15 +29,18 @@ pub(crate) struct Options {
     /// This binary is built for release already, and so are the others beside it.
     #[arg(long, hide = true)]
     built: bool,
-    /// The server's binary, when it is not beside this one.
-    #[arg(long, hide = true, requires = "built")]
+    /// Measure only the leader kill and the restart that follows it.
+    #[arg(long)]
+    kills_only: bool,
+    /// Measure this server binary instead of building one.
+    #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
 }
 
 /// Measures, and prints the table.
 pub(crate) fn run(options: &Options) -> Result<()> {
     if !options.built {
-        return shell::build_for_release_and_run_again();
+        return shell::build_as_and_run_again("dist", options.server.is_none());
     }
     let runtime = shell::two_workers()?;
     let table = runtime.block_on(interrupt::or(measure(options)))?;
@@ -52,16 +55,18 @@ async fn measure(options: &Options) -> Result<String> {
     };
     let only = options.only.as_deref();
     let is_wanted = |system: &System| only.is_none_or(|only| only == system.name());
-    let systems = [System::Hstore(server), System::Etcd];
+    let mut systems = vec![System::Hstore(server)];
     let mut columns = Vec::new();
     let mut notes = Vec::new();
+    match tools::find("etcd", "etcd") {
+        Ok(etcd) => systems.push(System::Etcd(etcd)),
+        Err(error) => notes.push(format!("etcd: not run: {error}")),
+    }
     for system in systems.into_iter().filter(is_wanted) {
-        if system == System::Etcd && !shell::works("etcd", &["--version"]) {
-            notes.push("etcd: not run, it is not installed (Debian: etcd-server)".to_owned());
-            continue;
-        }
         let name = system.name();
-        let gaps: Gaps = events::all(&system, options.rounds).await.context(name)?;
+        let gaps: Gaps = events::all(&system, options.rounds, options.kills_only)
+            .await
+            .context(name)?;
         columns.push((name, gaps));
     }
     Ok(table::render(&columns, options.rounds, &notes))

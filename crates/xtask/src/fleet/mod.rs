@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use hstore_proto::hstore::v1::{NodeStatusResponse, Role};
 use tempfile::TempDir;
 use tokio::sync::Mutex;
@@ -33,6 +33,26 @@ pub(crate) use power::{cut as cut_power, probe as probe_power};
 const START: Duration = Duration::from_mins(1);
 /// How often a condition is looked at.
 pub(crate) const LOOK: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Retries `attempt` until it succeeds. After `limit`, returns its last error.
+pub(crate) async fn eventually<T, F>(limit: Duration, attempt: impl Fn() -> F) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    let mut last_error = anyhow!("no response");
+    let retries = tokio::time::timeout(limit, async {
+        loop {
+            match attempt().await {
+                Ok(value) => return value,
+                Err(error) => last_error = error,
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    });
+    let result = retries.await;
+    result.map_err(|_elapsed| last_error.context(format!("timed out after {limit:?}")))
+}
 
 /// What a fleet is made of.
 #[derive(Clone, Debug)]
@@ -103,6 +123,12 @@ impl Fleet {
             fleet.seats[number as usize - 1].lock().await.joined = true;
         }
         Ok(fleet)
+    }
+
+    /// Prepares a node that the caller starts and owns. It bypasses the proxy.
+    pub(crate) fn extra_node(&self, number: u32, design: &Design) -> Result<Node> {
+        let addresses = Addresses::take(number, false)?;
+        Node::new(number, addresses, design, self.folder.path())
     }
 
     /// Whether every node says that it votes, and that all follow the same leader.

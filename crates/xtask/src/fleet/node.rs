@@ -44,8 +44,9 @@ pub(crate) struct Node {
     pub(crate) joined: bool,
     /// Whether it may have been removed from the cluster without anybody knowing.
     pub(crate) expelled: bool,
+    /// The binary that the next start runs.
+    pub(crate) server: PathBuf,
     number: u32,
-    server: PathBuf,
     log: PathBuf,
     /// How long the log was when the process started.
     log_begin: u64,

@@ -20,7 +20,7 @@ use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 
 use self::child::{Child, Choice, Outcome};
-use crate::shell;
+use crate::{shell, undecided};
 
 /// The seeds that failed once.
 const REGRESSIONS: &str = "crates/hstore-sim/regressions.txt";
@@ -137,10 +137,15 @@ fn build() -> Result<Child> {
     build_as("sim")
 }
 
-/// Builds the simulator with a profile of the workspace.
+/// Builds the simulator with a profile of the workspace. The injected bugs are compiled in but
+/// inactive unless a run selects one, so a single build serves every subcommand.
 fn build_as(profile: &str) -> Result<Child> {
     let arguments = ["build", "--package", "hstore-sim", "--profile", profile];
-    shell::run(shell::cargo().args(arguments).arg("--locked"))?;
+    shell::run(
+        shell::cargo()
+            .args(arguments)
+            .args(["--features", "planted", "--locked"]),
+    )?;
     Ok(Child::new(
         shell::target()?.join(profile).join("hstore-sim"),
     ))
@@ -272,6 +277,10 @@ impl Sum {
         if runs >= RATED_MIN && self.invalid > runs * 6 / 100 + 3 {
             return Some(format!("{} of {runs} seeds are invalid", self.invalid));
         }
+        let excess = undecided::excess("search windows", self.undecided, self.windows);
+        if runs >= RATED_MIN && excess.is_some() {
+            return excess;
+        }
         let mut struck = self.struck.iter();
         let (kind, _never) = struck.find(|(_kind, count)| **count == 0)?;
         (runs >= STRUCK_MIN).then(|| format!("{kind} had no effect in {runs} seeds"))
@@ -367,6 +376,18 @@ mod tests {
         assert_eq!(found, [("swarm", 24), ("etcd-20418", 7)]);
         assert!(regressions("24").is_err());
         assert!(regressions("swarm x").is_err());
+    }
+
+    #[test]
+    fn too_many_undecided_windows_fail_a_batch() {
+        let sum = |undecided| Sum {
+            passed: RATED_MIN,
+            windows: 400,
+            undecided,
+            ..Sum::default()
+        };
+        assert_eq!(sum(100).never_works(), None);
+        assert!(sum(101).never_works().unwrap().contains("undecided"));
     }
 
     #[test]

@@ -7,7 +7,6 @@
 //! names every bug of the catalogue once.
 
 use std::fs;
-use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
@@ -58,7 +57,7 @@ enum Ended {
 /// Builds the simulator with all bugs in it and looks for each.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let began = Instant::now();
-    let child = Child::new(build()?);
+    let child = super::build()?;
     println!("planted: built in {} s", began.elapsed().as_secs());
     let path = shell::root().join("crates/hstore-sim/planted.txt");
     let list = List::read(&fs::read_to_string(&path).context("crates/hstore-sim/planted.txt")?)?;
@@ -97,20 +96,6 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         );
     }
     Ok(())
-}
-
-/// The program under a name of its own, since the simulator without bugs has the same.
-fn build() -> Result<PathBuf> {
-    let arguments = ["build", "--package", "hstore-sim", "--profile", "sim"];
-    shell::run(
-        shell::cargo()
-            .args(arguments)
-            .args(["--features", "planted", "--locked"]),
-    )?;
-    let folder = shell::target()?.join("sim");
-    let program = folder.join("hstore-sim-planted");
-    fs::copy(folder.join("hstore-sim"), &program).context("copy the simulator")?;
-    Ok(program)
 }
 
 fn check_clean(options: &Options, child: &Child) -> Result<()> {
