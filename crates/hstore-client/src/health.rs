@@ -1,5 +1,7 @@
 //! The definition of member and cluster health that all of hstore's tools share.
 
+use std::cmp::Reverse;
+
 use hstore_proto::hstore::v1::{ClusterDescription, MemberStatus, Role};
 
 /// A member that lags by this many entries is behind, even if it is catching up.
@@ -102,7 +104,13 @@ pub fn merge(first: &ClusterDescription, others: &[ClusterDescription]) -> Clust
     let views = views.filter(|view| view.cluster_id == first.cluster_id);
     let best = views.clone().max_by_key(|view| {
         let health = ClusterHealth::of(view);
-        (health.has_quorum, view.term, health.healthy)
+        // Among equally complete views, a problem that only one node noticed must not be hidden.
+        (
+            health.has_quorum,
+            view.term,
+            health.responding,
+            Reverse(health.healthy),
+        )
     });
     let mut merged = best.unwrap_or(first).clone();
     let committed = merged.members.iter().map(|row| row.commit_index).max();
@@ -182,6 +190,14 @@ mod tests {
             );
             assert_eq!(actual, expected, "{leaders} at node {node}");
         }
+    }
+
+    #[test]
+    fn merge_keeps_a_problem_that_only_one_view_shows() {
+        let mut stalled = view(2, "111");
+        stalled.members[2].problem = "stalled".to_owned();
+        let merged = merge(&view(1, "111"), &[stalled.clone(), view(3, "1-1")]);
+        assert_eq!(merged, stalled);
     }
 
     #[test]

@@ -113,7 +113,8 @@ impl Remote {
             return Ok(self);
         };
         let mut client = AuthClient::new(self.channel.clone());
-        match timeout(ANSWER, client.authenticate(request)).await {
+        // With a deadline, a node without quorum says so before this side times out.
+        match timeout(ANSWER, client.authenticate(within(request, ANSWER))).await {
             Ok(Ok(answer)) => {
                 let token: Result<MetadataValue<Ascii>, _> = answer.into_inner().token.parse();
                 if let Ok(mut token) = token {

@@ -43,11 +43,13 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
 fn quorum(facts: &Facts, found: &mut Vec<Finding>) {
     let Some(cluster) = &facts.cluster else {
         let tried: Vec<&str> = facts.nodes.iter().map(|node| &node.address[..]).collect();
+        let responds = facts.nodes.iter().any(|node| node.door == Door::Answers);
+        let missing = if responds { "has quorum" } else { "answers" };
         found.push(Finding::new(
             Code::NoQuorum,
             Outage,
             &[],
-            format!("no node answers at {}", tried.join(", ")),
+            format!("no node {missing} at {}", tried.join(", ")),
             "hstore-server list   shows the nodes of this machine; --host names others",
         ));
         return;
