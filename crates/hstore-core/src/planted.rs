@@ -5,7 +5,7 @@
 //! can be chosen once for the whole process. This is the one global of this crate, and a build
 //! that can be told to lose data must be told apart from one that cannot: [`BUILT_IN`].
 //!
-//! Invariants: (1) nothing but [`set`] chooses a bug, above all no variable of the environment;
+//! Invariants: (1) nothing but `set` chooses a bug, above all no variable of the environment;
 //! (2) a name is never given another meaning, since the seeds that find it are written down;
 //! (3) a place asks for one bug with one `if`, and the code beside it stays what it would be.
 

@@ -10,7 +10,7 @@
 //! - A leaf holds up to 16 values and is read, written and kept as one. A leaf larger than a segment
 //!   goes to a file of its own. Its cache has 256 shards, and each looks at its bound once in 64
 //!   accesses and keeps the last leaf in any case: of 284 MB of blocks 226 stayed in memory (measured,
-//!   with a bound of 8). So a value of a kilobyte or more goes to [`Values`], and sled has its place.
+//!   with a bound of 8). So a value of a kilobyte or more goes to `Values`, and sled has its place.
 //! - Its background flusher would write at times of its own choosing. It is off.
 //!
 //! Invariants: (1) no panic of sled leaves `open`; (2) `sync` leaves nothing to the operating
