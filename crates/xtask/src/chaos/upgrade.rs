@@ -115,7 +115,7 @@ impl Upgrade<'_> {
         last.stop().await?;
         self.run_load().await?;
         self.check_version(&[0, 1], OLD_VERSION).await?;
-        last.server = self.new.to_owned();
+        last.server = self.new.to_path_buf();
         last.start(&Verb::Start)?;
         drop(last);
 
@@ -127,7 +127,7 @@ impl Upgrade<'_> {
     async fn restart(&self, index: usize, server: &Path) -> Result<()> {
         let mut node = self.world.fleet.seats[index].lock().await;
         node.stop().await?;
-        node.server = server.to_owned();
+        node.server = server.to_path_buf();
         node.start(&Verb::Start)?;
         self.wait_until_serving(&node).await
     }
@@ -216,7 +216,7 @@ impl Upgrade<'_> {
         let mut node = self.world.fleet.seats[0].lock().await;
         node.stop().await?;
         self.check_lockout(&mut node, &Verb::Start).await?;
-        node.server = self.new.to_owned();
+        node.server = self.new.to_path_buf();
         node.start(&Verb::Start)?;
         self.wait_until_serving(&node).await?;
         aftermath::converge(self.world).await
@@ -243,14 +243,14 @@ impl Upgrade<'_> {
         );
 
         let mut new = fleet.extra_node(design.nodes + 2, design)?;
-        new.server = self.new.to_owned();
+        new.server = self.new.to_path_buf();
         new.start(&join)?;
         self.wait_until_serving(&new).await?;
         self.check_version(&[0, 1, 2], NEW_VERSION).await
     }
 
     async fn check_lockout(&self, node: &mut Node, verb: &Verb) -> Result<()> {
-        node.server = self.old.to_owned();
+        node.server = self.old.to_path_buf();
         node.start(verb)?;
         let asker = Asker::of(node.addresses.client);
         let start = Instant::now();
