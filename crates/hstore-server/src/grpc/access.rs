@@ -102,6 +102,18 @@ pub(crate) const TABLE: &[(&str, Need)] = &[
     ("/v3lockpb.Lock/Unlock", Need::Keys),
 ];
 
+/// Returns whether a method only inspects or controls the node. Operators need these during an
+/// outage, so they do not wait for the node to catch up after a crash.
+pub(crate) fn is_diagnostic(path: &str) -> bool {
+    path.starts_with("/hstore.v1.Node/")
+        || matches!(
+            path,
+            "/etcdserverpb.Cluster/MemberList"
+                | "/etcdserverpb.Maintenance/Status"
+                | "/hstore.v1.Cluster/Describe"
+        )
+}
+
 /// The place of a path in the table; none when there is no such path.
 pub(crate) fn place(path: &str) -> Option<usize> {
     TABLE.binary_search_by_key(&path, |(path, _)| path).ok()

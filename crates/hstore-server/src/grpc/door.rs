@@ -36,7 +36,7 @@ use tonic::{Code, Status};
 
 use super::Lifecycle;
 use super::access::{self, Need};
-use super::auth::{AuthDoor, Verdict, check_caller, settle_caller};
+use super::auth::{AuthDoor, Verdict, check_caller, check_method, settle_caller};
 use super::budget::{Bounded, Budget, Share, Source, Whole};
 use super::cluster::ClusterDoor;
 use super::election::ElectionDoor;
@@ -311,7 +311,7 @@ impl Door {
                 Way::ToItsEnd(followed)
             };
         }
-        let verdict = check_caller(&self.services.node_asked, need, headers);
+        let verdict = check_method(&self.services.node_asked, path, need, headers);
         Ok(Begun { call, way, verdict })
     }
 

@@ -71,8 +71,6 @@ impl v1::settings_server::Settings for SettingsDoor {
     ) -> Result<Response<GetSettingsResponse>, Status> {
         let call = Call::read(request.metadata(), &self.node, TIMEOUT_DEFAULT)?;
         let settings = if request.into_inner().serializable {
-            let recovered = self.node.recovered(call.deadline).await;
-            recovered.map_err(|error| node_error(&error))?;
             self.node.settings()
         } else {
             let settings = self.node.read_settings(call.deadline).await;

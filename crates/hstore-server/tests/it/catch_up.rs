@@ -148,7 +148,7 @@ fn an_interrupted_join_resumes() {
 }
 
 #[test]
-fn a_join_that_was_cut_short_waits_until_a_member_answers() {
+fn a_member_whose_join_was_interrupted_starts_without_the_join_host() {
     let world = World::new();
     let mut first = world.start("n1", &[]);
     let mut second = world.join("n2", &first, &[]);
@@ -168,17 +168,9 @@ fn a_join_that_was_cut_short_waits_until_a_member_answers() {
         "--peer-listen",
         peer2.as_str(),
     ];
-    let mut waiting = Node::start(&world, "n2", &["start"], &more);
-    until("it waits for a member", SOON, || {
-        assert!(!waiting.ended(), "{}", waiting.talk());
-        waiting
-            .talk()
-            .contains("when a member answers")
-            .then_some(())
-    });
+    let second = world.start("n2", &more);
     let more = ["--listen", client.as_str(), "--peer-listen", peer.as_str()];
     let first = Node::start(&world, "n1", &["start"], &more).ready();
-    let second = waiting.ready();
     first.settled(2);
     second.settled(2);
 }

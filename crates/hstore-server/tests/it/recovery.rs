@@ -62,6 +62,29 @@ fn crashed_members_restart_without_credentials_and_serve_nothing_stale() {
 }
 
 #[test]
+fn request_that_waits_for_recovery_is_authorized_afterwards() {
+    let world = World::new();
+    let mut nodes = world.cluster(3, &[]);
+    nodes[2].kill();
+    crate::users::guard(&world, &nodes[0]);
+    let pause = |pause| nodes[..2].iter().for_each(|node| node.pause(pause));
+    pause(true);
+    // Its log has no authentication change, so it serves diagnostics.
+    let behind = world.start("n3", &[]);
+    let status = || assert!(behind.status().is_some());
+    let address = behind.address();
+    let backup = std::thread::spawn(move || http(&address, "POST /v3/maintenance/snapshot", "{}"));
+    // Gives the backup request time to arrive. If it is late, it is refused all the same.
+    (0..20).for_each(|_| status());
+    pause(false);
+    let (_status, body) = backup.join().unwrap();
+    assert!(
+        body.contains("user name is empty") || body.contains("no leader"),
+        "{body}"
+    );
+}
+
+#[test]
 fn join_without_a_name_resumes_the_member_that_it_created() {
     let world = World::new();
     let founder = world.start("first", &[]);

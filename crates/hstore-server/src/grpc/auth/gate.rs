@@ -18,7 +18,7 @@ use tonic::Status;
 use tonic::codegen::http::HeaderMap;
 
 use super::identity::{Unknown, claims_newer, identify};
-use crate::grpc::access::Need;
+use crate::grpc::access::{Need, is_diagnostic};
 use crate::grpc::call::{deadline_of, node_error};
 
 /// How long a refusal waits for news that would make it none. Without a majority there are none.
@@ -38,8 +38,24 @@ pub(in crate::grpc) enum Doubt {
     Newer,
     /// The node has not caught up since a crash.
     Recovering,
+    /// The same for a request that depends only on users and roles.
+    RecoveringAuth,
     /// It would be refused with this.
     Refused(Status),
+}
+
+/// Authorizes a gRPC call. Waiting for recovery comes first, because a call that was authorized
+/// before the node caught up could otherwise be served from the newer state.
+pub(in crate::grpc) fn check_method(
+    node: &Node,
+    path: &str,
+    need: Need,
+    headers: &HeaderMap,
+) -> Verdict {
+    if need != Need::Anyone && !node.is_recovered() && !is_diagnostic(path) {
+        return Verdict::Doubt(Doubt::Recovering);
+    }
+    check(node, need, headers)
 }
 
 /// Decides about a call as of what this node has applied.
@@ -47,13 +63,13 @@ pub(in crate::grpc) fn check(node: &Node, need: Need, headers: &HeaderMap) -> Ve
     if need == Need::Anyone {
         return Verdict::Pass;
     }
-    let is_recovered = if need == Need::Keys {
-        node.is_recovered()
-    } else {
-        node.is_auth_recovered()
-    };
-    if !is_recovered {
-        return Verdict::Doubt(Doubt::Recovering);
+    if !node.is_recovered() {
+        if need == Need::Keys {
+            return Verdict::Doubt(Doubt::Recovering);
+        }
+        if !node.is_auth_recovered() {
+            return Verdict::Doubt(Doubt::RecoveringAuth);
+        }
     }
     let auth = node.auth();
     // A node that starts may not have come to where everybody began to be asked.
@@ -84,11 +100,11 @@ pub(in crate::grpc) async fn settle(
     mut doubt: Doubt,
 ) -> Result<(), Status> {
     let mut deadline: Instant = deadline_of(headers);
-    while matches!(doubt, Doubt::Recovering) {
-        let recovered = if need == Need::Keys {
-            node.recovered(deadline).await
-        } else {
-            node.auth_recovered(deadline).await
+    loop {
+        let recovered = match doubt {
+            Doubt::Recovering => node.recovered(deadline).await,
+            Doubt::RecoveringAuth => node.auth_recovered(deadline).await,
+            Doubt::Newer | Doubt::Refused(_) => break,
         };
         recovered.map_err(|error| node_error(&error))?;
         match check(node, need, headers) {
@@ -101,12 +117,12 @@ pub(in crate::grpc) async fn settle(
     }
     if let Err(error) = node.caught_up(deadline).await {
         return Err(match doubt {
-            Doubt::Newer | Doubt::Recovering => node_error(&error),
+            Doubt::Newer | Doubt::Recovering | Doubt::RecoveringAuth => node_error(&error),
             Doubt::Refused(status) => status,
         });
     }
     decide(node, &node.auth(), need, headers).map_err(|doubt| match doubt {
-        Doubt::Newer | Doubt::Recovering => Unknown::Behind.status(),
+        Doubt::Newer | Doubt::Recovering | Doubt::RecoveringAuth => Unknown::Behind.status(),
         Doubt::Refused(status) => status,
     })
 }
