@@ -22,6 +22,7 @@ use hstore_core::outcome::{LeaseReply, Outcome, Reply};
 use hstore_core::range::{Filter, Range, RangeResult, Sort, SortTarget};
 use hstore_core::record::{Meta, Record};
 use hstore_core::testing::MemoryView;
+use hstore_core::version::ClusterVersion;
 use proptest::prelude::*;
 
 fn bytes(text: &'static str) -> Bytes {
@@ -527,7 +528,11 @@ fn the_machine_keeps_its_bytes_and_its_hash() {
     assert_eq!(decoded.revision(), machine.revision());
     assert_eq!(decoded.compacted(), machine.compacted());
     let decode = |bytes| Machine::decode_state(bytes).map(|machine| machine.encode_state());
-    refuses_what_is_not_whole(&encoded, decode);
+    let mut raised = machine.clone();
+    raised.raise_cluster_version(ClusterVersion(2));
+    assert_eq!(raised.encode_state(), [&[2], &encoded[1..]].concat());
+    assert_eq!(decode(raised.encode_state()), Ok(raised.encode_state()));
+    refuses_what_is_not_whole(&raised.encode_state(), decode);
     golden(
         "state.txt",
         [

@@ -79,7 +79,7 @@ fn log_change(before: &Standing, now: &Standing) {
             tracing::info!(%leader, name, %term, role, "leader established");
         }
         (_, None) if before.term != term => {
-            tracing::info!(%term, role, "term changed; no leader yet")
+            tracing::info!(%term, role, "term changed; no leader yet");
         }
         (Some(leader), None) => {
             let name = name(&before.membership, leader);

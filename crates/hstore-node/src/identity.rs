@@ -303,12 +303,12 @@ mod tests {
         }
         assert_eq!(Identity::decode(&[]), Err(IdentityError::Corrupt));
         let mut newer = whole[..whole.len() - 4].to_vec();
-        newer[0] = 2;
+        newer[0] = 4;
         let checksum = crc32c::crc32c(&newer);
         newer.extend(checksum.to_le_bytes());
         assert_eq!(
             Identity::decode(&newer),
-            Err(IdentityError::TooNew { found: 2 })
+            Err(IdentityError::TooNew { found: 4 })
         );
     }
 }

@@ -259,7 +259,7 @@ impl Inner {
             Step::Become(node, kind) => (kind::BECOME, encode(&TypeWire::new(*node, *kind))),
             Step::MayBe(node, kind) => (kind::MAY_BE, encode(&TypeWire::new(*node, *kind))),
             Step::Promote(node) => (kind::PROMOTE, encode(&IndexWire { index: node.0 })),
-            Step::Moved(node, member) => (kind::MOVED, encode(&member_out(*node, member))),
+            Step::Moved(node, member) => (kind::MOVED, self.encode_move(*node, member)),
             Step::Remove(node) => (kind::REMOVE, encode(&IndexWire { index: node.0 })),
         };
         let answer = self.caller.call(leader, kind, body, deadline).await;
@@ -269,6 +269,13 @@ impl Inner {
             Err(CallError::Unreachable(_)) => Err(StepError::Again),
             Err(CallError::Broken | CallError::Timeout) => Err(StepError::Perhaps),
         }
+    }
+
+    fn encode_move(&self, node: NodeId, member: &Member) -> Bytes {
+        let mut wire = member_out(node, member);
+        wire.is_own_report =
+            node == self.identity.node && member.peer_address == self.config.peer_address;
+        encode(&wire)
     }
 
     fn step_done(step: &Step, body: &Bytes) -> Result<Done, StepError> {
@@ -331,7 +338,7 @@ impl Inner {
             let step = Step::Moved(node, member);
             return self.step(&step, deadline).await.map(|_done| ());
         }
-        let body = encode(&member_out(node, &member));
+        let body = self.encode_move(node, &member);
         let membership = self.consensus.standing().membership;
         let others = membership.members.keys().filter(|other| **other != node);
         let mut asked: FuturesUnordered<_> = others

@@ -115,7 +115,12 @@ impl Inner {
         let deadline = Instant::now() + self.consensus.timing().lease;
         match self
             .caller
-            .call(peer, kind::PROBE, Bytes::new(), deadline)
+            .call(
+                peer,
+                kind::PROBE,
+                encode(&self.config.peer_address),
+                deadline,
+            )
             .await
         {
             Ok(body) => decode(&body).ok_or(CallError::Broken),
@@ -134,8 +139,15 @@ impl Inner {
         }
     }
 
-    /// Handles a probe from a peer.
-    pub(crate) fn respond_to_probe(&self, from: NodeId) -> Bytes {
+    /// Handles a probe from a peer. The request holds the sender's peer address.
+    pub(crate) fn respond_to_probe(&self, from: NodeId, request: &Bytes) -> Bytes {
+        if self.consensus.is_fenced()
+            && self.consensus.leader() == Some(from)
+            && let Some(address) = decode(request)
+        {
+            // The leader may have joined or moved in the entries that this node lost.
+            self.directory.override_address(from, address);
+        }
         self.monitor.record_inbound(from);
         let mut links = self.monitor.established_links();
         if self.stopping.load(Ordering::SeqCst) {

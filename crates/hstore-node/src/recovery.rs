@@ -53,7 +53,7 @@ pub(crate) async fn run(inner: Arc<Inner>, trusts_log: bool) {
         if trusts_log && !inner.consensus.has_unapplied_auth_change().await {
             inner.mark_recovered(Recovered::Auth);
         }
-        pending().await
+        pending::<()>().await;
     };
     tokio::select! {
         // A fenced node never recovers.

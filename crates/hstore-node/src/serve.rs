@@ -98,7 +98,7 @@ impl Inner {
                 let answer = self.succession.answer(&body).await;
                 answer.ok_or_else(not_understood)
             }
-            kind::PROBE => Ok(self.respond_to_probe(from)),
+            kind::PROBE => Ok(self.respond_to_probe(from, &body)),
             kind::STATUS => Ok(answer_out(&self.member_answer())),
             kind::ADVANCE => {
                 let wire: MemberWire = understood(&body)?;
@@ -148,8 +148,9 @@ impl Inner {
             }
             kind::MOVED => {
                 let wire: MemberWire = understood(&body)?;
+                let is_own_report = wire.is_own_report;
                 let (node, member) = member_in(wire);
-                if node == from {
+                if is_own_report {
                     let checked = self.check_moved(node, &member).await;
                     checked.map_err(|error| StepError::Refused(error).into_refusal())?;
                 }

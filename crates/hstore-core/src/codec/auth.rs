@@ -97,9 +97,7 @@ impl TryFrom<wire::AuthCommand> for AuthCommand {
     type Error = DecodeError;
 
     fn try_from(command: wire::AuthCommand) -> Result<Self, DecodeError> {
-        let kind = command
-            .kind
-            .ok_or(DecodeError::Malformed("no change of users or roles"))?;
+        let kind = command.kind.ok_or(DecodeError::UNKNOWN_VARIANT)?;
         Ok(match kind {
             wire::AuthKind::Disable(wire::AuthDisable {}) => AuthCommand::Disable,
             wire::AuthKind::Enable(enable) => AuthCommand::Enable {
@@ -177,7 +175,7 @@ impl TryFrom<wire::Permission> for Permission {
                 1 => Access::Read,
                 2 => Access::Write,
                 3 => Access::ReadWrite,
-                _ => return Err(DecodeError::Malformed("an unknown access")),
+                _ => return Err(DecodeError::UNKNOWN_VARIANT),
             },
         })
     }

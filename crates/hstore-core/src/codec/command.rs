@@ -23,7 +23,7 @@ impl TryFrom<wire::Proposal> for Proposal {
     type Error = DecodeError;
 
     fn try_from(proposal: wire::Proposal) -> Result<Self, DecodeError> {
-        let command = proposal.command.ok_or(DecodeError::UNKNOWN_COMMAND)?;
+        let command = proposal.command.ok_or(DecodeError::UNKNOWN_VARIANT)?;
         Ok(Proposal {
             request: proposal.request.map(RequestId::from),
             author: wire::Author::read(proposal.author)?,
@@ -193,7 +193,7 @@ impl TryFrom<wire::Alarm> for Alarm {
             kind: match alarm.kind {
                 1 => AlarmKind::NoSpace,
                 2 => AlarmKind::Corrupt,
-                _ => return Err(DecodeError::Malformed("an unknown alarm")),
+                _ => return Err(DecodeError::UNKNOWN_VARIANT),
             },
             node: NodeId(alarm.node),
             automatic: alarm.automatic,
@@ -291,9 +291,7 @@ impl From<&Operation> for wire::Operation {
 }
 
 fn operation_within(operation: wire::Operation, depth: usize) -> Result<Operation, DecodeError> {
-    let kind = operation
-        .kind
-        .ok_or(DecodeError::Malformed("no operation"))?;
+    let kind = operation.kind.ok_or(DecodeError::UNKNOWN_VARIANT)?;
     Ok(match kind {
         wire::OperationKind::Delete(delete) => Operation::Delete(delete.try_into()?),
         wire::OperationKind::Put(put) => Operation::Put(put.into()),
@@ -327,9 +325,7 @@ impl TryFrom<wire::Compare> for Compare {
     type Error = DecodeError;
 
     fn try_from(compare: wire::Compare) -> Result<Self, DecodeError> {
-        let target = compare
-            .target
-            .ok_or(DecodeError::Malformed("a comparison with nothing"))?;
+        let target = compare.target.ok_or(DecodeError::UNKNOWN_VARIANT)?;
         Ok(Compare {
             keys: wire::KeyRange::required(compare.keys)?,
             relation: match compare.relation {
@@ -337,7 +333,7 @@ impl TryFrom<wire::Compare> for Compare {
                 2 => Relation::NotEqual,
                 3 => Relation::Greater,
                 4 => Relation::Less,
-                _ => return Err(DecodeError::Malformed("an unknown relation")),
+                _ => return Err(DecodeError::UNKNOWN_VARIANT),
             },
             target: match target {
                 wire::CompareTarget::CreateRevision(n) => CompareTarget::CreateRevision(n),

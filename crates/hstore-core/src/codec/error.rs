@@ -20,11 +20,12 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// Protobuf skips unknown fields, so a proposal with a newer command appears to have none.
-    pub(crate) const UNKNOWN_COMMAND: DecodeError = DecodeError::Malformed("no command");
+    /// A command, or a choice within one, that this release does not know. Protobuf skips unknown
+    /// fields, so a newer alternative of a `oneof` appears as a missing one.
+    pub(crate) const UNKNOWN_VARIANT: DecodeError = DecodeError::Malformed("an unknown variant");
 
     /// Returns whether a newer release may be able to decode the bytes.
     pub fn needs_newer_version(&self) -> bool {
-        matches!(self, DecodeError::TooNew { .. }) || *self == DecodeError::UNKNOWN_COMMAND
+        matches!(self, DecodeError::TooNew { .. }) || *self == DecodeError::UNKNOWN_VARIANT
     }
 }

@@ -77,7 +77,7 @@ impl TryFrom<wire::Range> for Range {
                     2 => SortTarget::CreateRevision,
                     3 => SortTarget::ModRevision,
                     4 => SortTarget::Value,
-                    _ => return Err(DecodeError::Malformed("an unknown sort target")),
+                    _ => return Err(DecodeError::UNKNOWN_VARIANT),
                 },
                 descending: range.descending,
             },

@@ -23,7 +23,7 @@ fn number(key: SettingKey) -> u32 {
 fn key_of(number_of_key: u32) -> Result<SettingKey, DecodeError> {
     let mut all = SettingKey::ALL.into_iter();
     all.find(|key| number(*key) == number_of_key)
-        .ok_or(DecodeError::Malformed("an unknown setting"))
+        .ok_or(DecodeError::UNKNOWN_VARIANT)
 }
 
 impl From<&ChangeSettings> for wire::ChangeSettings {

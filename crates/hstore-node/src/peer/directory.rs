@@ -53,6 +53,8 @@ struct Known {
     members: BTreeMap<NodeId, Member>,
     /// The applied membership.
     applied: Arc<Membership>,
+    /// An address that takes precedence over the membership; see `override_address`.
+    overridden: Option<(NodeId, String)>,
 }
 
 /// The directory of one node. Clones share it.
@@ -100,6 +102,11 @@ impl Directory {
         self.known().members.insert(node, member.clone());
     }
 
+    /// Sets the address of one peer, for a node that can no longer learn it from the log.
+    pub(crate) fn override_address(&self, node: NodeId, address: String) {
+        self.known().overridden = Some((node, address));
+    }
+
     /// Learns the membership that was applied.
     pub(crate) fn learn_applied(&self, applied: Arc<Membership>) {
         self.known().applied = applied;
@@ -120,10 +127,13 @@ impl Directory {
     pub(crate) async fn connect(&self, to: NodeId, class: Class) -> Result<Duplex, TransportError> {
         let (address, membership) = {
             let known = self.known();
-            let address = known
-                .members
-                .get(&to)
-                .map(|member| member.peer_address.clone());
+            let address = match &known.overridden {
+                Some((node, address)) if *node == to => Some(address.clone()),
+                _ => known
+                    .members
+                    .get(&to)
+                    .map(|member| member.peer_address.clone()),
+            };
             (address, self.membership_index(&known.applied))
         };
         let Some(address) = address else {

@@ -275,10 +275,10 @@ mod tests {
             assert!(decode_entry(id(), Bytes::copy_from_slice(bytes)).is_err());
         }
         assert_eq!(
-            decode_entry(id(), Bytes::from_static(&[2, 0])).err(),
+            decode_entry(id(), Bytes::from_static(&[3, 0])).err(),
             Some(CodecError::TooNew {
                 what: "a log entry",
-                found: 2
+                found: 3
             })
         );
         assert!(decode_vote(&[]).is_err());

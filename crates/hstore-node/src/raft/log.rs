@@ -105,7 +105,7 @@ impl Log {
         while next < end {
             match self.read_if_there(next, end, READ_BYTES_MAX).await {
                 Ok(Some(entries)) if !entries.iter().any(changes_auth) => {
-                    next += entries.len() as u64
+                    next += entries.len() as u64;
                 }
                 _ => return true,
             }

@@ -129,6 +129,10 @@ impl Opening<'_> {
         )
         .await
         .map_err(|fatal| self.start_error(&fatal))?;
+        // openraft publishes the membership and the vote before it handles its first request.
+        raft.is_initialized()
+            .await
+            .map_err(|fatal| self.start_error(&fatal))?;
         network.observe(&raft);
         let fence = CancellationToken::new();
         if self.is_fenced {

@@ -397,6 +397,9 @@ pub(crate) struct MemberWire {
     incarnation: u64,
     #[prost(string, optional, tag = "6")]
     started_as: Option<String>,
+    /// Set if the member reports its own addresses, as opposed to an operator changing them.
+    #[prost(bool, tag = "7")]
+    pub(crate) is_own_report: bool,
 }
 
 /// A member that is expected.
@@ -442,6 +445,7 @@ pub(crate) fn member_out(node: hstore_core::id::NodeId, member: &Member) -> Memb
         client_address: member.client_address.clone(),
         incarnation: member.incarnation.0,
         started_as: member.started_as.clone(),
+        is_own_report: false,
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hstore_core::auth::Author;
 use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValue};
-use hstore_node::{Node, Role};
+use hstore_node::{Halt, Node, Role};
 use hstore_sim::world::{World, data_dir, ended, everything, run, soon, until, write, write_by};
 use hstore_storage::disk::Disk;
 use tokio::time::{Instant, sleep};
@@ -142,7 +142,7 @@ fn cloned_directory_is_refused_while_the_original_runs() {
             world.swap_disk(clone, world.disk(2).copy());
             match obstacle {
                 "cannot reach the original" => {
-                    drop(world.net.cut(&original, &[&world.address(clone)]))
+                    drop(world.net.cut(&original, &[&world.address(clone)]));
                 }
                 "no quorum" => (0..2).for_each(|at| world.kill_now(at)),
                 "same address" => {
@@ -160,6 +160,41 @@ fn cloned_directory_is_refused_while_the_original_runs() {
             );
         });
     }
+}
+
+#[test]
+fn clone_of_a_leader_stops_before_it_campaigns() {
+    for size in [1, 3] {
+        run(3, async |world| {
+            world.cluster(size).await;
+            let clone = world.seat();
+            world.swap_disk(clone, world.disk(0).copy());
+            assert_eq!(
+                world.start(clone).await.halted(),
+                Some(Halt::Duplicate(world.address(0)))
+            );
+        });
+    }
+}
+
+#[test]
+fn replacement_reaches_a_leader_that_joined_in_the_lost_entries() {
+    run(5, async |world| {
+        let nodes = world.cluster(3).await;
+        world.settle().await;
+        sleep(Duration::from_millis(200)).await;
+        let old = world.disk(2).copy();
+        let leader = world.join(world.seat(), &nodes[0]).await;
+        leader.remove_member(world.id(1), soon()).await.unwrap();
+        world.kill(1).await;
+        leader
+            .transfer_leader(Some(world.id(3)), soon())
+            .await
+            .unwrap();
+        roll_back(&world, &leader).await;
+        world.swap_disk(2, old);
+        supervise_replacement(&world, &leader).await;
+    });
 }
 
 #[test]

@@ -38,7 +38,9 @@ fn cluster_version_is_raised_and_survives_snapshots() {
 
 #[test]
 fn node_stops_at_a_committed_entry_that_it_does_not_understand() {
-    let payloads: [&[u8]; 4] = [
+    let payloads: [&[u8]; 5] = [
+        // A transaction with an operation of an unknown kind.
+        &[1, 1, 2, 0, 1, 8, 1, 6, 34, 4, 18, 2, 122, 0],
         // A batch with one proposal whose command has the unassigned tag 15.
         &[1, 1, 2, 0, 1, 4, 1, 2, 122, 0],
         // A proposal of format 9.
