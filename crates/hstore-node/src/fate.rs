@@ -6,6 +6,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use hstore_core::error::ErrorCode;
+use hstore_storage::store::{Store, StoreFault};
 use tokio::sync::watch;
 
 use crate::error::{Halt, StopReason};
@@ -39,6 +40,12 @@ impl Fate {
             *present = Some(reason);
             true
         });
+    }
+
+    /// Stops the node because of a fault in the store.
+    pub(crate) fn store_failed(&self, store: &Store, fault: &StoreFault) {
+        let (code, message) = store.root_cause(fault);
+        self.end(reason_of(code, &message));
     }
 
     /// Stops the node for a cause that the program around it must act on.

@@ -30,7 +30,6 @@ use crate::bent;
 use crate::config::NodeConfig;
 use crate::env::{Duplex, Env, Hello, LaneClosed};
 use crate::error::{AcceptError, Halt, NodeError, StartError, StopReason};
-use crate::fate::reason_of;
 use crate::follow::{self, Guest};
 use crate::inner::{Done, Inner, Step};
 use crate::peer::RoundTrips;
@@ -740,7 +739,9 @@ impl Node {
 
     /// A fault of the store ends the node.
     pub(crate) fn failed_with(&self, fault: &StoreFault) -> NodeError {
-        self.inner.fate.end(reason_of(fault.code(), &fault));
+        self.inner
+            .fate
+            .store_failed(self.inner.consensus.store(), fault);
         self.stopped()
     }
 

@@ -14,7 +14,6 @@ use hstore_storage::store::{Progress, StoreFault};
 use tokio::time::Instant;
 
 use crate::env::{Lane, LaneClosed};
-use crate::fate::reason_of;
 use crate::inner::Inner;
 
 /// How often the flusher looks.
@@ -43,7 +42,7 @@ const SNAPSHOT_MAX: Duration = Duration::from_mins(10);
 fn over(inner: &Inner, result: Result<Result<(), StoreFault>, LaneClosed>) {
     match result {
         Ok(Ok(())) | Err(LaneClosed) => {}
-        Ok(Err(fault)) => inner.fate.end(reason_of(fault.code(), &fault)),
+        Ok(Err(fault)) => inner.fate.store_failed(inner.consensus.store(), &fault),
     }
 }
 

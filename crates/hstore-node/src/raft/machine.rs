@@ -205,7 +205,7 @@ impl Machine {
     }
 
     fn failed(&self, fault: &StoreFault) -> io::Error {
-        self.fate.end(reason_of(fault.code(), &fault));
+        self.fate.store_failed(&self.store, fault);
         io_error(fault.code(), &fault)
     }
 

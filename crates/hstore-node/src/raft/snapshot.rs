@@ -222,7 +222,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         self.shelf
             .run(move || {
                 let (path, header) = store.write_snapshot().map_err(|fault| {
-                    shelf.fate.end(reason_of(fault.code(), &fault));
+                    shelf.fate.store_failed(&store, &fault);
                     io_error(fault.code(), &fault)
                 })?;
                 let snapshot = Snapshot {

@@ -38,7 +38,7 @@ use hstore_core::id::Revision;
 use hstore_storage::store::{Recall, Store, StoreFault};
 
 use crate::env::Readers;
-use crate::fate::{Fate, reason_of};
+use crate::fate::Fate;
 
 pub(crate) use catch_up::catch_up;
 pub(crate) use hub::{Bounds, Hub};
@@ -64,7 +64,7 @@ impl Archive {
         match self.readers.run(move || read(&store)).await.ok()? {
             Ok(value) => Some(value),
             Err(fault) => {
-                self.fate.end(reason_of(fault.code(), &fault));
+                self.fate.store_failed(&self.store, &fault);
                 None
             }
         }

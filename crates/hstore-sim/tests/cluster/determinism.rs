@@ -47,6 +47,7 @@ fn story(seed: u64) -> String {
 
 /// Not a test of its own: what the child process of the test below runs.
 #[test]
+#[ignore = "runs as a child process of the test below"]
 fn a_child_tells_its_story() {
     let (Ok(path), Ok(seed)) = (std::env::var(TRACE), std::env::var(SEED)) else {
         return;
@@ -59,7 +60,11 @@ fn one_seed_in_two_fresh_processes_is_the_same_run() {
     let folder = tempfile::tempdir().unwrap();
     let tell = |seed: u64, path: &Path| {
         let child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "determinism::a_child_tells_its_story"])
+            .args([
+                "--ignored",
+                "--exact",
+                "determinism::a_child_tells_its_story",
+            ])
             .env(TRACE, path)
             .env(SEED, seed.to_string())
             .output()

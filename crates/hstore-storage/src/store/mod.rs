@@ -44,10 +44,11 @@ mod walk;
 mod tests;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 use hstore_core::auth::{Auth, AuthRefusal, Author};
+use hstore_core::error::ErrorCode;
 use hstore_core::id::{LeaseTime, LogId, Revision};
 use hstore_core::key::KeyRange;
 use hstore_core::machine::{Machine, Notices};
@@ -107,7 +108,7 @@ pub struct Store {
     /// Set when somebody wants waste gone that is too little to be minded otherwise.
     tidying: AtomicBool,
     /// Set when a call failed half way: memory and log may disagree from then on.
-    failed: AtomicBool,
+    failed: OnceLock<(ErrorCode, String)>,
     /// Held by whoever writes to the engine, for the whole of a flush or of a step.
     writer: Mutex<Writer>,
     /// Held while an entry is applied, and for the moment in which a flush takes its state.
@@ -391,19 +392,28 @@ impl Store {
 
     /// Fails when the store must not be used any more.
     fn check(&self) -> Result<(), StoreFault> {
-        if self.failed.load(Ordering::Acquire) {
+        if self.failed.get().is_some() {
             return Err(StoreFault::Failed);
         }
         Ok(())
     }
 
+    /// Returns the code and message of a fault. For [`StoreFault::Failed`] they are those of the
+    /// original failure, which the thread that met it may not have reported yet.
+    pub fn root_cause(&self, fault: &StoreFault) -> (ErrorCode, String) {
+        match (fault, self.failed.get()) {
+            (StoreFault::Failed, Some(first)) => first.clone(),
+            _ => (fault.code(), fault.to_string()),
+        }
+    }
+
     /// Remembers that a call failed half way.
     fn keep_failure<T>(&self, result: Result<T, StoreFault>) -> Result<T, StoreFault> {
-        if result
-            .as_ref()
-            .is_err_and(|fault| !matches!(fault, StoreFault::Closed))
+        if let Err(fault) = &result
+            && !matches!(fault, StoreFault::Closed)
         {
-            self.failed.store(true, Ordering::Release);
+            self.failed
+                .get_or_init(|| (fault.code(), fault.to_string()));
         }
         result
     }

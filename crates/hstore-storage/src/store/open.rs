@@ -14,7 +14,7 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use bytes::Bytes;
 use tracing::{info, warn};
@@ -79,7 +79,7 @@ impl Store {
             was_closed_cleanly: content.was_closed_cleanly,
             leases: AtomicU64::new(machine.leases().count() as u64),
             tidying: AtomicBool::new(false),
-            failed: AtomicBool::new(false),
+            failed: OnceLock::new(),
             writer: Mutex::new(Writer::default()),
             machine: Mutex::new(machine),
             slab: Mutex::default(),
