@@ -134,7 +134,7 @@ impl Node {
         };
         NodeError::Refused {
             code: ErrorCode::NoQuorum,
-            reason: format!("this node {cause}; use another node, or start a majority and retry"),
+            reason: format!("this node {cause}"),
         }
     }
 }

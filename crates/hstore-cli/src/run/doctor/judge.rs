@@ -241,7 +241,7 @@ fn apart(facts: &Facts, found: &mut Vec<Finding>) {
 /// Nodes that are far from here, and peers that are far from their leader.
 fn far(facts: &Facts, node: &NodeFacts, found: &mut Vec<Finding>) {
     let mut note = |name: &str, message: String| {
-        let help = "move them nearer to each other, or give --heartbeat and --election more room";
+        let help = "move them nearer to each other, or set --election to twice the round trip";
         found.push(Finding::new(Code::RoundTrip, Note, &[name], message, help));
     };
     if let Some(trip) = node.trip_us().filter(|trip| *trip > ROUND_TRIP_US) {
