@@ -142,8 +142,8 @@ fn restart_starts_a_running_and_a_stopped_node_with_their_settings() {
 }
 
 /// Kills what runs in the background when the case ends, however it ends.
-struct Detached<'a> {
-    world: &'a World,
+pub(crate) struct Detached<'a> {
+    pub(crate) world: &'a World,
 }
 
 impl Drop for Detached<'_> {

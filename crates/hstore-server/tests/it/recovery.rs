@@ -87,6 +87,7 @@ fn request_that_waits_for_recovery_is_authorized_afterwards() {
 #[test]
 fn join_without_a_name_resumes_the_member_that_it_created() {
     let world = World::new();
+    let _cleanup = crate::flows::Detached { world: &world };
     let founder = world.start("first", &[]);
     let (client, peer) = ports::of(&world.path("unnamed"));
     let [client, peer] = [client, peer].map(|port| format!("127.0.0.1:{port}"));
