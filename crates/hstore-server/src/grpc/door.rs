@@ -326,7 +326,14 @@ impl Door {
         match verdict {
             Verdict::Pass => Ok(()),
             Verdict::Doubt(doubt) => {
-                settle_caller(&self.services.node_asked, need, headers, doubt).await
+                // Boxed, or this rare path would enlarge the future of every request.
+                Box::pin(settle_caller(
+                    &self.services.node_asked,
+                    need,
+                    headers,
+                    doubt,
+                ))
+                .await
             }
         }
     }
