@@ -29,6 +29,26 @@ impl Store {
         self.read().index.attached(lease)
     }
 
+    /// Returns the number of live keys of `keys` at revision `at`.
+    pub(super) fn count_keys(&self, keys: &KeyRange, at: Revision) -> u64 {
+        let mut count = 0;
+        self.scan_metas(keys, at, &mut |_, _| {
+            count += 1;
+            ControlFlow::Continue(())
+        });
+        count
+    }
+
+    /// Like `count_keys`, but returns `None` instead of taking more than about 100 microseconds.
+    pub(super) fn try_count_keys(&self, keys: &KeyRange, at: Revision) -> Option<u64> {
+        let mut count = 0;
+        let is_complete = self.scan_limited(keys, at, 2 * CHUNK_KEYS_MAX, &mut |_, _| {
+            count += 1;
+            ControlFlow::Continue(())
+        });
+        is_complete.then_some(count)
+    }
+
     /// Visits the live records of `keys` at revision `at`.
     pub(super) fn scan_metas(
         &self,
