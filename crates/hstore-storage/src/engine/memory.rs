@@ -19,11 +19,18 @@ use bytes::Bytes;
 use crate::disk::memory::rng::Rng;
 
 use super::{
-    Engine, EngineFault, EngineNumber, EngineSource, SendVisitor, Visitor, WriteBatch, damaged,
+    Engine, EngineFault, EngineNumber, EngineSource, Extent, IoMode, SendVisitor, Visitor,
+    WriteBatch, damaged,
 };
 
 /// A scan copies this many pairs at a time and releases the lock, so that its visitor can write.
 const SCAN_CHUNK_LEN: usize = 64;
+
+/// Only this many of the newest extents stay readable, as if the older values had been moved.
+const EXTENTS_MAX: usize = 64;
+
+/// Every nth non-blocking read fails, as if its data were not in the page cache.
+const WOULD_BLOCK_PERIOD: u64 = 3;
 
 /// An engine backed by an in-memory ordered map.
 #[derive(Debug, Default)]
@@ -31,6 +38,14 @@ pub struct MemoryEngine {
     pairs: RwLock<Pairs>,
     /// The pairs as of the last sync.
     synced: Mutex<Pairs>,
+    extents: Mutex<Extents>,
+}
+
+/// Simulated value files, each of which holds one value.
+#[derive(Debug, Default)]
+struct Extents {
+    files: BTreeMap<u32, Bytes>,
+    non_blocking_reads: u64,
 }
 
 type Pairs = BTreeMap<Bytes, Bytes>;
@@ -92,6 +107,16 @@ impl Engine for EngineHandle {
     fn size_on_disk(&self) -> Result<u64, EngineFault> {
         self.liveness.check()?;
         self.engine.size_on_disk()
+    }
+
+    fn extent(&self, key: &[u8]) -> Option<Extent> {
+        self.liveness.check().ok()?;
+        self.engine.extent(key)
+    }
+
+    fn read_extent(&self, extent: Extent, mode: IoMode) -> Option<Vec<u8>> {
+        self.liveness.check().ok()?;
+        self.engine.read_extent(extent, mode)
     }
 }
 
@@ -167,6 +192,40 @@ impl Engine for MemoryEngine {
             .iter()
             .map(|(key, value)| (key.len() + value.len()) as u64)
             .sum())
+    }
+
+    fn extent(&self, key: &[u8]) -> Option<Extent> {
+        let value = self.get(key).ok()??;
+        let mut extents = self.extents.lock().unwrap_or_else(PoisonError::into_inner);
+        let files = &mut extents.files;
+        let extent = Extent {
+            file: files.last_key_value().map_or(0, |(last, _)| last + 1),
+            offset: 0,
+            len: value.len() as u32,
+        };
+        files.insert(extent.file, value);
+        if files.len() > EXTENTS_MAX {
+            files.pop_first();
+        }
+        Some(extent)
+    }
+
+    fn read_extent(&self, extent: Extent, mode: IoMode) -> Option<Vec<u8>> {
+        let mut extents = self.extents.lock().unwrap_or_else(PoisonError::into_inner);
+        if mode == IoMode::NonBlocking {
+            extents.non_blocking_reads += 1;
+            if extents
+                .non_blocking_reads
+                .is_multiple_of(WOULD_BLOCK_PERIOD)
+            {
+                return None;
+            }
+        }
+        let rest = extents
+            .files
+            .get(&extent.file)?
+            .get(extent.offset as usize..)?;
+        Some(rest.get(..extent.len as usize)?.to_vec())
     }
 }
 

@@ -15,6 +15,7 @@
 //!    concurrent batch, so callers must coordinate.
 //! 4. Keys are limited to [`KEY_BYTES_MAX`] and values to [`VALUE_BYTES_MAX`].
 //! 5. After an error, the engine's directory cannot be trusted and the caller must stop using it.
+//! 6. The bytes of an [`Extent`] never change, but may become unavailable at any time.
 
 #[cfg(test)]
 pub(crate) mod contract;
@@ -28,7 +29,7 @@ mod value_log;
 
 use std::fmt::{self, Debug};
 use std::io;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -74,6 +75,46 @@ pub trait Engine: Send + Sync + Debug {
     fn locate(&self, _key: &[u8]) -> Option<(PathBuf, u64)> {
         None
     }
+
+    /// Returns the extent that holds the value of `key`, if it has one. May block.
+    fn extent(&self, _key: &[u8]) -> Option<Extent> {
+        None
+    }
+
+    /// Reads an extent of this engine without verifying it. Returns `None` if that fails for any
+    /// reason, in which case [`Engine::get`] finds the value or reports the error.
+    fn read_extent(&self, _extent: Extent, _mode: IoMode) -> Option<Vec<u8>> {
+        None
+    }
+}
+
+/// A byte range in one of an engine's files, which can be read without a key lookup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Extent {
+    pub(crate) file: u32,
+    pub(crate) offset: u32,
+    pub(crate) len: u32,
+}
+
+impl Extent {
+    /// Returns a part of the extent. `range` is relative to its start.
+    pub(crate) fn slice(self, range: Range<usize>) -> Extent {
+        debug_assert!(range.end <= self.len as usize);
+        Extent {
+            file: self.file,
+            offset: self.offset + range.start as u32,
+            len: range.len() as u32,
+        }
+    }
+}
+
+/// Whether a read may wait for the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IoMode {
+    /// The read may wait.
+    Blocking,
+    /// The read succeeds only if the page cache has the data.
+    NonBlocking,
 }
 
 /// A list of changes that are applied atomically.

@@ -29,7 +29,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::value_log::{ValueLog, ValuePointer};
-use super::{Engine, EngineFault, SendVisitor, Visitor, WriteBatch, damaged, io_fault};
+use super::{
+    Engine, EngineFault, Extent, IoMode, SendVisitor, Visitor, WriteBatch, damaged, io_fault,
+};
 
 /// The name of the thread that opens sled. A panic there indicates corruption, so the server's
 /// panic hook does not end the process for it.
@@ -250,6 +252,14 @@ impl Engine for SledEngine {
     fn locate(&self, key: &[u8]) -> Option<(PathBuf, u64)> {
         let pointer = Stored::pointer(&self.db.get(key).ok()??)?;
         Some(self.values.locate(pointer))
+    }
+
+    fn extent(&self, key: &[u8]) -> Option<Extent> {
+        Stored::pointer(&self.db.get(key).ok()??)?.extent()
+    }
+
+    fn read_extent(&self, extent: Extent, mode: IoMode) -> Option<Vec<u8>> {
+        self.values.read_extent(extent, mode)
     }
 }
 

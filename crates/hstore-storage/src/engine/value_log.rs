@@ -8,18 +8,21 @@
 //! - Files from an earlier process are never appended to, so torn writes are harmless.
 //! - The caller removes a file only after the engine has flushed the removal of all pointers into
 //!   it.
+//! - The state is never locked while waiting for the disk, because non-blocking reads lock it too.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, IoSliceMut};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
+use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::io::{ReadWriteFlags, preadv2};
 
-use super::{EngineFault, damaged, io_fault};
+use super::{EngineFault, Extent, IoMode, damaged, io_fault};
 use crate::disk::{SYNC_BYTES, WRITEBACK_BYTES, shrink_in_steps};
 use crate::os::start_writeback;
 
@@ -65,13 +68,21 @@ impl ValuePointer {
             checksum: u32::from_le_bytes(rest.try_into().ok()?),
         })
     }
+
+    pub(super) fn extent(self) -> Option<Extent> {
+        Some(Extent {
+            file: self.file.try_into().ok()?,
+            offset: self.offset.try_into().ok()?,
+            len: self.len,
+        })
+    }
 }
 
 /// The value files of one engine.
 #[derive(Debug)]
 pub(super) struct ValueLog {
     dir: PathBuf,
-    state: Mutex<FileSet>,
+    state: RwLock<FileSet>,
     is_offline: AtomicBool,
 }
 
@@ -110,7 +121,7 @@ impl ValueLog {
         }
         Ok(ValueLog {
             dir,
-            state: Mutex::new(state),
+            state: RwLock::new(state),
             is_offline: AtomicBool::new(false),
         })
     }
@@ -119,8 +130,12 @@ impl ValueLog {
         self.is_offline.store(true, Ordering::Relaxed);
     }
 
-    fn lock(&self) -> MutexGuard<'_, FileSet> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> RwLockWriteGuard<'_, FileSet> {
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lock_shared(&self) -> RwLockReadGuard<'_, FileSet> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Marks a value that was written before `open` as live.
@@ -167,7 +182,7 @@ impl ValueLog {
     /// Returns the number, handle and length of the active file, starting a new file if needed.
     /// Callers must serialize writes.
     fn active_file(&self) -> Result<(u64, Arc<File>, u64), EngineFault> {
-        let mut state = self.lock();
+        let state = self.lock_shared();
         let active = state
             .active
             .and_then(|number| Some((number, state.files.get(&number)?)));
@@ -175,9 +190,11 @@ impl ValueLog {
             return Ok((number, Arc::clone(&info.file), info.bytes));
         }
         let number = state.files.last_key_value().map_or(1, |(last, _)| last + 1);
+        drop(state);
         let info = ValueFile::open(&file_path(&self.dir, number), true);
         let info = info.map_err(|source| io_fault("create a file in", source))?;
         let file = Arc::clone(&info.file);
+        let mut state = self.lock();
         state.files.insert(number, info);
         state.active = Some(number);
         Ok((number, file, 0))
@@ -186,9 +203,8 @@ impl ValueLog {
     /// Reads and verifies a value. Returns `None` if its file was removed after the value was moved
     /// or deleted.
     pub(super) fn read(&self, pointer: ValuePointer) -> Result<Option<Bytes>, EngineFault> {
-        let file = match self.lock().files.get(&pointer.file) {
-            Some(info) => Arc::clone(&info.file),
-            None => return Ok(None),
+        let Some(file) = self.file(pointer.file) else {
+            return Ok(None);
         };
         let mut value = vec![0; pointer.len as usize];
         match file.read_exact_at(&mut value, pointer.offset) {
@@ -197,6 +213,27 @@ impl ValueLog {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(corrupt_value()),
             Err(source) => Err(io_fault("read", source)),
         }
+    }
+
+    /// Reads an extent without verifying it.
+    pub(super) fn read_extent(&self, extent: Extent, mode: IoMode) -> Option<Vec<u8>> {
+        let (number, offset) = (u64::from(extent.file), u64::from(extent.offset));
+        let mut bytes = vec![0; extent.len as usize];
+        let is_complete = match mode {
+            IoMode::Blocking => self.file(number)?.read_exact_at(&mut bytes, offset).is_ok(),
+            IoMode::NonBlocking => {
+                // Borrow the handle under the lock: closing the last one of a removed file blocks.
+                let state = self.lock_shared();
+                let file = &state.files.get(&number)?.file;
+                let buffers = &mut [IoSliceMut::new(&mut bytes)];
+                preadv2(file, buffers, offset, ReadWriteFlags::NOWAIT) == Ok(extent.len as usize)
+            }
+        };
+        is_complete.then_some(bytes)
+    }
+
+    fn file(&self, number: u64) -> Option<Arc<File>> {
+        Some(Arc::clone(&self.lock_shared().files.get(&number)?.file))
     }
 
     /// Returns the path of a value's file and its offset there.
@@ -213,7 +250,7 @@ impl ValueLog {
 
     /// Returns the files with no live values, except the active file.
     pub(super) fn dead_files(&self) -> Vec<u64> {
-        let state = self.lock();
+        let state = self.lock_shared();
         let dead = state.files.iter().filter(|(_, info)| info.live == 0);
         let numbers = dead.map(|(number, _)| *number);
         numbers
@@ -239,7 +276,7 @@ impl ValueLog {
 
     /// Returns the sealed file with the most garbage, if the total garbage is over the threshold.
     pub(super) fn sparsest_file(&self) -> Option<u64> {
-        let state = self.lock();
+        let state = self.lock_shared();
         let live: u64 = state.files.values().map(|info| info.live).sum();
         let bytes: u64 = state.files.values().map(|info| info.bytes).sum();
         if bytes <= 2 * live + SLACK_BYTES {
@@ -253,7 +290,11 @@ impl ValueLog {
 
     /// Returns the total size of all files.
     pub(super) fn bytes(&self) -> u64 {
-        self.lock().files.values().map(|info| info.bytes).sum()
+        self.lock_shared()
+            .files
+            .values()
+            .map(|info| info.bytes)
+            .sum()
     }
 }
 
@@ -265,6 +306,8 @@ impl ValueFile {
             .write(true)
             .create_new(create)
             .open(path)?;
+        // Updating the access time could make a non-blocking read wait for the journal.
+        let _needs_ownership = fcntl_setfl(&file, OFlags::NOATIME);
         Ok(ValueFile {
             bytes: file.metadata()?.len(),
             file: Arc::new(file),
