@@ -22,8 +22,8 @@ pub struct Range {
     pub keys_only: bool,
     /// Whether to return only the count.
     pub count_only: bool,
-    /// Allows the scan to stop once the result is complete, so that `count` covers only the visited
-    /// keys. Without this, reading one page costs a scan of the whole range.
+    /// Skips counting the keys beyond a complete result, so that `count` covers only the visited
+    /// keys.
     pub uncounted: bool,
     /// Revision bounds on the returned records.
     pub filter: Filter,

@@ -5,6 +5,7 @@
 //! - Values are loaded only for returned records, unless the read sorts by value.
 //! - A read with a limit retains a small multiple of that many records, however large the range. A
 //!   sort by value also retains every matching key.
+//! - A read in key order scans only up to its limit. `View::count` provides the count.
 //! - Retained memory is reserved through `View::hold`.
 
 use std::cmp::Ordering;
@@ -65,7 +66,7 @@ pub(super) fn read_at<V: View>(
     }
     if range.count_only {
         return Ok(RangeResult {
-            count: count(view, at, &range.keys),
+            count: view.count(&range.keys, at),
             ..RangeResult::default()
         });
     }
@@ -80,21 +81,29 @@ pub(super) fn read_at<V: View>(
         if matches_filter(&range.filter, meta) {
             reserved = top.offer(view, key, meta);
         }
-        if reserved.is_err() || (range.uncounted && top.is_complete()) {
+        if reserved.is_err() || top.is_complete() {
             ControlFlow::Break(())
         } else {
             ControlFlow::Continue(())
         }
     });
     reserved?;
+    if top.is_complete() && !range.uncounted {
+        count = view.count(&range.keys, at);
+    }
     let (selected, more) = top.finish();
     if injected_bugs::is_enabled(Bug::CountIsLimited) {
         count = selected.len() as u64;
     }
-    let records = selected
-        .into_iter()
-        .map(|(key, meta)| load(view, key, meta, range.keys_only))
-        .collect::<Result<_, _>>()?;
+    let without_value = |(key, meta)| Record {
+        key,
+        value: Bytes::new(),
+        meta,
+    };
+    let mut records: Vec<Record> = selected.into_iter().map(without_value).collect();
+    if !range.keys_only {
+        view.load_values(&mut records)?;
+    }
     Ok(RangeResult {
         records,
         more,
@@ -121,15 +130,6 @@ fn read_one<V: View>(
         result.records.push(record);
     }
     Ok(result)
-}
-
-fn count<V: View>(view: &V, at: Revision, keys: &KeyRange) -> u64 {
-    let mut count = 0;
-    view.scan(keys, at, &mut |_, _| {
-        count += 1;
-        ControlFlow::Continue(())
-    });
-    count
 }
 
 /// Reads a range sorted by value, which requires loading every candidate. Values are loaded after

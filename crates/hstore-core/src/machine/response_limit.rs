@@ -79,6 +79,10 @@ impl<V: View> View for LimitedView<'_, V> {
         self.view.scan(keys, at, visit);
     }
 
+    fn count(&self, keys: &KeyRange, at: Revision) -> u64 {
+        self.view.count(keys, at)
+    }
+
     fn attached(&self, lease: i64) -> Vec<Bytes> {
         self.view.attached(lease)
     }

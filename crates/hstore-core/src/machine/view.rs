@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::id::Revision;
 use crate::key::KeyRange;
-use crate::record::Meta;
+use crate::record::{Meta, Record};
 
 /// The MVCC store as seen by the state machine. An appended record is visible to the next read.
 pub trait View {
@@ -24,11 +24,30 @@ pub trait View {
         visit: &mut dyn FnMut(&Bytes, &Meta) -> ControlFlow<()>,
     );
 
+    /// Returns the number of live records in `keys` at revision `at`.
+    fn count(&self, keys: &KeyRange, at: Revision) -> u64 {
+        let mut count = 0;
+        self.scan(keys, at, &mut |_, _| {
+            count += 1;
+            ControlFlow::Continue(())
+        });
+        count
+    }
+
     /// Returns the live keys currently attached to `lease`, in key order.
     fn attached(&self, lease: i64) -> Vec<Bytes>;
 
     /// Loads the value of a record returned by `get` or `scan`.
     fn value(&self, key: &[u8], meta: &Meta) -> Result<Bytes, Self::Fault>;
+
+    /// Loads the values of `records` in any order, and reserves their memory with `hold`.
+    fn load_values(&self, records: &mut [Record]) -> Result<(), Self::Fault> {
+        for record in records {
+            record.value = self.value(&record.key, &record.meta)?;
+            self.hold(record.value.len())?;
+        }
+        Ok(())
+    }
 
     /// Reserves memory that a read retains until its response is sent. Fails if the memory budget
     /// is exhausted.
