@@ -14,7 +14,12 @@ pub async fn send(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<String>,
 ) -> Result<Incoming> {
-    let (head, body) = exchange(stream, request).await?.into_parts();
+    require_success(exchange(stream, request).await?).await
+}
+
+/// Returns the body of `response`, or an error with its text if the status is not a success.
+pub async fn require_success(response: Response<Incoming>) -> Result<Incoming> {
+    let (head, body) = response.into_parts();
     if !head.status.is_success() {
         let body = read(body).await?;
         bail!("{}: {}", head.status, String::from_utf8_lossy(&body).trim());

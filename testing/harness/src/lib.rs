@@ -11,6 +11,7 @@
     reason = "internal to the workspace; self-explanatory items have no comment"
 )]
 
+pub mod apiserver;
 pub mod clock;
 pub mod disk;
 pub mod fleet;

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use hstore_harness::apiserver::ApiServer;
 use hstore_harness::fleet::eventually;
 use hstore_harness::process::Process;
 use hstore_harness::{http, launch, shell, tools};
@@ -19,7 +20,6 @@ use tempfile::TempDir;
 use yaml_rust2::{Yaml, YamlLoader};
 
 use super::DEADLINE;
-use super::apiserver::ApiServer;
 
 /// kubeadm rejects a loopback address. This one is reserved for documentation.
 const NODE_IP: &str = "192.0.2.10";

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join_all;
+use hstore_harness::apiserver::Client;
 use http_body_util::BodyExt as _;
 use hyper::Method;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::apiserver::Client;
 use super::checker::{Checker, List, Object, Objects};
 
 /// The API server spreads requests over all nodes, so during a partition most clients are waiting

@@ -1,12 +1,11 @@
 //! Submits `packaging/kubernetes.yaml` to the API server. No pod runs, because there is no kubelet.
 
 use anyhow::{Context, Result, bail, ensure};
+use hstore_harness::apiserver::Client;
 use hstore_harness::http;
 use hyper::Method;
 use serde_json::{Value, json};
 use yaml_rust2::{Yaml, YamlLoader};
-
-use super::apiserver::Client;
 
 const MANIFEST: &str = include_str!("../../../../packaging/kubernetes.yaml");
 const NAMESPACE: &str = "manifest";

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use hstore_harness::apiserver::{ApiServer, Client};
 use hstore_harness::fleet::{Flavor, Fleet, FleetConfig, eventually};
 use hstore_harness::{http, launch, shell, tools};
 use hyper::Method;
@@ -16,7 +17,6 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 use super::DEADLINE;
-use super::apiserver::{ApiServer, Client};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";

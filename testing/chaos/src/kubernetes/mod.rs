@@ -4,7 +4,6 @@
 //! stop succeeding while a majority of the nodes is connected. It also checks kubeadm's command
 //! line, and a migration from etcd and back.
 
-mod apiserver;
 mod checker;
 mod kubeadm;
 mod load;
@@ -15,12 +14,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use hstore_harness::apiserver::ApiServer;
 use hstore_harness::fleet::{Fleet, FleetConfig, StartMode, eventually};
 use hstore_harness::{interrupt, shell, tools};
 use hstore_links::{LinkFault, between};
 use tokio::time::sleep;
 
-use self::apiserver::ApiServer;
 use self::load::Workload;
 
 const NODES: [u32; 3] = [1, 2, 3];

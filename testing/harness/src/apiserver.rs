@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use hstore_harness::fleet::eventually;
-use hstore_harness::http;
-use hstore_harness::process::Process;
 use hyper::body::Incoming;
+use hyper::client::conn::http2::{self, SendRequest};
+use hyper::http::request::Builder;
 use hyper::{Method, Request};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 use serde_json::Value;
@@ -22,7 +22,12 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+
+use crate::http;
+use crate::process::Process;
+use crate::wait::eventually;
 
 const HOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
 const START_DEADLINE: Duration = Duration::from_secs(90);
@@ -31,15 +36,15 @@ const READ_TIMEOUT: Duration = Duration::from_secs(4);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running kube-apiserver, killed on drop.
-pub(super) struct ApiServer {
-    pub(super) client: Client,
-    _process: Process,
+pub struct ApiServer {
+    pub client: Client,
+    pub process: Process,
     _directory: TempDir,
 }
 
 impl ApiServer {
     /// Starts the process with `flags`, which name the store, and waits for the default namespace.
-    pub(super) async fn start(program: &Path, flags: &[&str], log: &Path) -> Result<ApiServer> {
+    pub async fn start(program: &Path, flags: &[&str], log: &Path) -> Result<ApiServer> {
         let directory = TempDir::with_prefix("hstore-apiserver-")?;
         let identity = rcgen::generate_simple_self_signed([HOST.to_string()])?;
         let token = format!("{:x}", SysRng.try_next_u64()?);
@@ -83,7 +88,7 @@ impl ApiServer {
             .with_no_client_auth();
         let client = Client {
             address,
-            tls: Arc::new(tls).into(),
+            tls,
             token,
         };
         eventually(START_DEADLINE, || async {
@@ -94,25 +99,25 @@ impl ApiServer {
         .context("kube-apiserver did not become ready")?;
         Ok(ApiServer {
             client,
-            _process: process,
+            process,
             _directory: directory,
         })
     }
 }
 
 /// A client of the Kubernetes API. It never retries.
-pub(super) struct Client {
+pub struct Client {
     address: SocketAddr,
-    tls: TlsConnector,
+    tls: ClientConfig,
     token: String,
 }
 
 impl Client {
-    pub(super) async fn get(&self, path: &str) -> Result<Value> {
+    pub async fn get(&self, path: &str) -> Result<Value> {
         timeout(READ_TIMEOUT, self.call(Method::GET, path, String::new())).await?
     }
 
-    pub(super) async fn write(&self, method: Method, path: &str, object: &Value) -> Result<Value> {
+    pub async fn write(&self, method: Method, path: &str, object: &Value) -> Result<Value> {
         timeout(WRITE_TIMEOUT, self.call(method, path, object.to_string())).await?
     }
 
@@ -122,16 +127,37 @@ impl Client {
     }
 
     /// Sends a request and returns the response body as a stream.
-    pub(super) async fn send(&self, method: Method, path: &str, body: String) -> Result<Incoming> {
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
+    pub async fn send(&self, method: Method, path: &str, body: String) -> Result<Incoming> {
+        let request = self
+            .request(method, path)
             .header("host", self.address.to_string())
-            .header("authorization", format!("Bearer {}", self.token))
             .header("content-type", "application/json")
             .body(body)?;
+        http::send(self.connect(b"http/1.1").await?, request).await
+    }
+
+    /// Starts an authenticated request.
+    pub fn request(&self, method: Method, path: &str) -> Builder {
+        Request::builder()
+            .method(method)
+            .uri(format!("https://{}{path}", self.address))
+            .header("authorization", format!("Bearer {}", self.token))
+    }
+
+    /// Opens a connection for concurrent requests. It closes when its last handle is dropped.
+    pub async fn connect_http2(&self) -> Result<SendRequest<String>> {
+        let stream = TokioIo::new(self.connect(b"h2").await?);
+        let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
+        tokio::spawn(connection);
+        Ok(sender)
+    }
+
+    async fn connect(&self, protocol: &[u8]) -> Result<TlsStream<TcpStream>> {
         let stream = TcpStream::connect(self.address).await?;
         stream.set_nodelay(true)?;
-        http::send(self.tls.connect(HOST.into(), stream).await?, request).await
+        let mut config = self.tls.clone();
+        config.alpn_protocols = vec![protocol.to_vec()];
+        let connector = TlsConnector::from(Arc::new(config));
+        Ok(connector.connect(HOST.into(), stream).await?)
     }
 }
