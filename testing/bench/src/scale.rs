@@ -1,6 +1,6 @@
 //! `cargo xtask scale`: measures resource usage by key count, and write latency during other
 //! activity: watch catch-up, backups, snapshots, joins, compaction, thousands of connections, full
-//! scans and a slow follower.
+//! scans and a slow follower. On request, it also runs a node with more data than memory.
 //!
 //! Invariants:
 //! - Each key count gets a fresh cluster and the same load.
@@ -10,9 +10,13 @@
 
 pub(crate) mod activity;
 pub(crate) mod bulk;
+mod cgroup;
 mod disk;
 mod follower;
+mod large;
+mod objects;
 mod readers;
+mod restart;
 mod snapshot;
 mod table;
 
@@ -20,7 +24,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::ValueEnum as _;
 use hstore_harness::{interrupt, shell};
 use tokio::time::sleep;
@@ -66,6 +70,15 @@ pub(crate) struct Options {
     /// Run only this phase.
     #[arg(long, value_enum)]
     phase: Option<Phase>,
+    /// Write the keys of `--phase restart` in random order.
+    #[arg(long, requires = "phase")]
+    shuffle: bool,
+    /// Size of the keys and values of `--phase large`, in GB.
+    #[arg(long, default_value_t = 20.0, value_parser = parse_data_gb)]
+    data_gb: f64,
+    /// Memory limit of `--phase large`, in MiB.
+    #[arg(long, default_value_t = 1024)]
+    memory_mib: u32,
     /// Also write the tables to this file.
     #[arg(long)]
     output: Option<PathBuf>,
@@ -78,6 +91,12 @@ impl Options {
     fn includes(&self, phase: Phase) -> bool {
         self.phase.is_none_or(|only| only == phase)
     }
+}
+
+fn parse_data_gb(text: &str) -> Result<f64> {
+    let data_gb = text.parse()?;
+    ensure!(data_gb >= 0.001, "the minimum is 0.001");
+    Ok(data_gb)
 }
 
 /// A measurement that `--phase` can select.
@@ -107,6 +126,10 @@ enum Phase {
     SlowFollower,
     /// Sync latency of a plain file with no node running, to expose stalls of the host.
     Disk,
+    /// Only memory usage and restart time, quickly. Runs only if selected.
+    Restart,
+    /// One node with `--data-gb` of data in a cgroup of `--memory-mib`. Runs only if selected.
+    Large,
 }
 
 impl Phase {
@@ -166,6 +189,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 async fn measure(options: &Options, binaries: &Path) -> Result<String> {
+    match options.phase {
+        Some(Phase::Restart) => return restart::measure(options, binaries).await,
+        Some(Phase::Large) => return large::measure(options, binaries).await,
+        _ => {}
+    }
     if options.includes(Phase::Connections) {
         let connection = connection_bytes(options, binaries).await?;
         println!("memory per connection: {connection} bytes");

@@ -24,17 +24,51 @@ const TXN_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Writes the keys numbered `first` and above.
 pub(crate) async fn fill(servers: &Servers, dataset: Dataset, first: u64) -> Result<()> {
-    let batch = keys_per_txn(dataset.value_bytes);
+    let pool = servers.pool.clone();
+    let put = move |number| put(number, dataset, &pool);
+    write(servers, first..dataset.keys, dataset.value_bytes, put).await
+}
+
+/// Writes all keys in random order.
+pub(super) async fn fill_shuffled(servers: &Servers, dataset: Dataset) -> Result<()> {
+    let pool = servers.pool.clone();
+    let put = move |number| put(shuffle(number, dataset.keys), dataset, &pool);
+    write(servers, 0..dataset.keys, dataset.value_bytes, put).await
+}
+
+/// A pseudorandom permutation of the numbers below `count`. Both steps of a round permute the
+/// integers of a bit width, so repeating them returns to the range (cycle walking).
+fn shuffle(mut number: u64, count: u64) -> u64 {
+    let mask = count.next_power_of_two() - 1;
+    loop {
+        for _round in 0..3 {
+            number = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) & mask;
+            number ^= number >> (mask.count_ones() / 2 + 1);
+        }
+        if number < count {
+            return number;
+        }
+    }
+}
+
+/// Sends `put(number)` for each of `numbers`.
+pub(super) async fn write(
+    servers: &Servers,
+    numbers: Range<u64>,
+    value_bytes: usize,
+    put: impl Fn(u64) -> PutRequest + Clone + Send + 'static,
+) -> Result<()> {
+    let batch = keys_per_txn(value_bytes);
     let workers = servers.endpoints().count();
     let mut tasks = JoinSet::new();
     for (worker, address) in servers.endpoints().enumerate() {
         let mut kv = kv_client(address).await?;
-        let pool = servers.pool.clone();
-        let starts = (first..dataset.keys).step_by(batch);
+        let (put, end) = (put.clone(), numbers.end);
+        let starts = numbers.clone().step_by(batch);
         tasks.spawn(async move {
             for first in starts.skip(worker).step_by(workers) {
-                let last = dataset.keys.min(first + batch as u64);
-                let mut request = tonic::Request::new(puts(first..last, dataset, &pool));
+                let last = end.min(first + batch as u64);
+                let mut request = tonic::Request::new(txn((first..last).map(&put)));
                 request.set_timeout(TXN_TIMEOUT);
                 kv.txn(request).await?;
             }
@@ -51,21 +85,22 @@ fn keys_per_txn(value_bytes: usize) -> usize {
     (TXN_BYTES / value_bytes.max(1)).clamp(1, TXN_KEYS_MAX)
 }
 
-fn puts(numbers: Range<u64>, dataset: Dataset, pool: &Bytes) -> TxnRequest {
-    let put = |number: u64| {
-        // Adjacent values do not overlap in the pool, so they do not compress.
-        let offset = number * dataset.value_bytes as u64;
-        let put = PutRequest {
-            key: key(number),
-            value: dataset.value(pool, offset),
-            ..PutRequest::default()
-        };
-        RequestOp {
-            request: Some(AnyRequest::RequestPut(put)),
-        }
+fn put(number: u64, dataset: Dataset, pool: &Bytes) -> PutRequest {
+    // Adjacent values do not overlap in the pool, so they do not compress.
+    let offset = number * dataset.value_bytes as u64;
+    PutRequest {
+        key: key(number),
+        value: dataset.value(pool, offset),
+        ..PutRequest::default()
+    }
+}
+
+fn txn(puts: impl Iterator<Item = PutRequest>) -> TxnRequest {
+    let operation = |put| RequestOp {
+        request: Some(AnyRequest::RequestPut(put)),
     };
     TxnRequest {
-        success: numbers.map(put).collect(),
+        success: puts.map(operation).collect(),
         ..TxnRequest::default()
     }
 }
@@ -78,6 +113,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn shuffle_is_a_permutation() {
+        for count in [1, 2, 3, 64, 1000] {
+            let mut numbers: Vec<_> = (0..count).map(|it| shuffle(it, count)).collect();
+            assert!(count < 64 || !numbers.is_sorted());
+            numbers.sort_unstable();
+            assert!(numbers.into_iter().eq(0..count));
+        }
+    }
+
+    #[test]
     fn transactions_fit_default_limits() {
         let (limits, pool) = (Limits::default(), Bytes::from(vec![7; 4 << 20]));
         for value_bytes in [0, 16, 256, 4096, 20_000, 600_000, 1 << 20] {
@@ -87,7 +132,7 @@ mod tests {
             };
             let first = 10_000_000;
             let last = first + keys_per_txn(value_bytes) as u64;
-            let txn = puts(first..last, dataset, &pool);
+            let txn = txn((first..last).map(|number| put(number, dataset, &pool)));
             assert!((1..=limits.txn_operations_max).contains(&txn.success.len()));
             let bytes = txn.encoded_len();
             assert!(bytes <= limits.request_bytes_max, "{value_bytes}: {bytes}");

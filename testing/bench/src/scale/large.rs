@@ -1,0 +1,323 @@
+//! Runs one node with far more data than memory: loads it, serves requests, compacts, takes a
+//! backup, restarts after SIGKILL and verifies the data.
+//!
+//! Invariants:
+//! - The node has default settings, and detects its memory limit as it would in a container.
+//! - The run is refused or stopped before it fills the disk.
+
+use std::fmt::Write as _;
+use std::io::{self, Write};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use sha2::{Digest as _, Sha256};
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+use super::activity::{backup, compact, kv_client, measure_during};
+use super::cgroup::MemoryCgroup;
+use super::objects::{self, Objects, PAGE_KEYS, Request, VALUE_BYTES};
+use super::{Options, Phase, bulk};
+use crate::cluster::Cluster;
+use crate::generator::{Load, LoadResult, Pace};
+use crate::operation::{Dataset, Operation};
+
+const GB: f64 = 1e9;
+
+/// The disk holds up to three copies of the data: the store, the snapshot with the WAL, and a new
+/// snapshot or a backup. The rest is for their overhead and for updates.
+const DISK_FACTOR: f64 = 3.1;
+
+/// The run stops when less disk space than this is free.
+const DISK_RESERVE_BYTES: u64 = 512 << 20;
+
+const DISK_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Concurrent gets or updates, and concurrent lists.
+const CLIENTS: usize = 64;
+const LIST_CLIENTS: usize = 4;
+
+/// At most one object in this many is updated, which bounds the disk use.
+const UPDATE_DIVISOR: u64 = 50;
+
+/// The number of random objects, and of updated ones, that are verified after the restart.
+const SAMPLES: usize = 10_000;
+
+/// The keys that are written during the compaction and the backup.
+const BACKGROUND: Dataset = Dataset {
+    keys: 1000,
+    value_bytes: 256,
+};
+
+/// The size of the SHA-256 that ends a backup.
+const DIGEST_BYTES: usize = 32;
+
+/// Runs the measurement and returns a Markdown table.
+pub(super) async fn measure(options: &Options, binaries: &Path) -> Result<String> {
+    let disk = DiskMonitor::new(binaries, options.data_gb)?;
+    let cgroup = MemoryCgroup::create(u64::from(options.memory_mib) << 20)?;
+    let dir = TempDir::with_prefix_in("large-", binaries)?;
+    let server = binaries.join("hstore-server");
+    cgroup.write_launcher(&dir.path().join("hstore-server"), &server)?;
+    let mut run = Run {
+        cluster: Cluster::start_hstore(1, dir.path()).await?,
+        objects: Objects::new((options.data_gb * GB) as u64),
+        disk: &disk,
+        table: String::new(),
+    };
+    let result = tokio::select! {
+        result = Box::pin(run.all_steps(options)) => result,
+        result = disk.watch() => result,
+    };
+    ensure!(
+        !cgroup.has_oom_kills(),
+        "the node exceeded its memory limit of {} MiB and was killed",
+        options.memory_mib
+    );
+    result?;
+    Ok(format!(
+        "\n\
+         One node with {} GB ({} keys, {VALUE_BYTES}-byte values) and {} MiB of memory, including \
+         the page cache; peak memory since the process started, peak disk use during the step\n\
+         \n| step | duration s | per second | p50 ms | p99 ms | RSS MiB | peak MiB | disk GB |\n\
+         | --- | --- | --- | --- | --- | --- | --- | --- |\n{}",
+        options.data_gb, run.objects.count, options.memory_mib, run.table
+    ))
+}
+
+struct Run<'a> {
+    cluster: Cluster,
+    objects: Objects,
+    disk: &'a DiskMonitor<'a>,
+    /// One row for each completed step.
+    table: String,
+}
+
+impl Run<'_> {
+    async fn all_steps(&mut self, options: &Options) -> Result<()> {
+        let (servers, count) = (self.cluster.servers(), self.objects.count);
+        let address = &servers.addresses[0];
+
+        let (start, objects) = (Instant::now(), self.objects.clone());
+        let put = move |number| objects.put(number, false);
+        let loading = bulk::write(&servers, 0..count, VALUE_BYTES, put);
+        loading.await.context("load")?;
+        self.record("load", start.elapsed(), None)?;
+
+        let duration = Duration::from_secs_f64(options.seconds);
+        let updates_max = (count / UPDATE_DIVISOR) as usize;
+        let list = format!("list a page of {PAGE_KEYS}");
+        for (seed, name, request, clients, requests_max) in [
+            (1, "get", Request::Get, CLIENTS, usize::MAX),
+            (2, "update", Request::Update, CLIENTS, updates_max),
+            (3, list.as_str(), Request::List, LIST_CLIENTS, usize::MAX),
+        ] {
+            let numbers = self.objects.random(seed).take(requests_max);
+            let name = format!("{name}, {clients} clients");
+            self.serve(&name, (request, clients), numbers, duration)
+                .await?;
+        }
+
+        let name = "compaction, with puts";
+        self.during_puts(name, options.rate, compact(address))
+            .await?;
+        let mut digest = DigestSink::default();
+        let saving = backup(address, &mut digest);
+        self.during_puts("backup, with puts", options.rate, saving)
+            .await?;
+        digest.verify(count * VALUE_BYTES as u64)?;
+
+        let restart = self.cluster.restart().await.context("restart")?;
+        self.record("restart after SIGKILL", restart, None)?;
+        self.verify().await
+    }
+
+    /// Checks the number of objects, and the values of a sample.
+    async fn verify(&mut self) -> Result<()> {
+        let mut kv = kv_client(&self.cluster.addresses[0]).await?;
+        let found = kv.range(objects::count_request()).await?.into_inner().count;
+        let count = self.objects.count;
+        ensure!(found as u64 == count, "found {found} of {count} objects");
+        let updated = self.objects.updated.clone();
+        let step = updated.len().div_ceil(SAMPLES).max(1);
+        let numbers = self.objects.random(4).take(SAMPLES);
+        let numbers = numbers.chain(updated.into_iter().step_by(step));
+        let gets = (Request::Get, CLIENTS);
+        self.serve("verify a sample", gets, numbers, Duration::MAX)
+            .await
+    }
+
+    async fn serve(
+        &mut self,
+        name: &str,
+        requests: (Request, usize),
+        numbers: impl Iterator<Item = u64>,
+        duration: Duration,
+    ) -> Result<()> {
+        let address = &self.cluster.addresses[0];
+        let result = self.objects.drive(address, requests, numbers, duration);
+        let result = result.await.with_context(|| name.to_owned())?;
+        self.record(name, Duration::from_secs_f64(result.seconds), Some(&result))
+    }
+
+    /// Measures `activity`, and the latency of `rate` puts per second meanwhile.
+    async fn during_puts(
+        &mut self,
+        name: &str,
+        rate: u32,
+        activity: impl Future<Output = Result<Duration>>,
+    ) -> Result<()> {
+        let puts = Load {
+            operation: Operation::Put,
+            pace: Pace::Open(rate),
+            dataset: BACKGROUND,
+            duration: Duration::from_secs(1),
+        };
+        let (servers, start) = (self.cluster.servers(), Instant::now());
+        let result = measure_during(&servers, puts, Phase::Large, Box::pin(activity)).await;
+        let result = result.with_context(|| name.to_owned())?;
+        let puts = LoadResult {
+            seconds: start.elapsed().as_secs_f64(),
+            operations: result.latency.len(),
+            latency: result.latency,
+        };
+        self.record(name, result.duration, Some(&puts))
+    }
+
+    /// Adds a row to the table. Also prints it, because a later step may fail.
+    fn record(&mut self, name: &str, time: Duration, requests: Option<&LoadResult>) -> Result<()> {
+        let requests = requests.map_or("- | - | -".to_owned(), |result| {
+            let millis = |quantile| result.latency.value_at_quantile(quantile) as f64 / 1000.0;
+            let rate = result.operations as f64 / result.seconds;
+            format!("{rate:.0} | {:.2} | {:.2}", millis(0.5), millis(0.99))
+        });
+        let row = format!(
+            "| {name} | {:.1} | {requests} | {} | {} | {:.1} |",
+            time.as_secs_f64(),
+            self.cluster.resident_bytes()? >> 20,
+            self.cluster.peak_bytes()? >> 20,
+            self.disk.take_peak_bytes()? as f64 / GB
+        );
+        println!("  {row}");
+        Ok(writeln!(self.table, "{row}")?)
+    }
+}
+
+/// Measures disk use as the loss of free space, which includes the unlinked file of a backup.
+struct DiskMonitor<'a> {
+    dir: &'a Path,
+    initial_free_bytes: u64,
+    peak_bytes: AtomicU64,
+}
+
+impl<'a> DiskMonitor<'a> {
+    /// Fails unless the file system of `dir` has space for a run with `data_gb` of data.
+    fn new(dir: &'a Path, data_gb: f64) -> Result<DiskMonitor<'a>> {
+        let free_bytes = free_bytes(dir)?;
+        let free_gb = free_bytes as f64 / GB;
+        let needed_gb = data_gb * DISK_FACTOR + DISK_RESERVE_BYTES as f64 / GB;
+        ensure!(
+            free_gb >= needed_gb,
+            "{} has {free_gb:.1} GB free, but {data_gb} GB of data need {needed_gb:.1} GB; free \
+             some space or lower --data-gb",
+            dir.display()
+        );
+        Ok(DiskMonitor {
+            dir,
+            initial_free_bytes: free_bytes,
+            peak_bytes: AtomicU64::new(0),
+        })
+    }
+
+    /// Samples the disk use. Returns only an error.
+    async fn watch(&self) -> Result<()> {
+        loop {
+            self.sample()?;
+            sleep(DISK_POLL_INTERVAL).await;
+        }
+    }
+
+    fn sample(&self) -> Result<()> {
+        let free_bytes = free_bytes(self.dir)?;
+        ensure!(free_bytes > DISK_RESERVE_BYTES, "the disk is almost full");
+        let used_bytes = self.initial_free_bytes.saturating_sub(free_bytes);
+        self.peak_bytes.fetch_max(used_bytes, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Returns the peak disk use since the last call.
+    fn take_peak_bytes(&self) -> Result<u64> {
+        self.sample()?;
+        Ok(self.peak_bytes.swap(0, Ordering::Relaxed))
+    }
+}
+
+fn free_bytes(dir: &Path) -> Result<u64> {
+    let stats = rustix::fs::statvfs(dir)?;
+    Ok(stats.f_bavail * stats.f_frsize)
+}
+
+/// Hashes a backup without storing it.
+#[derive(Default)]
+struct DigestSink {
+    hasher: Sha256,
+    hashed_bytes: u64,
+    /// The last bytes received, which may be the digest.
+    tail: Vec<u8>,
+}
+
+impl DigestSink {
+    /// Checks that the backup ends with its digest, and is at least as large as the values.
+    fn verify(self, value_bytes: u64) -> Result<()> {
+        let bytes = self.hashed_bytes;
+        ensure!(bytes >= value_bytes, "the backup has only {bytes} bytes");
+        let is_intact = self.hasher.finalize()[..] == self.tail[..];
+        ensure!(is_intact, "the backup does not match its digest");
+        Ok(())
+    }
+}
+
+impl Write for DigestSink {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.tail.extend_from_slice(bytes);
+        let len = self.tail.len().saturating_sub(DIGEST_BYTES);
+        self.hasher.update(&self.tail[..len]);
+        self.hashed_bytes += len as u64;
+        self.tail.drain(..len);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damaged_or_short_backup_is_an_error() {
+        let verify = |backup: &[u8], value_bytes| {
+            let mut sink = DigestSink::default();
+            for chunk in backup.chunks(7) {
+                sink.write_all(chunk).unwrap();
+            }
+            sink.verify(value_bytes).is_ok()
+        };
+        let mut backup = [&[1; 100][..], &Sha256::digest([1; 100])[..]].concat();
+        assert!(verify(&backup, 100));
+        assert!(!verify(&backup, 101));
+        backup[99] = 2;
+        assert!(!verify(&backup, 100));
+    }
+
+    #[test]
+    fn run_is_refused_without_enough_disk_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let error = DiskMonitor::new(dir.path(), 1e9).err().unwrap();
+        assert!(error.to_string().contains("lower --data-gb"), "{error}");
+    }
+}
