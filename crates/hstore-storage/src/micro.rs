@@ -355,7 +355,8 @@ fn index_range() -> Work {
     let mut next = 0;
     repeat(move || {
         let range = &ranges[next % ranges.len()];
-        black_box(index.scan(range, None, Revision(i64::MAX), RANGE_KEYS as usize));
+        let chunk = index.scan(range, None, Revision(i64::MAX), RANGE_KEYS as usize);
+        chunk.records().for_each(|record| drop(black_box(record)));
         next += 1;
     })
 }

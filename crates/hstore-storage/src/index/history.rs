@@ -1,4 +1,4 @@
-//! The record metadata of one key. Every key has a history, so it is optimized for size.
+//! The record metadata of one key, in a form that allows binary search.
 //!
 //! Invariants:
 //! - Positions strictly increase.
@@ -110,10 +110,6 @@ impl History {
 
     /// Returns the index of the first record for which `predicate` is false, by binary search.
     fn partition_point(&self, predicate: impl Fn(Meta) -> bool) -> usize {
-        // Fast path: most keys have one record, and a range read visits every key.
-        if let History::One(slim) = self {
-            return usize::from(predicate(slim.meta()));
-        }
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = usize::midpoint(low, high);
@@ -168,6 +164,17 @@ impl History {
     pub(crate) fn index_of(&self, position: Position) -> Option<usize> {
         let index = self.partition_point(|meta| meta.position() < position);
         (index < self.len() && self.at(index).position() == position).then_some(index)
+    }
+
+    /// Reports and removes the `count` oldest records. If that is all of them, returns true and the
+    /// caller must discard the history, which cannot be empty.
+    pub(crate) fn drop_records(&mut self, count: usize, on_drop: &mut dyn FnMut(Position)) -> bool {
+        (0..count).for_each(|index| on_drop(self.at(index).position()));
+        let is_all = count == self.len();
+        if !is_all {
+            self.drop_oldest(count);
+        }
+        is_all
     }
 
     /// Removes the `count` oldest records. At least one must remain.

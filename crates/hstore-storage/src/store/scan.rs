@@ -1,4 +1,4 @@
-//! Scans the index in chunks, so that a large range never holds the lock for long.
+//! Scans and counts keys in chunks, so that a large range never holds the lock for long.
 //!
 //! Invariant: concurrent applies and flushes do not affect a scan at a fixed revision, since the
 //! index retains old revisions. Compaction past that revision does, and the caller must detect it.
@@ -16,8 +16,11 @@ use super::Store;
 /// Keys in the first chunk. Most scans need only a few.
 const FIRST_CHUNK_KEYS: usize = 16;
 
-/// Maximum keys per chunk: about 50 microseconds under the lock.
-const CHUNK_KEYS_MAX: usize = 512;
+/// Maximum keys per chunk. A scan that ends early wastes the rest of its last chunk.
+const CHUNK_KEYS_MAX: usize = 128;
+
+/// Maximum keys that a count visits per chunk: about 100 microseconds under the lock.
+const COUNT_CHUNK_KEYS: usize = 4096;
 
 impl Store {
     /// Returns the live record of `key` at revision `at`.
@@ -31,22 +34,24 @@ impl Store {
 
     /// Returns the number of live keys of `keys` at revision `at`.
     pub(super) fn count_keys(&self, keys: &KeyRange, at: Revision) -> u64 {
-        let mut count = 0;
-        self.scan_metas(keys, at, &mut |_, _| {
-            count += 1;
-            ControlFlow::Continue(())
-        });
-        count
+        let (mut count, mut from) = (0, None);
+        loop {
+            let chunk = self
+                .read()
+                .index
+                .count(keys, from.as_ref(), at, COUNT_CHUNK_KEYS);
+            count += chunk.count;
+            from = chunk.next;
+            if from.is_none() {
+                return count;
+            }
+        }
     }
 
     /// Like `count_keys`, but returns `None` instead of taking more than about 100 microseconds.
     pub(super) fn try_count_keys(&self, keys: &KeyRange, at: Revision) -> Option<u64> {
-        let mut count = 0;
-        let is_complete = self.scan_limited(keys, at, 2 * CHUNK_KEYS_MAX, &mut |_, _| {
-            count += 1;
-            ControlFlow::Continue(())
-        });
-        is_complete.then_some(count)
+        let chunk = self.read().index.count(keys, None, at, COUNT_CHUNK_KEYS);
+        chunk.next.is_none().then_some(chunk.count)
     }
 
     /// Visits the live records of `keys` at revision `at`.
@@ -68,19 +73,19 @@ impl Store {
         keys_max: usize,
         visit: &mut dyn FnMut(&Bytes, &Meta) -> ControlFlow<()>,
     ) -> bool {
-        let mut after = None;
+        let mut from = None;
         let mut visit_max = FIRST_CHUNK_KEYS;
         let mut remaining = keys_max;
         loop {
             visit_max = visit_max.min(remaining);
-            let chunk = self.read().index.scan(keys, after.as_ref(), at, visit_max);
-            for (key, meta) in &chunk.records {
-                if visit(key, meta).is_break() {
+            let chunk = self.read().index.scan(keys, from.as_ref(), at, visit_max);
+            for (key, meta) in chunk.records() {
+                if visit(&key, meta).is_break() {
                     return true;
                 }
             }
-            after = chunk.after;
-            if after.is_none() {
+            from = chunk.next;
+            if from.is_none() {
                 return true;
             }
             remaining -= visit_max;

@@ -6,7 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
+use hstore_core::key::KeyRange;
+
+use super::sweep::SWEEP_RECORDS_MAX;
 use super::*;
+
+mod large;
 
 /// Every record that was pushed, in order.
 #[derive(Default)]
@@ -34,12 +39,12 @@ impl Model {
 
 fn scan_all(index: &Index, keys: &KeyRange, at: Revision, step: usize) -> Vec<(Vec<u8>, Meta)> {
     let mut records = Vec::new();
-    let mut after = None;
+    let mut next = None;
     loop {
-        let chunk = index.scan(keys, after.as_ref(), at, step);
-        records.extend(chunk.records.iter().map(|(k, meta)| (k.to_vec(), *meta)));
-        after = chunk.after;
-        if after.is_none() {
+        let chunk = index.scan(keys, next.as_ref(), at, step);
+        records.extend(chunk.records().map(|(k, meta)| (k.to_vec(), *meta)));
+        next = chunk.next;
+        if next.is_none() {
             return records;
         }
     }
@@ -156,12 +161,14 @@ proptest! {
         }
 
         // Compacting during load must give the same index as sweeping.
-        let mut loaded = Index::default();
+        let mut builder = IndexBuilder::new(compacted);
         let mut left_out = BTreeSet::new();
-        for records in model.records.chunks(7) {
-            let mut batch = records.iter().map(|(key, meta)| (Key::new(key), *meta)).collect();
-            loaded.load(&mut batch, compacted, &mut |position| { left_out.insert(position); });
+        let mut sorted = model.records.clone();
+        sorted.sort_by_key(|(key, meta)| (key.clone(), meta.position()));
+        for (key, meta) in &sorted {
+            builder.push(key, meta, &mut |position| { left_out.insert(position); });
         }
+        let loaded = builder.finish();
         prop_assert_eq!(left_out, dropped);
         prop_assert_eq!(loaded.records(), index.records());
     }
@@ -183,8 +190,25 @@ proptest! {
 }
 
 #[test]
-fn single_record_key_takes_56_bytes() {
-    assert_eq!(size_of::<Key>() + size_of::<History>(), 56);
+fn extreme_metadata_is_stored_without_loss() {
+    let numbers = [0, 13, 24, 40, 63].map(|bits| 1i64 << bits);
+    let numbers = [numbers, numbers.map(|limit| limit.wrapping_sub(1)), [-1; 5]].concat();
+    for (created, version) in numbers
+        .iter()
+        .flat_map(|a| numbers.iter().map(|b| (*a, *b)))
+    {
+        let mut index = Index::default();
+        let records = [1, (1 << 48) - 1, 1 << 48, i64::MAX].map(|revision| Meta {
+            create_revision: Revision(created),
+            lease: version,
+            ..record(revision, created as u32, version)
+        });
+        for (len, meta) in (1..).zip(records) {
+            index.push(b"k", |_live| meta);
+            let stored = index.since(b"k", Position::default(), Revision(i64::MAX), 9);
+            assert_eq!(stored, records[..len]);
+        }
+    }
 }
 
 #[test]

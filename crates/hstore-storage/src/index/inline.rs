@@ -1,0 +1,145 @@
+//! The encoding of a short history, which a leaf stores next to its key. It exists only in memory.
+//!
+//! Records are ordered newest first. Each consists of 64-bit words:
+//! - `mod_revision` (48 bits), `sub` (13 bits) and flags (3 bits);
+//! - `create_revision` (40 bits) and `version` (24 bits), unless the record creates or deletes the
+//!   key;
+//! - `lease`, unless it is 0.
+//!
+//! If a field is too large for this layout, the flags are followed by one word for each field.
+//!
+//! Invariant: every `Meta` is encoded without loss.
+
+use hstore_core::id::Revision;
+use hstore_core::record::Meta;
+
+/// Maximum size of an encoded history: about four records. Longer ones would make a leaf slow to
+/// update.
+const HISTORY_BYTES_MAX: usize = 64;
+
+const RECORD_BYTES_MAX: usize = 5 * 8;
+
+/// The kind of a record, in its two lowest bits.
+const KIND_MASK: u64 = 3;
+const CREATES: u64 = 0;
+const UPDATES: u64 = 1;
+const DELETES: u64 = 2;
+const WIDE: u64 = 3;
+
+const HAS_LEASE: u64 = 4;
+
+const SUB_SHIFT: u32 = 3;
+const MOD_REVISION_SHIFT: u32 = 16;
+const VERSION_BITS: u32 = 24;
+
+/// Encodes a history, newest record first.
+pub(super) struct Encoder {
+    bytes: [u8; HISTORY_BYTES_MAX + RECORD_BYTES_MAX],
+    len: usize,
+}
+
+impl Encoder {
+    /// Starts a history. A single record always fits.
+    #[inline]
+    pub(super) fn new(newest: &Meta) -> Encoder {
+        let mut encoder = Encoder {
+            bytes: [0; _],
+            len: 0,
+        };
+        encoder.push(newest);
+        encoder
+    }
+
+    /// Appends an older record. Returns false if the history is now too long to be stored inline.
+    #[inline]
+    pub(super) fn push(&mut self, meta: &Meta) -> bool {
+        let (revision, created) = (meta.mod_revision.0 as u64, meta.create_revision.0 as u64);
+        let (sub, version) = (u64::from(meta.sub) << SUB_SHIFT, meta.version as u64);
+        let kind = if revision >> (64 - MOD_REVISION_SHIFT) != 0 || sub >> MOD_REVISION_SHIFT != 0 {
+            WIDE
+        } else if (version, created) == (1, revision) {
+            CREATES
+        } else if (version, created) == (0, 0) {
+            DELETES
+        } else if version >> VERSION_BITS == 0 && created >> (64 - VERSION_BITS) == 0 {
+            UPDATES
+        } else {
+            WIDE
+        };
+        let flags = kind | if meta.lease == 0 { 0 } else { HAS_LEASE };
+        if kind == WIDE {
+            for word in [sub | flags, revision, created, version] {
+                self.put(word);
+            }
+        } else {
+            self.put(revision << MOD_REVISION_SHIFT | sub | flags);
+        }
+        if kind == UPDATES {
+            self.put(created << VERSION_BITS | version);
+        }
+        if meta.lease != 0 {
+            self.put(meta.lease as u64);
+        }
+        self.len <= HISTORY_BYTES_MAX
+    }
+
+    /// Like `push`, for records that are already encoded.
+    pub(super) fn push_encoded(&mut self, older: &[u8]) -> bool {
+        self.bytes[self.len..][..older.len()].copy_from_slice(older);
+        self.len += older.len();
+        self.len <= HISTORY_BYTES_MAX
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+
+    #[inline]
+    fn put(&mut self, word: u64) {
+        self.bytes[self.len..][..8].copy_from_slice(&word.to_le_bytes());
+        self.len += 8;
+    }
+}
+
+/// Iterates over an encoded history, newest record first.
+pub(super) struct Decoder<'b>(pub(super) &'b [u8]);
+
+impl Decoder<'_> {
+    #[inline]
+    fn take(&mut self) -> Option<u64> {
+        let (word, rest) = self.0.split_first_chunk()?;
+        self.0 = rest;
+        Some(u64::from_le_bytes(*word))
+    }
+}
+
+impl Iterator for Decoder<'_> {
+    type Item = Meta;
+
+    #[inline]
+    fn next(&mut self) -> Option<Meta> {
+        let first = self.take()?;
+        let (revision, low) = (
+            first >> MOD_REVISION_SHIFT,
+            first % (1 << MOD_REVISION_SHIFT),
+        );
+        let (sub, revision, created, version) = match first & KIND_MASK {
+            CREATES => (low, revision, revision, 1),
+            DELETES => (low, revision, 0, 0),
+            UPDATES => {
+                let word = self.take()?;
+                let (created, version) = (word >> VERSION_BITS, word % (1 << VERSION_BITS));
+                (low, revision, created, version)
+            }
+            _ => (first, self.take()?, self.take()?, self.take()?),
+        };
+        let has_lease = first & HAS_LEASE != 0;
+        Some(Meta {
+            create_revision: Revision(created as i64),
+            mod_revision: Revision(revision as i64),
+            sub: (sub >> SUB_SHIFT) as u32,
+            version: version as i64,
+            lease: if has_lease { self.take()? as i64 } else { 0 },
+        })
+    }
+}

@@ -1,0 +1,264 @@
+//! A leaf of the tree: a few dozen consecutive keys and their histories.
+//!
+//! A short history is the payload of its key. A longer one is spilled to a [`History`].
+//!
+//! Invariants:
+//! - Bit `n` of `live` is set if the newest record of key `n` is not a tombstone.
+//! - `histories` has one element for each bit of `spilled`, in key order.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use hstore_core::id::Revision;
+use hstore_core::record::{Meta, Position};
+
+use super::changes::RecentChanges;
+use super::history::History;
+use super::inline::{Decoder, Encoder};
+use super::packed::{PackedKeys, Slot};
+
+#[derive(Debug, Default)]
+pub(super) struct Leaf {
+    keys: PackedKeys,
+    live: u64,
+    spilled: u64,
+    histories: Vec<History>,
+    changes: RecentChanges,
+}
+
+impl Leaf {
+    pub(super) fn keys(&self) -> &PackedKeys {
+        &self.keys
+    }
+
+    pub(super) fn live_keys(&self) -> u64 {
+        u64::from(self.live.count_ones())
+    }
+
+    /// Returns a revision after which no key was created or deleted.
+    pub(super) fn changed(&self) -> Revision {
+        self.changes.newest()
+    }
+
+    /// Returns the live record of key `index` at revision `at`.
+    #[allow(
+        clippy::inline_always,
+        reason = "a call doubles the cost for each key of a scan"
+    )]
+    #[inline(always)]
+    pub(super) fn get(&self, index: usize, at: Revision) -> Option<Meta> {
+        let newest = match self.spill_index(index) {
+            Some(spill) => self.histories[spill].newest(at),
+            None => Decoder(self.keys.payload(index)).find(|meta| meta.mod_revision <= at),
+        };
+        newest.filter(|meta| !meta.is_tombstone())
+    }
+
+    /// Returns the number of keys in `range` that are live at revision `at`, unless that requires
+    /// their records.
+    pub(super) fn try_count(&self, range: Range<usize>, at: Revision) -> Option<u64> {
+        if range.len() == self.keys.len() {
+            return self.changes.rewind(self.live_keys(), at);
+        }
+        let live = self.live & below(range.end) & !below(range.start);
+        (self.changed() <= at).then(|| u64::from(live.count_ones()))
+    }
+
+    pub(super) fn history(&self, index: usize) -> Cow<'_, History> {
+        match self.spill_index(index) {
+            Some(spill) => Cow::Borrowed(&self.histories[spill]),
+            None => Cow::Owned(decode(Decoder(self.keys.payload(index)))),
+        }
+    }
+
+    /// Appends a record to the history of `key`. `meta` computes it from the key's live record.
+    /// Returns the new and the previous record.
+    pub(super) fn push(
+        &mut self,
+        key: &[u8],
+        meta: impl FnOnce(Option<Meta>) -> Meta,
+    ) -> (Meta, Option<Meta>) {
+        self.keys.prefetch();
+        let slot = self.keys.search(key);
+        let spill = self.spill_index(slot.index);
+        let previous = match spill {
+            _ if !slot.is_occupied => None,
+            Some(spill) => Some(self.histories[spill].last()),
+            None => Decoder(self.keys.payload(slot.index)).next(),
+        };
+        let meta = meta(previous.filter(|previous| !previous.is_tombstone()));
+        debug_assert!(previous.is_none_or(|previous| previous.position() < meta.position()));
+        match spill {
+            _ if !slot.is_occupied => self.insert(slot, key, Encoder::new(&meta).bytes()),
+            Some(spill) => self.histories[spill].push(&meta),
+            None => self.push_inline(slot.index, &meta),
+        }
+        let was_live = self.live >> slot.index & 1 == 1;
+        if was_live == meta.is_tombstone() {
+            self.live ^= 1 << slot.index;
+            self.changes.push(meta.mod_revision, !was_live);
+        }
+        (meta, previous)
+    }
+
+    /// Inserts a key that is not live at its vacant `slot`.
+    pub(super) fn insert(&mut self, slot: Slot, key: &[u8], payload: &[u8]) {
+        self.keys.insert(slot, key, payload);
+        let lower = below(slot.index);
+        for bits in [&mut self.live, &mut self.spilled] {
+            *bits = *bits & lower | (*bits & !lower) << 1;
+        }
+    }
+
+    /// Inserts a key and its history at its vacant `slot`.
+    pub(super) fn insert_history(&mut self, slot: Slot, key: &[u8], history: History) {
+        let newest = history.last();
+        if let Some(encoder) = encode(&history) {
+            self.insert(slot, key, encoder.bytes());
+        } else {
+            self.insert(slot, key, &[]);
+            self.spill(slot.index, history);
+        }
+        self.live |= u64::from(!newest.is_tombstone()) << slot.index;
+        self.changes.forget(newest.mod_revision);
+    }
+
+    pub(super) fn remove(&mut self, index: usize) {
+        self.drop_spilled(index);
+        self.keys.remove(index);
+        let lower = below(index);
+        for bits in [&mut self.live, &mut self.spilled] {
+            *bits = *bits & lower | *bits >> 1 & !lower;
+        }
+    }
+
+    /// Removes up to `records_max` records of key `index` that are dead at `compacted`, and the key
+    /// itself if none remains. Reports them to `on_drop` and returns their number.
+    pub(super) fn prune(
+        &mut self,
+        index: usize,
+        compacted: Revision,
+        records_max: usize,
+        on_drop: &mut dyn FnMut(Position),
+    ) -> usize {
+        let spill = self.spill_index(index);
+        let mut decoded;
+        let history = if let Some(spill) = spill {
+            &mut self.histories[spill]
+        } else {
+            let mut records = Decoder(self.keys.payload(index));
+            // Fast path: most keys have only their live record.
+            if records.next().is_some_and(|meta| !meta.is_tombstone()) && records.0.is_empty() {
+                return 0;
+            }
+            decoded = decode(Decoder(self.keys.payload(index)));
+            &mut decoded
+        };
+        let dead = history.dead_count(compacted).min(records_max);
+        if dead == 0 {
+            return 0;
+        }
+        if history.drop_records(dead, on_drop) {
+            self.remove(index);
+        } else if let Some(encoder) = encode(history) {
+            self.keys.set_payload(index, encoder.bytes());
+            self.drop_spilled(index);
+        }
+        dead
+    }
+
+    /// Removes and returns the keys from `index` on.
+    pub(super) fn split_off(&mut self, index: usize) -> Leaf {
+        self.changes.forget(self.changed());
+        let right = Leaf {
+            keys: self.keys.split_off(index),
+            live: self.live >> index,
+            spilled: self.spilled >> index,
+            histories: self.histories.split_off(self.spilled_before(index)),
+            changes: self.changes,
+        };
+        self.histories.shrink_to_fit();
+        self.live &= below(index);
+        self.spilled &= below(index);
+        right
+    }
+
+    /// Appends the keys of the next leaf.
+    pub(super) fn merge(&mut self, right: Leaf) {
+        self.live |= right.live << self.keys.len();
+        self.spilled |= right.spilled << self.keys.len();
+        self.keys.extend(&right.keys, 0);
+        self.changes.forget(right.changed());
+        self.histories.extend(right.histories);
+    }
+
+    /// Moves the contents to a leaf without spare capacity, and keeps the buffer for reuse.
+    pub(super) fn take(&mut self) -> Leaf {
+        Leaf {
+            keys: self.keys.take(),
+            live: std::mem::take(&mut self.live),
+            spilled: std::mem::take(&mut self.spilled),
+            histories: std::mem::take(&mut self.histories),
+            changes: std::mem::take(&mut self.changes),
+        }
+    }
+
+    fn push_inline(&mut self, index: usize, meta: &Meta) {
+        let mut encoder = Encoder::new(meta);
+        let fits = encoder.push_encoded(self.keys.payload(index));
+        if fits {
+            self.keys.set_payload(index, encoder.bytes());
+        } else {
+            self.keys.set_payload(index, &[]);
+            self.spill(index, decode(Decoder(encoder.bytes())));
+        }
+    }
+
+    fn spill(&mut self, index: usize, history: History) {
+        self.histories.insert(self.spilled_before(index), history);
+        self.spilled |= 1 << index;
+    }
+
+    fn drop_spilled(&mut self, index: usize) {
+        if let Some(spill) = self.spill_index(index) {
+            self.histories.remove(spill);
+            self.spilled &= !(1 << index);
+            if self.histories.len() <= self.histories.capacity() / 4 {
+                self.histories.shrink_to_fit();
+            }
+        }
+    }
+
+    /// Returns the position in `histories` of key `index`, if its history is spilled.
+    #[inline]
+    fn spill_index(&self, index: usize) -> Option<usize> {
+        (self.spilled >> index & 1 == 1).then(|| self.spilled_before(index))
+    }
+
+    fn spilled_before(&self, index: usize) -> usize {
+        (self.spilled & below(index)).count_ones() as usize
+    }
+}
+
+/// Returns a mask of the bits below `index`, which is less than 64.
+fn below(index: usize) -> u64 {
+    (1 << index) - 1
+}
+
+/// Encodes `history`, unless it is too long to be stored inline.
+#[inline]
+fn encode(history: &History) -> Option<Encoder> {
+    let mut encoder = Encoder::new(&history.last());
+    let mut older = history.iter().rev().skip(1);
+    older.all(|meta| encoder.push(&meta)).then_some(encoder)
+}
+
+fn decode(mut records: Decoder<'_>) -> History {
+    let newest = records.next().expect("a history is never empty");
+    if records.0.is_empty() {
+        return History::new(&newest);
+    }
+    let mut history = decode(records);
+    history.push(&newest);
+    history
+}

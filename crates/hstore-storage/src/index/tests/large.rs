@@ -1,0 +1,239 @@
+//! Tests trees of several levels, which split, merge and are rebuilt, against a plain map.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+
+use bytes::Bytes;
+
+use hstore_core::id::Revision;
+use hstore_core::key::KeyRange;
+use hstore_core::record::{Meta, Position};
+
+use super::super::tree::Bounds;
+use super::super::{Index, IndexBuilder, Sweep};
+use super::{record, scan_all};
+
+const LEASES: [i64; 4] = [1, 255, i64::MAX, -1];
+
+/// An index and its model.
+#[derive(Default)]
+struct Harness {
+    index: Index,
+    /// The records that have not been reported as dropped.
+    model: BTreeMap<Vec<u8>, Vec<Meta>>,
+    revision: i64,
+    compacted: i64,
+    random: u64,
+}
+
+impl Harness {
+    fn below(&mut self, end: usize) -> usize {
+        self.random = (self.random.wrapping_mul(6_364_136_223_846_793_005)).wrapping_add(1);
+        (self.random >> 33) as usize % end
+    }
+
+    /// Returns a key that often is a prefix of others, and sometimes is empty.
+    fn key(&mut self, prefix_lens: &[usize]) -> Vec<u8> {
+        let mut key = vec![b'a'; prefix_lens[self.below(prefix_lens.len())]];
+        for _ in 0..self.below(9) {
+            key.push([0, 1, b'a', 0xfe, 0xff][self.below(5)]);
+        }
+        key
+    }
+
+    fn write(&mut self, key: &[u8], is_delete: bool) {
+        let lease = LEASES.get(self.below(8)).copied().unwrap_or(0);
+        let records = self.model.entry(key.to_vec()).or_default();
+        let live = records.last().copied().filter(|meta| !meta.is_tombstone());
+        self.revision += 1;
+        let meta = if is_delete {
+            record(self.revision, 0, 0)
+        } else {
+            Meta {
+                create_revision: live.map_or(Revision(self.revision), |live| live.create_revision),
+                lease,
+                ..record(self.revision, 0, live.map_or(1, |live| live.version + 1))
+            }
+        };
+        let pushed = self.index.push(key, |found| {
+            assert_eq!(found, live);
+            meta
+        });
+        assert_eq!(pushed, (meta, records.last().map(Meta::position)));
+        records.push(meta);
+    }
+
+    /// Compacts by sweeping, or by building a new index.
+    fn compact(&mut self, revisions_kept: i64, is_rebuild: bool) {
+        self.compacted = self.compacted.max(self.revision - revisions_kept);
+        let compacted = Revision(self.compacted);
+        let mut dropped = Vec::new();
+        let on_drop = &mut |position| dropped.push(position);
+        if is_rebuild {
+            let mut builder = IndexBuilder::new(compacted);
+            for (key, records) in &self.model {
+                for meta in records {
+                    builder.push(key, meta, on_drop);
+                }
+            }
+            self.index = builder.finish();
+        } else {
+            let (mut sweep, step) = (Sweep::new(compacted), 1 + self.below(100));
+            while !self.index.sweep(&mut sweep, step, on_drop) {}
+        }
+        let mut expected = Vec::new();
+        self.model.retain(|_, records| {
+            let visible = newest(records, compacted);
+            let is_dead = |meta: &mut Meta| meta.mod_revision < compacted && Some(*meta) != visible;
+            expected.extend(records.extract_if(.., is_dead).map(|meta| meta.position()));
+            !records.is_empty()
+        });
+        assert_eq!(dropped, expected);
+    }
+
+    fn live(&self, keys: &KeyRange, at: Revision) -> Vec<(Vec<u8>, Meta)> {
+        let in_range = self.model.iter().filter(|(key, _)| keys.contains(key));
+        let live = in_range.filter_map(|(key, records)| Some((key.clone(), newest(records, at)?)));
+        live.collect()
+    }
+
+    fn check(&mut self, prefix_lens: &[usize]) {
+        let (all, latest) = (KeyRange::From(Bytes::new()), Revision(self.revision));
+        for age in [0, 1, 3, 20, 100, 1000, i64::MAX] {
+            let at = Revision(self.compacted.max(self.revision - age));
+            let [start, end] = [(); 2].map(|()| Bytes::from(self.key(prefix_lens)));
+            let one = KeyRange::One(start.clone());
+            let prefix = KeyRange::prefix(&end);
+            for keys in [all.clone(), one, prefix, KeyRange::Span { start, end }] {
+                let (live, step) = (self.live(&keys, at), 1 + self.below(200));
+                assert_eq!(count(&self.index, &keys, at, step).0, live.len() as u64);
+                assert!(scan_all(&self.index, &keys, at, step) == live);
+            }
+        }
+        for (key, records) in &self.model {
+            assert_eq!(self.index.get(key, latest), newest(records, latest));
+            let stored = self
+                .index
+                .since(key, Position::default(), latest, usize::MAX);
+            assert_eq!(&stored, records);
+        }
+        let live = self.live(&all, latest);
+        for lease in LEASES {
+            let attached = live.iter().filter(|(_, meta)| meta.lease == lease);
+            assert!(attached.map(|(key, _)| key).eq(&self.index.attached(lease)));
+        }
+        assert_eq!(self.index.live_keys(), live.len() as u64);
+        let records: usize = self.model.values().map(Vec::len).sum();
+        assert_eq!(self.index.records(), records as u64);
+    }
+
+    fn leaves(&self) -> usize {
+        let (start, end, mut leaves) = (None, None, 0);
+        let Ok(()) = self.index.tree.walk(Bounds { start, end }, None, &mut |_| {
+            leaves += 1;
+            Ok::<(), Infallible>(())
+        });
+        leaves
+    }
+}
+
+fn newest(records: &[Meta], at: Revision) -> Option<Meta> {
+    let newest = records.iter().rfind(|meta| meta.mod_revision <= at);
+    newest.copied().filter(|meta| !meta.is_tombstone())
+}
+
+/// Returns the count and the number of chunks that it took.
+fn count(index: &Index, keys: &KeyRange, at: Revision, step: usize) -> (u64, usize) {
+    let (mut count, mut chunks, mut next) = (0, 0, None);
+    while chunks == 0 || next.is_some() {
+        let chunk = index.count(keys, next.as_ref(), at, step);
+        (count, chunks, next) = (count + chunk.count, chunks + 1, chunk.next);
+    }
+    (count, chunks)
+}
+
+/// Grows and shrinks an index twice, and then empties it.
+fn grow_and_shrink(seed: u64, writes: usize, prefix_lens: &[usize]) {
+    let mut harness = Harness {
+        random: seed,
+        ..Harness::default()
+    };
+    for is_rebuild in [false, true] {
+        for round in [writes, writes / 10] {
+            for _ in 0..round {
+                let (key, is_delete) = (harness.key(prefix_lens), harness.below(5) == 0);
+                harness.write(&key, is_delete);
+            }
+            harness.check(prefix_lens);
+            harness.compact(writes as i64 / 4, is_rebuild);
+        }
+        // Delete a contiguous third of the keys, and most of the others.
+        let keys: Vec<_> = harness.model.keys().cloned().collect();
+        for (index, key) in keys.iter().enumerate() {
+            if index * 3 / keys.len() == 1 || harness.below(10) > 0 {
+                harness.write(key, true);
+            }
+        }
+        harness.compact(30, false);
+        harness.check(prefix_lens);
+    }
+    for key in harness.model.clone().keys() {
+        harness.write(key, true);
+    }
+    harness.write(b"last", false);
+    harness.compact(0, false);
+    harness.check(prefix_lens);
+    assert!(harness.leaves() <= 2, "empty leaves are removed");
+}
+
+#[test]
+fn short_keys_match_model() {
+    grow_and_shrink(1, 4000, &[0, 0, 7, 20]);
+}
+
+#[test]
+fn keys_around_the_prefix_limit_match_model() {
+    grow_and_shrink(2, 1000, &[0, 250, 254, 255, 256, 300]);
+}
+
+#[test]
+fn very_long_keys_match_model() {
+    grow_and_shrink(3, 150, &[0, 3000, 3000, 17_000]);
+}
+
+/// Returns an index of `len` live keys, which are the even big-endian numbers.
+fn even_numbers(len: u32) -> Harness {
+    let mut harness = Harness::default();
+    for number in 0..len {
+        harness.write(&(2 * number).to_be_bytes(), false);
+    }
+    harness
+}
+
+#[test]
+fn count_visits_only_leaves_with_later_creations_or_deletions() {
+    let mut harness = even_numbers(10_000);
+    let at = Revision(harness.revision);
+    for number in (0..20_000u32).step_by(20) {
+        harness.write(&number.to_be_bytes(), false);
+    }
+    harness.write(&5001u32.to_be_bytes(), false);
+    harness.write(&15_000u32.to_be_bytes(), true);
+    // With a step of 1, each chunk visits one leaf. The first leaf is always visited.
+    let all = KeyRange::all();
+    assert_eq!(count(&harness.index, &all, at, 1).0, 10_000);
+    assert_eq!(count(&harness.index, &all, at, 1).1, 3);
+    let latest = Revision(harness.revision);
+    assert_eq!(count(&harness.index, &all, latest, 1), (10_000, 1));
+}
+
+#[test]
+fn sweep_merges_sparse_leaves() {
+    let mut harness = even_numbers(4000);
+    for number in (0..4000u32).filter(|number| number % 20 != 0) {
+        harness.write(&(2 * number).to_be_bytes(), true);
+    }
+    assert!(harness.leaves() > 100);
+    harness.compact(0, false);
+    assert!(harness.leaves() <= 200 / 16, "{} leaves", harness.leaves());
+}
