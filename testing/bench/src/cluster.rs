@@ -14,7 +14,7 @@ use hstore_harness::process::Process;
 use hstore_links::{Addresses, LinkFault, between};
 use hstore_proto::etcdserverpb::PutRequest;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::command::{consul, redis};
 use super::generator::Servers;
@@ -34,6 +34,11 @@ pub(super) const LONG_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// The resolution of the startup and recovery times.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// A cluster is idle when it uses less than `IDLE_CORES` during `IDLE_INTERVAL`.
+const IDLE_CORES: f64 = 0.2;
+const IDLE_INTERVAL: Duration = Duration::from_millis(200);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Cluster {
     /// The client address of each node.
@@ -135,6 +140,20 @@ impl Cluster {
         Ok(self.sample(Process::cpu_seconds)?.sum())
     }
 
+    /// Waits for background work to end, so that it does not affect the next measurement. Gives up
+    /// after `IDLE_TIMEOUT`, because such work is then part of the system's cost.
+    pub(super) async fn wait_until_idle(&self) -> Result<()> {
+        let start = Instant::now();
+        while start.elapsed() < IDLE_TIMEOUT {
+            let before = self.cpu_seconds()?;
+            sleep(IDLE_INTERVAL).await;
+            if self.cpu_seconds()? - before < IDLE_CORES * IDLE_INTERVAL.as_secs_f64() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the bytes that any process has written to the device holding the data directories,
     /// or `None` if it has no statistics. Per-process counters are unusable: rewriting a page
     /// counts its whole folio, which inflated one measurement 53-fold.
@@ -212,7 +231,11 @@ impl Cluster {
         Ok(self.sample(Process::peak_bytes)?.max().unwrap_or(0))
     }
 
-    fn sample<T>(&self, metric: fn(&Process) -> Result<T>) -> Result<impl Iterator<Item = T>> {
+    /// Returns `metric` of every node.
+    pub(super) fn sample<T>(
+        &self,
+        metric: fn(&Process) -> Result<T>,
+    ) -> Result<impl Iterator<Item = T>> {
         let nodes = (0..self.addresses.len()).map(|index| self.fleet.node(index));
         let values = nodes.map(|node| metric(node.process().context("a node is not running")?));
         Ok(values.collect::<Result<Vec<_>>>()?.into_iter())

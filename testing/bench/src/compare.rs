@@ -7,24 +7,25 @@
 //! - If a system other than etcd or hstore fails, the failure is printed and the benchmark
 //!   continues.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use futures::FutureExt as _;
 use hstore_harness::{interrupt, process, shell, tools};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, LONG_TIMEOUT};
 use crate::custom::CustomServer;
-use crate::generator::{Load, LoadResult, Pace, REQUEST_TIMEOUT, Servers};
+use crate::generator::{Load, Pace, REQUEST_TIMEOUT, Servers};
 use crate::layout::Layout;
 use crate::operation::{Dataset, Operation};
 use crate::results::{Metric, Phase, ResultKey, ResultKind, Results, medians};
 use crate::system::System;
-use crate::{connections, operation, plan, report, watch};
+use crate::{connections, document, operation, plan, report, watch};
 
 pub(crate) const KEY_BYTES: u64 = 16;
 
@@ -64,7 +65,8 @@ pub(crate) struct Options {
     /// Measure only this cluster layout: `1`, `3` or `3-apart`.
     #[arg(long, value_parser = Layout::parse)]
     pub(crate) nodes: Option<Layout>,
-    /// Run only phases whose table row contains this string, such as `put | 64`. May be repeated.
+    /// Run only phases whose table row contains this string, such as `put | 64`. This also selects
+    /// the phases of `bench-goals`. May be repeated.
     #[arg(long)]
     pub(crate) phase: Vec<String>,
     /// Use mutual TLS on the client and peer ports. Redis and Consul are not measured.
@@ -73,8 +75,8 @@ pub(crate) struct Options {
     /// Measure this server binary instead of building one.
     #[arg(long, value_name = "PATH")]
     pub(crate) server: Option<PathBuf>,
-    /// Write the report to this file [default: docs/benchmarks.md, or no file with `--quick`,
-    /// `--only`, `--nodes`, `--phase`, `--tls` or `--server`].
+    /// Write the report to this file [default: its section of docs/benchmarks.md, or no file with
+    /// `--quick`, `--only`, `--nodes`, `--phase`, `--tls` or `--server`].
     #[arg(long)]
     output: Option<PathBuf>,
     /// Skip the build and use the optimized binaries next to this executable.
@@ -100,7 +102,11 @@ impl Options {
     }
 
     pub(crate) fn phases(&self, system: System, layout: Layout) -> Vec<Phase> {
-        let mut phases = plan::phases(layout);
+        let mut phases = if self.phase.is_empty() {
+            plan::phases(layout)
+        } else {
+            plan::all_phases()
+        };
         phases.retain(|phase| {
             let label = phase.to_string();
             let selected =
@@ -118,6 +124,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         names.len() == options.rivals.len(),
         "each --rival needs its own name"
     );
+    let labels: Vec<_> = plan::all_phases().iter().map(Phase::to_string).collect();
+    for part in &options.phase {
+        ensure!(
+            labels.iter().any(|label| label.contains(part)),
+            "no phase contains `{part}`; the phases are:\n{}",
+            labels.join("\n")
+        );
+    }
     if !options.built {
         // An unoptimized load generator would be the bottleneck.
         return shell::rebuild_and_exec("dist", options.server.is_none());
@@ -194,16 +208,11 @@ async fn measure(options: &Options) -> Result<()> {
     let disk = report::sync_ms(&binaries)?;
     let text = report::render(options, &versions, &medians(&rounds), disk)?;
     println!("{text}");
-    let output = match &options.output {
-        Some(path) => Some(path.clone()),
-        None if options.is_full_run() && options.server.is_none() => {
-            Some(shell::root().join("docs/benchmarks.md"))
-        }
-        None => None,
-    };
-    if let Some(path) = output {
-        std::fs::write(&path, text)?;
+    if let Some(path) = &options.output {
+        std::fs::write(path, text)?;
         println!("written to {}", path.display());
+    } else if options.is_full_run() && options.server.is_none() {
+        document::write_section("bench", &text)?;
     }
     Ok(())
 }
@@ -246,12 +255,18 @@ async fn measure_cluster(
     // A single client uses the first address. Rotate it, because hstore's first node is always the
     // leader while the other systems elect a random one.
     servers.addresses.rotate_left(round % layout.nodes);
-    let written = cluster.written_bytes()?;
+    // Reading the counter syncs the whole file system, which is too slow for a run of single phases.
+    let written_bytes = || {
+        let written = options.phase.is_empty().then(|| cluster.written_bytes());
+        written.transpose().map(Option::flatten)
+    };
+    let written = written_bytes()?;
     timeout(LONG_TIMEOUT, system.fill(&servers, dataset))
         .await
         .context("timed out loading the keys")??;
+    cluster.wait_until_idle().await?;
     let loaded = dataset.keys * (KEY_BYTES + dataset.value_bytes as u64);
-    if let (Some(before), Some(after)) = (written, cluster.written_bytes()?) {
+    if let (Some(before), Some(after)) = (written, written_bytes()?) {
         record(
             ResultKind::WriteAmplification,
             (after - before) as f64 / loaded as f64,
@@ -309,6 +324,7 @@ async fn wait_for_keys(system: System, servers: &Servers, dataset: Dataset) -> R
     }
 }
 
+/// Runs one phase and prints its metrics.
 pub(crate) async fn measure_phase(
     system: System,
     cluster: &Cluster,
@@ -316,38 +332,11 @@ pub(crate) async fn measure_phase(
     phase: Phase,
     dataset: Dataset,
     duration: Duration,
-) -> Result<[(Metric, f64); 6]> {
-    let start = Instant::now();
-    let (servers_before, generator_before) = (cluster.cpu_seconds()?, process::own_cpu_seconds()?);
-    let limit = duration + PHASE_GRACE;
-    let result = timeout(limit, drive(system, servers, phase, dataset, duration))
-        .await
-        .context("the phase timed out")??;
-    let cpu = cluster.cpu_seconds()? - servers_before;
-    let generator = process::own_cpu_seconds()? - generator_before;
-    // CPU time includes connection and watch setup, which `seconds` excludes.
-    let elapsed = start.elapsed().as_secs_f64();
-    let (operations, seconds) = (result.operations as f64, result.seconds);
-    let quantile = |fraction| result.latency.value_at_quantile(fraction) as f64 / 1000.0;
-    Ok([
-        (Metric::PerSecond, operations / seconds),
-        (Metric::P50, quantile(0.5)),
-        (Metric::P99, quantile(0.99)),
-        (Metric::Cpu, cpu * 100_000.0 / operations),
-        (Metric::ServerCores, cpu / elapsed),
-        (Metric::GeneratorCores, generator / elapsed),
-    ])
-}
-
-async fn drive(
-    system: System,
-    servers: &Servers,
-    phase: Phase,
-    dataset: Dataset,
-    duration: Duration,
-) -> Result<LoadResult> {
-    match phase {
-        Phase::Watchers(watchers) => watch::drive(servers, watchers, dataset, duration).await,
+) -> Result<BTreeMap<Metric, f64>> {
+    let running = match phase {
+        Phase::Watchers(watchers) => {
+            watch::drive(servers, watchers, dataset, duration).boxed_local()
+        }
         Phase::Clients(operation, pace) => {
             let load = Load {
                 operation,
@@ -355,7 +344,37 @@ async fn drive(
                 dataset,
                 duration,
             };
-            system.drive(servers, load).await
+            if matches!(system, System::Redis | System::Consul) {
+                system.drive(servers, load).boxed_local()
+            } else {
+                servers.prepare(load).await?.run().boxed_local()
+            }
         }
-    }
+    };
+    let start = Instant::now();
+    let (servers_before, generator_before) = (cluster.cpu_seconds()?, process::own_cpu_seconds()?);
+    let result = timeout(duration + PHASE_GRACE, running)
+        .await
+        .context("the phase timed out")??;
+    let cpu = cluster.cpu_seconds()? - servers_before;
+    let generator = process::own_cpu_seconds()? - generator_before;
+    // CPU time includes watch setup, which `seconds` excludes.
+    let elapsed = start.elapsed().as_secs_f64();
+    let (operations, seconds) = (result.operations as f64, result.seconds);
+    let quantile = |fraction| result.latency.value_at_quantile(fraction) as f64 / 1000.0;
+    let (rate, cpu_us) = (operations / seconds, cpu * 1e6 / operations);
+    println!(
+        "  {} | {phase}: {rate:.0}/s, {cpu_us:.2} µs of CPU each; busy cores: servers {:.2}, \
+         generator {:.2}",
+        system.name(),
+        cpu / elapsed,
+        generator / elapsed
+    );
+    Ok(BTreeMap::from([
+        (Metric::PerSecond, rate),
+        (Metric::P50, quantile(0.5)),
+        (Metric::P99, quantile(0.99)),
+        (Metric::Cpu, cpu_us),
+        (Metric::GeneratorCores, generator / elapsed),
+    ]))
 }

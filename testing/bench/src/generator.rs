@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use hstore_client::Tls;
@@ -92,44 +92,61 @@ impl Servers {
         self.addresses.iter().cycle().take(count)
     }
 
-    /// Writes every key once.
-    pub(super) async fn fill(&self, dataset: Dataset) -> Result<()> {
-        let mut tasks = JoinSet::new();
-        let workers = self.endpoints().count();
-        for (index, address) in self.endpoints().enumerate() {
-            let (connection, pool) = (self.connect(address).await?, self.pool.clone());
-            tasks.spawn(async move {
-                let numbers = (index as u64..dataset.keys).step_by(workers);
-                fill_keys(connection, numbers, dataset, pool).await
-            });
-        }
-        while let Some(result) = tasks.join_next().await {
-            result??;
-        }
-        Ok(())
-    }
-
     /// Runs a load to completion.
     pub(super) async fn drive(&self, load: Load) -> Result<LoadResult> {
-        let mut workers = Vec::new();
-        let count = self.endpoints().count();
-        for (index, address) in self.endpoints().enumerate() {
-            let clients = match load.pace {
-                Pace::Closed(clients) => (index..clients).step_by(count).collect(),
-                Pace::Open(_) => vec![index],
-            };
-            if clients.is_empty() {
-                continue;
+        self.prepare(load).await?.run().await
+    }
+
+    /// Creates and connects the clients of a load.
+    pub(super) async fn prepare(&self, load: Load) -> Result<PreparedLoad> {
+        let connections = self.endpoints().count();
+        let count = match load.pace {
+            Pace::Closed(clients) => clients,
+            Pace::Open(_) => connections,
+        };
+        let client = |number| Client::new(number, load.operation, load.dataset, self.pool.clone());
+        let mut clients: Vec<_> = (0..count as u64).map(client).collect();
+        match load.operation {
+            Operation::CompareAndSwap => {
+                ensure!(load.dataset.keys >= count as u64, "each client needs a key");
+                for (number, revision) in (0..).zip(self.revisions(load.dataset).await?) {
+                    let owner = &mut clients[number as usize % count];
+                    owner.own_keys.push((number, revision));
+                }
             }
-            let clients = clients
-                .into_iter()
-                .map(|number| {
-                    let pool = self.pool.clone();
-                    Client::new(number as u64, load.operation, load.dataset, pool)
-                })
-                .collect();
-            workers.push(Worker::new(self.connect(address).await?, clients));
+            Operation::KeepAlive(leases) => {
+                for (index, id) in self.leases(leases).await?.into_iter().enumerate() {
+                    clients[index % count].own_leases.push(id);
+                }
+            }
+            Operation::List(None) => {
+                for (number, client) in (0..).zip(&mut clients) {
+                    client.stagger_list(number, count as u64);
+                }
+            }
+            _ => {}
         }
+        let mut workers = Vec::new();
+        for address in self.endpoints().take(count) {
+            workers.push(Worker::new(self.connect(address).await?, Vec::new()));
+        }
+        for (index, client) in clients.into_iter().enumerate() {
+            workers[index % connections].clients.push(client);
+        }
+        Ok(PreparedLoad { load, workers })
+    }
+}
+
+/// A load whose clients are ready to send.
+pub(super) struct PreparedLoad {
+    load: Load,
+    workers: Vec<Worker>,
+}
+
+impl PreparedLoad {
+    /// Runs the load to completion.
+    pub(super) async fn run(self) -> Result<LoadResult> {
+        let PreparedLoad { load, workers } = self;
         let start = Instant::now();
         let end = start + load.duration;
         let mut tasks = JoinSet::new();
@@ -140,44 +157,13 @@ impl Servers {
                 }
             }
             Pace::Open(rate) => {
-                let ticks = ticker::start(rate, start, end, count)?;
+                let ticks = ticker::start(rate, start, end, workers.len())?;
                 for (worker, ticks) in workers.into_iter().zip(ticks) {
                     tasks.spawn(worker.open_loop(ticks));
                 }
             }
         }
         LoadResult::collect(tasks, start).await
-    }
-}
-
-/// Writes in flight per connection while loading the keys.
-const FILL_CONCURRENCY: usize = 32;
-
-async fn fill_keys(
-    connection: Connection,
-    mut numbers: impl Iterator<Item = u64>,
-    dataset: Dataset,
-    pool: Bytes,
-) -> Result<()> {
-    let client = Client::new(0, Operation::Put, dataset, pool);
-    let mut worker = Worker::new(connection, vec![client]);
-    loop {
-        while worker.calls.len() < FILL_CONCURRENCY {
-            let Some(number) = numbers.next() else { break };
-            let request = worker.clients[0].put(number);
-            let path = request.path;
-            let id = worker.connection.call(path, &request.message, true);
-            worker
-                .calls
-                .insert(id, Call::new(0, request.expected, Instant::now()));
-        }
-        if worker.calls.is_empty() {
-            return Ok(());
-        }
-        worker.exchange().await?;
-        for event in std::mem::take(&mut worker.events) {
-            worker.handle(event)?;
-        }
     }
 }
 
@@ -197,18 +183,6 @@ struct Call {
     started_at: Instant,
     has_response: bool,
     unary: bool,
-}
-
-impl Call {
-    fn new(client: usize, expected: Expected, started_at: Instant) -> Call {
-        Call {
-            client,
-            expected,
-            started_at,
-            has_response: false,
-            unary: true,
-        }
-    }
 }
 
 impl Worker {
@@ -296,8 +270,11 @@ impl Worker {
             self.connection.call(path, &request.message, request.unary)
         };
         let call = Call {
+            client,
+            expected: request.expected,
+            started_at,
+            has_response: false,
             unary: request.unary,
-            ..Call::new(client, request.expected, started_at)
         };
         self.calls.insert(id, call);
     }

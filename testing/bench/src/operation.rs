@@ -10,8 +10,8 @@ use hstore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUn
 use hstore_proto::etcdserverpb::request_op::Request as AnyRequest;
 use hstore_proto::etcdserverpb::response_op::Response as AnyResponse;
 use hstore_proto::etcdserverpb::{
-    Compare, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+    Compare, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
 use hstore_proto::hstore::v1::change_request::Function;
 use hstore_proto::hstore::v1::{ChangeRequest, ChangeResponse, FunctionCall, Increment};
@@ -19,10 +19,12 @@ use prost::Message as _;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 
+use crate::list::{Listing, PAGE_KEYS};
+
 pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
-const TXN: &str = "/etcdserverpb.KV/Txn";
-const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
+pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
+pub(super) const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const CHANGE: &str = "/hstore.v1.Functions/Change";
 
@@ -31,14 +33,8 @@ pub(super) const COUNTER_KEY: &str = "counter";
 /// The name of the function that `Operation::WasmIncrement` calls.
 pub(super) const COUNTER_FUNCTION: &str = "counter";
 
-/// Number of keys per range request.
-const RANGE_KEYS: u64 = 100;
-
 /// Size of the random pool that values are sliced from. Large enough to defeat compression.
 const POOL_BYTES: usize = 4 << 20;
-
-/// Lease TTL in seconds.
-const LEASE_TTL: i64 = 600;
 
 /// The operation that a client repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,14 +47,15 @@ pub(super) enum Operation {
     SerializableGet,
     /// Reads or writes a random key, with this percentage of linearizable reads.
     Mix(u32),
-    /// Updates the client's own key if it is unchanged since the client's last write.
-    CompareAndSet,
-    /// Reads `RANGE_KEYS` consecutive keys, linearizable.
-    Range,
+    /// Updates a random key with kube-apiserver's guarded transaction. Each client has its own share
+    /// of the keys, so there are no conflicts.
+    CompareAndSwap,
+    /// Reads one page of a list of a random range with this number of keys, or of all keys.
+    List(Option<u64>),
     /// Writes a single key shared by all clients.
     HotPut,
-    /// Renews the client's lease on a long-lived stream.
-    KeepAlive,
+    /// Renews a random lease on the client's stream. The clients divide this number of leases.
+    KeepAlive(u64),
     /// Increments the shared counter with the built-in function.
     Increment,
     /// Increments the shared counter with a WebAssembly function.
@@ -75,10 +72,11 @@ impl fmt::Display for Operation {
             Operation::Get => f.write_str("linearizable get"),
             Operation::SerializableGet => f.write_str("serializable get"),
             Operation::Mix(reads) => write!(f, "{reads}/{} get and put", 100 - reads),
-            Operation::CompareAndSet => f.write_str("compare-and-set transaction"),
-            Operation::Range => write!(f, "range of {RANGE_KEYS}"),
+            Operation::CompareAndSwap => f.write_str("compare-and-swap"),
+            Operation::List(None) => f.write_str("list page, all keys"),
+            Operation::List(Some(keys)) => write!(f, "list page, {keys} keys"),
             Operation::HotPut => f.write_str("put, all to one key"),
-            Operation::KeepAlive => f.write_str("lease keep-alive"),
+            Operation::KeepAlive(leases) => write!(f, "lease keep-alive, {leases} leases"),
             Operation::Increment => f.write_str("built-in increment"),
             Operation::WasmIncrement => f.write_str("WebAssembly increment"),
             Operation::CompareAndSwapLoop => f.write_str("compare-and-swap loop"),
@@ -133,11 +131,14 @@ pub(super) struct RpcRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Expected {
     Put,
-    /// A range response with this number of keys.
-    Keys(u64),
-    TxnSucceeded,
-    LeaseGranted,
-    LeaseRenewed,
+    /// A range response with one key.
+    Value,
+    /// The next page of the client's list.
+    Page,
+    /// A successful update of the key at this index of the client's share.
+    Swapped(usize),
+    /// The renewal of this lease.
+    LeaseRenewed(i64),
     /// A counter that is higher than the client has seen before.
     Incremented,
     /// A successful transaction, or a failed one with the current counter.
@@ -151,14 +152,15 @@ pub(super) struct Client {
     dataset: Dataset,
     rng: StdRng,
     pool: Bytes,
-    /// The number of the key used for compare-and-set.
-    own_key: u64,
-    /// Revision of the last write to `own_key` or the counter, or 0 before the first.
+    /// The keys that only this client updates, each with the revision of its last write.
+    pub(super) own_keys: Vec<(u64, i64)>,
+    /// The IDs of the leases that only this client renews.
+    pub(super) own_leases: Vec<i64>,
+    listing: Option<Listing>,
+    /// Revision of the last write to the counter, or 0 before the first.
     mod_revision: i64,
     /// The last value of the counter that the client has seen.
     counter: u64,
-    /// The client's lease ID, or 0 before the grant.
-    lease: i64,
 }
 
 impl Client {
@@ -168,10 +170,11 @@ impl Client {
             dataset,
             rng: StdRng::seed_from_u64(dataset.keys + number),
             pool,
-            own_key: number % dataset.keys,
+            own_keys: Vec::new(),
+            own_leases: Vec::new(),
+            listing: None,
             mod_revision: 0,
             counter: 0,
-            lease: 0,
         }
     }
 
@@ -187,23 +190,18 @@ impl Client {
                     self.put_random()
                 }
             }
-            Operation::CompareAndSet => self.compare_and_set(),
-            Operation::Range => self.range(),
+            Operation::CompareAndSwap => self.compare_and_swap(),
+            Operation::List(keys) => self.next_page(keys),
             Operation::HotPut => self.put(0),
-            Operation::KeepAlive if self.lease == 0 => unary(
-                GRANT,
-                &LeaseGrantRequest {
-                    ttl: LEASE_TTL,
-                    ..LeaseGrantRequest::default()
-                },
-                Expected::LeaseGranted,
-            ),
-            Operation::KeepAlive => RpcRequest {
-                path: KEEP_ALIVE,
-                message: LeaseKeepAliveRequest { id: self.lease }.encode_to_vec(),
-                unary: false,
-                expected: Expected::LeaseRenewed,
-            },
+            Operation::KeepAlive(_) => {
+                let id = self.own_leases[self.rng.random_range(0..self.own_leases.len())];
+                RpcRequest {
+                    path: KEEP_ALIVE,
+                    message: LeaseKeepAliveRequest { id }.encode_to_vec(),
+                    unary: false,
+                    expected: Expected::LeaseRenewed(id),
+                }
+            }
             Operation::Increment => change(Function::Increment(Increment {
                 delta: 1,
                 ..Increment::default()
@@ -216,8 +214,15 @@ impl Client {
         }
     }
 
-    /// Builds a put for the key with this number.
-    pub(super) fn put(&mut self, number: u64) -> RpcRequest {
+    /// Starts the first list at `part / parts` of all keys. The cost of a page may depend on its
+    /// position, and a short phase must sample all positions.
+    pub(super) fn stagger_list(&mut self, part: u64, parts: u64) {
+        let keys = self.dataset.keys;
+        let first = keys * part / parts / PAGE_KEYS * PAGE_KEYS;
+        self.listing = Some(Listing::new(key(first), key(keys), keys - first));
+    }
+
+    fn put(&mut self, number: u64) -> RpcRequest {
         let request = PutRequest {
             key: key(number),
             value: self.dataset.value(&self.pool, self.rng.random()),
@@ -233,29 +238,28 @@ impl Client {
                 let header = PutResponse::decode(message)?.header;
                 ensure!(header.is_some(), "a put response has no header");
             }
-            Expected::Keys(keys) => {
-                let response = RangeResponse::decode(message)?;
-                let found = response.kvs.len() as u64;
-                ensure!(found == keys, "expected {keys} keys, got {found}");
-                for pair in &response.kvs {
-                    let (length, size) = (pair.value.len(), self.dataset.value_bytes);
-                    ensure!(length == size, "expected {size} bytes, got {length}");
-                }
+            Expected::Value => {
+                let (kvs, size) = (
+                    RangeResponse::decode(message)?.kvs,
+                    self.dataset.value_bytes,
+                );
+                ensure!(kvs.len() == 1, "expected one key, got {}", kvs.len());
+                let length = kvs[0].value.len();
+                ensure!(length == size, "expected {size} bytes, got {length}");
             }
-            Expected::TxnSucceeded => {
+            Expected::Page => {
+                let listing = self.listing.as_mut().context("no list is in progress")?;
+                listing.on_page(&RangeResponse::decode(message)?, self.dataset.value_bytes)?;
+            }
+            Expected::Swapped(index) => {
                 let response = TxnResponse::decode(message)?;
-                ensure!(response.succeeded, "unexpected compare-and-set conflict");
-                self.mod_revision = response.header.map_or(0, |header| header.revision);
+                ensure!(response.succeeded, "unexpected compare-and-swap conflict");
+                self.own_keys[index].1 = response.header.map_or(0, |header| header.revision);
             }
-            Expected::LeaseGranted => {
-                self.lease = LeaseGrantResponse::decode(message)?.id;
-                return Ok(false);
-            }
-            Expected::LeaseRenewed => {
-                let ttl = LeaseKeepAliveResponse::decode(message)?.ttl;
-                if ttl <= 0 {
-                    bail!("a lease expired despite keep-alives");
-                }
+            Expected::LeaseRenewed(id) => {
+                let response = LeaseKeepAliveResponse::decode(message)?;
+                ensure!(response.id == id, "the wrong lease was renewed");
+                ensure!(response.ttl > 0, "a lease expired despite keep-alives");
             }
             Expected::Incremented => {
                 let result = ChangeResponse::decode(message)?.result;
@@ -269,28 +273,12 @@ impl Client {
     }
 
     fn swap_counter(&self) -> RpcRequest {
-        let key = Bytes::from_static(COUNTER_KEY.as_bytes());
-        let operation = |request| {
-            let request = Some(request);
-            vec![RequestOp { request }]
+        let put = PutRequest {
+            key: Bytes::from_static(COUNTER_KEY.as_bytes()),
+            value: (self.counter + 1).to_string().into(),
+            ..PutRequest::default()
         };
-        let request = TxnRequest {
-            compare: vec![Compare {
-                target: CompareTarget::Mod.into(),
-                key: key.clone(),
-                target_union: Some(TargetUnion::ModRevision(self.mod_revision)),
-                ..Compare::default()
-            }],
-            success: operation(AnyRequest::RequestPut(PutRequest {
-                key: key.clone(),
-                value: (self.counter + 1).to_string().into(),
-                ..PutRequest::default()
-            })),
-            failure: operation(AnyRequest::RequestRange(RangeRequest {
-                key,
-                ..RangeRequest::default()
-            })),
-        };
+        let request = guarded_put(put, self.mod_revision);
         unary(TXN, &request, Expected::SwapAttempted)
     }
 
@@ -321,45 +309,53 @@ impl Client {
             serializable,
             ..RangeRequest::default()
         };
-        unary(RANGE, &request, Expected::Keys(1))
+        unary(RANGE, &request, Expected::Value)
     }
 
-    fn range(&mut self) -> RpcRequest {
-        let keys = RANGE_KEYS.min(self.dataset.keys);
-        let first = self.rng.random_range(0..=self.dataset.keys - keys);
-        let request = RangeRequest {
-            key: key(first),
-            range_end: key(first + keys),
-            ..RangeRequest::default()
-        };
-        unary(RANGE, &request, Expected::Keys(keys))
+    fn next_page(&mut self, keys: Option<u64>) -> RpcRequest {
+        self.listing.take_if(|listing| listing.is_complete());
+        let listing = self.listing.get_or_insert_with(|| {
+            let keys = keys.unwrap_or(u64::MAX).min(self.dataset.keys);
+            let first = self.rng.random_range(0..self.dataset.keys / keys) * keys;
+            Listing::new(key(first), key(first + keys), keys)
+        });
+        unary(RANGE, &listing.request(), Expected::Page)
     }
 
-    fn compare_and_set(&mut self) -> RpcRequest {
-        let result = if self.mod_revision == 0 {
-            CompareResult::Greater
-        } else {
-            CompareResult::Equal
-        };
+    fn compare_and_swap(&mut self) -> RpcRequest {
+        let index = self.rng.random_range(0..self.own_keys.len());
+        let (number, mod_revision) = self.own_keys[index];
         let put = PutRequest {
-            key: key(self.own_key),
+            key: key(number),
             value: self.dataset.value(&self.pool, self.rng.random()),
             ..PutRequest::default()
         };
-        let request = TxnRequest {
-            compare: vec![Compare {
-                result: result.into(),
-                target: CompareTarget::Mod.into(),
-                key: key(self.own_key),
-                target_union: Some(TargetUnion::ModRevision(self.mod_revision)),
-                ..Compare::default()
-            }],
-            success: vec![RequestOp {
-                request: Some(AnyRequest::RequestPut(put)),
-            }],
-            failure: Vec::new(),
-        };
-        unary(TXN, &request, Expected::TxnSucceeded)
+        let request = guarded_put(put, mod_revision);
+        unary(TXN, &request, Expected::Swapped(index))
+    }
+}
+
+/// Builds the transaction of a kube-apiserver update: `put` if the key was last written at
+/// `mod_revision`, and otherwise a read of the key.
+pub(super) fn guarded_put(put: PutRequest, mod_revision: i64) -> TxnRequest {
+    let key = put.key.clone();
+    let operation = |request| {
+        let request = Some(request);
+        vec![RequestOp { request }]
+    };
+    TxnRequest {
+        compare: vec![Compare {
+            result: CompareResult::Equal.into(),
+            target: CompareTarget::Mod.into(),
+            key: key.clone(),
+            target_union: Some(TargetUnion::ModRevision(mod_revision)),
+            ..Compare::default()
+        }],
+        success: operation(AnyRequest::RequestPut(put)),
+        failure: operation(AnyRequest::RequestRange(RangeRequest {
+            key,
+            ..RangeRequest::default()
+        })),
     }
 }
 
@@ -408,11 +404,15 @@ mod tests {
     }
 
     #[test]
-    fn compare_and_set_tracks_last_revision() {
-        let mut client = client(Operation::CompareAndSet);
+    fn compare_and_swap_tracks_last_revision() {
+        let mut client = client(Operation::CompareAndSwap);
+        client.own_keys = vec![(3, 9)];
+        let guard = |request: &RpcRequest| {
+            let mut txn = TxnRequest::decode(&*request.message).unwrap();
+            txn.compare.remove(0).target_union
+        };
         let request = client.next_request();
-        let txn = TxnRequest::decode(&*request.message).unwrap();
-        assert_eq!(txn.compare[0].result(), CompareResult::Greater);
+        assert_eq!(guard(&request), Some(TargetUnion::ModRevision(9)));
         let response = TxnResponse {
             header: Some(ResponseHeader {
                 revision: 41,
@@ -423,45 +423,32 @@ mod tests {
         };
         let result = client.on_response(request.expected, response.encode_to_vec().into());
         assert!(result.unwrap());
-        let txn = TxnRequest::decode(&*client.next_request().message).unwrap();
-        assert_eq!(txn.compare[0].result(), CompareResult::Equal);
-        assert_eq!(
-            txn.compare[0].target_union,
-            Some(TargetUnion::ModRevision(41))
-        );
+        let request = client.next_request();
+        assert_eq!(guard(&request), Some(TargetUnion::ModRevision(41)));
         let conflict = TxnResponse::default().encode_to_vec();
-        client
-            .on_response(Expected::TxnSucceeded, conflict.into())
-            .unwrap_err();
+        let result = client.on_response(request.expected, conflict.into());
+        result.unwrap_err();
     }
 
     #[test]
-    fn short_range_response_is_an_error() {
-        let mut client = client(Operation::Range);
+    fn missing_key_is_an_error() {
+        let mut client = client(Operation::Get);
         let request = client.next_request();
-        assert_eq!(request.expected, Expected::Keys(100));
         let empty = RangeResponse::default().encode_to_vec();
         let result = client.on_response(request.expected, empty.into());
         result.unwrap_err();
     }
 
     #[test]
-    fn lease_is_granted_before_keep_alive() {
-        let mut client = client(Operation::KeepAlive);
-        let request = client.next_request();
-        assert_eq!((request.path, request.unary), (GRANT, true));
-        let granted = LeaseGrantResponse {
-            id: 5,
-            ttl: LEASE_TTL,
-            ..LeaseGrantResponse::default()
-        };
-        let result = client.on_response(request.expected, granted.encode_to_vec().into());
-        assert!(!result.unwrap(), "the grant must not be counted");
-        let request = client.next_request();
-        assert_eq!((request.path, request.unary), (KEEP_ALIVE, false));
-        let expired = LeaseKeepAliveResponse::default().encode_to_vec();
-        client
-            .on_response(request.expected, expired.into())
-            .unwrap_err();
+    fn expired_or_wrong_lease_is_an_error() {
+        let mut client = client(Operation::KeepAlive(1));
+        client.own_leases = vec![5];
+        for (id, ttl, is_valid) in [(5, 60, true), (5, 0, false), (6, 60, false)] {
+            let expected = client.next_request().expected;
+            let header = None;
+            let response = LeaseKeepAliveResponse { header, id, ttl }.encode_to_vec();
+            let result = client.on_response(expected, response.into());
+            assert_eq!(result.is_ok(), is_valid);
+        }
     }
 }

@@ -6,38 +6,55 @@ use super::operation::Operation;
 use super::results::Phase;
 use super::system::System;
 
-/// Client counts for single-key reads and writes.
-const CLIENTS: [usize; 4] = [1, 64, 256, 1000];
+pub(super) const COMPARE_AND_SWAP: Phase = closed(Operation::CompareAndSwap, 64);
+pub(super) const GET: Phase = closed(Operation::Get, 64);
+pub(super) const LIST_ALL: Phase = closed(Operation::List(None), 6);
+pub(super) const LIST_PREFIX: Phase = closed(Operation::List(Some(1000)), 6);
+pub(super) const WATCH: Phase = Phase::Watchers(100);
+pub(super) const STEADY_PUT: Phase = Phase::Clients(Operation::Put, Pace::Open(1000));
+pub(super) const KEEP_ALIVE: Phase = closed(Operation::KeepAlive(64), 64);
+pub(super) const KEEP_ALIVE_MANY: Phase = closed(Operation::KeepAlive(10_000), 64);
 
-/// Returns the phases for etcd-compatible systems.
+/// The phases of `bench-goals`, which `bench` runs only on request. Leases outlive their phase, so
+/// keep-alives come last.
+const GOAL_PHASES: [Phase; 8] = [
+    GET,
+    LIST_PREFIX,
+    LIST_ALL,
+    COMPARE_AND_SWAP,
+    WATCH,
+    STEADY_PUT,
+    KEEP_ALIVE,
+    KEEP_ALIVE_MANY,
+];
+
+const fn closed(operation: Operation, clients: usize) -> Phase {
+    Phase::Clients(operation, Pace::Closed(clients))
+}
+
+/// Returns the phases of a run without `--phase`.
 pub(super) fn phases(layout: Layout) -> Vec<Phase> {
+    // With delayed links, latency dominates and more clients only queue.
+    let many = if layout.is_delayed { 64 } else { 256 };
     let mut phases = Vec::new();
-    if layout.is_delayed {
-        // Run only the phases that are dominated by network latency.
-        for operation in [Operation::Put, Operation::Get] {
-            let paces = [Pace::Closed(1), Pace::Closed(64), Pace::Open(1000)];
-            phases.extend(paces.map(|pace| Phase::Clients(operation, pace)));
-        }
-        return phases;
+    for operation in [Operation::Put, Operation::Get] {
+        phases.extend([closed(operation, 1), closed(operation, many)]);
     }
-    for operation in [Operation::Put, Operation::Get, Operation::SerializableGet] {
-        phases.extend(CLIENTS.map(|clients| Phase::Clients(operation, Pace::Closed(clients))));
+    if layout == Layout::local(3) {
+        phases.insert(1, closed(Operation::Put, 64));
+        phases.extend([
+            closed(Operation::SerializableGet, 256),
+            closed(Operation::Mix(90), 256),
+            Phase::Clients(Operation::Get, Pace::Open(4000)),
+            Phase::Watchers(10_000),
+        ]);
     }
-    for (operation, clients) in [
-        (Operation::Mix(50), 256),
-        (Operation::Mix(90), 256),
-        (Operation::CompareAndSet, 64),
-        (Operation::Range, 64),
-        (Operation::HotPut, 64),
-        (Operation::KeepAlive, 64),
-    ] {
-        phases.push(Phase::Clients(operation, Pace::Closed(clients)));
-    }
-    phases.push(Phase::Clients(Operation::Put, Pace::Open(1000)));
-    phases.push(Phase::Clients(Operation::Get, Pace::Open(4000)));
-    phases.push(Phase::Watchers(100));
-    phases.push(Phase::Watchers(10_000));
     phases
+}
+
+/// Returns the phases that `--phase` selects from.
+pub(super) fn all_phases() -> Vec<Phase> {
+    [&phases(Layout::local(3))[..], &GOAL_PHASES].concat()
 }
 
 /// Returns whether `system` runs `phase`. Redis and Consul run only closed-loop puts and the kinds
@@ -65,11 +82,8 @@ mod tests {
             (lines.len(), lines.last().cloned())
         };
         let last = |line: &str| Some(line.to_owned());
-        assert_eq!(summary(System::Redis), (8, last("linearizable get | 1000")));
-        assert_eq!(
-            summary(System::Consul),
-            (12, last("serializable get | 1000"))
-        );
+        assert_eq!(summary(System::Redis), (5, last("linearizable get | 256")));
+        assert_eq!(summary(System::Consul), (6, last("serializable get | 256")));
         assert_eq!(summary(System::Hstore).0, phases(Layout::local(3)).len());
     }
 }

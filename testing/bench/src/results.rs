@@ -65,10 +65,8 @@ pub(super) enum Metric {
     P50,
     /// The 99th percentile latency in milliseconds.
     P99,
-    /// CPU seconds of all nodes per 100,000 operations.
+    /// CPU time of all nodes per operation, in microseconds.
     Cpu,
-    /// Average number of cores used by the nodes.
-    ServerCores,
     /// Average number of cores used by the load generator.
     GeneratorCores,
 }

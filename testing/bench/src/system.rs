@@ -1,5 +1,6 @@
 //! The benchmarked systems.
 
+use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -61,7 +62,7 @@ impl System {
         }
     }
 
-    /// Returns the system's name and the version that its binary reports.
+    /// Returns the system's name and the version that its binary reports, and hstore's Cargo profile.
     pub(super) async fn version(self, binaries: &Path) -> Result<String> {
         let program = self.program(binaries);
         let path = program.display();
@@ -80,7 +81,12 @@ impl System {
             None => line.rsplit(' ').next().unwrap_or_default(),
         };
         let number = number.trim_start_matches('v');
-        Ok(format!("{} {number}", self.name()))
+        let mut version = format!("{} {number}", self.name());
+        if self == System::Hstore {
+            let profile = cargo_profile(&program).unwrap_or_else(|| "unknown".to_owned());
+            write!(version, " (Cargo profile: {profile})")?;
+        }
+        Ok(version)
     }
 
     /// Writes every key once.
@@ -88,7 +94,7 @@ impl System {
         match self {
             System::Redis => super::redis::fill(servers, dataset).await,
             System::Consul => super::consul::fill(servers, dataset).await,
-            System::Etcd | System::Hstore | System::Custom(_) => servers.fill(dataset).await,
+            System::Etcd | System::Hstore | System::Custom(_) => servers.load(dataset).await,
         }
     }
 
@@ -99,5 +105,32 @@ impl System {
             System::Consul => super::consul::drive(servers, load).await,
             System::Etcd | System::Hstore | System::Custom(_) => servers.drive(load).await,
         }
+    }
+}
+
+/// Returns the profile of a binary that is still in Cargo's output directory.
+fn cargo_profile(program: &Path) -> Option<String> {
+    let program = program.canonicalize().ok()?;
+    let dir = program.parent().filter(|dir| dir.join("deps").is_dir())?;
+    let name = dir.file_name()?.to_str()?;
+    Some(if name == "debug" { "dev" } else { name }.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn profile_is_known_only_in_cargo_output_directory() {
+        let target = tempfile::tempdir().unwrap();
+        let path = |name| target.path().join(name);
+        fs::create_dir_all(path("dist/deps")).unwrap();
+        fs::write(path("dist/server"), "").unwrap();
+        fs::write(path("copy"), "").unwrap();
+        std::os::unix::fs::symlink(path("dist/server"), path("link")).unwrap();
+        assert_eq!(cargo_profile(&path("link")).as_deref(), Some("dist"));
+        assert_eq!(cargo_profile(&path("copy")), None);
     }
 }

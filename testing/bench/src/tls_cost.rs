@@ -7,11 +7,10 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use hstore_harness::{interrupt, shell};
-use tokio::time::timeout;
 
-use crate::cluster::{Cluster, LONG_TIMEOUT};
+use crate::cluster::Cluster;
 use crate::generator::Pace;
 use crate::layout::Layout;
 use crate::operation::{Dataset, Operation};
@@ -118,17 +117,14 @@ async fn measure(options: &Options, binaries: &Path, uses_tls: bool) -> Result<S
     let system = System::Hstore;
     let cluster = Cluster::start(system, Layout::local(NODES), uses_tls, binaries).await?;
     let servers = cluster.servers();
-    timeout(LONG_TIMEOUT, servers.fill(dataset))
-        .await
-        .context("timed out loading the keys")??;
+    servers.load(dataset).await?;
+    cluster.wait_until_idle().await?;
     let phase = Phase::Clients(Operation::Put, Pace::Closed(CLIENTS));
     let duration = Duration::from_secs(options.seconds);
     let metrics =
         compare::measure_phase(system, &cluster, &servers, phase, dataset, duration).await?;
-    let metrics = std::collections::BTreeMap::from(metrics);
     Ok(Sample {
-        // The metric is in seconds per 100,000 operations.
-        cpu_us_per_put: metrics[&Metric::Cpu] * 10.0,
+        cpu_us_per_put: metrics[&Metric::Cpu],
         puts_per_second: metrics[&Metric::PerSecond],
     })
 }

@@ -16,6 +16,9 @@ const WINDOW_UPDATE_BYTES: u32 = WINDOW_BYTES_MAX / 4;
 pub(super) struct Incoming {
     /// The incomplete message of each stream.
     partial: BTreeMap<StreamId, BytesMut>,
+    /// The buffer of the last reassembled message. Reusing it spares large responses the page faults
+    /// of a new allocation.
+    spare: BytesMut,
     /// Bytes received since the last window update, per stream. Stream 0 is the connection.
     consumed: BTreeMap<StreamId, u32>,
 }
@@ -83,32 +86,41 @@ impl Incoming {
         }
     }
 
-    fn reassemble(&mut self, id: StreamId, data: Bytes, events: &mut Vec<Event>) {
-        let mut data = match self.partial.remove(&id) {
-            None => data,
-            Some(mut partial) => {
-                partial.extend_from_slice(&data);
-                partial.freeze()
+    fn reassemble(&mut self, id: StreamId, mut data: Bytes, events: &mut Vec<Event>) {
+        if let Some(mut partial) = self.partial.remove(&id) {
+            partial.extend_from_slice(&data);
+            while let Some(end) = message_end(&partial).filter(|end| *end <= partial.len()) {
+                let message = partial.split_to(end).freeze();
+                events.push(Event::Message(id, message.slice(MESSAGE_PREFIX_BYTES..)));
             }
-        };
-        while let Some(message) = split(&mut data) {
-            events.push(Event::Message(id, message));
+            if partial.is_empty() {
+                self.spare = partial;
+            } else {
+                self.partial.insert(id, partial);
+            }
+            return;
+        }
+        while let Some(end) = message_end(&data).filter(|end| *end <= data.len()) {
+            data.advance(MESSAGE_PREFIX_BYTES);
+            events.push(Event::Message(
+                id,
+                data.split_to(end - MESSAGE_PREFIX_BYTES),
+            ));
         }
         if !data.is_empty() {
-            self.partial.insert(id, BytesMut::from(data));
+            let mut partial = std::mem::take(&mut self.spare);
+            partial.reserve(message_end(&data).unwrap_or(0));
+            partial.extend_from_slice(&data);
+            self.partial.insert(id, partial);
         }
     }
 }
 
-/// Removes the first message from `data`, if it is complete.
-fn split(data: &mut Bytes) -> Option<Bytes> {
+/// Returns the offset at which the first message ends, if `data` has its prefix.
+fn message_end(data: &[u8]) -> Option<usize> {
     let prefix = data.get(..MESSAGE_PREFIX_BYTES)?;
     let length = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
-    if data.len() < MESSAGE_PREFIX_BYTES + length {
-        return None;
-    }
-    data.advance(MESSAGE_PREFIX_BYTES);
-    Some(data.split_to(length))
+    Some(MESSAGE_PREFIX_BYTES + length)
 }
 
 fn without_padding(frame: Frame) -> Result<Bytes> {
