@@ -18,7 +18,7 @@
 //! - A value file is removed only after sled has flushed the removal of all pointers into it, so a
 //!   process crash leaves no dangling pointer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::value_log::{ValueLog, ValuePointer};
+use super::value_log::{FILE_BYTES, ValueLog, ValuePointer};
 use super::{
     Engine, EngineFault, Extent, IoMode, SendVisitor, Visitor, WriteBatch, damaged, io_fault,
 };
@@ -47,6 +47,10 @@ const SEGMENT_BYTES: usize = 64 * 1024;
 /// Values of at least this size go to the value log.
 const LARGE_BYTES: usize = 1024;
 
+/// The keys that one step of garbage collection examines. Small in tests, so that a pass takes
+/// several steps.
+const SWEEP_KEYS_MAX: usize = if cfg!(test) { 32 } else { 4096 };
+
 const VALUES_DIR: &str = "values";
 
 /// The first byte of each sled value indicates whether the value itself or a pointer follows.
@@ -64,7 +68,8 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
 pub struct SledEngine {
     db: sled::Db,
     values: ValueLog,
-    write_lock: Mutex<()>,
+    /// Held during a write. Contains the key at which garbage collection continues.
+    writer: Mutex<Vec<u8>>,
     path: PathBuf,
 }
 
@@ -103,10 +108,10 @@ impl SledEngine {
                     let engine = SledEngine {
                         db: open_with_retry(path)?,
                         values: ValueLog::open(path.join(VALUES_DIR))?,
-                        write_lock: Mutex::default(),
+                        writer: Mutex::default(),
                         path: path.to_owned(),
                     };
-                    engine.visit_pointers(|_key, pointer| engine.values.mark_live(pointer))?;
+                    engine.mark_live_values()?;
                     engine.values.remove(&engine.values.dead_files())?;
                     engine.scan(&[], visit)?;
                     Ok(engine)
@@ -120,14 +125,11 @@ impl SledEngine {
         }
     }
 
-    fn visit_pointers(
-        &self,
-        mut visit: impl FnMut(&[u8], ValuePointer) -> Result<(), EngineFault>,
-    ) -> Result<(), EngineFault> {
+    fn mark_live_values(&self) -> Result<(), EngineFault> {
         for pair in self.db.iter() {
-            let (key, value) = pair.map_err(|error| fault("read", error))?;
+            let (_key, value) = pair.map_err(|error| fault("read", error))?;
             if let Some(pointer) = Stored::pointer(&value) {
-                visit(&key, pointer)?;
+                self.values.mark_live(pointer)?;
             }
         }
         Ok(())
@@ -180,19 +182,32 @@ impl SledEngine {
         Ok(())
     }
 
-    /// Moves the live values out of at most one sparse file, then removes files with no live
-    /// values.
-    fn collect_garbage(&self) -> Result<(), EngineFault> {
-        if let Some(sparse) = self.values.sparsest_file() {
-            let mut moved = BTreeMap::new();
-            self.visit_pointers(|key, pointer| {
-                if pointer.file == sparse {
-                    let value = self.values.read(pointer)?.ok_or_else(missing_file)?;
-                    moved.insert(Bytes::copy_from_slice(key), Some(value));
-                }
-                Ok(())
-            })?;
-            self.apply(moved)?;
+    /// Moves the values in `sparse` files to the active file, for a bounded number of keys from
+    /// `cursor` on. A value file does not list its keys, and searching all keys for those of one
+    /// file would block writes for seconds in a large store.
+    fn relocate(&self, sparse: &BTreeSet<u64>, cursor: &mut Vec<u8>) -> Result<(), EngineFault> {
+        let (mut moved, mut moved_bytes) = (BTreeMap::new(), 0);
+        // After the last key, the next step starts over.
+        for (visited, pair) in self.db.range(std::mem::take(cursor)..).enumerate() {
+            let (key, stored) = pair.map_err(|error| fault("read", error))?;
+            if visited == SWEEP_KEYS_MAX || moved_bytes >= FILE_BYTES / 2 {
+                *cursor = key.to_vec();
+                break;
+            }
+            if let Some(pointer) = Stored::pointer(&stored).filter(|it| sparse.contains(&it.file)) {
+                let value = self.values.read(pointer)?.ok_or_else(missing_file)?;
+                moved_bytes += value.len() as u64;
+                moved.insert(Bytes::copy_from_slice(&key), Some(value));
+            }
+        }
+        self.apply(moved)
+    }
+
+    /// Moves some live values out of sparse files, then removes the files with no live values.
+    fn collect_garbage(&self, cursor: &mut Vec<u8>) -> Result<(), EngineFault> {
+        let sparse = self.values.sparse_files();
+        if !sparse.is_empty() {
+            self.relocate(&sparse, cursor)?;
         }
         let dead = self.values.dead_files();
         if !dead.is_empty() {
@@ -224,13 +239,10 @@ impl Engine for SledEngine {
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), EngineFault> {
-        let _guard = self
-            .write_lock
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut cursor = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
         // Do the slow step first: the caller cannot redirect readers away from the keys that this
         // batch deletes until `write` returns.
-        self.collect_garbage()?;
+        self.collect_garbage(&mut cursor)?;
         self.apply(batch.into_changes().into_iter().collect())
     }
 

@@ -10,7 +10,7 @@
 //!   it.
 //! - The state is never locked while waiting for the disk, because non-blocking reads lock it too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSliceMut};
 use std::os::unix::fs::FileExt;
@@ -28,7 +28,7 @@ use crate::os::start_writeback;
 
 /// A new file is started once the active one reaches this size. Small in tests, to exercise
 /// rotation.
-const FILE_BYTES: u64 = if cfg!(test) { 32 << 10 } else { 32 << 20 };
+pub(super) const FILE_BYTES: u64 = if cfg!(test) { 32 << 10 } else { 32 << 20 };
 
 /// Live values are relocated once the garbage exceeds the live bytes by this amount.
 const SLACK_BYTES: u64 = FILE_BYTES;
@@ -274,18 +274,19 @@ impl ValueLog {
         Ok(())
     }
 
-    /// Returns the sealed file with the most garbage, if the total garbage is over the threshold.
-    pub(super) fn sparsest_file(&self) -> Option<u64> {
+    /// Returns the sealed files that have more garbage than live values, if the total garbage is
+    /// over the threshold. Files without live values are about to be removed, and do not count.
+    pub(super) fn sparse_files(&self) -> BTreeSet<u64> {
         let state = self.lock_shared();
-        let live: u64 = state.files.values().map(|info| info.live).sum();
-        let bytes: u64 = state.files.values().map(|info| info.bytes).sum();
+        let files = || state.files.iter().filter(|(_, info)| info.live > 0);
+        let live: u64 = files().map(|(_, info)| info.live).sum();
+        let bytes: u64 = files().map(|(_, info)| info.bytes).sum();
         if bytes <= 2 * live + SLACK_BYTES {
-            return None;
+            return BTreeSet::new();
         }
-        let files = state.files.iter();
-        let sealed = files.filter(|(number, _)| state.active != Some(**number));
-        let sparse = sealed.max_by_key(|(_, info)| info.bytes - info.live);
-        sparse.map(|(number, _)| *number)
+        let sealed = files().filter(|(number, _)| state.active != Some(**number));
+        let sparse = sealed.filter(|(_, info)| info.bytes > 2 * info.live);
+        sparse.map(|(number, _)| *number).collect()
     }
 
     /// Returns the total size of all files.
