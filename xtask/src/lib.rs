@@ -27,6 +27,11 @@ use clap::{Command, CommandFactory as _, FromArgMatches as _, Parser};
 /// The forwarded tasks, as `(task, binary, summary)`.
 const TOOLS: &[(&str, &str, &str)] = &[
     ("bench", "hstore-bench", "Benchmark hstore against etcd"),
+    (
+        "bench-apiserver",
+        "hstore-bench",
+        "Benchmark under kube-apiserver",
+    ),
     ("bench-backup", "hstore-bench", "Measure the cost of backup"),
     ("bench-change", "hstore-bench", "Benchmark change functions"),
     ("bench-restore", "hstore-bench", "Time recover and restore"),

@@ -9,8 +9,10 @@
 )]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a failing test may panic"))]
 
+mod apiserver;
 mod backup_cost;
 mod change;
+mod chart;
 mod cluster;
 mod command;
 mod compare;
@@ -47,6 +49,8 @@ use hstore_harness::shell;
 enum Task {
     /// Benchmark hstore against etcd and write docs/benchmarks.md.
     Bench(compare::Options),
+    /// Compare hstore with etcd under a real kube-apiserver, and update docs/benchmarks.md.
+    BenchApiserver(apiserver::Options),
     /// Compare put latency with and without continuous backup.
     BenchBackup(backup_cost::Options),
     /// Compare increments of one key with puts and with etcd's compare-and-swap loop.
@@ -64,6 +68,7 @@ enum Task {
 fn main() -> ExitCode {
     shell::exit_code(match Task::parse() {
         Task::Bench(options) => compare::run(&options),
+        Task::BenchApiserver(options) => apiserver::run(&options),
         Task::BenchBackup(options) => options.setup.run(backup_cost::measure, &options),
         Task::BenchChange(options) => options.setup.run(change::measure, &options),
         Task::BenchRestore(options) => options.setup.run(restore::measure, &options),
