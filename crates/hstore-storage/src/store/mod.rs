@@ -269,6 +269,17 @@ impl Store {
         Ok(Some((state, keys)))
     }
 
+    /// Passes the state machine to `read`, which must be brief. Blocks while an entry is being
+    /// applied.
+    pub fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
+        read(&self.lock_machine())
+    }
+
+    /// Like [`Store::with_machine`], but returns `None` instead of blocking.
+    pub fn try_with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> Option<T> {
+        self.machine.try_lock().ok().map(|machine| read(&machine))
+    }
+
     /// Returns all lease IDs in ascending order. Blocks while an entry is being applied.
     pub fn leases(&self) -> Vec<i64> {
         self.lock_machine().leases().collect()
