@@ -10,6 +10,7 @@ use crate::id::{Incarnation, LogIndex, NodeId, Revision};
 use crate::key::KeyRange;
 use crate::options::ChangeOptions;
 use crate::range::Range;
+use crate::renewals::{LeaderId, LogRenewals};
 use crate::settings::ChangeSettings;
 use crate::trust::ReplaceTrust;
 
@@ -125,6 +126,12 @@ pub enum ExtensionCommand {
     Change(ChangeCommand),
     /// Applies the result of a user function if its guard holds.
     EvaluatedCall(EvaluatedCall),
+    /// Lets a new leader acknowledge renewals before it logs them. Every lease that an earlier
+    /// leader may have renewed in that way gets a full TTL. Ignored unless the leader is later
+    /// than that of the last takeover.
+    TakeOverLeases(LeaderId),
+    /// Logs lease renewals that were already acknowledged.
+    LogRenewals(LogRenewals),
 }
 
 /// An extension command with its principal, as forwarded to the leader and logged.

@@ -24,6 +24,7 @@ pub mod outcome;
 pub mod range;
 mod range_set;
 pub mod record;
+pub mod renewals;
 pub mod settings;
 pub mod testing;
 pub mod trust;

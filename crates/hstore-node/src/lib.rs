@@ -8,7 +8,7 @@
 //! 1. `node`: the public API, one file per job.
 //! 2. `background` and `concurrency`: long-running tasks, locks and elections.
 //! 3. `shared`: the state of a node and the operations on it.
-//! 4. `propose`, `read`, `watch` and `membership`: the request paths.
+//! 4. `propose`, `read`, `lease`, `watch` and `membership`: the request paths.
 //! 5. `raft`: consensus, the log and snapshots.
 //! 6. `peer`: connections and RPCs.
 //! 7. `runtime` and `env`: tasks and I/O interfaces.
@@ -23,6 +23,7 @@ mod env;
 mod error;
 mod fuzz;
 mod identity;
+mod lease;
 mod membership;
 mod node;
 mod peer;

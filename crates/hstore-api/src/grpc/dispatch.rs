@@ -44,11 +44,13 @@ const BODY_OVERHEAD_BYTES: usize = 64 * 1024;
 /// Long-lived client streams. Each message is small and few are buffered at a time, so the total
 /// body size is not limited.
 const CLIENT_STREAMS: [&str; 4] = [
-    "/etcdserverpb.Lease/LeaseKeepAlive",
+    KEEP_ALIVE_PATH,
     WATCH_PATH,
     REFLECTION_PATH,
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 ];
+
+pub(crate) const KEEP_ALIVE_PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
 

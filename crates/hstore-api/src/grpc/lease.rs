@@ -18,7 +18,7 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::call::{CallContext, Credentials, RpcResult, leader_lost, until_error};
-use super::propose::propose;
+use super::propose::{proposal_failed, propose};
 use super::render;
 use crate::deadline::TIMEOUT_DEFAULT;
 use crate::errors::{invalid_request, node_error};
@@ -163,8 +163,11 @@ async fn keep_alive(
     call: CallContext,
     lease: i64,
 ) -> Result<LeaseKeepAliveResponse, Status> {
-    let (header, result) = propose(node, call, Command::RenewLease { lease }).await?;
-    let ttl = match result {
+    let renewed = node
+        .renew_lease(&call.principal, lease, call.deadline)
+        .await;
+    let (header, outcome) = renewed.map_err(proposal_failed)?;
+    let ttl = match outcome.result {
         Ok(Reply::Lease(LeaseReply::Renewed { ttl })) => ttl,
         Err(Refusal::LeaseNotFound) => 0,
         result => return Err(command_error(result)),

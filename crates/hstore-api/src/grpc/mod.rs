@@ -52,7 +52,7 @@ mod trust;
 mod watch;
 
 pub(crate) use budget::{BODY_TIMEOUT, BodySource, BufferedBody, StreamBuffer, timed_out};
-pub(crate) use dispatch::Dispatcher;
+pub(crate) use dispatch::{Dispatcher, KEEP_ALIVE_PATH};
 pub(crate) use fast_path::FastCall;
 pub(crate) use kv::response_too_large;
 pub use lifecycle::Lifecycle;

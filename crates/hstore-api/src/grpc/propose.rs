@@ -4,7 +4,7 @@ use hstore_core::command::{Command, Proposal};
 use hstore_core::error::ErrorCode;
 use hstore_core::machine::RESPONSE_BYTES_MAX;
 use hstore_core::outcome::{Refusal, Reply};
-use hstore_node::{Header, Node};
+use hstore_node::{Header, Node, NodeError};
 use hstore_proto::status;
 use hstore_telemetry::metrics::PROPOSALS_FAILED;
 use tonic::Status;
@@ -29,10 +29,7 @@ pub(super) async fn propose(
     let (header, outcome) = node
         .propose(proposal, call.deadline)
         .await
-        .map_err(|error| {
-            PROPOSALS_FAILED.add_one();
-            node_error(error)
-        })?;
+        .map_err(proposal_failed)?;
     if outcome.result == Ok(Reply::Untold) {
         let detail = format!(
             "the request was applied at revision {}; its result exceeds {} MiB and cannot be \
@@ -47,4 +44,10 @@ pub(super) async fn propose(
         ..header
     };
     Ok((header, outcome.result))
+}
+
+/// Counts a failed proposal and converts its error.
+pub(super) fn proposal_failed(error: NodeError) -> Status {
+    PROPOSALS_FAILED.add_one();
+    node_error(error)
 }

@@ -89,8 +89,10 @@ impl BatchSummary {
                 ExtensionCommand::Change(command) => {
                     self.is_broad |= command.change.may_take_long();
                 }
+                ExtensionCommand::TakeOverLeases(_) => self.is_broad = true,
                 ExtensionCommand::ChangeOptions(_)
                 | ExtensionCommand::EvaluatedCall(_)
+                | ExtensionCommand::LogRenewals(_)
                 | ExtensionCommand::SetFunction(_) => {}
             },
             Err(error) => self.needs_newer_version |= error.needs_newer_version(),

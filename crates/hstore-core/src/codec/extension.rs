@@ -8,6 +8,7 @@ use prost::{Message, Oneof};
 
 use super::change::{ChangeMessage, EvaluatedCallMessage};
 use super::registry::{ChangeOptionsMessage, FunctionMessage};
+use super::renewals::{LeaderIdMessage, LogRenewalsMessage};
 use super::{DecodeError, frame, wire};
 use crate::change::Function;
 use crate::command::{ExtensionCommand, ExtensionProposal, RequestId};
@@ -21,7 +22,7 @@ struct ProposalMessage {
     request: Option<wire::RequestId>,
     #[prost(message, optional, tag = "32")]
     author: Option<wire::Principal>,
-    #[prost(oneof = "CommandMessage", tags = "41, 42, 43, 44, 45, 46")]
+    #[prost(oneof = "CommandMessage", tags = "41, 42, 43, 44, 45, 46, 47, 48")]
     command: Option<CommandMessage>,
 }
 
@@ -40,6 +41,10 @@ enum CommandMessage {
     Call(ChangeMessage),
     #[prost(message, tag = "46")]
     EvaluatedCall(EvaluatedCallMessage),
+    #[prost(message, tag = "47")]
+    TakeOverLeases(LeaderIdMessage),
+    #[prost(message, tag = "48")]
+    LogRenewals(LogRenewalsMessage),
 }
 
 /// A trust document. In a command, `version` is the version that it replaces.
@@ -70,6 +75,10 @@ pub fn encode_extension(proposal: &ExtensionProposal) -> Bytes {
             _ => CommandMessage::Change(command.into()),
         },
         ExtensionCommand::EvaluatedCall(call) => CommandMessage::EvaluatedCall(call.into()),
+        ExtensionCommand::TakeOverLeases(leader) => {
+            CommandMessage::TakeOverLeases((*leader).into())
+        }
+        ExtensionCommand::LogRenewals(command) => CommandMessage::LogRenewals(command.into()),
     };
     frame::encode(&ProposalMessage {
         request: proposal.request.map(wire::RequestId::from),
@@ -97,6 +106,8 @@ pub fn decode_extension(bytes: Bytes) -> Result<ExtensionProposal, DecodeError> 
             ExtensionCommand::Change(change.try_into()?)
         }
         CommandMessage::EvaluatedCall(call) => ExtensionCommand::EvaluatedCall(call.try_into()?),
+        CommandMessage::TakeOverLeases(leader) => ExtensionCommand::TakeOverLeases(leader.into()),
+        CommandMessage::LogRenewals(command) => ExtensionCommand::LogRenewals(command.try_into()?),
     };
     let author = wire::Principal::try_into_core(message.author)?;
     let request = message.request.map(RequestId::from);

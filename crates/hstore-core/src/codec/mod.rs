@@ -26,6 +26,7 @@ pub(crate) use extension::TrustMessage;
 pub use extension::{decode_extension, encode_extension};
 pub use fast_path::is_function_call;
 pub(crate) use registry::FunctionsMessage;
+pub(crate) use renewals::LeaderIdMessage;
 pub use version::is_later_version;
 
 mod auth;
@@ -41,6 +42,7 @@ mod outcome;
 mod range;
 mod record;
 mod registry;
+mod renewals;
 mod settings;
 mod version;
 pub(crate) mod wire;

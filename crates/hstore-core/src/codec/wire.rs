@@ -580,6 +580,11 @@ pub(crate) struct State {
     /// Absent if no user function has written a key.
     #[prost(message, optional, tag = "43")]
     pub(crate) chain_write: Option<ChainWrite>,
+    /// Absent if no leader has taken over the leases.
+    #[prost(message, optional, tag = "44")]
+    pub(crate) lease_leader: Option<super::LeaderIdMessage>,
+    #[prost(uint64, tag = "45")]
+    pub(crate) renewals_logged_through: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -712,6 +717,8 @@ pub(crate) struct Lease {
     pub(crate) ttl: i64,
     #[prost(uint64, tag = "3")]
     pub(crate) expires_at: u64,
+    #[prost(bool, tag = "4")]
+    pub(crate) has_window: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -12,9 +12,12 @@ use crate::command::ExtensionCommand;
 use crate::functions::SetFunction;
 use crate::id::LogIndex;
 use crate::injected_bugs::ExtensionBug;
-use crate::outcome::{Refusal, Reply};
+use crate::outcome::{LeaseReply, Refusal, Reply};
 use crate::settings::SettingsVersion;
 use crate::trust::{ReplaceTrust, TrustDocument};
+
+/// The reply to the commands that renew any number of leases.
+const RENEWED: Reply = Reply::Lease(LeaseReply::Renewed { ttl: 0 });
 
 impl Machine {
     /// Applies bytes that `decode_proposal` rejected with `error`, if they hold an extension
@@ -55,6 +58,14 @@ impl Machine {
             ExtensionCommand::SetFunction(set) => {
                 Ok(self.apply_as_root(author, |machine| machine.set_function(set)))
             }
+            ExtensionCommand::TakeOverLeases(leader) => Ok(self.apply_as_root(author, |machine| {
+                machine.leases.take_over(leader);
+                Ok(RENEWED)
+            })),
+            ExtensionCommand::LogRenewals(command) => Ok(self.apply_as_root(author, |machine| {
+                machine.leases.log_renewals(&command);
+                Ok(RENEWED)
+            })),
         })
     }
 

@@ -5,9 +5,15 @@
 //! current time. A lease therefore expires at the same entry on all nodes, and both acknowledged
 //! keep-alives and the remaining TTL survive leader changes.
 //!
+//! A logged renewal starts a *window* of half the TTL, in which the leader may acknowledge further
+//! renewals before it logs them (ADR 0008). The lease is *open* until the leader has logged all
+//! renewals up to the end of that window.
+//!
 //! Invariants:
 //! - The clock never goes backward.
 //! - An expired lease cannot be renewed.
+//! - An open lease never expires, and a takeover by a new leader gives it a full TTL.
+//! - A takeover ends all windows, so repeated takeovers extend a lease at most once.
 //! - A lease and its keys are removed together, in one revision.
 //! - The keys' latest records are the only source of which keys are attached to a lease.
 
@@ -19,6 +25,7 @@ use crate::id::LeaseTime;
 use crate::injected_bugs::{self, Bug};
 use crate::limits::LEASE_TTL_MIN_S;
 use crate::outcome::{LeaseState, Refusal};
+use crate::renewals::{LeaderId, LogRenewals};
 
 /// Maximum number of leases. Further grants are rejected.
 pub(super) const LEASES_MAX: usize = 200_000;
@@ -29,10 +36,35 @@ pub(super) const EXPIRED_KEYS_MAX: usize = 1024;
 /// Maximum number of leases removed by one `ExpireLeases`.
 pub(super) const EXPIRED_LEASES_MAX: usize = 1024;
 
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lease {
+    pub(super) state: LeaseState,
+    /// Whether the lease was renewed since the last takeover. A grant starts no window, so a
+    /// takeover never extends a lease that is not being renewed.
+    pub(super) has_window: bool,
+}
+
+impl Lease {
+    pub(super) fn new(state: LeaseState) -> Lease {
+        let has_window = false;
+        Lease { state, has_window }
+    }
+
+    /// Returns whether the lease has a window that ends after `time`.
+    pub(super) fn is_in_window(self, time: LeaseTime) -> bool {
+        let half_ttl_ms = self.state.ttl.unsigned_abs().saturating_mul(500);
+        self.has_window && time.0 < self.state.ends.0.saturating_sub(half_ttl_ms)
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leases {
     pub(super) now: LeaseTime,
-    pub(super) by_id: BTreeMap<i64, LeaseState>,
+    /// The leader of the last takeover. Before the first one, renewals start no window.
+    pub(super) leader: LeaderId,
+    /// Every renewal before this time has been applied. At most `now`.
+    pub(super) logged_through: LeaseTime,
+    pub(super) by_id: BTreeMap<i64, Lease>,
     /// Contains exactly one entry per lease.
     by_expiry: BTreeSet<(LeaseTime, i64)>,
 }
@@ -61,27 +93,76 @@ impl Leases {
         }
         let ttl = ttl.max(LEASE_TTL_MIN_S);
         let ends = self.now.after_seconds(ttl);
-        self.insert(lease, LeaseState { ttl, ends });
+        self.insert(lease, Lease::new(LeaseState { ttl, ends }));
         Ok(ttl)
     }
 
     /// Resets a lease to its full TTL. Returns the TTL in seconds.
     pub(super) fn renew(&mut self, lease: i64) -> Result<i64, Refusal> {
-        let Some(state) = self.by_id.get(&lease).copied() else {
+        let Some(Lease { state, .. }) = self.by_id.get(&lease).copied() else {
             return Err(Refusal::LeaseNotFound);
         };
-        if state.ends <= self.now {
+        if state.ends <= self.now && !self.is_open(lease) {
             return Err(Refusal::LeaseNotFound);
         }
-        if injected_bugs::is_enabled(Bug::LeaseRenewedInName) {
-            return Ok(state.ttl);
+        if !injected_bugs::is_enabled(Bug::LeaseRenewedInName) {
+            self.reset(lease, self.now, self.leader != LeaderId::default());
         }
-        let ends = self.now.after_seconds(state.ttl);
-        self.remove(lease);
-        self.insert(lease, LeaseState { ends, ..state });
         Ok(state.ttl)
     }
 
+    /// Makes a lease end one TTL after `renewed_at`.
+    fn reset(&mut self, id: i64, renewed_at: LeaseTime, has_window: bool) {
+        let Some(lease) = self.by_id.get_mut(&id) else {
+            return;
+        };
+        self.by_expiry.remove(&(lease.state.ends, id));
+        lease.state.ends = renewed_at.after_seconds(lease.state.ttl);
+        lease.has_window = has_window;
+        self.by_expiry.insert((lease.state.ends, id));
+    }
+
+    /// Returns whether the lease may have an acknowledged renewal that has not been applied.
+    pub(super) fn is_open(&self, lease: i64) -> bool {
+        let lease = self.by_id.get(&lease);
+        lease.is_some_and(|lease| lease.is_in_window(self.logged_through))
+    }
+
+    /// Assumes that the previous leader renewed every open lease just now.
+    pub(super) fn take_over(&mut self, leader: LeaderId) {
+        if leader <= self.leader {
+            return;
+        }
+        let mut open = Vec::new();
+        for (id, lease) in &mut self.by_id {
+            if lease.is_in_window(self.logged_through) {
+                open.push(*id);
+            }
+            lease.has_window = false;
+        }
+        for lease in open {
+            self.reset(lease, self.now, false);
+        }
+        (self.leader, self.logged_through) = (leader, self.now);
+    }
+
+    pub(super) fn log_renewals(&mut self, command: &LogRenewals) {
+        if command.leader != self.leader {
+            return;
+        }
+        for (id, renewed_at) in &command.renewals {
+            let renewed_at = self.now.min(*renewed_at);
+            // The log may hold a later renewal, or a later grant of the same ID.
+            let is_latest =
+                |lease: &Lease| lease.state.ends < renewed_at.after_seconds(lease.state.ttl);
+            if self.by_id.get(id).is_some_and(is_latest) {
+                self.reset(*id, renewed_at, true);
+            }
+        }
+        self.logged_through = self.logged_through.max(self.now.min(command.through));
+    }
+
+    /// Returns the next lease to remove. An open lease holds up later ones until it is closed.
     pub(super) fn first_expired(&self) -> Option<i64> {
         let (ends, lease) = self.by_expiry.first()?;
         let early = if injected_bugs::is_enabled(Bug::LeaseEndsEarly) {
@@ -89,21 +170,21 @@ impl Leases {
         } else {
             0
         };
-        (ends.0 <= self.now.0 + early).then_some(*lease)
+        (ends.0 <= self.now.0 + early && !self.is_open(*lease)).then_some(*lease)
     }
 
     pub(super) fn next_expiry(&self) -> Option<LeaseTime> {
         self.by_expiry.first().map(|(ends, _)| *ends)
     }
 
-    pub(super) fn insert(&mut self, lease: i64, state: LeaseState) {
-        self.by_expiry.insert((state.ends, lease));
-        self.by_id.insert(lease, state);
+    pub(super) fn insert(&mut self, id: i64, lease: Lease) {
+        self.by_expiry.insert((lease.state.ends, id));
+        self.by_id.insert(id, lease);
     }
 
-    pub(super) fn remove(&mut self, lease: i64) {
-        if let Some(state) = self.by_id.remove(&lease) {
-            self.by_expiry.remove(&(state.ends, lease));
+    pub(super) fn remove(&mut self, id: i64) {
+        if let Some(lease) = self.by_id.remove(&id) {
+            self.by_expiry.remove(&(lease.state.ends, id));
         }
     }
 }

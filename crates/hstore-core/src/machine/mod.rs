@@ -27,6 +27,7 @@ use crate::id::{LeaseTime, LogIndex, NodeId, Revision};
 use crate::injected_bugs::{self, Bug};
 use crate::options::{Options, SetOption};
 use crate::outcome::{LeaseReply, LeaseState, Outcome, Refusal, Reply};
+use crate::renewals::LeaderId;
 use crate::settings::{ChangeSettings, Settings};
 use crate::trust::TrustDocument;
 use crate::version::ClusterVersion;
@@ -201,7 +202,24 @@ impl Machine {
 
     /// Returns the state of a lease, if it exists.
     pub fn lease(&self, lease: i64) -> Option<LeaseState> {
-        self.leases.by_id.get(&lease).copied()
+        self.leases.by_id.get(&lease).map(|lease| lease.state)
+    }
+
+    /// Returns the state of a lease if the leader may renew it at `time` without waiting for the log.
+    pub fn lease_in_window(&self, lease: i64, time: LeaseTime) -> Option<LeaseState> {
+        let lease = self.leases.by_id.get(&lease)?;
+        let time = time.max(self.leases.logged_through);
+        lease.is_in_window(time).then_some(lease.state)
+    }
+
+    /// Returns whether a lease may have an acknowledged renewal that this state does not include.
+    pub fn is_lease_open(&self, lease: i64) -> bool {
+        self.leases.is_open(lease)
+    }
+
+    /// Returns the leader that took over the leases last.
+    pub fn lease_leader(&self) -> LeaderId {
+        self.leases.leader
     }
 
     /// Returns all lease IDs in ascending order.

@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use super::Machine;
 use super::alarms::Alarms;
-use super::lease::LEASES_MAX;
+use super::lease::{LEASES_MAX, Lease};
 use super::node_ids::NodeIds;
 use crate::auth::{AuthCommand, AuthRefusal};
 use crate::id::{LeaseTime, NodeId, Revision};
 use crate::outcome::LeaseState;
+use crate::renewals::LeaderId;
 use crate::trust::TrustDocument;
 
 impl Machine {
@@ -36,6 +37,8 @@ impl Machine {
             ..NodeIds::default()
         };
         self.alarms = Alarms::default();
+        // Terms start again. The first takeover extends the leases that were open in the backup.
+        self.leases.leader = LeaderId::default();
         self.settings = Arc::new(self.settings.cluster_wide());
         self.trust = TrustDocument::default();
         self.notices_version += 1;
@@ -91,7 +94,7 @@ impl Machine {
             if duplicate || full || lease == 0 || state.ttl <= 0 {
                 return None;
             }
-            machine.leases.insert(lease, state);
+            machine.leases.insert(lease, Lease::new(state));
         }
         Some(machine)
     }

@@ -9,7 +9,7 @@ use super::Machine;
 use super::alarms::Alarms;
 use super::change::{ChainWrite, EntryWork};
 use super::hash::StateHash;
-use super::lease::{LEASES_MAX, Leases};
+use super::lease::{LEASES_MAX, Lease, Leases};
 use super::node_ids::{LEARNERS_MAX, NODES_MAX, NodeIds, RESERVED_MAX, Reservation};
 use super::session::{Session, Sessions};
 use super::timeline::{SAMPLES_MAX, Sample, Timeline};
@@ -19,6 +19,7 @@ use crate::codec::{DecodeError, FunctionsMessage, TrustMessage, frame, wire};
 use crate::id::{Incarnation, LeaseTime, LogIndex, NodeId, Revision};
 use crate::injected_bugs::{self, Bug};
 use crate::outcome::LeaseState;
+use crate::renewals::LeaderId;
 use crate::trust::TrustDocument;
 use crate::version::ClusterVersion;
 
@@ -30,6 +31,7 @@ pub(super) fn encode(machine: &Machine, trust: &TrustDocument) -> Bytes {
     let nodes = machine.nodes.by_incarnation.iter();
     let sessions = machine.sessions.by_client.iter();
     let leases = machine.leases.by_id.iter();
+    let lease_leader = machine.leases.leader;
     // The format version is the cluster version, so a release that would ignore newer fields
     // rejects the whole state.
     frame::encode_as(
@@ -53,10 +55,11 @@ pub(super) fn encode(machine: &Machine, trust: &TrustDocument) -> Bytes {
             lease_clock: machine.leases.now.0,
             leases: leases
                 .filter(|_| !injected_bugs::is_enabled(Bug::LeasesLostInSnapshot))
-                .map(|(lease, state)| wire::Lease {
-                    id: *lease,
-                    ttl: state.ttl,
-                    expires_at: state.ends.0,
+                .map(|(id, lease)| wire::Lease {
+                    id: *id,
+                    ttl: lease.state.ttl,
+                    expires_at: lease.state.ends.0,
+                    has_window: lease.has_window,
                 })
                 .collect(),
             alarms: machine
@@ -91,6 +94,8 @@ pub(super) fn encode(machine: &Machine, trust: &TrustDocument) -> Bytes {
             trust: TrustMessage::from_core(trust),
             functions: FunctionsMessage::from_core(&machine.functions),
             chain_write: machine.chain_write.map(chain_write_to_wire),
+            lease_leader: (lease_leader != LeaderId::default()).then(|| lease_leader.into()),
+            renewals_logged_through: machine.leases.logged_through.0,
         },
     )
 }
@@ -155,6 +160,9 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
             .map_err(DecodeError::Malformed)?;
     }
     let nodes = nodes_from_wire(NodeId(state.last_node), state.nodes)?;
+    let mut leases = leases_from_wire(state.lease_clock, state.leases)?;
+    leases.leader = state.lease_leader.map(LeaderId::from).unwrap_or_default();
+    leases.logged_through = LeaseTime(state.renewals_logged_through);
     Ok(Machine {
         revision,
         compacted,
@@ -166,7 +174,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
         }),
         timeline: timeline_from_wire(state.samples)?,
         alarms: alarms_from_wire(state.alarms)?,
-        leases: leases_from_wire(state.lease_clock, state.leases)?,
+        leases,
         nodes: with_reservations(nodes, state.reserved, state.learners)?,
         sessions,
         settings: Arc::new(wire::Settings::try_into_core(state.settings)?),
@@ -217,8 +225,9 @@ fn leases_from_wire(now: u64, leases: Vec<wire::Lease>) -> Result<Leases, Decode
             return Err(DecodeError::Malformed("invalid lease"));
         }
         let ends = LeaseTime(lease.expires_at);
-        let ttl = lease.ttl;
-        all.insert(lease.id, LeaseState { ttl, ends });
+        let (ttl, has_window) = (lease.ttl, lease.has_window);
+        let state = LeaseState { ttl, ends };
+        all.insert(lease.id, Lease { state, has_window });
     }
     Ok(all)
 }

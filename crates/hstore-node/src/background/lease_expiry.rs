@@ -14,6 +14,7 @@ use hstore_core::id::LeaseTime;
 use hstore_core::outcome::{LeaseReply, Reply};
 use tokio::time::sleep;
 
+use super::renewal_log::RenewalLog;
 use crate::raft::{LeaseClock, STAMP_INTERVAL};
 use crate::shared::Shared;
 
@@ -27,11 +28,13 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let clock = shared.consensus.lease_clock().clone();
     let mut next_expiry = clock.next_expiry();
     let mut changes = shared.consensus.changes();
+    let mut renewal_log = RenewalLog::new();
     loop {
         let expiry = *next_expiry.borrow_and_update();
         let wait = match expiry {
             Some(expiry) if shared.consensus.leads_quorum() => {
                 time_until_due(&clock, expiry, shared.store().lease_clock().0)
+                    .min(renewal_log.time_until_due(&shared))
             }
             // Another node is responsible, but leadership can change at any time.
             Some(_) => POLL_INTERVAL,
@@ -46,10 +49,21 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 continue;
             }
             () = changes.next() => continue,
+            () = shared.renewer.backlog_grew() => continue,
             () = sleep(wait) => {}
         }
         if !shared.consensus.leads_quorum() {
             continue;
+        }
+        // This comes first, because an open lease cannot expire.
+        match renewal_log.write(&shared).await {
+            Ok(true) if next_expiry.borrow().is_none_or(|due| due > clock.now()) => continue,
+            Ok(_appended) => {}
+            Err(error) => {
+                tracing::debug!("failed to log lease renewals: {error}");
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
         }
         match shared.propose_internal(Command::ExpireLeases).await {
             Ok(outcome) => {

@@ -10,6 +10,7 @@ pub(crate) mod probe;
 pub(crate) mod quota;
 pub(crate) mod reconciler;
 pub(crate) mod recovery;
+mod renewal_log;
 pub(crate) mod repair;
 pub(crate) mod replacement;
 pub(crate) mod storage;

@@ -11,6 +11,7 @@ mod archive;
 mod backup;
 mod change;
 mod concurrency;
+mod lease;
 mod maintenance;
 mod membership;
 mod peer_server;

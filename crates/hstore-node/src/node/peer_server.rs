@@ -112,6 +112,8 @@ async fn handle_rpc(
             };
             Ok(encode(&IndexWire { index: index.0 }))
         }
+        kind::RENEW_LEASES => shared.renewer.serve_renew(from, &body).await,
+        kind::LEASE_AGE => shared.renewer.serve_age(&body),
         kind::LEADER_DOWN => {
             let response = shared.fast_failover.handle_poll(&body).await;
             response.ok_or_else(Rejection::malformed)

@@ -1,7 +1,6 @@
-//! Reads of keys, history, leases and permissions, and watches.
+//! Reads of keys, history and permissions, and watches.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_core::auth::{Auth, Principal};
@@ -16,7 +15,7 @@ use tokio::time::Instant;
 use super::Node;
 use crate::error::NodeError;
 use crate::read::response_budget::ResponsePermit;
-use crate::status::{Consistency, Header, Lease};
+use crate::status::{Consistency, Header};
 use crate::watch::WatchStream;
 
 impl Node {
@@ -94,49 +93,6 @@ impl Node {
         Ok((self.shared.header(revision), records))
     }
 
-    /// Returns a lease, optionally with its keys, or `None` if it does not exist or has expired.
-    pub async fn lease(
-        &self,
-        principal: &Principal,
-        lease: i64,
-        with_keys: bool,
-        deadline: Instant,
-    ) -> Result<(Header, Option<Lease>), NodeError> {
-        let principal = principal.clone();
-        let read = move |store: &Store| {
-            let found = store.lease_for(&principal, lease, with_keys);
-            (store.revision(), found)
-        };
-        let (revision, found) = self.read_leases(deadline, read).await?;
-        let now = self.shared.consensus.lease_clock().now();
-        let found = found?.map(|(state, keys)| Lease {
-            ttl: state.ttl,
-            remaining: Duration::from_millis(state.ends.0.saturating_sub(now.0)),
-            keys,
-        });
-        let unexpired = found.filter(|lease| !lease.remaining.is_zero());
-        Ok((self.shared.header(revision), unexpired))
-    }
-
-    /// Returns all lease IDs in ascending order.
-    pub async fn leases(
-        &self,
-        principal: &Principal,
-        deadline: Instant,
-    ) -> Result<(Header, Vec<i64>), NodeError> {
-        let principal = principal.clone();
-        let read = move |store: &Store| (store.revision(), store.leases_for(&principal));
-        let (revision, leases) = self.read_leases(deadline, read).await?;
-        Ok((self.shared.header(revision), leases?))
-    }
-
-    /// Returns the number of leases in this node's applied state.
-    pub async fn lease_count(&self, deadline: Instant) -> Result<u64, NodeError> {
-        self.shared
-            .read_short(deadline, |store| Ok(store.lease_count()))
-            .await
-    }
-
     /// Returns the users, roles and permissions that this node has applied.
     pub fn auth(&self) -> Arc<Auth> {
         self.shared.store().auth()
@@ -151,21 +107,6 @@ impl Node {
     /// Waits until this node has applied every entry committed before the call.
     pub fn caught_up(&self, deadline: Instant) -> impl Future<Output = Result<(), NodeError>> {
         self.shared.caught_up(deadline)
-    }
-
-    /// Runs a linearizable read of the lease table on the read pool.
-    async fn read_leases<T: Send + 'static>(
-        &self,
-        deadline: Instant,
-        read: impl FnOnce(&Store) -> T + Send + 'static,
-    ) -> Result<T, NodeError> {
-        let shared = &self.shared;
-        shared
-            .read_barrier(Consistency::Linearizable, deadline)
-            .await?;
-        let found = shared.read_short(deadline, |store| Ok(read(store))).await?;
-        shared.check_alive()?;
-        Ok(found)
     }
 }
 

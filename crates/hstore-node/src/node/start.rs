@@ -22,6 +22,7 @@ use crate::config::NodeConfig;
 use crate::env::{Env, Executor, ReadPool};
 use crate::error::{NodeError, StartError, StopReason};
 use crate::identity::{Identity, IdentityError, Stage};
+use crate::lease::{self, Renewer};
 use crate::membership::leader::Members;
 use crate::peer::{Directory, Monitor, RpcClient};
 use crate::propose::{Proposer, QueueLimits};
@@ -101,6 +102,8 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
     );
     let (reads, rounds, releases) =
         linearizable::pipeline(config.reads_max, consensus.clone(), rpc.clone());
+    let renewer = Arc::new(Renewer::new(consensus.clone(), rpc.clone(), reads.clone()));
+    let (renewals, renewal_rounds) = lease::pipeline(config.reads_max, renewer.clone());
     let watches = WatchLimits::new(config.watches_max, config.watch_bytes_max);
     let hub = Arc::new(Hub::new(consensus.store().clone(), watches));
     let (state_tx, leader_state) = watch::channel(LeaderState::default());
@@ -143,6 +146,8 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
         consensus,
         queue,
         reads,
+        renewals,
+        renewer,
         hub,
         remote_traces,
         leader_state,
@@ -210,6 +215,7 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
     tasks.spawn_critical("compaction", storage::compact(state(), compactor));
     tasks.spawn_critical("quota", quota::run(state()));
     tasks.spawn_critical("log maintenance", storage::maintain_log(state()));
+    tasks.spawn_critical("renewal rounds", renewal_rounds.run());
     Ok(shared)
 }
 

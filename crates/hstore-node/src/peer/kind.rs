@@ -34,3 +34,7 @@ pub(crate) const ARCHIVE: u32 = 20;
 pub(crate) const DIGEST: u32 = 21;
 /// Requests the peer's consent to go out of service for a repair.
 pub(crate) const CONSENT: u32 = 22;
+/// Renews a batch of leases without waiting for the log. Leader only.
+pub(crate) const RENEW_LEASES: u32 = 23;
+/// Requests the time since a lease's latest renewal, which may be unlogged. Leader only.
+pub(crate) const LEASE_AGE: u32 = 24;

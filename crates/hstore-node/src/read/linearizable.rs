@@ -297,7 +297,7 @@ impl IndexSource {
 }
 
 /// Waits until `leader` is no longer the known leader.
-async fn leader_changed(consensus: &Consensus, leader: NodeId) {
+pub(crate) async fn leader_changed(consensus: &Consensus, leader: NodeId) {
     let mut changes = consensus.changes();
     while consensus.leader() == Some(leader) {
         changes.next().await;

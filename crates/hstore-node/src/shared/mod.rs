@@ -29,6 +29,7 @@ use crate::config::NodeConfig;
 use crate::env::{Env, Executor, ReadPool};
 use crate::error::{NodeError, StopReason};
 use crate::identity::{Identity, IdentityError};
+use crate::lease::{RenewalQueue, Renewer};
 use crate::membership::leader::Members;
 use crate::peer::{Directory, Monitor, RpcClient};
 use crate::propose::Queue;
@@ -61,6 +62,8 @@ pub(crate) struct Shared {
     pub(crate) fast_failover: FastFailover,
     pub(crate) queue: Queue,
     pub(crate) reads: ReadQueue,
+    pub(crate) renewals: RenewalQueue,
+    pub(crate) renewer: Arc<Renewer>,
     pub(crate) hub: Arc<Hub>,
     pub(crate) remote_traces: RemoteTraces,
     pub(crate) leader_state: watch::Receiver<LeaderState>,

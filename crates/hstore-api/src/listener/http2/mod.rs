@@ -1,8 +1,9 @@
 //! Drives one HTTP/2 client connection.
 //!
 //! Fast-path calls run in the connection's task. They need no other wakeups, and the responses to
-//! requests that arrived together are written together. Every other request gets its own task, so
-//! it cannot block the connection.
+//! requests that arrived together are written together. So do lease keep-alive streams, whose
+//! messages take as little work. Every other request gets its own task, so it cannot block the
+//! connection.
 //!
 //! Invariants:
 //! - All received requests are started before any response is written, and output is written only
@@ -36,6 +37,7 @@ use self::keepalive::Keepalive;
 use super::send_budget::SendBudget;
 use super::service::Service;
 use crate::connection_limit::ConnectionSlot;
+use crate::grpc::KEEP_ALIVE_PATH;
 use crate::options;
 use crate::request_body::{Http2Body, RequestBody};
 
@@ -82,6 +84,7 @@ where
     let mut connection = Connection::new(LIMITS);
     let mut keepalive = Keepalive::new(client.keepalive);
     let mut calls = FuturePool::new();
+    let mut keep_alives = FuturePool::new();
     let mut in_flight = None;
     let mut shutdown = pin!(shutdown.cancelled_owned());
     let evicted = client.slot.eviction();
@@ -112,6 +115,7 @@ where
                 }
                 if timer.is_ping_pending() {
                     calls.shrink();
+                    keep_alives.shrink();
                 }
                 if timer.poll_expired(&mut connection, context).is_ready() {
                     tracing::debug!("keepalive ping timed out");
@@ -126,6 +130,9 @@ where
                 crate::testing::TOOK_FAST_PATH.set(Some(call.is_some()));
                 match call {
                     Some(call) => calls.push(fast_path::serve(call, &client.budget, incoming)),
+                    None if incoming.head().uri.path() == KEEP_ALIVE_PATH => {
+                        keep_alives.push(Box::pin(serve_call(&client, incoming)));
+                    }
                     None => drop(tasks.spawn(serve_call(&client, incoming))),
                 }
             }
@@ -133,6 +140,9 @@ where
                 in_flight.get_or_insert_with(|| client.slot.begin_request());
             }
             calls.poll(context);
+            if !keep_alives.is_empty() {
+                keep_alives.poll(context);
+            }
             if calls.is_empty() {
                 in_flight = None;
             }
@@ -164,7 +174,7 @@ where
     Ok(())
 }
 
-/// Returns the future that handles a request outside the fast path, to be spawned as a task.
+/// Returns the future that handles a request outside the fast path.
 fn serve_call(
     client: &ClientContext,
     incoming: IncomingRequest,

@@ -1,0 +1,92 @@
+//! Takes over the leases on a new leader, and logs the renewals that the leader has acknowledged.
+//! `lease_expiry` drives it.
+
+use std::time::Duration;
+
+use hstore_core::auth::Principal;
+use hstore_core::codec::encode_extension;
+use hstore_core::command::{ExtensionCommand, ExtensionProposal};
+use hstore_core::renewals::LeaderId;
+use hstore_core::version::ClusterVersion;
+use tokio::time::{Instant, timeout};
+
+use crate::error::NodeError;
+use crate::lease::Backlog;
+use crate::raft::STAMP_INTERVAL;
+use crate::shared::Shared;
+
+/// The cluster version that introduced unlogged renewals.
+const VERSION: ClusterVersion = ClusterVersion(2);
+
+/// How long a renewal stays unlogged. A lease's window ends at least a second before the lease, so
+/// a command this recent has closed every lease that is due.
+const LOG_INTERVAL: Duration = Duration::from_millis(500);
+
+const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The progress of this node's takeover and `LogRenewals` commands.
+pub(super) struct RenewalLog {
+    taken_over: Option<LeaderId>,
+    /// When the latest applied command was built.
+    logged_at: Instant,
+}
+
+impl RenewalLog {
+    pub(super) fn new() -> RenewalLog {
+        RenewalLog {
+            taken_over: None,
+            logged_at: Instant::now(),
+        }
+    }
+
+    /// Returns the time until the leader needs [`RenewalLog::write`]. Even without renewals, regular
+    /// commands close abandoned leases, so that a takeover does not extend them.
+    pub(super) fn time_until_due(&self, shared: &Shared) -> Duration {
+        if shared.store().cluster_version() < VERSION {
+            return Duration::MAX;
+        }
+        if self.taken_over.is_none() || self.taken_over != shared.renewer.leadership() {
+            return Duration::ZERO;
+        }
+        let interval = match shared.renewer.backlog() {
+            Backlog::Empty => STAMP_INTERVAL,
+            Backlog::Partial => LOG_INTERVAL,
+            Backlog::Full => Duration::ZERO,
+        };
+        interval.saturating_sub(self.logged_at.elapsed())
+    }
+
+    /// Takes over the leases, or logs the renewals unless that was just done. Returns whether it
+    /// appended an entry.
+    pub(super) async fn write(&mut self, shared: &Shared) -> Result<bool, NodeError> {
+        if shared.store().cluster_version() < VERSION {
+            return Ok(false);
+        }
+        let (consensus, renewer) = (&shared.consensus, &shared.renewer);
+        let _elapsed = timeout(LOG_INTERVAL, consensus.own_term_applied()).await;
+        let leader = renewer.leadership().ok_or(NodeError::NoQuorum)?;
+        let started_at = Instant::now();
+        if self.taken_over != Some(leader) {
+            renewer.begin_term(leader);
+            append(shared, ExtensionCommand::TakeOverLeases(leader)).await?;
+            self.taken_over = Some(leader);
+        } else if renewer.backlog() == Backlog::Full || self.logged_at.elapsed() >= LOG_INTERVAL {
+            append(shared, ExtensionCommand::LogRenewals(renewer.command())).await?;
+            renewer.on_logged();
+        } else {
+            return Ok(false);
+        }
+        self.logged_at = started_at;
+        Ok(true)
+    }
+}
+
+/// Appends a command and waits until it is applied. It bypasses the proposal queue, which could
+/// forward it to a later leader, whose clock does not match the times in it.
+async fn append(shared: &Shared, command: ExtensionCommand) -> Result<(), NodeError> {
+    let bytes = encode_extension(&ExtensionProposal::new(Principal::Node, command));
+    match timeout(APPEND_TIMEOUT, shared.consensus.propose(vec![&bytes])).await {
+        Ok(Ok(_outcomes)) => Ok(()),
+        Ok(Err(_)) | Err(_) => Err(NodeError::OutcomeUnknown),
+    }
+}

@@ -1,0 +1,124 @@
+//! Batches the renewals of local clients. Renewals that arrive during a round join the next one,
+//! which waits for the current round unless network latency is high.
+//!
+//! Invariant: a renewal gets one attempt. Dropping its sender makes the caller use the log, which
+//! handles retries and produces every refusal.
+
+use std::sync::Arc;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use hstore_core::auth::Principal;
+use hstore_core::id::Revision;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
+
+use super::leader::Renewer;
+use super::wire::{AuthVersion, RenewRequest};
+use crate::peer::InflightLimit;
+
+/// The maximum number of renewals in a round. The rest join the next round.
+const ROUND_RENEWALS_MAX: usize = 4096;
+
+struct Renewal {
+    principal: Principal,
+    lease: i64,
+    /// Receives the current revision and the lease's TTL.
+    tx: oneshot::Sender<(Revision, i64)>,
+}
+
+/// Submits renewals to [`RenewalRounds`].
+pub(crate) struct RenewalQueue {
+    tx: mpsc::Sender<Renewal>,
+}
+
+/// The task that batches renewals.
+pub(crate) struct RenewalRounds {
+    renewer: Arc<Renewer>,
+    rx: mpsc::Receiver<Renewal>,
+}
+
+/// Creates the queue and the task that serves it. Renewals beyond `queued_max` are declined.
+pub(crate) fn pipeline(queued_max: usize, renewer: Arc<Renewer>) -> (RenewalQueue, RenewalRounds) {
+    let (tx, rx) = mpsc::channel(queued_max);
+    (RenewalQueue { tx }, RenewalRounds { renewer, rx })
+}
+
+impl RenewalQueue {
+    /// Renews a lease without waiting for the log, and returns the current revision and the TTL.
+    /// Returns `None` if the renewal was declined or timed out.
+    pub(crate) async fn renew(
+        &self,
+        principal: Principal,
+        lease: i64,
+        deadline: Instant,
+    ) -> Option<(Revision, i64)> {
+        let (tx, rx) = oneshot::channel();
+        let renewal = Renewal {
+            principal,
+            lease,
+            tx,
+        };
+        self.tx.try_send(renewal).ok()?;
+        timeout_at(deadline, rx).await.ok()?.ok()
+    }
+}
+
+impl RenewalRounds {
+    /// Runs until the node stops.
+    pub(crate) async fn run(mut self) {
+        let mut limit = InflightLimit::new(1, 1);
+        let mut in_flight = FuturesUnordered::new();
+        let mut batch = Vec::new();
+        loop {
+            let can_start = limit.can_send(in_flight.len());
+            tokio::select! {
+                // Results first: they allow the next round.
+                biased;
+                Some(started_at) = in_flight.next(), if !in_flight.is_empty() => {
+                    if let Some(started_at) = started_at {
+                        limit.record_response(started_at);
+                    }
+                }
+                count = self.rx.recv_many(&mut batch, ROUND_RENEWALS_MAX), if can_start => {
+                    if count == 0 {
+                        // The node holds the sender, so the channel closes only at shutdown.
+                        std::future::pending::<()>().await;
+                    }
+                    in_flight.push(round(&self.renewer, std::mem::take(&mut batch)));
+                }
+            }
+        }
+    }
+}
+
+/// Runs one round. Returns its start time if the leader responded.
+async fn round(renewer: &Renewer, mut batch: Vec<Renewal>) -> Option<Instant> {
+    let (consensus, started_at) = (&renewer.consensus, Instant::now());
+    let now = consensus.lease_clock().now();
+    // The local state predicts which leases the leader would decline, and saves them a round trip.
+    // Below cluster version 2, that is all of them.
+    let auth = consensus.store().try_with_machine(|machine| {
+        batch.retain(|renewal| {
+            machine.auth().check_user(&renewal.principal).is_ok()
+                && machine.lease_in_window(renewal.lease, now).is_some()
+        });
+        AuthVersion::of(machine.auth())
+    })?;
+    if batch.is_empty() {
+        return None;
+    }
+    let leases = batch.iter().map(|renewal| renewal.lease).collect();
+    let request = RenewRequest {
+        term: 0,
+        auth,
+        leases,
+    };
+    let response = renewer.renew(request).await?;
+    for (renewal, ttl) in batch.into_iter().zip(response.ttls) {
+        if ttl > 0 {
+            let _gone = renewal.tx.send((Revision(response.revision), ttl));
+        }
+    }
+    Some(started_at)
+}
