@@ -167,6 +167,7 @@ fn grow_and_shrink(seed: u64, writes: usize, prefix_lens: &[usize]) {
             harness.check(prefix_lens);
             harness.compact(writes as i64 / 4, is_rebuild);
         }
+        harness.check(prefix_lens);
         // Delete a contiguous third of the keys, and most of the others.
         let keys: Vec<_> = harness.model.keys().cloned().collect();
         for (index, key) in keys.iter().enumerate() {
@@ -236,4 +237,14 @@ fn sweep_merges_sparse_leaves() {
     assert!(harness.leaves() > 100);
     harness.compact(0, false);
     assert!(harness.leaves() <= 200 / 16, "{} leaves", harness.leaves());
+}
+
+#[test]
+fn built_index_counts_at_old_revisions() {
+    let mut harness = even_numbers(1000);
+    harness.compact(1000, true);
+    for at in 0..=1000 {
+        let (count, _) = count(&harness.index, &KeyRange::all(), Revision(at), usize::MAX);
+        assert_eq!(count, at as u64);
+    }
 }
