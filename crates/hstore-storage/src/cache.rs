@@ -1,7 +1,8 @@
-//! A size-bounded cache of flushed values and recently read blocks. It does not depend on the index
-//! or the engine.
+//! A size-bounded cache of flushed values, recently read blocks, and the locations of both in the
+//! engine's files. It does not depend on the index.
 //!
-//! Records are immutable, so entries never become stale. Compaction only leaves unused entries.
+//! Records are immutable, so values and blocks never become stale. Compaction only leaves unused
+//! entries.
 //!
 //! Invariants:
 //! - The total size, including per-entry overhead, never exceeds the capacity.
@@ -16,17 +17,19 @@ use bytes::Bytes;
 use quick_cache::sync::{Cache as QuickCache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 
+use hstore_core::id::Revision;
 use hstore_core::record::Position;
 
 use crate::blocks::CachedBlock;
 use crate::disk::memory::rng::mix;
+use crate::engine::{EngineNumber, Extent};
 
 /// Values are sharded to reduce lock contention. Shards split the capacity equally, and a value
-/// larger than a shard is not cached (14 MiB at the default capacity of 64 MiB).
+/// larger than a shard is not cached (12 MiB at the default capacity of 64 MiB).
 const SHARDS: usize = 4;
 
-/// Blocks get `1 / BLOCKS_DIVISOR` of the capacity.
-const BLOCKS_DIVISOR: u64 = 8;
+/// Blocks and extents each get `1 / SHARE_DIVISOR` of the capacity, and values get the rest.
+const SHARE_DIVISOR: u64 = 8;
 
 /// Per-entry overhead: the key, the value handle, list links and unused hash table slots.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
@@ -36,22 +39,62 @@ const ENTRY_BYTES_EXPECTED: u64 = 512;
 
 const BLOCK_BYTES_EXPECTED: u64 = 16 * 1024;
 
+/// The size of an extent's entry, including overhead.
+const EXTENT_BYTES: u64 = 64;
+
 type Map<K, V> =
     QuickCache<K, V, ByteWeighter, BuildHasherDefault<IntHasher>, DefaultLifecycle<K, V>>;
+
+/// Identifies a value by its position, or a block by the position of its last record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct ExtentKey {
+    // A nested `Position` would add 8 bytes of padding.
+    revision: Revision,
+    sub: u32,
+    is_block: bool,
+}
+
+impl ExtentKey {
+    pub(crate) fn value(Position { revision, sub }: Position) -> ExtentKey {
+        ExtentKey {
+            revision,
+            sub,
+            is_block: false,
+        }
+    }
+
+    pub(crate) fn block(last: Position) -> ExtentKey {
+        ExtentKey {
+            is_block: true,
+            ..ExtentKey::value(last)
+        }
+    }
+}
+
+/// The location and checksum of a value or a block.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CachedExtent {
+    pub(crate) engine: EngineNumber,
+    pub(crate) extent: Extent,
+    pub(crate) checksum: u32,
+}
 
 pub(crate) struct Cache {
     values: Map<Position, Bytes>,
     blocks: Map<u64, Arc<CachedBlock>>,
+    extents: Map<ExtentKey, CachedExtent>,
     hits: AtomicU64,
     misses: AtomicU64,
 }
 
 impl Cache {
     pub(crate) fn new(bytes_max: u64) -> Cache {
-        let blocks = bytes_max / BLOCKS_DIVISOR;
+        let share = bytes_max / SHARE_DIVISOR;
         Cache {
-            values: new_map(bytes_max - blocks, ENTRY_BYTES_EXPECTED, SHARDS),
-            blocks: new_map(blocks, BLOCK_BYTES_EXPECTED, 1),
+            values: new_map(bytes_max - 2 * share, ENTRY_BYTES_EXPECTED, SHARDS),
+            blocks: new_map(share, BLOCK_BYTES_EXPECTED, 1),
+            // The estimate also bounds the evicted keys that the cache remembers, at no weight.
+            extents: new_map(share, 8 * EXTENT_BYTES, SHARDS),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
         }
@@ -59,10 +102,11 @@ impl Cache {
 
     /// Changes the capacity, evicting entries if it shrinks.
     pub(crate) fn set_capacity(&self, bytes_max: u64) {
-        let blocks = bytes_max / BLOCKS_DIVISOR;
+        let share = bytes_max / SHARE_DIVISOR;
         self.values
-            .set_capacity(round_down(bytes_max - blocks, SHARDS));
-        self.blocks.set_capacity(blocks);
+            .set_capacity(round_down(bytes_max - 2 * share, SHARDS));
+        self.blocks.set_capacity(share);
+        self.extents.set_capacity(round_down(share, SHARDS));
     }
 
     /// Returns the value at `position`. Counts hits but not misses, because a caller that only
@@ -75,8 +119,15 @@ impl Cache {
         value
     }
 
-    pub(crate) fn record_miss(&self) {
-        self.misses.fetch_add(1, Ordering::Relaxed);
+    /// Counts a miss and returns the new total.
+    pub(crate) fn record_miss(&self) -> u64 {
+        self.misses.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Returns whether a value of `bytes` fits without an eviction. Shards fill unevenly, so the
+    /// last eighth of the capacity does not count.
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+        self.values.weight() + ENTRY_OVERHEAD_BYTES + bytes as u64 <= self.values.capacity() / 8 * 7
     }
 
     /// Caches a value, which must not be a slice of a larger allocation.
@@ -84,9 +135,10 @@ impl Cache {
         self.values.insert(position, value);
     }
 
-    /// Evicts a value that is unlikely to be read again.
+    /// Evicts a value that is unlikely to be read again, and its extent.
     pub(crate) fn remove_value(&self, position: Position) {
         let _removed = self.values.remove(&position);
+        let _removed = self.extents.remove(&ExtentKey::value(position));
     }
 
     pub(crate) fn block(&self, number: u64) -> Option<Arc<CachedBlock>> {
@@ -97,7 +149,16 @@ impl Cache {
         self.blocks.insert(number, block);
     }
 
+    pub(crate) fn extent(&self, key: ExtentKey) -> Option<CachedExtent> {
+        self.extents.get(&key)
+    }
+
+    pub(crate) fn insert_extent(&self, key: ExtentKey, extent: CachedExtent) {
+        self.extents.insert(key, extent);
+    }
+
     pub(crate) fn clear(&self) {
+        self.extents.clear();
         self.values.clear();
         self.blocks.clear();
     }
@@ -112,7 +173,7 @@ impl Cache {
 
     /// Returns the total size of all entries, including overhead.
     pub(crate) fn bytes(&self) -> u64 {
-        self.values.weight() + self.blocks.weight()
+        self.values.weight() + self.blocks.weight() + self.extents.weight()
     }
 }
 
@@ -159,6 +220,12 @@ impl Weighter<u64, Arc<CachedBlock>> for ByteWeighter {
     }
 }
 
+impl Weighter<ExtentKey, CachedExtent> for ByteWeighter {
+    fn weight(&self, _: &ExtentKey, _: &CachedExtent) -> u64 {
+        EXTENT_BYTES
+    }
+}
+
 /// An unseeded hasher for integer keys. Keys are derived from the log, so clients cannot choose
 /// them to collide.
 #[derive(Clone, Copy, Debug, Default)]
@@ -190,8 +257,6 @@ impl Hasher for IntHasher {
 
 #[cfg(test)]
 mod tests {
-    use hstore_core::id::Revision;
-
     use super::*;
 
     fn position(revision: u64) -> Position {

@@ -20,6 +20,51 @@ pub(crate) struct Entry {
     pub(super) value: Range<usize>,
 }
 
+/// The fields of a block header. They are not verified.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Header {
+    pub(crate) is_compressed: bool,
+    pub(crate) records: u32,
+    pub(crate) body_bytes: usize,
+    pub(crate) checksum: u32,
+}
+
+impl Header {
+    /// Returns `None` if the header is truncated or its compression is unknown.
+    pub(crate) fn parse(block: &[u8]) -> Option<Header> {
+        let header = block.first_chunk::<HEADER_BYTES>()?;
+        let u32_at = |offset: usize| Some(u32::from_le_bytes(*header[offset..].first_chunk()?));
+        Some(Header {
+            is_compressed: match header[1] {
+                PLAIN => false,
+                LZ4 => true,
+                _ => return None,
+            },
+            records: u32_at(2)?,
+            body_bytes: u32_at(6)? as usize,
+            checksum: u32_at(10)?,
+        })
+    }
+
+    /// Returns the position and the byte range in `block` of each value, skipping tombstones. The
+    /// block must be valid and uncompressed.
+    pub(crate) fn value_ranges(
+        self,
+        block: &[u8],
+    ) -> impl Iterator<Item = (Position, Range<usize>)> {
+        debug_assert!(!self.is_compressed);
+        let mut cursor = Cursor {
+            len: block.len(),
+            rest: &block[HEADER_BYTES..],
+            last: None,
+        };
+        (0..self.records)
+            .map_while(move |_| cursor.next().ok())
+            .filter(|entry| !entry.meta.is_tombstone())
+            .map(|entry| (entry.meta.position(), entry.value))
+    }
+}
+
 /// A verified, decompressed block body. Clones share the buffer.
 #[derive(Clone, Debug)]
 pub(crate) struct Body {
@@ -31,34 +76,25 @@ impl Body {
     /// Verifies a block and extracts its body.
     pub(crate) fn open(bytes: &Bytes) -> Result<Body, BlockError> {
         verify(bytes)?;
-        let (header, stored) = bytes.split_at(HEADER_BYTES);
-        let u32_at = |offset: usize| {
-            let u32_at = header[offset..offset + 4]
-                .try_into()
-                .expect("the slice has four bytes");
-            u32::from_le_bytes(u32_at)
-        };
-        let body_bytes = u32_at(6) as usize;
-        if body_bytes > BODY_BYTES_MAX {
+        let header = Header::parse(bytes).ok_or(BlockError::Compression)?;
+        if header.body_bytes > BODY_BYTES_MAX {
             return Err(BlockError::Length);
         }
-        let body = match header[1] {
-            PLAIN => bytes.slice(HEADER_BYTES..),
-            LZ4 => {
-                let mut body = vec![0; body_bytes];
-                match lz4_flex::block::decompress_into(stored, &mut body) {
-                    Ok(written) if written == body_bytes => Bytes::from(body),
-                    _ => return Err(BlockError::Compression),
-                }
+        let body = if header.is_compressed {
+            let mut body = vec![0; header.body_bytes];
+            match lz4_flex::block::decompress_into(&bytes[HEADER_BYTES..], &mut body) {
+                Ok(written) if written == header.body_bytes => Bytes::from(body),
+                _ => return Err(BlockError::Compression),
             }
-            _ => return Err(BlockError::Compression),
+        } else {
+            bytes.slice(HEADER_BYTES..)
         };
-        if body.len() != body_bytes {
+        if body.len() != header.body_bytes {
             return Err(BlockError::Length);
         }
         Ok(Body {
             bytes: body,
-            records: u32_at(2),
+            records: header.records,
         })
     }
 

@@ -19,7 +19,7 @@ use prost::encoding::encode_varint;
 use hstore_core::id::Revision;
 use hstore_core::record::{Position, Record};
 
-pub(crate) use self::body::{Body, CachedBlock, Entry};
+pub(crate) use self::body::{Body, CachedBlock, Entry, Header};
 
 /// The current format version.
 const VERSION: u8 = 1;

@@ -165,6 +165,10 @@ impl View for ApplyView<'_> {
         self.store.scan_metas(keys, at, visit);
     }
 
+    fn count(&self, keys: &KeyRange, at: Revision) -> u64 {
+        self.store.count_keys(keys, at)
+    }
+
     fn attached(&self, lease: i64) -> Vec<Bytes> {
         self.store.attached_keys(lease)
     }

@@ -8,12 +8,12 @@
 //!   block is never mistaken for its replacement.
 //! - `dirty` contains exactly the blocks that have a dead record.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hstore_core::record::Position;
 
+use super::block_list::BlockList;
 use super::metadata::BlockCounts;
 use crate::blocks::PackedBlock;
 
@@ -39,10 +39,10 @@ impl BlockInfo {
     }
 }
 
-/// The engine's blocks, keyed by last position.
+/// The engine's blocks.
 #[derive(Debug, Default)]
 pub(crate) struct BlockDirectory {
-    blocks: BTreeMap<Position, BlockInfo>,
+    blocks: BlockList,
     records: u64,
     live: u64,
     bytes: u64,
@@ -69,12 +69,11 @@ impl BlockDirectory {
         if info.live < info.records {
             self.dirty.insert(info.last);
         }
-        let before = self.blocks.insert(info.last, info);
-        debug_assert!(before.is_none(), "duplicate block position");
+        self.blocks.insert(info);
     }
 
     pub(crate) fn remove(&mut self, last: Position) {
-        if let Some(info) = self.blocks.remove(&last) {
+        if let Some(info) = self.blocks.remove(last) {
             self.records -= u64::from(info.records);
             self.live -= u64::from(info.live);
             self.bytes -= u64::from(info.bytes);
@@ -85,23 +84,23 @@ impl BlockDirectory {
 
     /// Returns the block whose range contains `position`.
     pub(crate) fn locate(&self, position: Position) -> Option<BlockInfo> {
-        let (_, info) = self.blocks.range(position..).next()?;
+        let info = self.blocks.find(position)?;
         (info.first <= position).then_some(*info)
     }
 
     /// Returns the first block that ends after `position`.
     pub(crate) fn next_after(&self, position: Position) -> Option<BlockInfo> {
-        let after = (Bound::Excluded(position), Bound::Unbounded);
-        self.blocks.range(after).next().map(|(_, info)| *info)
+        let mut blocks = self.blocks.iter_from(position);
+        blocks.find(|info| info.last > position).copied()
     }
 
     pub(crate) fn last(&self) -> Option<BlockInfo> {
-        self.blocks.last_key_value().map(|(_, info)| *info)
+        self.blocks.last().copied()
     }
 
     /// Accounts for a record's removal from the index. Ignores records that are not in a block.
     pub(crate) fn mark_dead(&mut self, position: Position) {
-        let Some((_, info)) = self.blocks.range_mut(position..).next() else {
+        let Some(info) = self.blocks.find_mut(position) else {
             return;
         };
         if info.first > position {
@@ -118,7 +117,7 @@ impl BlockDirectory {
     /// Returns up to `max` of the oldest dirty blocks, stopping at the first with a live record.
     pub(crate) fn oldest_dead(&self, max: usize) -> Vec<BlockInfo> {
         let dirty = self.dirty.iter().take(max);
-        let infos = dirty.filter_map(|last| self.blocks.get(last)).copied();
+        let infos = dirty.filter_map(|last| self.blocks.find(*last)).copied();
         infos.take_while(|info| info.live == 0).collect()
     }
 
@@ -127,11 +126,8 @@ impl BlockDirectory {
         let Some(first) = self.dirty.first() else {
             return Vec::new();
         };
-        let blocks = self.blocks.range(first..).take(max);
-        blocks
-            .take_while(|(last, _)| self.dirty.contains(last))
-            .map(|(_, info)| *info)
-            .collect()
+        let blocks = self.blocks.iter_from(*first).take(max).copied();
+        blocks.take_while(|info| info.live < info.records).collect()
     }
 
     pub(crate) fn dead_records(&self) -> u64 {
@@ -155,7 +151,7 @@ impl BlockDirectory {
     }
 
     pub(crate) fn blocks(&self) -> u64 {
-        self.blocks.len() as u64
+        self.blocks.len()
     }
 
     /// Returns the number of records in blocks, including dead ones.

@@ -1,11 +1,15 @@
 //! Fetches values and blocks from memory or, without holding a lock, from the engine.
 //!
+//! A value comes from the first source that has it: the write buffer, the value cache, its own
+//! extent, the block cache, its block's extent, and finally an engine lookup.
+//!
 //! A block may be replaced between the directory lookup and the engine read. The reader then
 //! retries under the `publishing` lock, which guarantees that directory and engine agree.
 //!
 //! Invariants:
 //! - A lookup returns the value at the requested position or nothing.
 //! - Cached values do not share their allocation.
+//! - A scan evicts no cached value.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,10 +21,33 @@ use hstore_core::record::Position;
 use super::block_directory::BlockInfo;
 use super::{ActiveEngine, Shared, Store, StoreFault};
 use crate::blocks::{self, Block, BlockError, Body, CachedBlock};
+use crate::engine::IoMode;
 
 /// Maximum attempts to read a block while engines are being switched. After that the store is
 /// reported as damaged.
 const ATTEMPTS_MAX: u32 = 8;
+
+/// A value with its own extent is cheap to read again, so it is cached only on every nth miss.
+/// Frequently read values still enter the cache, and the others rarely cause an eviction.
+const ADMISSION_PERIOD: u64 = 16;
+
+/// The access pattern of a read, which determines whether its values are cached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    /// A few values, which may be read again soon.
+    Point,
+    /// Many values. They only fill unused cache capacity.
+    Scan,
+}
+
+/// The result of reading a value that is not in memory.
+pub(super) enum Fetched {
+    Value(Bytes),
+    /// Compaction removed the record.
+    Removed,
+    /// A non-blocking read needs the disk.
+    WouldBlock,
+}
 
 /// An undecoded block read from the engine, with its directory entry.
 pub(super) struct RawBlock {
@@ -40,23 +67,76 @@ impl Store {
 
     /// Returns the value at `position`, or `None` if compaction removed the record.
     pub(super) fn value(&self, position: Position) -> Result<Option<Bytes>, StoreFault> {
+        self.value_for(position, Access::Point)
+    }
+
+    /// Like `value`, with a given access pattern.
+    pub(super) fn value_for(
+        &self,
+        position: Position,
+        access: Access,
+    ) -> Result<Option<Bytes>, StoreFault> {
         if let Some(value) = self.value_in_memory(position) {
             return Ok(Some(value));
         }
-        self.cache.record_miss();
-        let info = self.read().directory.locate(position);
-        let cached = info.and_then(|info| self.cache.block(info.number));
-        let value = match cached {
-            Some(block) => copy_value(position, block.value(position))?,
-            None => self.value_on_disk(position)?,
+        Ok(match self.fetch(position, IoMode::Blocking, access)? {
+            Fetched::Value(value) => Some(value),
+            Fetched::Removed | Fetched::WouldBlock => None,
+        })
+    }
+
+    /// Reads a value for which `value_in_memory` returned `None`.
+    pub(super) fn fetch(
+        &self,
+        position: Position,
+        mode: IoMode,
+        access: Access,
+    ) -> Result<Fetched, StoreFault> {
+        if let Some(value) = self.read_value_extent(position, mode) {
+            let misses = self.cache.record_miss();
+            if access == Access::Point && misses.is_multiple_of(ADMISSION_PERIOD) {
+                self.cache.insert_value(position, value.clone());
+            }
+            return Ok(Fetched::Value(value));
+        }
+        let value = match self.value_in_known_block(position, mode)? {
+            Some(value) => Some(value),
+            None if mode == IoMode::NonBlocking => return Ok(Fetched::WouldBlock),
+            None => self.value_in_engine(position)?,
         };
-        if let Some(value) = &value {
+        self.cache.record_miss();
+        let Some(value) = value else {
+            return Ok(Fetched::Removed);
+        };
+        if access == Access::Point || self.cache.has_room(value.len()) {
             self.cache.insert_value(position, value.clone());
+        }
+        Ok(Fetched::Value(value))
+    }
+
+    /// Returns the value at `position` if its block is cached or readable through its extent.
+    fn value_in_known_block(
+        &self,
+        position: Position,
+        mode: IoMode,
+    ) -> Result<Option<Bytes>, StoreFault> {
+        let Some(info) = self.read().directory.locate(position) else {
+            return Ok(None);
+        };
+        if let Some(block) = self.cache.block(info.number) {
+            return copy_value(position, block.value(position));
+        }
+        let Some(body) = self.read_block_extent(info.last, mode) else {
+            return Ok(None);
+        };
+        let value = copy_value(position, body.value(position))?;
+        if value.is_some() {
+            self.cache_block(&info, body);
         }
         Ok(value)
     }
 
-    fn value_on_disk(&self, position: Position) -> Result<Option<Bytes>, StoreFault> {
+    fn value_in_engine(&self, position: Position) -> Result<Option<Bytes>, StoreFault> {
         let Some(raw) = self.read_block(|shared| shared.directory.locate(position))? else {
             return Ok(None);
         };
@@ -66,12 +146,18 @@ impl Store {
             // The record was compacted, unless the engine returned the wrong block. Rule that out.
             decode(&raw)?;
         }
-        // For a single-record block, caching the value is enough.
-        if raw.info.records > 1 {
-            let block = Arc::new(CachedBlock::new(body));
-            self.cache.insert_block(raw.info.number, block);
+        if !self.cache_extents(&self.active_engine()?, raw.info.last, &raw.bytes) {
+            self.cache_block(&raw.info, body);
         }
         Ok(value)
+    }
+
+    fn cache_block(&self, info: &BlockInfo, body: Body) {
+        // For a single-record block, caching the value is enough.
+        if info.records > 1 {
+            let block = Arc::new(CachedBlock::new(body));
+            self.cache.insert_block(info.number, block);
+        }
     }
 
     /// Reads the block selected by `choose` from the engine, or returns `None` if it selects none.

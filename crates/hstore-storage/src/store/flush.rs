@@ -66,6 +66,9 @@ impl Store {
                 active.engine.write(batch)?;
                 self.publish(&step)
             };
+            for packed in &step.blocks {
+                self.cache_extents(&active, packed.last, &packed.bytes);
+            }
             self.cache_newest(flushed);
             if !more {
                 let mut shared = self.write();

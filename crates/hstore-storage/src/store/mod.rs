@@ -24,8 +24,10 @@
 
 mod apply;
 mod block_directory;
+mod block_list;
 mod compaction;
 mod error;
+mod extents;
 mod fetch;
 mod flush;
 mod hash;

@@ -14,6 +14,7 @@ use hstore_core::key::KeyRange;
 use hstore_core::outcome::Refusal;
 use hstore_core::record::{Meta, Record};
 
+use super::fetch::Access;
 use super::{Store, StoreFault, read};
 
 /// Maximum retries of a page read that races with snapshot installation.
@@ -113,7 +114,7 @@ impl Store {
             let value = if request.keys_only {
                 Bytes::new()
             } else {
-                match self.value(meta.position())? {
+                match self.value_for(meta.position(), Access::Scan)? {
                     Some(value) => value,
                     None => return Ok(None),
                 }

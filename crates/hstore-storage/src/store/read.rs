@@ -6,7 +6,8 @@
 //!   requested the latest revision. It never returns a partial result.
 //! - Permissions are checked as of the same applied entry that the read sees.
 //! - Every fetched record, except the most recent one, is charged to the response budget.
-//! - A memory-only read does bounded work, however large its range is.
+//! - A memory-only read does bounded work, however large its range is. It may read from the page
+//!   cache, but never waits for the disk.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -20,17 +21,24 @@ use hstore_core::key::KeyRange;
 use hstore_core::machine::{self, RECORD_BYTES, View};
 use hstore_core::outcome::Refusal;
 use hstore_core::range::Range;
-use hstore_core::record::{Meta, Record};
+use hstore_core::record::{Meta, Position, Record};
 
+use super::fetch::{Access, Fetched};
 use super::walk::CompactionGuard;
 use super::{ReadOutcome, Shared, Store, StoreFault};
-use crate::engine::EngineNumber;
+use crate::engine::{EngineNumber, IoMode};
 
 /// Number of restarts caused by compaction after which a read pauses compaction.
 const RESTARTS_MAX: u32 = 3;
 
 /// Maximum keys visited by a memory-only read, which blocks other tasks: about 100 microseconds.
 const KEYS_IN_MEMORY_MAX: usize = 1024;
+
+/// Maximum values that a memory-only read fetches from blocks or the page cache.
+const MISSES_IN_MEMORY_MAX: usize = 16;
+
+/// A read with more cache misses than this is a scan, and takes long.
+const SCAN_MISSES: usize = 128;
 
 /// Limits the memory that a read may use for its response.
 pub trait ResponseBudget {
@@ -75,17 +83,10 @@ pub enum HistoryRefusal {
     NoRoom,
 }
 
-/// Whether a read may access the disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ReadMode {
-    Disk,
-    Memory,
-}
-
 enum ReadFault {
     /// A memory-only read needs a value from disk.
     NeedsDisk,
-    /// A memory-only read exceeded `KEYS_IN_MEMORY_MAX`.
+    /// A memory-only read exceeded `KEYS_IN_MEMORY_MAX` or `SCAN_MISSES`.
     TooManyKeys,
     /// Compaction removed the record during the read.
     Removed,
@@ -96,10 +97,53 @@ enum ReadFault {
 /// A read-only view of the store for a single request.
 struct ReadView<'s> {
     store: &'s Store,
-    mode: ReadMode,
+    mode: IoMode,
     budget: &'s dyn ResponseBudget,
-    /// Whether a scan hit the key limit before the end of its range.
+    /// Whether a scan or a count hit the key limit before the end of its range.
     truncated: Cell<bool>,
+    /// The number of values fetched so far.
+    misses: Cell<usize>,
+}
+
+impl<'s> ReadView<'s> {
+    fn new(store: &'s Store, mode: IoMode, budget: &'s dyn ResponseBudget) -> ReadView<'s> {
+        ReadView {
+            store,
+            mode,
+            budget,
+            truncated: Cell::new(false),
+            misses: Cell::new(0),
+        }
+    }
+
+    /// Fails if the entire read will be retried in blocking mode, so that no value is loaded.
+    fn check_complete(&self) -> Result<(), ReadFault> {
+        if self.truncated.get() {
+            return Err(ReadFault::TooManyKeys);
+        }
+        Ok(())
+    }
+
+    /// Accounts for `count` values that are about to be fetched, and returns the access pattern.
+    fn add_misses(&self, count: usize) -> Result<Access, ReadFault> {
+        let misses = self.misses.get() + count;
+        self.misses.set(misses);
+        match self.mode {
+            IoMode::Blocking if misses > SCAN_MISSES => Ok(Access::Scan),
+            IoMode::NonBlocking if misses > SCAN_MISSES => Err(ReadFault::TooManyKeys),
+            IoMode::NonBlocking if misses > MISSES_IN_MEMORY_MAX => Err(ReadFault::NeedsDisk),
+            _ => Ok(Access::Point),
+        }
+    }
+
+    fn fetch(&self, position: Position, access: Access) -> Result<Bytes, ReadFault> {
+        match self.store.fetch(position, self.mode, access) {
+            Ok(Fetched::Value(value)) => Ok(value),
+            Ok(Fetched::Removed) => Err(ReadFault::Removed),
+            Ok(Fetched::WouldBlock) => Err(ReadFault::NeedsDisk),
+            Err(fault) => Err(ReadFault::Store(fault)),
+        }
+    }
 }
 
 impl View for ReadView<'_> {
@@ -116,11 +160,20 @@ impl View for ReadView<'_> {
         visit: &mut dyn FnMut(&Bytes, &Meta) -> ControlFlow<()>,
     ) {
         let keys_max = match self.mode {
-            ReadMode::Memory => KEYS_IN_MEMORY_MAX,
-            ReadMode::Disk => usize::MAX,
+            IoMode::NonBlocking => KEYS_IN_MEMORY_MAX,
+            IoMode::Blocking => usize::MAX,
         };
         let is_complete = self.store.scan_limited(keys, at, keys_max, visit);
         self.truncated.set(!is_complete);
+    }
+
+    fn count(&self, keys: &KeyRange, at: Revision) -> u64 {
+        let count = match self.mode {
+            IoMode::Blocking => Some(self.store.count_keys(keys, at)),
+            IoMode::NonBlocking => self.store.try_count_keys(keys, at),
+        };
+        self.truncated.set(count.is_none());
+        count.unwrap_or(0)
     }
 
     fn attached(&self, lease: i64) -> Vec<Bytes> {
@@ -128,20 +181,36 @@ impl View for ReadView<'_> {
     }
 
     fn value(&self, _key: &[u8], meta: &Meta) -> Result<Bytes, ReadFault> {
-        let position = meta.position();
-        let value = match self.mode {
-            // The entire read will be retried in disk mode, so skip fetching values.
-            ReadMode::Memory if self.truncated.get() => Err(ReadFault::TooManyKeys),
-            ReadMode::Memory => self
-                .store
-                .value_in_memory(position)
-                .ok_or(ReadFault::NeedsDisk),
-            ReadMode::Disk => match self.store.value(position) {
-                Ok(value) => value.ok_or(ReadFault::Removed),
-                Err(fault) => Err(ReadFault::Store(fault)),
-            },
-        }?;
-        Ok(value)
+        self.check_complete()?;
+        match self.store.value_in_memory(meta.position()) {
+            Some(value) => Ok(value),
+            None => self.fetch(meta.position(), self.add_misses(1)?),
+        }
+    }
+
+    fn load_values(&self, records: &mut [Record]) -> Result<(), ReadFault> {
+        self.check_complete()?;
+        let mut missing = Vec::new();
+        for record in records {
+            match self.store.value_in_memory(record.meta.position()) {
+                Some(value) => {
+                    self.hold(value.len())?;
+                    record.value = value;
+                }
+                None if self.mode == IoMode::NonBlocking && missing.len() == SCAN_MISSES => {
+                    return Err(ReadFault::TooManyKeys);
+                }
+                None => missing.push(record),
+            }
+        }
+        let access = self.add_misses(missing.len())?;
+        // In position order, each block is decoded once and each file is read front to back.
+        missing.sort_unstable_by_key(|record| record.meta.position());
+        for record in missing {
+            record.value = self.fetch(record.meta.position(), access)?;
+            self.hold(record.value.len())?;
+        }
+        Ok(())
     }
 
     fn hold(&self, bytes: usize) -> Result<(), ReadFault> {
@@ -172,7 +241,7 @@ impl Store {
         range: &Range,
         budget: &dyn ResponseBudget,
     ) -> Result<Option<ReadOutcome>, StoreFault> {
-        match self.read_range(principal, range, ReadMode::Disk, budget) {
+        match self.read_range(principal, range, IoMode::Blocking, budget) {
             Ok(outcome) => Ok(Some(outcome)),
             Err(ReadFault::OverBudget) => Ok(None),
             Err(ReadFault::Store(fault)) => Err(fault),
@@ -198,7 +267,7 @@ impl Store {
         range: &Range,
         budget: &dyn ResponseBudget,
     ) -> Result<Attempt, StoreFault> {
-        let fault = match self.read_range(principal, range, ReadMode::Memory, budget) {
+        let fault = match self.read_range(principal, range, IoMode::NonBlocking, budget) {
             Ok(outcome) => return Ok(Attempt::Read(outcome)),
             Err(fault) => fault,
         };
@@ -216,16 +285,11 @@ impl Store {
         &self,
         principal: &Principal,
         range: &Range,
-        mode: ReadMode,
+        mode: IoMode,
         budget: &dyn ResponseBudget,
     ) -> Result<ReadOutcome, ReadFault> {
         self.check_healthy().map_err(ReadFault::Store)?;
-        let view = ReadView {
-            store: self,
-            mode,
-            budget,
-            truncated: Cell::new(false),
-        };
+        let view = ReadView::new(self, mode, budget);
         let mut restarts = 0;
         loop {
             budget.clear();
@@ -238,9 +302,7 @@ impl Store {
                 return Ok(ReadOutcome { revision, result });
             }
             let read = machine::read(&view, revision, initial.compacted, range);
-            if view.truncated.get() {
-                return Err(ReadFault::TooManyKeys);
-            }
+            view.check_complete()?;
             if let Ok(Err(refusal)) = read {
                 let result = Err(refusal);
                 return Ok(ReadOutcome { revision, result });
@@ -333,12 +395,7 @@ impl Store {
         metas: Vec<Meta>,
         budget: &dyn ResponseBudget,
     ) -> Result<Vec<Record>, ReadFault> {
-        let view = ReadView {
-            store: self,
-            mode: ReadMode::Disk,
-            budget,
-            truncated: Cell::new(false),
-        };
+        let view = ReadView::new(self, IoMode::Blocking, budget);
         let load = |meta: Meta| {
             let value = if meta.is_tombstone() {
                 Bytes::new()

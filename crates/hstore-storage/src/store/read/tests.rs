@@ -50,24 +50,30 @@ fn memory_read_defers_large_ranges() {
         keys_only: true,
         ..all.clone()
     };
-    for range in [&all, &counted, &count, &keys] {
+    for range in [&all, &keys] {
         assert_eq!(try_read(range), Attempt::TakesLong, "{range:?}");
         assert_eq!(budget.0.get(), 0, "a deferred read releases its budget");
         assert!(store.range(range).unwrap().result.is_ok());
     }
     let page = Range {
         uncounted: true,
-        ..counted
+        ..counted.clone()
     };
     let few = Range::new(KeyRange::Span {
         start: key(0),
         end: key(KEYS / 2),
     });
-    for (range, expected_len) in [(&page, 10), (&few, KEYS as usize / 2)] {
+    for (range, expected) in [
+        (&page, (10, 11)),
+        (&counted, (10, KEYS)),
+        (&count, (0, KEYS)),
+        (&few, (KEYS / 2, KEYS / 2)),
+    ] {
         let Attempt::Read(read) = try_read(range) else {
             panic!("{range:?} should be served from memory");
         };
-        assert_eq!(read.result.unwrap().records.len(), expected_len);
+        let result = read.result.unwrap();
+        assert_eq!((result.records.len() as u32, result.count as u32), expected);
     }
     // Deleted keys also count toward the limit.
     let delete = Delete {

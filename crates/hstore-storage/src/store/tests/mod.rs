@@ -6,6 +6,7 @@
 mod backup;
 mod compaction;
 mod concurrency;
+mod extents;
 mod hash;
 mod history;
 mod model;

@@ -1,0 +1,115 @@
+//! Tests for reads through cached extents, and for cache admission.
+
+use hstore_core::auth::Principal;
+
+use super::super::{Attempt, Store, StoreOptions, Unbounded};
+use super::world::*;
+use crate::disk::memory::rng::mix;
+
+const VALUE_BYTES: usize = 4096;
+
+fn incompressible(key: u8) -> Vec<u8> {
+    let numbers = (0..VALUE_BYTES as u64).map(|n| mix(n << 8 | u64::from(key)));
+    numbers.map(|number| number as u8).collect()
+}
+
+/// Returns a value that is half incompressible, so its compressed block is still large.
+fn compressible(key: u8) -> Vec<u8> {
+    let noise = incompressible(key);
+    let chunks = noise[..VALUE_BYTES / 2].chunks(64);
+    chunks.flat_map(|chunk| chunk.repeat(2)).collect()
+}
+
+fn options(cache_bytes: u64) -> StoreOptions {
+    StoreOptions {
+        cache_bytes,
+        ..StoreOptions::default()
+    }
+}
+
+/// Has room for several extents, but for no value or block.
+const SMALL_CACHE_BYTES: u64 = 5 * 1024;
+
+fn try_get(store: &Store, key: u8) -> Option<Vec<u8>> {
+    let outcome = store.try_range(&get(&[key])).unwrap()?;
+    Some(outcome.result.unwrap().records[0].value.to_vec())
+}
+
+#[test]
+fn uncached_value_is_read_without_blocking_or_deferred() {
+    for value in [incompressible, compressible] {
+        let mut world = World::with(|it| *it = options(SMALL_CACHE_BYTES));
+        world.run((0..6).map(|key| put(&[key], &value(key))));
+        world.store().flush().unwrap();
+        // The engine fails every third non-blocking read.
+        for key in 0..6 {
+            let expected = (key % 3 != 2).then(|| value(key));
+            assert_eq!(try_get(world.store(), key), expected, "key {key}");
+        }
+        assert_eq!(world.store().stats().cache_hits, 0);
+        // After a restart, one blocking read locates the whole block.
+        world.reopen();
+        assert_eq!(try_get(world.store(), 1), None);
+        read(world.store(), &get(&[0]));
+        assert_eq!(try_get(world.store(), 1), Some(value(1)));
+        assert!(world.store().rewrite_engine(&|| true).unwrap());
+        assert_eq!(try_get(world.store(), 1), None, "extents are per engine");
+        world.check();
+    }
+}
+
+#[test]
+fn scan_takes_long_and_evicts_no_values() {
+    let mut world = World::with(|it| *it = options(32 * VALUE_BYTES as u64));
+    world.run((0..=255).map(|key| put(&[key], &compressible(key))));
+    world.reopen();
+    let store = world.store();
+    read(store, &get(&[7]));
+    let attempt = store.try_range_within(&Principal::Node, &all_at(0), &Unbounded);
+    assert_eq!(attempt.unwrap(), Attempt::TakesLong);
+    let cached = || {
+        let records = read(store, &all_at(0)).records;
+        let positions = records.iter().map(|record| record.meta.position());
+        let cached = positions.filter(|position| store.value_in_memory(*position).is_some());
+        cached.collect::<Vec<_>>()
+    };
+    let first = cached();
+    assert!(first.len() > 1, "a scan fills unused capacity");
+    assert!(first.len() < 21, "{} values are cached", first.len());
+    assert_eq!(cached(), first);
+}
+
+#[cfg(feature = "os")]
+#[test]
+fn damaged_extent_is_never_returned() {
+    use std::os::unix::fs::FileExt as _;
+    use std::sync::Arc;
+
+    use hstore_core::error::ErrorCode;
+
+    use crate::engine::directory::DirectorySource;
+
+    for value in [incompressible, compressible] {
+        let dir = tempfile::tempdir().unwrap();
+        let engines = DirectorySource::open(dir.path(), String::new).unwrap();
+        let setup = setup(
+            options(SMALL_CACHE_BYTES),
+            Arc::new(engines),
+            World::new().disk,
+        );
+        let (store, _outcome) = Store::open(setup).unwrap();
+        apply(&store, 0, (0..3).map(|key| put(&[key], &value(key))));
+        store.flush().unwrap();
+        assert_eq!(read(&store, &get(&[0])).records[0].value, value(0));
+
+        let path = dir.path().join("engine-1/values/1.values");
+        let file = std::fs::File::options().write(true).open(path).unwrap();
+        file.write_all_at(b"damage", 1000).unwrap();
+        assert_eq!(try_get(&store, 0), None);
+        let fault = store.range(&get(&[0])).unwrap_err();
+        assert_eq!(fault.code(), ErrorCode::DataCorrupt);
+        // Only a value with its own extent can be verified apart from its damaged block.
+        let is_readable = store.range(&get(&[1])).is_ok();
+        assert_eq!(is_readable, value(0) == incompressible(0));
+    }
+}
