@@ -13,7 +13,6 @@ mod builder;
 mod changes;
 mod history;
 mod inline;
-mod key;
 mod leaf;
 mod lease_keys;
 mod packed;
@@ -32,7 +31,6 @@ use hstore_core::record::{Meta, Position};
 
 pub(crate) use builder::IndexBuilder;
 use history::History;
-pub(crate) use key::Key;
 use lease_keys::LeaseKeys;
 pub(crate) use sweep::Sweep;
 use tree::Tree;
@@ -134,30 +132,6 @@ impl Index {
     ) -> Vec<Meta> {
         let history = self.find(key);
         history.map_or_else(Vec::new, |history| history.since(after, at, limit))
-    }
-
-    /// Inserts a batch of records while the store is loading. Each key's records must be in
-    /// position order, within and across batches. Compacted records are removed immediately and
-    /// reported to `on_drop`.
-    pub(crate) fn load(
-        &mut self,
-        batch: &mut Vec<(Key, Meta)>,
-        compacted: Revision,
-        on_drop: &mut dyn FnMut(Position),
-    ) {
-        // Inserting in key order improves CPU cache locality.
-        batch.sort_by(|(key, _), (other, _)| key.cmp(other));
-        for (key, meta) in batch.drain(..) {
-            let key = key.as_slice();
-            let (_, previous) = self.push(key, |_live| meta);
-            let may_be_dead = previous.is_some() || meta.is_tombstone();
-            if may_be_dead && meta.mod_revision <= compacted {
-                self.tree.update(key, |leaf| {
-                    let index = leaf.keys().search(key).index;
-                    self.records -= leaf.prune(index, compacted, usize::MAX, on_drop) as u64;
-                });
-            }
-        }
     }
 }
 

@@ -11,17 +11,14 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use hstore_core::id::Revision;
 use hstore_core::injected_bugs::{self, Bug};
-use hstore_core::record::{Meta, Position};
+use hstore_core::record::Position;
 
 use super::block_directory::BlockDirectory;
 use super::metadata::{AppliedState, BlockCounts, COUNTS_KEY, MetadataError, STATE_KEY};
+use super::record_sorter::RecordSorter;
 use super::{RebuildReason, StoreFault, end_of};
 use crate::blocks::{self, Block, PackedBlock};
-use crate::index::{Index, Key};
-
-/// Records sorted and inserted into the index at a time. Compared with single inserts, this is a
-/// third faster for a million keys and a quarter faster for 100,000. Larger batches gain nothing.
-const BATCH_RECORDS: usize = 16 * 1024;
+use crate::index::{Index, IndexBuilder};
 
 /// The in-memory structures that locate records.
 #[derive(Debug, Default)]
@@ -33,19 +30,14 @@ pub(super) struct Catalog {
 /// Builds a [`Catalog`] block by block.
 #[derive(Debug, Default)]
 pub(super) struct CatalogBuilder {
-    pub(super) catalog: Catalog,
+    directory: BlockDirectory,
     last: Option<Position>,
-    /// Records that are not in the index yet.
-    pending: Vec<(Key, Meta)>,
+    records: RecordSorter,
 }
 
 impl CatalogBuilder {
     /// Verifies and adds the next block, and returns it with its position range.
-    pub(super) fn add(
-        &mut self,
-        bytes: &Bytes,
-        compacted: Revision,
-    ) -> Result<PackedBlock, StoreFault> {
+    pub(super) fn add(&mut self, bytes: &Bytes) -> Result<PackedBlock, StoreFault> {
         let block = Block::decode(bytes).map_err(|error| {
             StoreFault::damaged(format!("block after {:?}: {error}", self.last))
         })?;
@@ -62,29 +54,31 @@ impl CatalogBuilder {
             bytes: bytes.clone(),
         };
         self.last = Some(packed.last);
-        self.catalog.directory.insert(&packed, packed.records);
+        self.directory.insert(&packed, packed.records);
         for entry in block.entries() {
             if injected_bugs::is_enabled(Bug::TombstoneLost) && entry.meta.is_tombstone() {
                 continue;
             }
-            self.pending.push((Key::new(block.key(entry)), entry.meta));
-        }
-        if self.pending.len() >= BATCH_RECORDS {
-            self.index_pending(compacted);
+            self.records.add(block.key(entry), entry.meta);
         }
         Ok(packed)
     }
 
-    fn index_pending(&mut self, compacted: Revision) {
-        let Catalog { index, directory } = &mut self.catalog;
-        index.load(&mut self.pending, compacted, &mut |position| {
-            directory.mark_dead(position);
-        });
+    /// Returns the counts of the blocks added so far.
+    pub(super) fn counts(&self) -> BlockCounts {
+        self.directory.counts()
     }
 
-    pub(super) fn finish(mut self, compacted: Revision) -> Catalog {
-        self.index_pending(compacted);
-        self.catalog
+    /// Builds the index, without the records that are dead at `compacted`.
+    pub(super) fn finish(self, compacted: Revision) -> Catalog {
+        let (mut index, mut directory) = (IndexBuilder::new(compacted), self.directory);
+        self.records.finish(|key, meta| {
+            index.push(key, meta, &mut |position| directory.mark_dead(position));
+        });
+        Catalog {
+            index: index.finish(),
+            directory,
+        }
     }
 }
 
@@ -136,10 +130,8 @@ impl EngineLoader {
         }
         let last = blocks::parse_engine_key(key).ok_or(RebuildReason::Damaged)?;
         // Metadata sorts before all blocks, so a missing state means that no flush completed.
-        let (revision, compacted) = self.state.as_ref().map_or_else(
-            || (Revision(i64::MIN), Revision(0)),
-            |state| (state.machine.revision(), state.machine.compacted()),
-        );
+        let state = self.state.as_ref();
+        let revision = state.map_or(Revision(i64::MIN), |state| state.machine.revision());
         self.seen.blocks += 1;
         if last > end_of(revision) {
             let block = Block::decode(&value).map_err(|_| RebuildReason::Damaged)?;
@@ -149,7 +141,7 @@ impl EngineLoader {
         }
         let packed = self
             .builder
-            .add(&value, compacted)
+            .add(&value)
             .map_err(|_| RebuildReason::Damaged)?;
         self.seen.records += u64::from(packed.records);
         if packed.last == last {

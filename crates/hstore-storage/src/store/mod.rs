@@ -41,6 +41,7 @@ mod open;
 mod page;
 mod read;
 mod record_reader;
+mod record_sorter;
 mod rewrite;
 mod scan;
 mod scrub;

@@ -20,7 +20,7 @@ use hstore_core::membership::Membership;
 
 use super::initial_snapshot::decode_snapshot_state;
 use super::load::{Catalog, CatalogBuilder};
-use super::metadata::{AppliedState, COUNTS_KEY, STATE_KEY};
+use super::metadata::{AppliedState, BlockCounts, COUNTS_KEY, STATE_KEY};
 use super::snapshot_parts::{self, Part, PartReader, invalid_snapshot};
 use super::walk::{CapturedState, CompactionGuard, EncodeMachine, WalkChunk};
 use super::{Shared, Store, StoreError, StoreFault, StoreSetup, end_of, open};
@@ -183,28 +183,28 @@ pub(super) fn load_parts(
     progress: &dyn Fn(u64),
 ) -> Result<(Catalog, AppliedState), StoreError> {
     let mut batch = WriteBatch::default();
-    let write = |mut batch: WriteBatch, catalog: &Catalog| {
-        batch.put(COUNTS_KEY.into(), catalog.directory.counts().encode());
+    let write = |mut batch: WriteBatch, counts: BlockCounts| {
+        batch.put(COUNTS_KEY.into(), counts.encode());
         engine.write(batch)
     };
-    let (catalog, state, encoded) = read_snapshot(reader, |packed, catalog| {
+    let (catalog, state, encoded) = read_snapshot(reader, |packed, counts| {
         batch.put(blocks::engine_key(packed.last), packed.bytes);
         if batch.bytes() >= BATCH_BYTES {
             progress(batch.bytes() as u64);
-            write(std::mem::take(&mut batch), catalog)?;
+            write(std::mem::take(&mut batch), counts)?;
         }
         Ok(())
     })?;
     batch.put(STATE_KEY.into(), encoded);
-    write(batch, &catalog)?;
+    write(batch, catalog.directory.counts())?;
     Ok((catalog, state))
 }
 
-/// Verifies and indexes a snapshot. `on_block` receives each block with the catalog so far. Returns
+/// Verifies and indexes a snapshot. `on_block` receives each block with the counts so far. Returns
 /// the complete catalog, the state and the state's encoding.
 pub(super) fn read_snapshot(
     reader: SnapshotReader,
-    mut on_block: impl FnMut(PackedBlock, &Catalog) -> Result<(), StoreFault>,
+    mut on_block: impl FnMut(PackedBlock, BlockCounts) -> Result<(), StoreFault>,
 ) -> Result<(Catalog, AppliedState, Bytes), StoreError> {
     let header = reader.header().clone();
     let mut builder = CatalogBuilder::default();
@@ -217,11 +217,11 @@ pub(super) fn read_snapshot(
             }
             Part::State(_) => return Err(invalid_snapshot("duplicate state").into()),
             Part::Block(bytes) => {
-                let packed = builder.add(&bytes, header.compacted)?;
+                let packed = builder.add(&bytes)?;
                 if packed.last > end_of(header.revision) {
                     return Err(invalid_snapshot("records beyond its revision").into());
                 }
-                on_block(packed, &builder.catalog)?;
+                on_block(packed, builder.counts())?;
             }
         }
     }
