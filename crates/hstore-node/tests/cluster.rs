@@ -234,6 +234,7 @@ async fn trust_document_reaches_followers_by_log_and_by_snapshot() {
     assert_eq!(trust.borrow().version, 1);
     until(|| trust.borrow().version == 10).await;
     assert!(restarted.status().snapshot > stopped_at);
+    assert!(restarted.snapshot_progress() > TRUST_BYTES_MAX as u64);
 }
 
 #[tokio::test(start_paused = true)]

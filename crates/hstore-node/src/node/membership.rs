@@ -37,6 +37,12 @@ impl Node {
             .allocate(principal, incarnation, peer_address, deadline)
     }
 
+    /// Returns a number that grows while this node receives and installs its first snapshot. Its
+    /// lag behind the leader does not fall during that time, which can be minutes.
+    pub fn snapshot_progress(&self) -> u64 {
+        self.shared.consensus.snapshot_progress()
+    }
+
     /// Adds an allocated node as a learner and promotes it once it has caught up. The progress
     /// channel closes after `Voter`, `Waits` or an error. Call again to resume an interrupted join.
     pub fn add_member(

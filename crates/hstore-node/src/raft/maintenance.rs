@@ -1,4 +1,4 @@
-//! The access to the replica's files that self-repair needs.
+//! The access to the replica's files that self-repair and joining need.
 
 use std::io;
 
@@ -15,6 +15,10 @@ impl Consensus {
 
     pub(crate) fn snapshot_files(&self) -> &SnapshotFiles {
         &self.snapshots
+    }
+
+    pub(crate) fn snapshot_progress(&self) -> u64 {
+        self.inbox.progress()
     }
 
     /// Runs `job` between two writes to the WAL. An error stops the node.

@@ -134,22 +134,23 @@ pub(super) async fn allocate(
 }
 
 /// Adds the node to the cluster and waits until it is a voter, or a caught-up learner that needs
-/// manual promotion.
+/// manual promotion. `snapshot_progress` grows while the node receives or installs a snapshot.
 pub(super) async fn become_member(
     member: Member,
     hosts: &mut JoinHosts,
     progress: Progress,
+    snapshot_progress: impl Fn() -> u64,
 ) -> Result<(), CommandError> {
     let mut reporter = JoinReporter::new(progress);
-    let mut deadline = Instant::now() + STALL_TIMEOUT;
+    let mut timer = StallTimer::new(snapshot_progress);
     loop {
         let result = match hosts.connect().await {
-            Ok(client) => try_join(&client, member.clone(), &mut reporter, &mut deadline).await,
+            Ok(client) => try_join(&client, member.clone(), &mut reporter, &mut timer).await,
             Err(error) => Err(error),
         };
         match result {
             Ok(()) => return Ok(()),
-            Err(error) if is_transient(&error) && Instant::now() < deadline => {
+            Err(error) if is_transient(&error) && !timer.is_stalled() => {
                 if error.code == ErrorCode::MembershipBusy {
                     reporter.once("waiting for voters that are not responding");
                 } else {
@@ -174,7 +175,7 @@ async fn try_join(
     client: &AdminClient,
     member: Member,
     reporter: &mut JoinReporter,
-    deadline: &mut Instant,
+    timer: &mut StallTimer<impl Fn() -> u64>,
 ) -> Result<(), CommandError> {
     let mut steps = client.add_member(member, false).await?;
     let mut min_lag = u64::MAX;
@@ -182,6 +183,8 @@ async fn try_join(
         let step = match timeout(STALL_TIMEOUT, steps.message()).await {
             Ok(Ok(Some(progress))) => progress.step,
             Ok(Err(status)) => return Err(client.status_error(&status).into()),
+            // Progress is reported only when the lag changes.
+            Err(_elapsed) if !timer.is_stalled() => continue,
             Ok(Ok(None)) | Err(_) => {
                 return Err(command_error!(
                     Timeout,
@@ -193,13 +196,13 @@ async fn try_join(
         match step {
             Some(Step::Learner(_)) => {
                 reporter.once("learner: receiving the log");
-                *deadline = Instant::now() + STALL_TIMEOUT;
+                timer.reset();
             }
             Some(Step::CatchingUp(step)) => {
                 reporter.catching_up(step.behind);
                 if step.behind < min_lag {
                     min_lag = step.behind;
-                    *deadline = Instant::now() + STALL_TIMEOUT;
+                    timer.reset();
                 }
             }
             Some(Step::Voter(_)) => {
@@ -212,7 +215,7 @@ async fn try_join(
             }
             None => {}
         }
-        if Instant::now() > *deadline {
+        if timer.is_stalled() {
             return Err(command_error!(
                 Timeout,
                 "the node is not catching up: still {min_lag} entries behind"
@@ -223,6 +226,36 @@ async fn try_join(
 
 pub(super) fn is_transient(error: &CommandError) -> bool {
     error.code.is_retryable() || error.code == ErrorCode::OutcomeUnknown
+}
+
+/// Expires after [`STALL_TIMEOUT`] without a reset and without progress of a snapshot.
+struct StallTimer<F> {
+    deadline: Instant,
+    snapshot_progress: F,
+    last_progress: u64,
+}
+
+impl<F: Fn() -> u64> StallTimer<F> {
+    fn new(snapshot_progress: F) -> StallTimer<F> {
+        StallTimer {
+            deadline: Instant::now() + STALL_TIMEOUT,
+            snapshot_progress,
+            last_progress: 0,
+        }
+    }
+
+    fn reset(&mut self) {
+        self.deadline = Instant::now() + STALL_TIMEOUT;
+    }
+
+    fn is_stalled(&mut self) -> bool {
+        let progress = (self.snapshot_progress)();
+        if progress > self.last_progress {
+            self.last_progress = progress;
+            self.reset();
+        }
+        Instant::now() >= self.deadline
+    }
 }
 
 /// Reports join progress, with deduplication and rate limiting.
@@ -262,6 +295,17 @@ impl JoinReporter {
 mod tests {
     use super::*;
 
+    #[test]
+    fn join_is_not_stalled_while_a_snapshot_makes_progress() {
+        let progress = std::cell::Cell::new(0);
+        let mut timer = StallTimer::new(|| progress.get());
+        for (received, is_stalled) in [(0, true), (1, false), (2, false), (2, true)] {
+            progress.set(received);
+            timer.deadline = Instant::now();
+            assert_eq!(timer.is_stalled(), is_stalled, "{received}");
+        }
+    }
+
     #[tokio::test]
     async fn unreachable_host_does_not_cause_the_next_one_to_be_skipped() {
         let closed = tokio::net::TcpSocket::new_v4().unwrap();
@@ -275,7 +319,7 @@ mod tests {
             next: 0,
             peers: None,
         };
-        let join = become_member(Member::default(), &mut hosts, Progress::Json);
+        let join = become_member(Member::default(), &mut hosts, Progress::Json, || 0);
         // The second address is invalid, which ends the retries.
         let error = timeout(STALL_TIMEOUT / 2, join).await.unwrap().unwrap_err();
         assert!(error.message().contains("second host"), "{error}");

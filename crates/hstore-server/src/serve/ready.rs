@@ -95,7 +95,8 @@ async fn join_cluster(server: &mut RunningServer, progress: Progress) -> Result<
     loop {
         let member = server.to_proto_member();
         let hosts = server.join.as_mut().expect("a joining node has join hosts");
-        match join::become_member(member, hosts, progress).await {
+        let node = server.node.clone();
+        match join::become_member(member, hosts, progress, move || node.snapshot_progress()).await {
             Ok(()) => break,
             Err(error) if error.code == ErrorCode::InvalidArgument && server.name_is_generated => {
                 let Some(name) = another_name(server).await else {

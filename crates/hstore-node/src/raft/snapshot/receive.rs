@@ -8,6 +8,7 @@
 //!   a failed peer.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use hstore_core::id::{ClusterId, NodeId};
@@ -35,6 +36,7 @@ pub(crate) struct SnapshotInbox {
     cluster: ClusterId,
     snapshots: SnapshotFiles,
     partial: Arc<Mutex<Option<PartialFile>>>,
+    progress: Arc<AtomicU64>,
 }
 
 impl SnapshotInbox {
@@ -43,7 +45,14 @@ impl SnapshotInbox {
             cluster,
             snapshots,
             partial: Arc::default(),
+            progress: Arc::default(),
         }
+    }
+
+    /// Returns how far any transfer has come: its received bytes, plus the keepalives of its
+    /// installation. A transfer that repeatedly fails at the same point does not increase it.
+    pub(crate) fn progress(&self) -> u64 {
+        self.progress.load(Ordering::Relaxed)
     }
 
     /// Serves one snapshot connection.
@@ -81,6 +90,7 @@ impl SnapshotInbox {
         let mut partial = self.resume(meta, len).await?;
         loop {
             let received = partial.receiver.received_bytes();
+            self.progress.fetch_max(received, Ordering::Relaxed);
             let next = match send_ack(duplex, received, None).await {
                 Ok(()) if received >= partial.len => break,
                 Ok(()) => read_frame(&mut duplex.rx).await,
@@ -170,7 +180,10 @@ impl SnapshotInbox {
             installed.map_err(|fatal| fatal.to_string())
         };
         tokio::pin!(installing);
+        let mut progress = received;
         loop {
+            progress += 1;
+            self.progress.fetch_max(progress, Ordering::Relaxed);
             tokio::select! {
                 biased;
                 installed = &mut installing => {
