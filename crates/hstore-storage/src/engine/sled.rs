@@ -160,6 +160,7 @@ impl SledEngine {
     fn apply(&self, changes: BTreeMap<Bytes, Option<Bytes>>) -> Result<(), EngineFault> {
         let mut batch = sled::Batch::default();
         let mut replaced = Vec::new();
+        let (mut large_keys, mut large_values) = (Vec::new(), Vec::new());
         for (key, value) in changes {
             let old = self.db.get(&key).map_err(|error| fault("read", error))?;
             replaced.extend(old.and_then(|old| Stored::pointer(&old)));
@@ -169,10 +170,13 @@ impl SledEngine {
                     batch.insert(&key[..], [&[TAG_INLINE], &value[..]].concat());
                 }
                 Some(value) => {
-                    let pointer = self.values.append(&value)?.encode();
-                    batch.insert(&key[..], [&[TAG_POINTER], &pointer[..]].concat());
+                    large_keys.push(key);
+                    large_values.push(value);
                 }
             }
+        }
+        for (key, pointer) in large_keys.iter().zip(self.values.append(&large_values)?) {
+            batch.insert(&key[..], [&[TAG_POINTER], &pointer.encode()[..]].concat());
         }
         let applied = self.db.apply_batch(batch);
         applied.map_err(|error| fault("write", error))?;

@@ -12,15 +12,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, IoSliceMut};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rustix::fs::{OFlags, fcntl_setfl};
-use rustix::io::{ReadWriteFlags, preadv2};
+use rustix::io::{ReadWriteFlags, preadv2, pwritev, retry_on_intr};
 
 use super::{EngineFault, Extent, IoMode, damaged, io_fault};
 use crate::disk::{SYNC_BYTES, WRITEBACK_BYTES, shrink_in_steps};
@@ -32,6 +33,12 @@ pub(super) const FILE_BYTES: u64 = if cfg!(test) { 32 << 10 } else { 32 << 20 };
 
 /// Live values are relocated once the garbage exceeds the live bytes by this amount.
 const SLACK_BYTES: u64 = FILE_BYTES;
+
+/// The active file is synced after about as many bytes as arrive in this time, which also bounds
+/// how long the disk is busy with them.
+const SYNC_PERIOD: Duration = Duration::from_millis(32);
+
+const SYNC_BYTES_MAX: u64 = 1 << 20;
 
 const SUFFIX: &str = ".values";
 
@@ -86,11 +93,15 @@ pub(super) struct ValueLog {
     is_offline: AtomicBool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct FileSet {
     files: BTreeMap<u64, ValueFile>,
     /// The file that new values are appended to.
     active: Option<u64>,
+    /// When the active file was created.
+    started_at: Option<Instant>,
+    /// The number of bytes between syncs of the active file.
+    sync_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -106,7 +117,12 @@ impl ValueLog {
     /// until they are passed to [`ValueLog::mark_live`].
     pub(super) fn open(dir: PathBuf) -> Result<ValueLog, EngineFault> {
         fs::create_dir_all(&dir).map_err(|source| io_fault("create", source))?;
-        let mut state = FileSet::default();
+        let mut state = FileSet {
+            files: BTreeMap::new(),
+            active: None,
+            started_at: None,
+            sync_bytes: SYNC_BYTES,
+        };
         for entry in fs::read_dir(&dir).map_err(|source| io_fault("list", source))? {
             let name = entry
                 .map_err(|source| io_fault("list", source))?
@@ -148,35 +164,48 @@ impl ValueLog {
         Ok(())
     }
 
-    pub(super) fn append(&self, value: &[u8]) -> Result<ValuePointer, EngineFault> {
-        let (number, file, offset) = self.active_file()?;
-        file.write_all_at(value, offset)
-            .map_err(|source| io_fault("write to", source))?;
-        let len = value.len() as u32;
-        let end = offset + u64::from(len);
-        // Not needed for durability, but accumulated dirty pages would stall WAL syncs (see
-        // `disk/large_file.rs`).
-        let crosses = |step| offset / step < end / step;
-        if self.is_offline.load(Ordering::Relaxed) {
-            if crosses(WRITEBACK_BYTES) {
-                let start = offset / WRITEBACK_BYTES * WRITEBACK_BYTES;
-                start_writeback(&file, start, end - start);
+    /// Appends values and returns their pointers, in the same order. Callers must serialize writes.
+    pub(super) fn append(&self, mut values: &[Bytes]) -> Result<Vec<ValuePointer>, EngineFault> {
+        let mut pointers = Vec::with_capacity(values.len());
+        while !values.is_empty() {
+            let (number, file, start) = self.active_file()?;
+            let is_offline = self.is_offline.load(Ordering::Relaxed);
+            let step = if is_offline {
+                WRITEBACK_BYTES
+            } else {
+                self.lock_shared().sync_bytes
+            };
+            let step_start = start / step * step;
+            let step_end = (step_start + step).min(FILE_BYTES);
+            let (mut end, mut slices) = (start, Vec::new());
+            while end < step_end
+                && let Some(value) = values.split_off_first()
+            {
+                pointers.push(ValuePointer {
+                    file: number,
+                    offset: end,
+                    len: value.len() as u32,
+                    checksum: crc32c::crc32c(value),
+                });
+                slices.push(IoSlice::new(value));
+                end += value.len() as u64;
             }
-        } else if crosses(SYNC_BYTES) {
-            file.sync_data()
-                .map_err(|source| io_fault("sync", source))?;
+            write_all_vectored_at(&file, &mut slices, start)
+                .map_err(|source| io_fault("write to", source))?;
+            // Not needed for durability, but accumulated dirty pages would stall WAL syncs (see
+            // `disk/large_file.rs`).
+            if end >= step_end && is_offline {
+                start_writeback(&file, step_start, end - step_start);
+            } else if end >= step_end {
+                file.sync_data()
+                    .map_err(|source| io_fault("sync", source))?;
+            }
+            if let Some(info) = self.lock().files.get_mut(&number) {
+                info.bytes = end;
+                info.live += end - start;
+            }
         }
-        let mut state = self.lock();
-        if let Some(info) = state.files.get_mut(&number) {
-            info.bytes = end;
-            info.live += u64::from(len);
-        }
-        Ok(ValuePointer {
-            file: number,
-            offset,
-            len,
-            checksum: crc32c::crc32c(value),
-        })
+        Ok(pointers)
     }
 
     /// Returns the number, handle and length of the active file, starting a new file if needed.
@@ -197,6 +226,14 @@ impl ValueLog {
         let mut state = self.lock();
         state.files.insert(number, info);
         state.active = Some(number);
+        #[allow(
+            clippy::disallowed_methods,
+            reason = "the simulator has its own engine"
+        )]
+        let now = Instant::now();
+        if let Some(previous) = state.started_at.replace(now) {
+            state.sync_bytes = sync_bytes(FILE_BYTES, now - previous);
+        }
         Ok((number, file, 0))
     }
 
@@ -322,10 +359,59 @@ impl ValueFile {
     }
 }
 
+/// Returns the bytes between syncs, given that `bytes` were appended in `elapsed`. Small steps keep
+/// WAL syncs fast under light load, but under heavy load their number limits the throughput.
+fn sync_bytes(bytes: u64, elapsed: Duration) -> u64 {
+    let per_period = bytes as f64 * SYNC_PERIOD.div_duration_f64(elapsed);
+    (per_period as u64).clamp(SYNC_BYTES, SYNC_BYTES_MAX)
+}
+
+fn write_all_vectored_at(
+    file: &File,
+    mut slices: &mut [IoSlice<'_>],
+    mut offset: u64,
+) -> io::Result<()> {
+    while !slices.is_empty() {
+        let written = retry_on_intr(|| pwritev(file, slices, offset))?;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        IoSlice::advance_slices(&mut slices, written);
+        offset += written as u64;
+    }
+    Ok(())
+}
+
 fn file_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number}{SUFFIX}"))
 }
 
 fn corrupt_value() -> EngineFault {
     damaged("a stored value is missing or corrupt")
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sync_step_follows_the_write_rate() {
+        let steps =
+            [60_000, 2048, 500, 0].map(|ms| sync_bytes(32 << 20, Duration::from_millis(ms)));
+        assert_eq!(steps.map(|bytes| bytes >> 10), [128, 512, 1024, 1024]);
+    }
+
+    #[test]
+    fn batch_spans_files_and_partial_writes() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = ValueLog::open(dir.path().to_owned()).unwrap();
+        // A file holds more of these values than one system call accepts.
+        let values = (0..3000_u128).map(|n| Bytes::copy_from_slice(&n.to_le_bytes()));
+        let values: Vec<Bytes> = values.collect();
+        let pointers = log.append(&values).unwrap();
+        let read = pointers.iter().map(|it| log.read(*it).unwrap().unwrap());
+        assert_eq!(read.collect::<Vec<_>>(), values);
+        assert_eq!((pointers[2999].file, log.bytes()), (2, 3000 * 16));
+    }
 }

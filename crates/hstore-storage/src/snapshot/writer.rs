@@ -203,6 +203,10 @@ impl SnapshotWriter {
             self.file
                 .sync_data()
                 .map_err(|error| io_error("sync", error))?;
+            // Only a spool file is about to be read. The last page must stay for the next write.
+            if self.reserve == 0 && self.synced > 0 {
+                self.file.evict(0, self.synced);
+            }
             self.synced = self.written;
         }
         self.buffer.clear();

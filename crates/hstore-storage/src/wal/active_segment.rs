@@ -5,6 +5,9 @@
 //! written. A new file is filled in steps, so that neither startup nor a sync waits for a whole
 //! segment.
 //!
+//! A recycled file may have left the page cache. It is zero-filled to the end of the current page,
+//! because the kernel reads a page from the disk before writing only a part of it.
+//!
 //! Invariants:
 //! 1. `synced <= written <= end()`: bytes only go from buffered to written to durable.
 //! 2. The segment must not be used after a failed write or sync. `Wal` enforces this.
@@ -21,7 +24,7 @@ use super::{
     WalError,
     file_names::{segment_name, spare_name},
     index::Location,
-    record::{Header, RecordKind, encode, record_bytes},
+    record::{HEADER_BYTES, Header, RecordKind, encode, record_bytes},
     segment_head::{PREAMBLE_BYTES, SegmentHead, encode_preamble},
     tag::SegmentTag,
 };
@@ -32,6 +35,9 @@ const BUFFER_BYTES_MAX: usize = 4 << 20;
 /// The step size for zero-filling a new segment. The sync that triggers a step waits for it; a 1
 /// MiB step took 4 ms.
 const PREFILL_BYTES: u32 = 256 << 10;
+const PAGE_BYTES: u32 = 4 << 10;
+/// The step size for evicting an old segment from the page cache. A smaller segment stays cached.
+pub(super) const EVICT_BYTES: u32 = 1 << 20;
 
 pub(super) struct ActiveSegment {
     pub(super) tag: SegmentTag,
@@ -45,6 +51,8 @@ pub(super) struct ActiveSegment {
     pub(super) synced: u32,
     /// The end of the region that has been written with records or zeros.
     pub(super) prefilled: u32,
+    /// Whether the file held an earlier segment.
+    pub(super) is_recycled: bool,
     /// The last record's checksum.
     pub(super) checksum: u32,
     /// Records that are not in the file yet.
@@ -98,7 +106,7 @@ impl ActiveSegment {
             let file = disk
                 .open(&path, OpenMode::Write)
                 .map_err(|error| io_error("open", error))?;
-            (file, len)
+            (file, if len < EVICT_BYTES { len } else { 0 })
         } else {
             let file = disk.open(&path, OpenMode::CreateNew);
             let file = file.map_err(|error| io_error("create", error))?;
@@ -120,6 +128,7 @@ impl ActiveSegment {
             written: 0,
             synced: 0,
             prefilled,
+            is_recycled: spare.is_some(),
             checksum: params.previous,
             buffer: encode_preamble(tag.sequence()).to_vec(),
             has_seal: false,
@@ -198,8 +207,16 @@ impl ActiveSegment {
             return Ok(());
         }
         let end = self.end();
-        if end > self.prefilled {
-            self.prefilled = end.saturating_add(PREFILL_BYTES).min(self.len).max(end);
+        let prefill_to = if self.is_recycled {
+            // Include the seal, which may start a new page.
+            let page_end = (end + HEADER_BYTES).next_multiple_of(PAGE_BYTES);
+            let page_end = page_end.min(self.len);
+            (page_end > self.prefilled).then_some(page_end)
+        } else {
+            (end > self.prefilled).then(|| end.saturating_add(PREFILL_BYTES))
+        };
+        if let Some(prefill_to) = prefill_to {
+            self.prefilled = prefill_to.min(self.len).max(end);
             self.buffer
                 .resize((self.prefilled - self.written) as usize, 0);
         }

@@ -102,6 +102,7 @@ pub(super) fn open(
         written: end,
         synced: end,
         prefilled: end,
+        is_recycled: false,
         checksum: newest.scan.checksum,
         buffer: Vec::new(),
         has_seal: false,

@@ -21,7 +21,7 @@ use hstore_core::injected_bugs::{self, Bug};
 
 use super::{
     LogEntry, Recovered, WalError, WalOptions, WalReader, WalStats,
-    active_segment::{ActiveSegment, SegmentParams},
+    active_segment::{ActiveSegment, EVICT_BYTES, SegmentParams},
     file_names::{segment_name, spare_name},
     record::{PAYLOAD_BYTES_MAX, RecordKind},
     recovery,
@@ -33,6 +33,8 @@ use crate::disk::{Disk, remove_large};
 
 /// The number of purged segments kept for recycling. Further ones are removed.
 pub(super) const SPARES_MAX: usize = 2;
+/// This many segments' worth of the newest records stay in the page cache.
+const CACHED_SEGMENTS: u64 = 2;
 /// A larger vote is rejected, because every segment head repeats the vote.
 const VOTE_BYTES_MAX: usize = 4 << 10;
 
@@ -377,9 +379,24 @@ impl Wal {
     }
 
     fn sync_active(&mut self) -> Result<(), WalError> {
+        let step = self.active.synced / EVICT_BYTES;
         self.syncs += u64::from(self.active.sync()?);
         self.shared.lock().mark_synced(self.options.tail_bytes_max);
+        if self.active.synced / EVICT_BYTES > step {
+            self.evict_old_records();
+        }
         Ok(())
+    }
+
+    /// Evicts an old segment from the page cache as fast as the active one grows. Old records are
+    /// rarely read, so they should not displace the store's pages, and reusing their memory is
+    /// cheaper than growing the cache.
+    fn evict_old_records(&self) {
+        let sequence = self.active.tag.sequence().saturating_sub(CACHED_SEGMENTS);
+        let file = self.shared.lock().files.get(&sequence).cloned();
+        if let Some(file) = file {
+            file.evict(0, u64::from(self.active.synced) + u64::from(EVICT_BYTES));
+        }
     }
 }
 
@@ -458,6 +475,30 @@ mod tests {
         purged.remove().unwrap();
         assert!(!exists(2) && !exists(3) && exists(4));
         assert!(held_file.len().unwrap() > 2 << 20);
+    }
+
+    #[test]
+    fn recycled_segment_is_written_in_whole_pages() {
+        let disk = Arc::new(MemoryDisk::new());
+        let options = WalOptions {
+            segment_bytes: EVICT_BYTES,
+            ..WalOptions::default()
+        };
+        let open = |disk| Wal::open(disk, Path::new("/wal"), options).unwrap();
+        let (mut wal, _recovered) = open(disk.clone());
+        wal.append(vec![entry(0, 100_000)]).unwrap();
+        wal.start_segment().unwrap();
+        wal.purge(entry(0, 0).id).unwrap();
+        wal.start_segment().unwrap();
+        // The entry ends 8 bytes before the second page does, so its seal reaches into the third.
+        let bytes = 2 * 4096 - 8 - wal.active.end() - record_bytes(0);
+        wal.append(vec![entry(1, bytes as usize)]).unwrap();
+        wal.sync_and_seal().unwrap();
+        let mut boundary = [1; 2];
+        let file = &wal.active.file;
+        file.read_exact_at(3 * 4096 - 1, &mut boundary).unwrap();
+        assert_eq!(boundary, [0, 7], "zeros, then the old segment's entry");
+        assert_eq!(open(Arc::new(disk.kill())).1.last, wal.last);
     }
 
     #[test]
