@@ -11,7 +11,7 @@ use std::time::Duration;
 use hstore_core::alarm::{Alarm, AlarmKind};
 use hstore_core::id::{LogId, NodeId};
 use hstore_core::membership::Membership;
-use hstore_storage::store::Progress;
+use hstore_storage::store::{Progress, StoreStats};
 use tokio::time::{Instant, sleep};
 
 use crate::env::{Executor, ExecutorClosed};
@@ -38,6 +38,16 @@ const LOG_POLL: Duration = Duration::from_millis(250);
 
 /// How long to wait for a snapshot before requesting it again.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// A snapshot of less live data is cheap, and is never postponed.
+const POSTPONE_LIVE_BYTES_MIN: u64 = 32 << 20;
+
+/// Smaller records take much longer to replay from the log than to load from a snapshot.
+const POSTPONE_RECORD_BYTES_MIN: u64 = 1024;
+
+/// A snapshot is postponed until the log is at most this multiple of `snapshot_log_bytes_min`,
+/// because every startup verifies the whole log.
+const POSTPONE_LOG_FACTOR_MAX: u64 = 32;
 
 /// Flushes the write buffer whenever it grows too large or too old.
 pub(crate) async fn flush(shared: Arc<Shared>, executor: Executor) {
@@ -111,6 +121,7 @@ pub(crate) async fn maintain_log(shared: Arc<Shared>) {
     let initial_bytes = consensus.log_stats().bytes;
     let mut covered = consensus.snapshot_log_id();
     let mut baseline = 0;
+    let mut snapshot_bytes = None;
     let mut requested_at: Option<Instant> = None;
     loop {
         sleep(LOG_POLL).await;
@@ -120,7 +131,7 @@ pub(crate) async fn maintain_log(shared: Arc<Shared>) {
             // A snapshot was built or installed, so the log before it is no longer needed.
             covered = now_covered;
             baseline = total_bytes;
-            requested_at = None;
+            (snapshot_bytes, requested_at) = (None, None);
             let purge = consensus.purge(config.log_keep_entries_max, config.log_keep_bytes_max);
             if let Err(error) = purge.await {
                 tracing::warn!("failed to purge the log: {error}");
@@ -134,15 +145,36 @@ pub(crate) async fn maintain_log(shared: Arc<Shared>) {
             consensus.build_snapshot().await;
         }
         let in_progress = requested_at.is_some_and(|at| at.elapsed() < SNAPSHOT_TIMEOUT);
-        if total_bytes.saturating_sub(baseline) > threshold
-            && stats.applied.is_some()
-            && !in_progress
-        {
-            tracing::info!(log_bytes = total_bytes - baseline, "starting a snapshot");
-            requested_at = Some(Instant::now());
-            consensus.build_snapshot().await;
+        let log_bytes = total_bytes.saturating_sub(baseline);
+        if log_bytes <= threshold || stats.applied.is_none() || in_progress {
+            continue;
         }
+        if may_postpone(&stats, log_bytes, config.snapshot_log_bytes_min) {
+            if snapshot_bytes.is_none() {
+                let sizes = consensus.snapshot_files().sizes().await.ok();
+                snapshot_bytes = sizes.map(|sizes| sizes.into_values().last().unwrap_or(0));
+            }
+            if snapshot_bytes.is_some_and(|bytes| freed(&stats, bytes + log_bytes) <= threshold) {
+                continue;
+            }
+        }
+        tracing::info!(log_bytes, "starting a snapshot");
+        requested_at = Some(Instant::now());
+        consensus.build_snapshot().await;
     }
+}
+
+/// Returns whether a snapshot that frees little disk space may wait. A log of large, live records
+/// already serves as an incremental snapshot: it is as small, and about as fast to load.
+fn may_postpone(stats: &StoreStats, log_bytes: u64, log_bytes_min: u64) -> bool {
+    stats.live_bytes >= POSTPONE_LIVE_BYTES_MIN
+        && stats.live_bytes / stats.records.max(1) >= POSTPONE_RECORD_BYTES_MIN
+        && log_bytes / POSTPONE_LOG_FACTOR_MAX < log_bytes_min
+}
+
+/// Returns the disk space freed by replacing `durable_bytes` of snapshot and log with a snapshot.
+fn freed(stats: &StoreStats, durable_bytes: u64) -> u64 {
+    durable_bytes.saturating_sub(stats.live_bytes + stats.recent_bytes)
 }
 
 /// Scales the snapshot threshold by the node's rank in the membership. Members have the same log
@@ -164,6 +196,25 @@ mod tests {
         let membership = voters(1, &[3, 7, 20]);
         let threshold = [3, 7, 20].map(|node| stagger(900, NodeId(node), &membership));
         assert_eq!(threshold, [900, 1200, 1500]);
+    }
+
+    #[test]
+    fn only_a_bounded_log_of_large_records_postpones_a_snapshot() {
+        // Live MiB, bytes per record, log MiB, and whether the snapshot may wait.
+        for (live_mib, record_bytes, log_mib, expected) in [
+            (400, 4096, 400, true),
+            (2000, 4096, 2047, true),
+            (2000, 4096, 2048, false),
+            (400, 256, 400, false),
+            (16, 4096, 100, false),
+        ] {
+            let stats = StoreStats {
+                live_bytes: live_mib << 20,
+                records: (live_mib << 20) / record_bytes,
+                ..StoreStats::default()
+            };
+            assert_eq!(may_postpone(&stats, log_mib << 20, 64 << 20), expected);
+        }
     }
 
     #[test]

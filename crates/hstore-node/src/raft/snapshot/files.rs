@@ -25,6 +25,10 @@ use crate::sync::Mutex;
 /// The number of files to retain: the newest, and the previous one for readers about to open it.
 const RETAINED_FILES: usize = 2;
 
+/// From this size on, only the newest file is retained. A sender that misses the previous one
+/// retries.
+const LARGE_FILE_BYTES: u64 = 256 << 20;
+
 pub(crate) type Snapshot = openraft::storage::Snapshot<LeaderId, u64, Member, SnapshotData>;
 pub(crate) type Meta = SnapshotMeta<LeaderId, u64, Member>;
 
@@ -159,9 +163,15 @@ impl SnapshotFiles {
     }
 
     pub(super) fn set_newest(&self, path: PathBuf, header: SnapshotHeader) {
+        let file = self.disk.open(&path, OpenMode::Read);
+        let bytes = file.and_then(|file| file.len()).unwrap_or(0);
         *self.newest.lock() = Some((path, header));
         self.is_damaged.store(false, Ordering::Relaxed);
-        self.retain(RETAINED_FILES);
+        self.retain(if bytes < LARGE_FILE_BYTES {
+            RETAINED_FILES
+        } else {
+            0
+        });
     }
 
     /// Deletes the unused files that are not among the last `count`. The newest valid file may
