@@ -34,6 +34,8 @@ const TOOLS: &[(&str, &str, &str)] = &[
     ),
     ("bench-backup", "hstore-bench", "Measure the cost of backup"),
     ("bench-change", "hstore-bench", "Benchmark change functions"),
+    ("bench-goals", "hstore-bench", "Check performance goals"),
+    ("bench-nodes", "hstore-bench", "Simulate Kubernetes nodes"),
     ("bench-restore", "hstore-bench", "Time recover and restore"),
     ("chaos", "hstore-chaos", "Inject faults into a real cluster"),
     ("clients", "hstore-interop", "Run third-party clients"),

@@ -12,6 +12,7 @@ use hstore_harness::shell;
 
 use crate::apiserver::report::{CPU_ROW, LATENCY_ROW, MEMORY_ROW};
 use crate::document;
+use crate::nodes::report::NODES_ROW;
 
 const IMAGE_PATH: &str = "docs/images/benchmarks.svg";
 const README_PATH: &str = "README.md";
@@ -68,7 +69,7 @@ const PANELS: [Panel; 4] = [
         unit: "ms",
     },
     Panel {
-        row: "largest node count with p99 under 100 ms",
+        row: NODES_ROW,
         title: "Simulated Kubernetes nodes",
         note: "Largest count with p99 under 100 ms; higher is better",
         unit: "nodes",

@@ -22,9 +22,11 @@ mod count;
 mod custom;
 mod document;
 mod generator;
+mod goals;
 mod grpc;
 mod layout;
 mod list;
+mod nodes;
 mod operation;
 mod plan;
 mod prepare;
@@ -47,7 +49,7 @@ use hstore_harness::shell;
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
-    /// Benchmark hstore against etcd and write docs/benchmarks.md.
+    /// Benchmark hstore against etcd on puts and gets, and update docs/benchmarks.md.
     Bench(compare::Options),
     /// Compare hstore with etcd under a real kube-apiserver, and update docs/benchmarks.md.
     BenchApiserver(apiserver::Options),
@@ -55,13 +57,17 @@ enum Task {
     BenchBackup(backup_cost::Options),
     /// Compare increments of one key with puts and with etcd's compare-and-swap loop.
     BenchChange(change::Options),
+    /// Compare the operations that Kubernetes depends on with etcd, and update docs/benchmarks.md.
+    BenchGoals(goals::Options),
+    /// Find the largest number of simulated Kubernetes nodes, and update docs/benchmarks.md.
+    BenchNodes(nodes::Options),
     /// Compare `recover` and `restore` with etcd's restore, each until the first write.
     BenchRestore(restore::Options),
     /// Compare the instruction counts of the microbenchmarks with docs/counts.txt.
     Count(count::Options),
     /// Measure resource usage by key count, and write latency during background work.
     Scale(scale::Options),
-    /// Compare the CPU time per put with and without TLS, and write docs/benchmarks-tls.md.
+    /// Compare the CPU time per put with and without TLS, and update docs/benchmarks.md.
     TlsCost(tls_cost::Options),
 }
 
@@ -71,6 +77,8 @@ fn main() -> ExitCode {
         Task::BenchApiserver(options) => apiserver::run(&options),
         Task::BenchBackup(options) => options.setup.run(backup_cost::measure, &options),
         Task::BenchChange(options) => options.setup.run(change::measure, &options),
+        Task::BenchGoals(options) => goals::run(&options),
+        Task::BenchNodes(options) => nodes::run(&options),
         Task::BenchRestore(options) => options.setup.run(restore::measure, &options),
         Task::Count(options) => count::run(&options),
         Task::Scale(options) => scale::run(&options),

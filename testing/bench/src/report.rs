@@ -103,7 +103,9 @@ fn phase_table(
                 continue;
             }
             let (rate, cpu) = (compared(rate, 0), compared(cpu, 1));
-            let latency = combined(pair(Metric::P50), pair(Metric::P99), 2);
+            let (p50, p99) = (pair(Metric::P50), pair(Metric::P99));
+            let latency = [(p50.0, p99.0), (p50.1, p99.1)].map(|both| combined(both, 2));
+            let latency = latency.join(" | ");
             writeln!(text, "| {layout} | {phase} | {rate} | {latency} | {cpu} |")?;
         }
     }
@@ -230,7 +232,7 @@ fn comparison(
 }
 
 /// The result of another system, and that of hstore.
-type Pair = (Option<f64>, Option<f64>);
+pub(super) type Pair = (Option<f64>, Option<f64>);
 
 fn lookup(medians: &Results, other: System, layout: Layout, kind: ResultKind) -> Pair {
     let get = |system| {
@@ -244,14 +246,13 @@ fn lookup(medians: &Results, other: System, layout: Layout, kind: ResultKind) ->
 }
 
 /// Formats both values and their ratio as three cells.
-fn compared(pair: Pair, digits: usize) -> String {
+pub(super) fn compared(pair: Pair, digits: usize) -> String {
     [cell(pair.0, digits), cell(pair.1, digits), ratio(pair)].join(" | ")
 }
 
-/// Formats one cell per system, each with two of its metrics.
-fn combined(a: Pair, b: Pair, digits: usize) -> String {
-    let both = |a, b| [cell(a, digits), cell(b, digits)].join(", ");
-    [both(a.0, b.0), both(a.1, b.1)].join(" | ")
+/// Formats two values as one cell.
+pub(super) fn combined((a, b): (Option<f64>, Option<f64>), digits: usize) -> String {
+    [cell(a, digits), cell(b, digits)].join(", ")
 }
 
 /// Measures the median latency of a 4 KiB append plus `fdatasync`, in milliseconds.
@@ -286,7 +287,8 @@ pub(super) fn machine(sync_ms: f64) -> String {
     )
 }
 
-fn cell(value: Option<f64>, digits: usize) -> String {
+/// Formats a value, or a dash if it is missing.
+pub(super) fn cell(value: Option<f64>, digits: usize) -> String {
     value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"))
 }
 

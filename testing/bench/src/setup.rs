@@ -1,4 +1,4 @@
-//! The options and steps that the change, restore and backup benchmarks share.
+//! The options and steps that several benchmarks share.
 
 use std::fmt::Write as _;
 use std::os::unix::fs::symlink;
@@ -9,10 +9,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use hstore_harness::wait::eventually;
 use hstore_harness::{interrupt, launch, shell, tools};
+use tempfile::TempDir;
 
 use crate::scale::activity::revision;
 use crate::system::System;
-use crate::{compare, report};
+use crate::{chart, compare, document, report};
 
 const ARCHIVE_TIMEOUT: Duration = Duration::from_mins(5);
 
@@ -46,9 +47,8 @@ impl Setup {
         if !self.built {
             return shell::rebuild_and_exec("dist", self.server.is_none());
         }
-        let directory = compare::link_server(self.server.as_deref())?;
+        let directory = self.link_binaries()?;
         let binaries = directory.path();
-        symlink(tools::find("etcd", "etcd")?, binaries.join("etcd"))?;
         let runtime = hstore_harness::runtime()?;
         let measuring = Box::pin(measure(options, binaries));
         let Report { mut table, goals } =
@@ -65,6 +65,62 @@ impl Setup {
         }
         println!("\n{table}");
         ensure!(goals.iter().all(|goal| goal.1), "a goal was missed");
+        Ok(())
+    }
+
+    /// Creates the directory for the data of all clusters, with links to both servers.
+    fn link_binaries(&self) -> Result<TempDir> {
+        let directory = compare::link_server(self.server.as_deref())?;
+        symlink(tools::find("etcd", "etcd")?, directory.path().join("etcd"))?;
+        Ok(directory)
+    }
+}
+
+/// The options of a comparison with etcd that has a section in docs/benchmarks.md.
+#[derive(clap::Args)]
+#[command(after_help = "With --only or --server, docs/benchmarks.md is not updated.")]
+pub(crate) struct Comparison {
+    /// Measure only this store.
+    #[arg(long, value_parser = ["etcd", "hstore"])]
+    only: Option<String>,
+    #[command(flatten)]
+    setup: Setup,
+}
+
+impl Comparison {
+    /// Runs `measure` with the stores and the directory of their binaries, and prints the report:
+    /// `introduction`, the conditions of the run, and the result of `measure`. The report of a full
+    /// run replaces `section`.
+    pub(crate) fn publish(
+        &self,
+        section: &str,
+        introduction: &str,
+        task: &str,
+        measure: impl AsyncFnOnce(&[System], &Path) -> Result<String>,
+    ) -> Result<()> {
+        let Comparison { only, setup } = self;
+        if !setup.built {
+            return shell::rebuild_and_exec("dist", setup.server.is_none());
+        }
+        let directory = setup.link_binaries()?;
+        let binaries = directory.path();
+        let mut systems = vec![System::Etcd, System::Hstore];
+        systems.retain(|system| only.as_ref().is_none_or(|only| only == system.name()));
+        let runtime = hstore_harness::runtime()?;
+        let mut versions = Vec::new();
+        for system in &systems {
+            versions.push(runtime.block_on(system.version(binaries))?);
+        }
+        let command = format!("cargo xtask {task}");
+        let conditions = report::conditions(&command, &versions, report::sync_ms(binaries)?);
+        let measuring = Box::pin(measure(&systems, binaries));
+        let results = runtime.block_on(interrupt::cancel_on_signal(measuring))?;
+        let text = format!("{introduction}\n{conditions}{results}");
+        println!("\n{text}");
+        if only.is_none() && setup.server.is_none() {
+            document::write_section(section, &text)?;
+            chart::update()?;
+        }
         Ok(())
     }
 }

@@ -3,7 +3,6 @@
 //! Each round measures two fresh clusters back to back, and the rounds alternate their order. The
 //! result is the median of the rounds' ratios, which a drift in the machine's speed hardly affects.
 
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use crate::layout::Layout;
 use crate::operation::{Dataset, Operation};
 use crate::results::{Metric, Phase, median};
 use crate::system::System;
-use crate::{compare, report};
+use crate::{compare, document, report};
 
 const CLIENTS: usize = 256;
 const NODES: usize = 3;
@@ -35,19 +34,12 @@ pub(crate) struct Options {
     /// Number of keys.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
-    /// Measure this server binary instead of building one, and do not write
-    /// docs/benchmarks-tls.md.
+    /// Measure this server binary instead of building one, and do not update docs/benchmarks.md.
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
     /// Skip the build and use the optimized binaries next to this executable.
     #[arg(long, hide = true)]
     built: bool,
-}
-
-/// The result of one run.
-struct Sample {
-    cpu_us_per_put: f64,
-    puts_per_second: f64,
 }
 
 /// Runs the comparison and writes the report. Fails if TLS costs more than `COST_PERCENT_MAX`.
@@ -62,7 +54,6 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 async fn compare(options: &Options) -> Result<()> {
     let directory = compare::link_server(options.server.as_deref())?;
     let binaries = directory.path();
-    let mut rows = String::new();
     let mut costs = Vec::new();
     for round in 1..=options.rounds {
         let is_tls_first = round % 2 == 0;
@@ -71,35 +62,32 @@ async fn compare(options: &Options) -> Result<()> {
         if is_tls_first {
             std::mem::swap(&mut plain, &mut tls);
         }
-        let cost = (tls.cpu_us_per_put / plain.cpu_us_per_put - 1.0) * 100.0;
-        println!("round {round} of {}: {cost:+.1}%", options.rounds);
-        writeln!(
-            rows,
-            "| {round} | {:.0} | {:.0} | {:.1} | {:.1} | {cost:+.1}% |",
-            plain.puts_per_second, tls.puts_per_second, plain.cpu_us_per_put, tls.cpu_us_per_put
-        )?;
+        let cost = (tls / plain - 1.0) * 100.0;
+        println!(
+            "round {round} of {}: {plain:.1} µs per put, {tls:.1} µs with TLS ({cost:+.1}%)",
+            options.rounds
+        );
         costs.push(cost);
     }
+    costs.sort_by(f64::total_cmp);
+    let (lowest, highest) = (costs[0], costs[costs.len() - 1]);
     let cost = median(costs);
+    let command = format!(
+        "cargo xtask tls-cost --rounds {} --seconds {} --keys {}",
+        options.rounds, options.seconds, options.keys
+    );
+    let version = System::Hstore.version(binaries).await?;
     let text = format!(
-        "# Cost of TLS\n\n\
-         TLS changes the servers' CPU time per put by **{cost:+.1}%**, the median of the rounds below.\n\n\
-         Each round runs a fresh cluster with and one without TLS, in alternating order. TLS is mutual on the\n\
-         client and peer ports, with supplied certificates; authentication is disabled in both clusters. CPU is\n\
-         the user and system time of all servers. The load generator is that of the [benchmarks](benchmarks.md).\n\n\
-         - command: `cargo xtask tls-cost --rounds {} --seconds {} --keys {}`\n\
-         - machine: {}\n\
-         - load: {NODES} nodes, {CLIENTS} clients, {VALUE_BYTES}-byte values\n\n\
-         | round | plaintext puts/s | TLS puts/s | plaintext CPU µs/put | TLS CPU µs/put | change |\n\
-         | --- | --- | --- | --- | --- | --- |\n{rows}",
-        options.rounds,
-        options.seconds,
-        options.keys,
-        report::machine(report::sync_ms(binaries)?),
+        "## Cost of TLS\n\n\
+         TLS changes hstore's CPU time per put by **{cost:+.1}%**. This is the median of rounds \
+         that range from {lowest:+.1}% to {highest:+.1}%.\n\
+         Each round runs a fresh cluster with and one without TLS, in alternating order.\n\n\
+         {}- load: {NODES} nodes, {CLIENTS} clients, {VALUE_BYTES}-byte values\n",
+        report::conditions(&command, &[version], report::sync_ms(binaries)?),
     );
     println!("\n{text}");
     if options.server.is_none() {
-        std::fs::write(shell::root().join("docs/benchmarks-tls.md"), text)?;
+        document::write_section("tls-cost", &text)?;
     }
     ensure!(
         cost <= COST_PERCENT_MAX,
@@ -109,7 +97,8 @@ async fn compare(options: &Options) -> Result<()> {
     Ok(())
 }
 
-async fn measure(options: &Options, binaries: &Path, uses_tls: bool) -> Result<Sample> {
+/// Returns the CPU time per put, in microseconds.
+async fn measure(options: &Options, binaries: &Path, uses_tls: bool) -> Result<f64> {
     let dataset = Dataset {
         keys: options.keys,
         value_bytes: VALUE_BYTES,
@@ -123,8 +112,5 @@ async fn measure(options: &Options, binaries: &Path, uses_tls: bool) -> Result<S
     let duration = Duration::from_secs(options.seconds);
     let metrics =
         compare::measure_phase(system, &cluster, &servers, phase, dataset, duration).await?;
-    Ok(Sample {
-        cpu_us_per_put: metrics[&Metric::Cpu],
-        puts_per_second: metrics[&Metric::PerSecond],
-    })
+    Ok(metrics[&Metric::Cpu])
 }

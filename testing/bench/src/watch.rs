@@ -18,7 +18,7 @@ use super::generator::{Load, LoadResult, Pace, REQUEST_TIMEOUT, Servers};
 use super::grpc::{Connection, Event, StreamId};
 use super::operation::{Dataset, Operation, key};
 
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 const WRITERS: usize = 16;
 

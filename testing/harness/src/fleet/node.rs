@@ -123,6 +123,8 @@ impl Node {
             let scheme = if self.uses_tls { "https" } else { "http" };
             let (data, schemes) = (self.data(), (scheme, scheme));
             launch::etcd_with_schemes(&mut command, &data, &self.members, index, schemes);
+            // Benchmarks may exceed the default of 2 GiB. This is etcd's suggested maximum.
+            command.env("ETCD_QUOTA_BACKEND_BYTES", (8_u64 << 30).to_string());
         } else {
             match mode {
                 StartMode::Start => command.arg("start"),

@@ -1,0 +1,97 @@
+//! `cargo xtask bench-nodes`: finds the largest number of simulated Kubernetes nodes that hstore and
+//! etcd each sustain within a latency limit.
+//!
+//! One cluster per store serves the whole search. Between runs, objects are added or deleted.
+
+mod client;
+mod model;
+pub(crate) mod report;
+mod run;
+mod search;
+mod simulation;
+mod watcher;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use self::model::NODES_PER_NAMESPACE;
+use self::report::Capacity;
+use self::search::Search;
+use self::simulation::Simulation;
+use crate::cluster::Cluster;
+use crate::layout::Layout;
+use crate::setup::Comparison;
+use crate::system::System;
+
+/// The key formats have room for this number of nodes.
+const NODES_LIMIT: u64 = 900_000;
+
+/// Options of `bench-nodes`.
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Measured duration of each run, in seconds.
+    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=600))]
+    seconds: u64,
+    /// The first node count of the search.
+    #[arg(long, default_value_t = 4000, value_parser = parse_nodes)]
+    nodes_first: u64,
+    /// The largest node count to try. Each node adds 47 KB of values to every replica.
+    #[arg(long, default_value_t = 80_000, value_parser = parse_nodes)]
+    nodes_max: u64,
+    #[command(flatten)]
+    comparison: Comparison,
+}
+
+fn parse_nodes(text: &str) -> Result<u64> {
+    let nodes: u64 = text.parse()?;
+    ensure!(
+        (1..=NODES_LIMIT).contains(&nodes) && nodes.is_multiple_of(NODES_PER_NAMESPACE),
+        "expected a positive multiple of {NODES_PER_NAMESPACE}, up to {NODES_LIMIT}"
+    );
+    Ok(nodes)
+}
+
+/// Runs the benchmark and writes the report.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let command = format!(
+        "bench-nodes --seconds {} --nodes-first {} --nodes-max {}",
+        options.seconds, options.nodes_first, options.nodes_max
+    );
+    let introduction = report::introduction(Duration::from_secs(options.seconds))?;
+    let measure = async |systems: &[System], binaries: &Path| {
+        println!("{}", report::RUN_HEADER);
+        let mut capacities = Vec::new();
+        for &system in systems {
+            let capacity = search(options, system, binaries).await;
+            capacities.push(capacity.context(system.name())?);
+        }
+        report::results(&capacities)
+    };
+    let comparison = &options.comparison;
+    comparison.publish("nodes", &introduction, &command, measure)
+}
+
+async fn search(options: &Options, system: System, binaries: &Path) -> Result<Capacity> {
+    let cluster = Cluster::start(system, Layout::local(3), false, binaries).await?;
+    let mut simulation = Simulation::new(cluster);
+    let mut search = Search::new(options.nodes_first, options.nodes_max);
+    let mut outcomes = BTreeMap::new();
+    while let Some(nodes) = search.next() {
+        let resized = simulation.resize(nodes).await;
+        resized.with_context(|| format!("cannot load {nodes} nodes"))?;
+        let outcome = simulation.run(Duration::from_secs(options.seconds)).await;
+        let outcome = outcome.with_context(|| format!("with {nodes} nodes"))?;
+        println!("{}", report::row(system, &outcome));
+        search.record(outcome.has_passed);
+        outcomes.insert(nodes, outcome);
+    }
+    let (passed, failed) = search.bounds();
+    Ok(Capacity {
+        system,
+        passed: outcomes.remove(&passed),
+        failed: failed.and_then(|nodes| outcomes.remove(&nodes)),
+    })
+}

@@ -1,0 +1,151 @@
+//! Describes the workload of `bench-nodes` and renders its results.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::model::{EVENT_LEASE_REUSE, EVENT_TTL, LIST_INTERVAL, PODS_PER_NAMESPACE, Resource};
+use super::run::{LATENCY_LIMIT, WARM_UP, p99};
+use super::simulation::Outcome;
+use crate::goals::verdict;
+use crate::report::{cell, compared};
+use crate::system::System;
+
+/// The label of the row that the chart reads.
+pub(crate) const NODES_ROW: &str = "largest node count with p99 under 100 ms";
+
+/// The goal for hstore's node count, as a multiple of etcd's.
+const GOAL: f64 = 5.0;
+
+pub(super) const RUN_HEADER: &str = "\
+| store | nodes | writes /s | result | request p99 ms | list page p99 ms | watch p99 ms | errors | \
+store cores | generator cores | send delay p99 ms |
+| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |";
+
+/// The runs that bound the capacity of a store.
+pub(super) struct Capacity {
+    pub(super) system: System,
+    pub(super) passed: Option<Outcome>,
+    /// `None` if the search reached its maximum.
+    pub(super) failed: Option<Outcome>,
+}
+
+pub(super) fn introduction(duration: Duration) -> Result<String> {
+    let mut text = String::from(
+        "## Simulated Kubernetes nodes\n\n\
+         This benchmark sends the storage requests of three API servers directly to a three-node \
+         store, and searches for\n\
+         the largest number of Kubernetes nodes that it sustains. Each simulated node causes this \
+         load:\n\n\
+         | key prefix | stored objects | value bytes | request | mean interval |\n\
+         | --- | --- | --- | --- | --- |\n",
+    );
+    for resource in Resource::ALL {
+        let request = match resource {
+            Resource::Lease => "heartbeat: guarded update",
+            Resource::Node | Resource::Pod => "status: guarded update",
+            Resource::Event => "guarded create with a lease",
+        };
+        writeln!(
+            text,
+            "| `{}` | {} | {} | {request} | {} s |",
+            resource.prefix(),
+            resource.objects_per_node(),
+            resource.value_bytes(),
+            resource.write_interval().as_secs()
+        )?;
+    }
+    writeln!(
+        text,
+        "\n\
+         Every API server watches the first three prefixes with `prev_kv`. Each namespace has \
+         {PODS_PER_NAMESPACE} pods and is listed\n\
+         every {} s on average, in pages of 500. Values are random. The sizes and the pod, event \
+         and list rates are\n\
+         assumptions for a busy cluster. To fit a run, events expire after {} s instead of an \
+         hour, each API server takes a\n\
+         new lease every {} s, and history is compacted once per run instead of every five \
+         minutes. The result compares\n\
+         the stores; it does not predict the size of a real cluster, which has other limits.\n\n\
+         A run has {} s of warm-up and {} s of measurement, which begins with the compaction. It \
+         passes if two p99\n\
+         latencies, both measured from the scheduled send time, are under {} ms: that of all \
+         writes, lease grants and list\n\
+         pages together, and that of all watch deliveries. An error counts as a late request. A \
+         node count fails if two runs in\n\
+         a row fail, and a run that cannot pass stops early.",
+        LIST_INTERVAL.as_secs(),
+        EVENT_TTL.as_secs(),
+        EVENT_LEASE_REUSE.as_secs(),
+        WARM_UP.as_secs(),
+        duration.as_secs(),
+        LATENCY_LIMIT.as_millis()
+    )?;
+    Ok(text)
+}
+
+pub(super) fn results(capacities: &[Capacity]) -> Result<String> {
+    let nodes = |system| {
+        let capacity = capacities.iter().find(|it| it.system == system)?;
+        Some(capacity.passed.as_ref().map_or(0, |it| it.nodes) as f64)
+    };
+    let pair = (nodes(System::Etcd), nodes(System::Hstore));
+    let is_met = (pair.0.zip(pair.1)).map(|(etcd, hstore)| hstore > 0.0 && hstore >= GOAL * etcd);
+    let mut text = format!(
+        "\n| measure | etcd | hstore | ratio | goal | result |\n\
+         | --- | --- | --- | --- | --- | --- |\n\
+         | {NODES_ROW} | {} | ≥ {GOAL} | {} |\n\n\
+         These runs bound the result. The send delay is the time by which the generator missed its \
+         schedule.\n\n\
+         {RUN_HEADER}\n",
+        compared(pair, 0),
+        verdict(is_met)
+    );
+    let mut notes = String::new();
+    for capacity in capacities {
+        for outcome in capacity.passed.iter().chain(&capacity.failed) {
+            writeln!(text, "{}", row(capacity.system, outcome))?;
+        }
+        let limit = match &capacity.failed {
+            None => "the search reached `--nodes-max`",
+            Some(outcome) if is_limited_by_generator(outcome) => {
+                "the generator could not keep its schedule"
+            }
+            Some(_) => continue,
+        };
+        let name = capacity.system.name();
+        writeln!(notes, "\nThe count of {name} is a lower bound: {limit}.")?;
+    }
+    Ok(text + &notes)
+}
+
+/// Returns whether the generator itself used up half of the latency limit.
+fn is_limited_by_generator(outcome: &Outcome) -> bool {
+    p99(&outcome.latencies.send_delays).is_some_and(|delay| delay >= LATENCY_LIMIT / 2)
+}
+
+/// Formats a run as a row under `RUN_HEADER`.
+pub(super) fn row(system: System, outcome: &Outcome) -> String {
+    let Outcome {
+        nodes, latencies, ..
+    } = outcome;
+    let p99 = |histogram| cell(p99(histogram).map(|p99| p99.as_secs_f64() * 1000.0), 0);
+    format!(
+        "| {} | {nodes} | {:.0} | {} | {} | {} | {} | {} | {:.2} | {:.2} | {} |",
+        system.name(),
+        Resource::total_write_rate(*nodes),
+        if outcome.has_passed {
+            "passed"
+        } else {
+            "failed"
+        },
+        p99(&latencies.requests),
+        p99(&latencies.pages),
+        p99(&latencies.deliveries),
+        latencies.failures,
+        outcome.server_cores,
+        outcome.generator_cores,
+        p99(&latencies.send_delays),
+    )
+}
