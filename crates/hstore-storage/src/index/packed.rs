@@ -220,8 +220,9 @@ impl PackedKeys {
     pub(super) fn split_off(&mut self, index: usize) -> PackedKeys {
         let mut right = PackedKeys::default();
         right.extend(self, index);
-        self.data.truncate(self.offsets[index] as usize);
-        self.data.shrink_to_fit();
+        let len = self.offsets[index] as usize;
+        self.data.truncate(len);
+        self.data.shrink_to(len + spare_bytes(len));
         self.len = index;
         right
     }
@@ -274,8 +275,7 @@ impl PackedKeys {
         let old_len = self.data.len();
         let new_len = old_len - range.len() + size;
         assert!(u32::try_from(new_len).is_ok(), "keys are below 1 GiB");
-        // Doubling the capacity, as `Vec` does, would waste a quarter of the index.
-        let spare = new_len.min(SPLIT_BYTES) / 8 + 64;
+        let spare = spare_bytes(new_len);
         if new_len > old_len {
             if new_len > self.data.capacity() {
                 self.data.reserve_exact(new_len + spare - old_len);
@@ -304,6 +304,12 @@ impl PackedKeys {
 #[inline]
 fn head(shared: usize, suffix: &[u8]) -> u16 {
     u16::from_be_bytes([!(shared as u8), suffix.first().copied().unwrap_or(0)])
+}
+
+/// Returns the capacity to reserve beyond `len` bytes. Doubling, as `Vec` does, would waste a
+/// quarter of the index.
+fn spare_bytes(len: usize) -> usize {
+    len.min(SPLIT_BYTES) / 8 + 64
 }
 
 fn payload_len(payload: &[u8]) -> u8 {
