@@ -50,10 +50,16 @@ async fn serve(shared: Arc<Shared>, hello: Hello, duplex: Duplex) {
     let from = hello.from;
     let serving = async {
         match hello.class {
-            Class::Append => shared.consensus.serve_appends(from, duplex).await,
+            Class::Append => {
+                let has_watchers = || shared.hub.has_watchers();
+                (shared.consensus.serve_appends(from, duplex, has_watchers)).await;
+            }
             Class::Control => serve_control(&shared, from, duplex).await,
             Class::Forward => {
-                serve_forwards(shared.queue.clone(), shared.remote_traces.clone(), duplex).await;
+                let (queue, traces) = (shared.queue.clone(), shared.remote_traces.clone());
+                // A client expects to find its own write on the node that it wrote to.
+                let on_request = || shared.consensus.announce_next_commit(from);
+                serve_forwards(queue, traces, duplex, on_request).await;
             }
             Class::Snapshot => shared.consensus.serve_snapshot(from, duplex).await,
         }
@@ -110,6 +116,7 @@ async fn handle_rpc(
                 let deadline = Instant::now() + consensus.timing().read_round();
                 shared.reads.index(deadline).await?
             };
+            consensus.announce_commit(from, index);
             Ok(encode(&IndexWire { index: index.0 }))
         }
         kind::RENEW_LEASES => shared.renewer.serve_renew(from, &body).await,

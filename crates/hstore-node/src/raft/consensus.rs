@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::codec;
 use super::config::Timing;
+use super::followers::Followers;
 use super::lease_clock::LeaseClock;
 use super::log::Log;
 use super::snapshot::{SnapshotFiles, SnapshotInbox};
@@ -46,6 +47,7 @@ pub(crate) struct Consensus {
     pub(super) raft: OpenRaft,
     pub(super) node: NodeId,
     pub(super) log: Log,
+    pub(super) followers: Followers,
     pub(super) snapshots: SnapshotFiles,
     pub(super) inbox: SnapshotInbox,
     pub(super) store: Arc<Store>,
@@ -107,6 +109,22 @@ impl Consensus {
     /// Sends a heartbeat to every follower, if this node is the leader.
     pub(crate) async fn send_heartbeats(&self) {
         let _stopped = self.raft.trigger().heartbeat().await;
+    }
+
+    /// Has a follower told without delay when `index` is committed, because a request needs it.
+    pub(crate) fn announce_commit(&self, follower: NodeId, index: LogIndex) {
+        self.followers.need_commit(follower, index);
+    }
+
+    /// Like `announce_commit`, for the entry that a proposal arriving now will join.
+    pub(crate) fn announce_next_commit(&self, follower: NodeId) {
+        let next = self.log.last().map_or(0, |last| last.0 + 1);
+        self.announce_commit(follower, LogIndex(next));
+    }
+
+    /// Starts to sync the entries that this follower was allowed to leave unsynced.
+    pub(crate) fn sync_deferred(&self) {
+        self.log.writer().sync_deferred();
     }
 
     /// Retries replication to a peer without waiting for the backoff.

@@ -216,6 +216,8 @@ impl Consensus {
     /// and any other node becomes free to vote.
     async fn assume_transfer(&self, vote: Vote, to: NodeId) {
         let request = TransferLeaderRequest::new(vote, to.0, self.last_log());
+        // The target waits until its log is synced.
+        self.sync_deferred();
         if let Err(fatal) = self.raft.handle_transfer_leader(request).await {
             tracing::debug!("cannot start an election: {fatal}");
         }

@@ -3,7 +3,9 @@
 //! Invariants:
 //! - A malformed message fails its request or connection and never stops the node.
 //! - An append connection closes at its first error, discarding the requests pipelined after it.
-//! - Every append gets a response, in order, except for accepted commit notices.
+//! - Every append gets a response, in order, except for accepted notices.
+//! - The entries of a notice are synced at the latest with the next other append, heartbeat or
+//!   vote, or when their connection closes.
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -14,7 +16,7 @@ use tokio::sync::mpsc;
 
 use super::consensus::Consensus;
 use super::election::NO_SUCCESSOR;
-use super::types::TypeConfig;
+use super::types::{TypeConfig, core_log_id};
 use super::wire::{self, AppendWire};
 use crate::env::Duplex;
 use crate::peer::{Rejection, decode_request, kind, read_frame};
@@ -41,6 +43,7 @@ impl Consensus {
         if *request.to_node_id() == NO_SUCCESSOR {
             self.record_resignation(*request.from_leader());
         }
+        self.sync_deferred();
         let handled = self.raft.handle_transfer_leader(request).await;
         handled.map(|_accepted| Bytes::new()).map_err(stopped)
     }
@@ -54,6 +57,8 @@ impl Consensus {
             (request.prev_log_id, request.leader_commit) = (None, None);
         }
         let prev = request.prev_log_id;
+        // openraft responds only once everything that it has appended is synced.
+        self.sync_deferred();
         let response = self.raft.append_entries(request).await.map_err(stopped)?;
         let result = match response {
             _ if self.is_fenced() => return Err(fenced()),
@@ -71,18 +76,33 @@ impl Consensus {
             }
             AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
         };
-        Ok(wire::encode_append_result(&result))
+        Ok(wire::encode_append_result(&result, false))
     }
 
     /// Serves an append connection from a leader.
-    pub(crate) async fn serve_appends(&self, from: NodeId, duplex: Duplex) {
+    pub(crate) async fn serve_appends(
+        &self,
+        from: NodeId,
+        duplex: Duplex,
+        has_watchers: impl Fn() -> bool,
+    ) {
         let Duplex { tx, rx } = duplex;
         let this = self.clone();
         // openraft responds in request order.
         let (notice_tx, notice_rx) = std::sync::mpsc::channel();
         let state = (rx, this, notice_tx);
         let requests = futures::stream::unfold(state, |(mut rx, this, notice_tx)| async move {
-            let (request, is_notice) = read_append(&mut rx).await?;
+            let append = read_append(&mut rx).await;
+            match &append {
+                Some((notice, true)) => {
+                    if let Some((first, last)) = notice.entries.first().zip(notice.entries.last()) {
+                        let entries = core_log_id(&first.log_id)..=core_log_id(&last.log_id);
+                        this.log.writer().defer_sync(entries);
+                    }
+                }
+                Some((_, false)) | None => this.sync_deferred(),
+            }
+            let (request, is_notice) = append?;
             if this.is_fenced() {
                 return None;
             }
@@ -99,7 +119,8 @@ impl Consensus {
             if is_notice && !failed {
                 continue;
             }
-            if tx.send(wire::encode_append_result(&result)).await.is_err() || failed {
+            let response = wire::encode_append_result(&result, !has_watchers());
+            if tx.send(response).await.is_err() || failed {
                 tracing::debug!(%from, failed, "closing append connection");
                 return;
             }
@@ -114,7 +135,7 @@ impl Consensus {
     }
 }
 
-/// Reads the next append and whether it is a commit notice.
+/// Reads the next append and whether it is a notice.
 async fn read_append(
     rx: &mut mpsc::Receiver<Bytes>,
 ) -> Option<(AppendEntriesRequest<TypeConfig>, bool)> {

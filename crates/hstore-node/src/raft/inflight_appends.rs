@@ -8,10 +8,11 @@
 //!
 //! Invariants:
 //! - openraft receives a response only once all requests that end at its entry are acknowledged.
-//! - An empty append that ends at an already acknowledged entry is a *commit notice*, which needs
-//!   no response.
+//! - A *notice* is an append that gets no response unless it is rejected. It never ends at the same
+//!   entry as a request in flight.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
@@ -54,11 +55,25 @@ impl InflightAppends {
         self.sent.front().map(|sent| sent.at)
     }
 
+    /// Returns the age of the oldest request, unless the follower has synced its entries before.
+    pub(super) fn sync_latency(&self) -> Option<Duration> {
+        let oldest = self.sent.front().filter(|sent| sent.end != self.matched)?;
+        Some(oldest.at.elapsed())
+    }
+
+    /// Returns whether the newest request ends at `end`.
+    pub(super) fn ends_at(&self, end: Option<RaftLogId>) -> bool {
+        self.sent.back().is_some_and(|sent| sent.end == end)
+    }
+
     /// Records a request that is being sent, and returns whether it needs a response.
-    pub(super) fn on_send(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
-        let last = request.entries.last().map(|entry| entry.log_id);
-        let end = last.or(request.prev_log_id);
-        let is_notice = self.sent.is_empty() && end.is_some() && end == self.matched;
+    pub(super) fn on_send(
+        &mut self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        must_sync: bool,
+    ) -> bool {
+        let end = end_of(request);
+        let is_notice = !must_sync && !self.ends_at(end);
         if !is_notice {
             let at = Instant::now();
             self.sent.push_back(SentAppend { at, end });
@@ -77,6 +92,12 @@ impl InflightAppends {
             _ => Ack::Deliver,
         }
     }
+}
+
+/// Returns the follower's last matching entry if it accepts `request`.
+pub(super) fn end_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<RaftLogId> {
+    let last = request.entries.last().map(|entry| entry.log_id);
+    last.or(request.prev_log_id)
 }
 
 #[cfg(test)]
@@ -107,13 +128,13 @@ mod tests {
     #[test]
     fn ack_is_withheld_while_later_request_ends_at_same_entry() {
         let mut appends = InflightAppends::default();
-        assert!(appends.on_send(&request(5, 2)));
+        assert!(appends.on_send(&request(5, 2), true));
         assert!(
-            appends.on_send(&request(5, 0)),
+            appends.on_send(&request(5, 0), false),
             "entry 5 is still in flight"
         );
-        assert!(appends.on_send(&request(5, 0)));
-        assert!(appends.on_send(&request(6, 1)));
+        assert!(appends.on_send(&request(5, 0), false));
+        assert!(appends.on_send(&request(6, 1), true));
         assert_eq!(appends.on_ack(Some(id(5))), Ack::Withhold);
         assert_eq!(appends.on_ack(Some(id(5))), Ack::Withhold);
         assert_eq!(appends.on_ack(Some(id(5))), Ack::Deliver);
@@ -124,18 +145,15 @@ mod tests {
     #[test]
     fn empty_append_at_matched_entry_needs_no_response() {
         let mut appends = InflightAppends::default();
-        assert!(
-            appends.on_send(&request(5, 0)),
-            "nothing is acknowledged yet"
-        );
+        assert!(appends.on_send(&request(5, 1), true));
         assert_eq!(appends.on_ack(Some(id(5))), Ack::Deliver);
-        assert!(!appends.on_send(&request(5, 0)));
+        assert!(!appends.on_send(&request(5, 0), false));
         assert!(appends.oldest().is_none(), "no request is in flight");
-        assert!(appends.on_send(&request(6, 1)));
-        assert!(appends.on_send(&request(6, 0)));
+        assert!(appends.on_send(&request(6, 1), true));
+        assert!(appends.on_send(&request(6, 0), false));
         assert_eq!(appends.on_ack(Some(id(6))), Ack::Withhold);
         // If this were a notice, openraft would attribute the outstanding response to it.
-        assert!(appends.on_send(&request(6, 0)));
+        assert!(appends.on_send(&request(6, 0), false));
         assert_eq!(appends.on_ack(Some(id(6))), Ack::Withhold);
         assert_eq!(appends.on_ack(Some(id(6))), Ack::Deliver);
         assert_eq!(appends.on_ack(Some(id(6))), Ack::Unexpected);

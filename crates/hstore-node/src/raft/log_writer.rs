@@ -5,6 +5,7 @@
 //! - Changes are written in submission order (openraft, `protocol/io_ordering`).
 //! - A change is acknowledged only after the sync that covers it has returned.
 //! - An entry is readable once submitted: it stays in `unwritten` until the WAL can serve it.
+//! - A deferred append stays queued until another change or `sync_deferred` starts a write.
 //! - After any failure, nothing more is written and the node stops.
 //!
 //! openraft bounds the queue: it waits for votes, truncations and its own appends, and has only as
@@ -12,6 +13,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
@@ -48,6 +50,8 @@ struct Queue {
     waiting: Vec<Change>,
     /// Whether a job that will drain `waiting` is queued or running.
     scheduled: bool,
+    /// The entries whose append does not start a write.
+    deferred: Option<RangeInclusive<LogId>>,
     /// Submitted entries that are not yet readable from the WAL, in order.
     unwritten: VecDeque<LogEntry>,
     stats: WalStats,
@@ -95,7 +99,29 @@ impl LogWriter {
         }
         let mut queue = self.queue.lock();
         queue.unwritten.extend(entries.iter().cloned());
-        self.submit(queue, Change::Append(entries, done));
+        let is_deferred = queue.deferred.as_ref().is_some_and(|deferred| {
+            !entries.is_empty() && entries.iter().all(|entry| deferred.contains(&entry.id))
+        });
+        queue.waiting.push(Change::Append(entries, done));
+        if !is_deferred {
+            self.schedule(queue);
+        }
+    }
+
+    /// Lets `entries`, which are about to be appended, share a later sync.
+    pub(super) fn defer_sync(&self, entries: RangeInclusive<LogId>) {
+        let deferred = &mut self.queue.lock().deferred;
+        let first = *deferred.as_ref().unwrap_or(&entries).start();
+        *deferred = Some(first..=*entries.end());
+    }
+
+    /// Starts the sync of all deferred entries, including those that are not appended yet.
+    pub(crate) fn sync_deferred(&self) {
+        let mut queue = self.queue.lock();
+        queue.deferred = None;
+        if !queue.waiting.is_empty() {
+            self.schedule(queue);
+        }
     }
 
     /// Saves a vote; it is durable when this returns.
@@ -188,9 +214,13 @@ impl LogWriter {
         rx.await.map_err(|_closed| closed_error())?
     }
 
-    /// Queues a change and schedules a write job if there is none.
     fn submit(&self, mut queue: MutexGuard<'_, Queue>, change: Change) {
         queue.waiting.push(change);
+        self.schedule(queue);
+    }
+
+    /// Schedules a write job if there is none.
+    fn schedule(&self, mut queue: MutexGuard<'_, Queue>) {
         let schedule = !std::mem::replace(&mut queue.scheduled, true);
         // An inline executor runs the job immediately, and the job takes this lock.
         drop(queue);

@@ -182,6 +182,7 @@ impl Consensus {
 
     /// Starts a leadership transfer. It is asynchronous and may not succeed.
     pub(crate) async fn transfer_leadership(&self, to: NodeId) {
+        self.followers.expedite(to);
         let _stopped = self.raft.trigger().transfer_leader(to.0).await;
     }
 

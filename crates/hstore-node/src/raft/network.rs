@@ -1,8 +1,8 @@
 //! openraft's network layer: sends Raft messages to peers.
 //!
-//! Appends are pipelined on a dedicated connection. Votes, heartbeats and leadership transfers are
-//! RPCs on the control connection, so a large append never delays them. Each snapshot transfer has
-//! its own connection.
+//! Appends are pipelined on a dedicated connection, at the times that `pacer` chooses. Votes,
+//! heartbeats and leadership transfers are RPCs on the control connection, so a large append never
+//! delays them. Each snapshot transfer has its own connection.
 //!
 //! Invariants:
 //! - Every RPC completes within `soft_ttl`.
@@ -26,7 +26,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{
     NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
-use openraft::metrics::RaftDataMetrics;
+use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
@@ -34,7 +34,9 @@ use openraft::raft::{
 };
 use tokio::time::{Instant, timeout_at};
 
+use super::followers::Followers;
 use super::inflight_appends::{Ack, InflightAppends};
+use super::pacer::{Pace, Pacer};
 use super::snapshot::{Snapshot, SnapshotData, SnapshotFiles, send_snapshot};
 use super::types::{RpcError, TypeConfig, Vote, network_error, unreachable};
 use super::wire;
@@ -56,6 +58,9 @@ pub(crate) struct Network {
     pub(super) append_timeout: Duration,
     /// Replication progress, available once openraft has started.
     pub(super) progress: Arc<OnceLock<WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>>>,
+    /// The membership, available once openraft has started.
+    pub(super) server: Arc<OnceLock<WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>>>,
+    pub(super) followers: Followers,
 }
 
 impl Network {
@@ -139,7 +144,7 @@ impl Client {
             let response = match client.call(kind::HEARTBEAT, body, &option).await {
                 Ok(response) => wire::decode_append_result(&response)
                     .ok_or_else(|| network_error("malformed heartbeat response"))
-                    .and_then(|result| client.check_conflict(result)),
+                    .and_then(|(result, _is_unwatched)| client.check_conflict(result)),
                 Err(error) => Err(error),
             };
             let next = matches!(response, Ok(Ok(_))).then_some((client, input, option));
@@ -199,10 +204,13 @@ struct AppendStream<'s, S> {
     /// The remaining requests, or `None` once they are exhausted.
     input: Option<S>,
     in_flight: InflightAppends,
+    pacer: Pacer,
 }
 
 enum Step {
-    Send(Vec<Bytes>),
+    Request(AppendEntriesRequest<TypeConfig>),
+    /// The pacer may have a request that is due.
+    Wake,
     InputEnded,
     Response(Option<Bytes>),
     Timeout,
@@ -216,27 +224,28 @@ where
     /// sent request. Only dropping the stream cancels it, which also closes the connection.
     async fn next(&mut self) -> Option<Result<wire::AppendResult, RpcError>> {
         loop {
+            let wake_at = match self.send_due().await {
+                Ok(wake_at) => wake_at,
+                Err(error) => return Some(Err(error)),
+            };
             if self.input.is_none() && self.in_flight.len() == 0 {
                 return None;
             }
             let timeout = self.client.network.append_timeout;
-            match self.step().await {
-                Step::Send(frames) => {
-                    for frame in frames {
-                        let sending = self.connection.tx.send(frame);
-                        match timeout_at(Instant::now() + timeout, sending).await {
-                            Ok(Ok(())) => {}
-                            Ok(Err(_closed)) => return Some(Err(network_error("connection lost"))),
-                            Err(_elapsed) => return Some(Err(self.client.timeout(timeout))),
-                        }
-                    }
+            match self.step(wake_at).await {
+                Step::Request(request) => self.push(request),
+                Step::Wake => {}
+                Step::InputEnded => {
+                    self.input = None;
+                    self.pacer.finish();
                 }
-                Step::InputEnded => self.input = None,
                 Step::Response(frame) => {
                     let response = frame.as_ref().and_then(wire::decode_append_result);
-                    let Some(response) = response else {
+                    let Some((response, is_unwatched)) = response else {
                         return Some(Err(network_error("connection lost")));
                     };
+                    let latency = self.in_flight.sync_latency();
+                    self.pacer.on_ack(latency, is_unwatched);
                     match response
                         .as_ref()
                         .map(|matching| self.in_flight.on_ack(*matching))
@@ -256,7 +265,36 @@ where
         }
     }
 
-    async fn step(&mut self) -> Step {
+    fn push(&mut self, request: AppendEntriesRequest<TypeConfig>) {
+        let server = self.client.network.server.get();
+        let server = server.map(WatchReceiver::borrow_watched);
+        let membership = server.as_ref().map(|it| it.membership_config.membership());
+        let configs = membership.map_or(&[][..], |it| it.get_joint_config());
+        self.pacer.push(request, configs, &self.in_flight);
+    }
+
+    /// Sends the requests that are due, and returns when the next one will be.
+    async fn send_due(&mut self) -> Result<Option<Instant>, RpcError> {
+        let timeout = self.client.network.append_timeout;
+        loop {
+            let (request, must_sync) = match self.pacer.next() {
+                Pace::Sync(request) => (request, true),
+                Pace::Notify(request) => (request, false),
+                Pace::Wait(deadline) => return Ok(deadline),
+            };
+            let is_notice = !self.in_flight.on_send(&request, must_sync);
+            for frame in wire::encode_append(&request, is_notice) {
+                let sending = self.connection.tx.send(frame);
+                match timeout_at(Instant::now() + timeout, sending).await {
+                    Ok(Ok(())) => {}
+                    Ok(Err(_closed)) => return Err(network_error("connection lost")),
+                    Err(_elapsed) => return Err(self.client.timeout(timeout)),
+                }
+            }
+        }
+    }
+
+    async fn step(&mut self, wake_at: Option<Instant>) -> Step {
         let oldest = self.in_flight.oldest();
         let deadline = oldest.map(|sent| sent + self.client.network.append_timeout);
         let may_send = self.in_flight.len() < APPENDS_IN_FLIGHT_MAX;
@@ -265,13 +303,11 @@ where
             // Responses first: they advance the commit index.
             biased;
             frame = self.connection.rx.recv() => Step::Response(frame),
-            request = or_pending(input.map(StreamExt::next)) => match request {
-                Some(request) => {
-                    let is_notice = !self.in_flight.on_send(&request);
-                    Step::Send(wire::encode_append(&request, is_notice))
-                }
-                None => Step::InputEnded,
-            },
+            request = or_pending(input.map(StreamExt::next)) => {
+                request.map_or(Step::InputEnded, Step::Request)
+            }
+            () = self.pacer.changed(), if wake_at.is_some() => Step::Wake,
+            () = expired(wake_at) => Step::Wake,
             () = expired(deadline) => Step::Timeout,
         }
     }
@@ -314,9 +350,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
             };
             let connection = self.connect().await?;
             let appends = AppendStream {
+                pacer: Pacer::new(self.target, self.network.followers.clone(), first),
                 client: self,
                 connection,
-                input: Some(futures::stream::iter([first]).chain(input)),
+                input: Some(input),
                 in_flight: InflightAppends::default(),
             };
             let results = futures::stream::unfold(Some(appends), |appends| async move {

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::codec;
 use super::config::{Timing, raft_config};
 use super::consensus::Consensus;
+use super::followers::Followers;
 use super::lease_clock::LeaseClock;
 use super::log::Log;
 use super::log_writer::{LogWriter, wal_code};
@@ -72,6 +73,8 @@ impl ConsensusBuilder<'_> {
             // stream.
             append_timeout: 2 * timing.lease,
             progress: Arc::default(),
+            server: Arc::default(),
+            followers: Followers::default(),
         };
         let node = self.identity.node;
         let config = Arc::new(raft_config(&self.identity.cluster_name, timing)?);
@@ -81,6 +84,7 @@ impl ConsensusBuilder<'_> {
         // openraft publishes the membership and the vote before it handles its first request.
         raft.is_initialized().await.map_err(failed)?;
         network.progress.get_or_init(|| raft.data_metrics());
+        network.server.get_or_init(|| raft.server_metrics());
         let fence = CancellationToken::new();
         if self.is_fenced {
             fence.cancel();
@@ -89,6 +93,7 @@ impl ConsensusBuilder<'_> {
             raft,
             node,
             log,
+            followers: network.followers,
             inbox: SnapshotInbox::new(self.identity.cluster, snapshots.clone()),
             snapshots,
             store,

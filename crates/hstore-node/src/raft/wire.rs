@@ -135,7 +135,8 @@ pub(crate) struct AppendWire {
     commit: Option<LogIdWire>,
     #[prost(message, repeated, tag = "4")]
     entries: Vec<EntryWire>,
-    /// Whether this is a commit notice, which gets a response only if it is rejected.
+    /// Whether this is a notice, which gets a response only if it is rejected. Its entries need
+    /// not be synced before the next append that is not a notice.
     #[prost(bool, tag = "5")]
     pub(crate) is_notice: bool,
 }
@@ -235,31 +236,41 @@ struct AppendResultWire {
     log_id: Option<LogIdWire>,
     #[prost(message, optional, tag = "3")]
     vote: Option<VoteWire>,
+    /// Whether the follower serves no watches, so that it may learn of commits late.
+    #[prost(bool, tag = "4")]
+    is_unwatched: bool,
 }
 
 const MATCHING: u32 = 1;
 const CONFLICT: u32 = 2;
 const HIGHER_VOTE: u32 = 3;
 
-pub(crate) fn encode_append_result(result: &AppendResult) -> Bytes {
+pub(crate) fn encode_append_result(result: &AppendResult, is_unwatched: bool) -> Bytes {
     let (kind, log_id, vote) = match result {
         Ok(matching) => (MATCHING, matching.as_ref(), None),
         Err(StreamAppendError::Conflict(log_id)) => (CONFLICT, Some(log_id), None),
         Err(StreamAppendError::HigherVote(vote)) => (HIGHER_VOTE, None, Some(vote)),
     };
     let (log_id, vote) = (log_id.map(encode_log_id), vote.map(VoteWire::new));
-    encode(&AppendResultWire { kind, log_id, vote })
+    encode(&AppendResultWire {
+        kind,
+        log_id,
+        vote,
+        is_unwatched,
+    })
 }
 
-pub(crate) fn decode_append_result(bytes: &Bytes) -> Option<AppendResult> {
+/// Returns the result, and whether the follower reports that it serves no watches.
+pub(crate) fn decode_append_result(bytes: &Bytes) -> Option<(AppendResult, bool)> {
     let wire: AppendResultWire = decode(bytes)?;
     let log_id = wire.log_id.map(decode_log_id);
-    match wire.kind {
-        MATCHING => Some(Ok(log_id)),
-        CONFLICT => Some(Err(StreamAppendError::Conflict(log_id?))),
-        HIGHER_VOTE => Some(Err(StreamAppendError::HigherVote(wire.vote?.vote()))),
-        _ => None,
-    }
+    let result = match wire.kind {
+        MATCHING => Ok(log_id),
+        CONFLICT => Err(StreamAppendError::Conflict(log_id?)),
+        HIGHER_VOTE => Err(StreamAppendError::HigherVote(wire.vote?.vote())),
+        _ => return None,
+    };
+    Some((result, wire.is_unwatched))
 }
 
 // Snapshots. The receiver acknowledges each chunk with an offset, and the whole file with its vote.

@@ -156,7 +156,7 @@ impl Hub {
         self.wake_tail.notify_one();
     }
 
-    pub(super) fn has_watchers(&self) -> bool {
+    pub(crate) fn has_watchers(&self) -> bool {
         !self.state.lock().watchers.is_empty()
     }
 
