@@ -29,8 +29,8 @@ use super::history::{History, List};
 use super::objects::{self, NAMESPACES, NODES, Resource, Write};
 use super::wire;
 
-pub(super) const INITIAL_PODS: u64 = 2000;
-pub(super) const INITIAL_EVENTS: u64 = 2000;
+pub(super) const INITIAL_PODS: u64 = 10 * NODES;
+pub(super) const INITIAL_EVENTS: u64 = INITIAL_PODS;
 /// The page size of kubectl and of informers.
 pub(super) const PAGE_OBJECTS: usize = 500;
 
@@ -44,6 +44,8 @@ pub(super) const RATES: [(Kind, u64); 6] = [
     (Kind::ListPods, 1),
 ];
 
+/// A prime, so that patches visit every pod, in an order unrelated to that of their creation.
+const POD_STRIDE: u64 = 3571;
 const LOADING_CLIENTS: usize = 32;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -170,7 +172,9 @@ impl<'a> Load<'a> {
                 objects::write_lease(sequence, version, sequence + 1)
             }
             Kind::CreatePod => objects::create_pod(INITIAL_PODS + sequence),
-            Kind::PatchPod => objects::patch_pod_status(sequence % INITIAL_PODS, sequence),
+            Kind::PatchPod => {
+                objects::patch_pod_status(sequence * POD_STRIDE % INITIAL_PODS, sequence)
+            }
             Kind::CreateEvent => objects::create_event(INITIAL_EVENTS + sequence),
             Kind::ListEvents => return self.list(Resource::Events, "events", sequence).await,
             Kind::ListPods => return self.list(Resource::Pods, "pods", sequence).await,

@@ -11,23 +11,21 @@ mod objects;
 pub(crate) mod report;
 mod wire;
 
-use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use hstore_harness::apiserver::{ApiServer, Client};
-use hstore_harness::{http, interrupt, process, shell, tools};
+use hstore_harness::{http, process, shell, tools};
 use hyper::Method;
 
 use self::load::Load;
 use self::objects::Resource;
 use crate::cluster::Cluster;
 use crate::layout::Layout;
-use crate::report::sync_ms;
+use crate::setup::Comparison;
 use crate::system::System;
-use crate::{chart, compare, document};
 
 const NODES: usize = 3;
 const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
@@ -40,17 +38,10 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Duration of the load in each run, in seconds.
-    #[arg(long, default_value_t = 40, value_parser = clap::value_parser!(u64).range(1..=1200))]
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=1200))]
     seconds: u64,
-    /// Measure only this store, and do not update the documents.
-    #[arg(long, value_parser = ["etcd", "hstore"])]
-    only: Option<String>,
-    /// Measure this server binary instead of building one, and do not update the documents.
-    #[arg(long, value_name = "PATH")]
-    server: Option<PathBuf>,
-    /// Skip the build and use the optimized binaries next to this executable.
-    #[arg(long, hide = true)]
-    built: bool,
+    #[command(flatten)]
+    comparison: Comparison,
 }
 
 /// The result of one run.
@@ -80,28 +71,26 @@ struct Memory {
 /// Runs the benchmark and writes the report.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let apiserver = tools::find("kubernetes", "kube-apiserver")?;
-    if !options.built {
-        return shell::rebuild_and_exec("dist", options.server.is_none());
-    }
-    let runtime = hstore_harness::runtime()?;
-    let comparing = Box::pin(compare(options, &apiserver));
-    runtime.block_on(interrupt::cancel_on_signal(comparing))
+    let Options {
+        rounds,
+        seconds,
+        comparison,
+    } = options;
+    let task = format!("bench-apiserver --rounds {rounds} --seconds {seconds}");
+    let measure = async |systems: &[System], binaries: &Path| {
+        let version = shell::read(Command::new(&apiserver).arg("--version"))?;
+        let samples = compare(options, systems.to_vec(), binaries, &apiserver).await?;
+        report::render(version.trim(), &samples)
+    };
+    comparison.publish("apiserver", report::INTRODUCTION, &task, measure)
 }
 
-async fn compare(options: &Options, apiserver: &Path) -> Result<()> {
-    let directory = compare::link_server(options.server.as_deref())?;
-    let binaries = directory.path();
-    symlink(tools::find("etcd", "etcd")?, binaries.join("etcd"))?;
-    let mut systems = vec![System::Etcd, System::Hstore];
-    systems.retain(|system| options.only.as_ref().is_none_or(|it| it == system.name()));
-    let mut versions = vec![
-        shell::read(Command::new(apiserver).arg("--version"))?
-            .trim()
-            .to_owned(),
-    ];
-    for system in &systems {
-        versions.push(system.version(binaries).await?);
-    }
+async fn compare(
+    options: &Options,
+    mut systems: Vec<System>,
+    binaries: &Path,
+    apiserver: &Path,
+) -> Result<Vec<Sample>> {
     let log = shell::target()?.join("bench-apiserver.log");
     let start = Instant::now();
     let mut samples = Vec::new();
@@ -128,13 +117,7 @@ async fn compare(options: &Options, apiserver: &Path) -> Result<()> {
         }
         systems.reverse();
     }
-    let text = report::render(options, &versions, sync_ms(binaries)?, &samples)?;
-    println!("\n{text}");
-    if options.only.is_none() && options.server.is_none() {
-        document::write_section("apiserver", &text)?;
-        chart::update()?;
-    }
-    Ok(())
+    Ok(samples)
 }
 
 async fn measure(

@@ -4,10 +4,10 @@ use std::fmt::Write as _;
 
 use anyhow::{Context, Result};
 
+use super::Sample;
 use super::load::{INITIAL_EVENTS, INITIAL_PODS, PAGE_OBJECTS, RATES};
 use super::objects::{NAMESPACES, NODES};
-use super::{Options, Sample};
-use crate::report::conditions;
+use crate::report::compared;
 use crate::results::median;
 use crate::system::System;
 
@@ -37,56 +37,44 @@ const ROWS: [Row; 10] = [
     }),
 ];
 
-const METHOD: &str = "\
-An unmodified kube-apiserver runs on three nodes of each store, in alternating order, with default
-settings and plaintext connections to the store. All processes share the machine. Requests follow a
-fixed schedule, and latency is measured at the API server's client from the scheduled send time.
-Every response, list and watch event is checked against the acknowledged writes.
+pub(super) const INTRODUCTION: &str = "\
+## Under kube-apiserver
+
+An unmodified kube-apiserver with default settings runs on three nodes of each store, in alternating
+order. Requests follow a fixed schedule, and latency is measured at the API server's client. Every
+response, list and watch event is checked against the acknowledged writes.
 
 The API server reads every page of events from the store. It serves pods from its watch cache, after
 asking the store for the current revision. It compacts every 5 minutes, so a shorter run includes no
 compaction.
 
-Memory is the highest value during the load. etcd's resident memory includes the pages of its mapped
-database that it has touched. hstore reads its files through the page cache, which is not counted.
-Anonymous memory excludes file pages for both, including those of the program.
+Memory is the highest value of any node during the load. etcd's resident memory includes the pages
+of its mapped database that it has touched. hstore reads its files through the page cache, which is
+not counted. Anonymous memory excludes file pages for both, including those of the program.
 ";
 
-pub(super) fn render(
-    options: &Options,
-    versions: &[String],
-    sync_ms: f64,
-    samples: &[Sample],
-) -> Result<String> {
-    let Options {
-        rounds, seconds, ..
-    } = options;
-    let command = format!("cargo xtask bench-apiserver --rounds {rounds} --seconds {seconds}");
+/// Describes the load, and renders the medians.
+pub(super) fn render(version: &str, samples: &[Sample]) -> Result<String> {
     let [pod, lease, event] = samples.last().context("no run was measured")?.object_bytes;
     let rates = RATES.map(|(kind, rate)| format!("{rate} {}", kind.description()));
     let mut text = format!(
-        "## Under kube-apiserver\n\n{METHOD}\n{}\
-         - initial objects: {NODES} node leases, {INITIAL_PODS} pods and {INITIAL_EVENTS} events; \
-         pods and events are in {NAMESPACES} namespaces\n\
+        "- API server: {version}\n\
+         - initial objects: {NODES} node leases, and {INITIAL_PODS} pods and {INITIAL_EVENTS} \
+         events in {NAMESPACES} namespaces\n\
          - mean sizes: pod {pod} bytes, lease {lease} bytes, event {event} bytes\n\
          - each second: {}\n\
          - lists have pages of {PAGE_OBJECTS} objects, and one client watches each resource\n\n\
          | median over the rounds | etcd | hstore | ratio |\n\
          | --- | --- | --- | --- |\n",
-        conditions(&command, versions, sync_ms),
         rates.join(", "),
     );
     for (label, decimals, value) in ROWS {
-        let [etcd, hstore] = [System::Etcd, System::Hstore].map(|system| {
+        let medians = [System::Etcd, System::Hstore].map(|system| {
             let runs = samples.iter().filter(|sample| sample.system == system);
             let values: Vec<_> = runs.map(value).collect();
             (!values.is_empty()).then(|| median(values))
         });
-        let ratio = etcd.zip(hstore).map(|(etcd, hstore)| hstore / etcd);
-        let cells = [(etcd, decimals), (hstore, decimals), (ratio, 2)].map(|(value, decimals)| {
-            value.map_or("-".to_owned(), |value| format!("{value:.decimals$}"))
-        });
-        writeln!(text, "| {label} | {} |", cells.join(" | "))?;
+        writeln!(text, "| {label} | {} |", compared(medians.into(), decimals))?;
     }
     Ok(text)
 }
