@@ -212,6 +212,11 @@ impl Hub {
         state.report_progress();
     }
 
+    /// Returns the number of watchers that the last chunk matched, or 0 if it was returned before.
+    pub(super) fn take_fan_out(&self) -> usize {
+        std::mem::take(&mut self.state.lock().fan_out)
+    }
+
     pub(super) fn next_catch_up(&self) -> Option<CatchUpBatch> {
         self.state.lock().next_catch_up()
     }

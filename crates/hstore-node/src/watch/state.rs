@@ -80,6 +80,8 @@ pub(super) struct State {
     pub(super) auth: Option<Arc<Auth>>,
     pub(super) is_closed: bool,
     pub(super) nodes_visited: u64,
+    /// The number of live watchers that the last chunk matched, until the tail takes it.
+    pub(super) fan_out: usize,
 }
 
 /// Watchers that are behind and share one history read.
@@ -341,10 +343,12 @@ impl State {
         let lost = injected_bugs::is_enabled(Bug::WatchBlockedEventLost);
         let resume_at = if lost { chunk.next } else { from };
         let mut blocked = Vec::new();
+        self.fan_out = 0;
         for (id, events) in by_range {
             let events: Events = events.into();
             let bytes = batch_bytes(&events);
             let keys: Vec<WatcherKey> = self.live.watchers(id).collect();
+            self.fan_out += keys.len();
             for key in keys {
                 if !self.enqueue(key, &events, bytes, up_to) {
                     blocked.push(key);

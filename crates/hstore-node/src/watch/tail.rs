@@ -1,17 +1,29 @@
 //! The tail task: reads new history once and fans it out to live watchers. It also drives periodic
 //! progress notifications.
+//!
+//! Each response costs more than the events in it. After a fan-out to many watchers, the task
+//! therefore pauses briefly, so that the next revisions share their responses and socket writes.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::key::KeyRange;
 use hstore_storage::store::{HistoryRead, Store};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::history::HistorySource;
 use super::hub::Hub;
 use crate::raft::AppliedState;
+
+/// The pause for each watcher of the last fan-out.
+const PAUSE_PER_WATCHER: Duration = Duration::from_micros(50);
+
+/// A shorter pause is skipped, because timers would round it up.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+
+const PAUSE_MAX: Duration = Duration::from_millis(4);
 
 /// Runs until the node stops.
 pub(crate) async fn run_tail(
@@ -20,21 +32,28 @@ pub(crate) async fn run_tail(
     mut applied: watch::Receiver<AppliedState>,
     progress_interval: Duration,
 ) {
-    let mut next_tick = Instant::now() + progress_interval;
+    let mut tick = pin!(sleep_until(Instant::now() + progress_interval));
     loop {
         applied.mark_unchanged();
-        while tail_step(&hub, &history).await {
+        while tail_step(&hub, &history).await && hub.next_tail_revision().is_some() {
             tokio::task::yield_now().await;
         }
         let has_watchers = hub.has_watchers();
+        let pause = PAUSE_PER_WATCHER * hub.take_fan_out() as u32;
+        let changed = async {
+            if pause >= PAUSE_MIN {
+                sleep(pause.min(PAUSE_MAX)).await;
+            }
+            applied.changed().await
+        };
         tokio::select! {
             biased;
-            () = sleep_until(next_tick) => {
+            () = &mut tick => {
                 hub.tick();
-                next_tick = Instant::now() + progress_interval;
+                tick.as_mut().reset(Instant::now() + progress_interval);
             }
             () = hub.wake_tail.notified() => {}
-            changed = applied.changed(), if has_watchers => {
+            changed = changed, if has_watchers => {
                 if changed.is_err() {
                     // Consensus has stopped. Shutdown will cancel this task.
                     std::future::pending::<()>().await;

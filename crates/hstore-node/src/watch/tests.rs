@@ -1,5 +1,6 @@
 //! Tests of the hub on a real store. The tasks are stepped manually to control their interleaving.
 
+mod coalescing;
 mod history;
 mod limits;
 mod prev_kv;
