@@ -116,18 +116,15 @@ impl BlockDirectory {
 
     /// Returns up to `max` of the oldest dirty blocks, stopping at the first with a live record.
     pub(crate) fn oldest_dead(&self, max: usize) -> Vec<BlockInfo> {
-        let dirty = self.dirty.iter().take(max);
-        let infos = dirty.filter_map(|last| self.blocks.find(*last)).copied();
+        let infos = self.oldest_dirty(max).into_iter();
         infos.take_while(|info| info.live == 0).collect()
     }
 
-    /// Returns up to `max` adjacent dirty blocks, starting with the oldest.
+    /// Returns up to `max` of the oldest dirty blocks.
     pub(crate) fn oldest_dirty(&self, max: usize) -> Vec<BlockInfo> {
-        let Some(first) = self.dirty.first() else {
-            return Vec::new();
-        };
-        let blocks = self.blocks.iter_from(*first).take(max).copied();
-        blocks.take_while(|info| info.live < info.records).collect()
+        let dirty = self.dirty.iter().take(max);
+        let infos = dirty.filter_map(|last| self.blocks.find(*last));
+        infos.copied().collect()
     }
 
     pub(crate) fn dead_records(&self) -> u64 {

@@ -126,11 +126,15 @@ impl Store {
         Ok(ReclaimStatus::More)
     }
 
-    /// Repacks the live records of `dirty` into new blocks.
+    /// Repacks the live records of `dirty` into new blocks. Only adjacent blocks are merged, because
+    /// a new block must not overlap one that stays.
     fn merge_blocks(&self, dirty: &[BlockInfo]) -> Result<Vec<PackedBlock>, StoreFault> {
         let mut packer = Packer::new(self.setup.options.block_bytes);
         let mut merged = Vec::new();
-        for info in dirty {
+        for (index, info) in dirty.iter().enumerate() {
+            if index > 0 && self.read().directory.next_after(dirty[index - 1].last) != Some(*info) {
+                merged.extend(packer.finish());
+            }
             let block = self.load_block(*info)?;
             let liveness: Vec<bool> = {
                 let index = &self.read().index;

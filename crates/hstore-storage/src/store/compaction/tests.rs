@@ -55,6 +55,17 @@ fn step_merges_at_most_2_mib_of_default_blocks() {
 }
 
 #[test]
+fn step_rewrites_scattered_blocks_without_merging_them() {
+    // Four records fill a block, and three of every second block are replaced.
+    let first = (0..64).map(|key| (key, 4000));
+    let overwrites = (0..64).filter(|key| key % 8 < 3).map(|key| (key, 1));
+    let store = compacted_store(&first.chain(overwrites).collect::<Vec<_>>());
+    let blocks = store.stats().blocks;
+    assert_eq!(first_reclaim(&store), 24);
+    assert_eq!(store.stats().blocks, blocks);
+}
+
+#[test]
 fn step_limits_large_blocks_by_size() {
     // The first block has one live record, and the large blocks after it are dead.
     let mut writes = vec![(0, 1), (1, 1)];
