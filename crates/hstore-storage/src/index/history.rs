@@ -123,7 +123,7 @@ impl History {
     }
 
     /// Returns the number of records at or below revision `at`.
-    fn count_until(&self, at: Revision) -> usize {
+    pub(super) fn count_until(&self, at: Revision) -> usize {
         self.partition_point(|meta| meta.mod_revision <= at)
     }
 

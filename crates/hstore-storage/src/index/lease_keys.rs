@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use hstore_core::record::Meta;
 
-use super::tree::{Bounds, Part, Tree};
+use super::tree::{Bounds, Part, Skip, Tree};
 
 #[derive(Debug, Default)]
 pub(super) struct LeaseKeys {
@@ -37,7 +37,7 @@ impl LeaseKeys {
             end: end.as_ref().map(|end| &end[..]),
         };
         let mut keys = Vec::new();
-        let Ok(()) = self.entries.walk(bounds, None, &mut |part| {
+        let Ok(()) = self.entries.walk(bounds, Skip::Nothing, &mut |part| {
             let Part::Keys(leaf, range) = part else {
                 unreachable!("a scan skips no subtree");
             };

@@ -111,14 +111,10 @@ impl Index {
         let Some(history) = self.find(key) else {
             return Vec::new();
         };
-        let readable = history.len() - history.dead_count(compacted);
-        history
-            .iter()
-            .rev()
-            .take(readable)
-            .filter(|meta| meta.mod_revision <= at && meta.mod_revision < before)
-            .take(limit)
-            .collect()
+        let newest = at.min(Revision(before.0.saturating_sub(1)));
+        let visible = history.dead_count(compacted)..history.count_until(newest);
+        let indexes = visible.rev().take(limit);
+        indexes.map(|index| history.at(index)).collect()
     }
 
     /// Returns up to `limit` records of `key` after position `after` and up to revision `at`,

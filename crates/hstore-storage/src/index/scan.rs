@@ -7,7 +7,7 @@ use hstore_core::key::KeyRange;
 use hstore_core::record::Meta;
 
 use super::Index;
-use super::tree::{Bounds, Part};
+use super::tree::{Bounds, Part, Skip};
 
 /// A scan chunk ends early once its keys reach this size.
 const CHUNK_KEY_BYTES_MAX: usize = 256 * 1024;
@@ -56,9 +56,9 @@ impl Index {
         let mut buffer = Vec::new();
         let mut records = Vec::new();
         let mut visited = 0;
-        let next = self.walk(keys, from, None, |part| {
+        let next = self.walk(keys, from, Skip::Empty(at), |part| {
             let Part::Keys(leaf, range) = part else {
-                unreachable!("a scan skips no subtree");
+                return Ok(());
             };
             records.reserve(range.len().min(visit_max - visited));
             leaf.keys().try_for_each(range, |index, key| {
@@ -91,7 +91,7 @@ impl Index {
         visit_max: usize,
     ) -> CountChunk {
         let (mut count, mut visited) = (0, 0);
-        let next = self.walk(keys, from, Some(at), |part| {
+        let next = self.walk(keys, from, Skip::Unchanged(at), |part| {
             match part {
                 Part::Skipped(live_keys) => count += live_keys,
                 Part::Keys(_, range) if range.is_empty() => {}
@@ -116,7 +116,7 @@ impl Index {
         &self,
         keys: &KeyRange,
         from: Option<&Bytes>,
-        unchanged_at: Option<Revision>,
+        skip: Skip,
         mut visit: impl FnMut(Part<'_>) -> Result<(), Bytes>,
     ) -> Option<Bytes> {
         let successor;
@@ -130,6 +130,6 @@ impl Index {
         };
         let start = Some(&from.unwrap_or(keys.start())[..]);
         let bounds = Bounds { start, end };
-        self.tree.walk(bounds, unchanged_at, &mut visit).err()
+        self.tree.walk(bounds, skip, &mut visit).err()
     }
 }

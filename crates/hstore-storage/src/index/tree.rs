@@ -1,4 +1,4 @@
-//! A B+ tree whose subtrees know their number of live keys and when that set of keys last changed.
+//! A B+ tree whose subtrees store their number of live keys and when that set of keys last changed.
 //!
 //! Invariants:
 //! - Child `n` of a branch holds the keys from separator `n - 1` up to, but excluding, separator `n`.
@@ -41,6 +41,16 @@ struct Branch {
 pub(super) struct Bounds<'k> {
     pub(super) start: Option<&'k [u8]>,
     pub(super) end: Option<&'k [u8]>,
+}
+
+/// The subtrees that [`Tree::walk`] skips.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Skip {
+    Nothing,
+    /// Those in which no key was created or deleted after this revision.
+    Unchanged(Revision),
+    /// Those that have had no live keys since this revision.
+    Empty(Revision),
 }
 
 /// A part of the range of [`Tree::walk`].
@@ -98,26 +108,30 @@ impl Tree {
         start.or_else(|| branch.separators.get(index))
     }
 
-    /// Visits the keys within `bounds` in order, until `visit` fails. Skips each subtree that is
-    /// entirely within `bounds` and has not changed after revision `unchanged_at`.
+    /// Visits the keys within `bounds` in order, until `visit` fails. Only subtrees that are
+    /// entirely within `bounds` are skipped.
     #[inline]
     pub(super) fn walk<E>(
         &self,
         bounds: Bounds<'_>,
-        unchanged_at: Option<Revision>,
+        skip: Skip,
         visit: &mut impl FnMut(Part<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let Bounds { start, end } = bounds;
-        if start.is_none() && end.is_none() && unchanged_at.is_some_and(|at| self.changed <= at) {
+        let is_skipped = match skip {
+            Skip::Nothing => false,
+            Skip::Unchanged(at) => self.changed <= at,
+            Skip::Empty(at) => self.changed <= at && self.live_keys == 0,
+        };
+        if is_skipped && bounds.start.is_none() && bounds.end.is_none() {
             return visit(Part::Skipped(self.live_keys));
         }
-        self.walk_node(bounds, unchanged_at, visit)
+        self.walk_node(bounds, skip, visit)
     }
 
     fn walk_node<E>(
         &self,
         Bounds { start, end }: Bounds<'_>,
-        unchanged_at: Option<Revision>,
+        skip: Skip,
         visit: &mut impl FnMut(Part<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         match &self.node {
@@ -135,7 +149,7 @@ impl Tree {
                         start: start.filter(|_| index == first),
                         end: end.filter(|_| index == last),
                     };
-                    branch.children[index].walk(bounds, unchanged_at, visit)
+                    branch.children[index].walk(bounds, skip, visit)
                 })
             }
         }

@@ -8,7 +8,7 @@
 //! record of its key, the next startup would resurrect that record.
 //!
 //! Invariants:
-//! - A step blocks readers for well under a millisecond.
+//! - A step blocks readers for at most a few milliseconds.
 //! - Blocks change only after the stored state records the compaction (store invariant 5).
 //! - Nothing is removed while a `CompactionGuard` exists.
 //! - The records of a key that remain in blocks are always a suffix of its flushed history.

@@ -9,7 +9,7 @@ use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_core::record::{Meta, Position};
 
-use super::super::tree::Bounds;
+use super::super::tree::{Bounds, Skip};
 use super::super::{Index, IndexBuilder, Sweep};
 use super::{record, scan_all};
 
@@ -129,10 +129,13 @@ impl Harness {
 
     fn leaves(&self) -> usize {
         let (start, end, mut leaves) = (None, None, 0);
-        let Ok(()) = self.index.tree.walk(Bounds { start, end }, None, &mut |_| {
-            leaves += 1;
-            Ok::<(), Infallible>(())
-        });
+        let Ok(()) = self
+            .index
+            .tree
+            .walk(Bounds { start, end }, Skip::Nothing, &mut |_| {
+                leaves += 1;
+                Ok::<(), Infallible>(())
+            });
         leaves
     }
 }

@@ -259,3 +259,19 @@ fn sweep_step_is_bounded_for_long_history() {
     assert!(dropped.is_sorted(), "records are dropped oldest first");
     assert_eq!((dropped.len() as u64, index.records()), (RECORDS - 1, 1));
 }
+
+#[test]
+fn scan_skips_deleted_keys() {
+    const KEYS: i64 = 5000;
+    let mut index = Index::default();
+    for n in 0..KEYS {
+        index.push(&n.to_be_bytes(), |_live| record(1, n as u32, 1));
+    }
+    for n in 0..KEYS - 1 {
+        index.push(&n.to_be_bytes(), |_live| record(2, n as u32, 0));
+    }
+    let all = KeyRange::From(Vec::new().into());
+    let chunk = index.scan(&all, None, Revision(2), 200);
+    assert_eq!((chunk.records().count(), chunk.next), (1, None));
+    assert_eq!(scan_all(&index, &all, Revision(1), 200).len() as i64, KEYS);
+}
