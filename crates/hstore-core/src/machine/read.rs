@@ -79,7 +79,7 @@ pub(super) fn read_at<V: View>(
     view.scan(&range.keys, at, &mut |key, meta| {
         count += 1;
         if matches_filter(&range.filter, meta) {
-            reserved = top.offer(view, key, meta);
+            reserved = top.offer(view, candidate_key(range, key), meta);
         }
         if reserved.is_err() || top.is_complete() {
             ControlFlow::Break(())
@@ -142,7 +142,7 @@ fn read_by_value<V: View>(view: &V, at: Revision, range: &Range) -> Result<Range
         count += 1;
         if matches_filter(&range.filter, meta) {
             reserved = view.hold(RECORD_BYTES + key.len());
-            candidates.push((key.clone(), *meta));
+            candidates.push((candidate_key(range, key), *meta));
         }
         if reserved.is_err() {
             ControlFlow::Break(())
@@ -201,7 +201,7 @@ impl TopN {
         self.sort.target == SortTarget::Key && !self.sort.descending
     }
 
-    fn offer<V: View>(&mut self, view: &V, key: &Bytes, meta: &Meta) -> Result<(), V::Fault> {
+    fn offer<V: View>(&mut self, view: &V, key: Bytes, meta: &Meta) -> Result<(), V::Fault> {
         self.offered += 1;
         if self.is_in_key_order() && self.candidates.len() >= self.limit {
             return Ok(());
@@ -210,7 +210,7 @@ impl TopN {
             self.peak_len += 1;
             view.hold(RECORD_BYTES + key.len())?;
         }
-        self.candidates.push((key.clone(), *meta));
+        self.candidates.push((key, *meta));
         if self.candidates.len() >= prune_threshold(self.limit) {
             self.prune();
         }
@@ -269,6 +269,16 @@ fn effective_limit(range: &Range) -> usize {
 
 fn prune_threshold(limit: usize) -> usize {
     limit.saturating_mul(2).saturating_add(SPARE_CANDIDATES)
+}
+
+/// Returns the key to retain. Scanned keys share allocations, so a read that retains only scattered
+/// keys copies them. Otherwise it would hold more memory than it reserves.
+fn candidate_key(range: &Range, key: &Bytes) -> Bytes {
+    if range.filter == Filter::default() && range.sort.target == SortTarget::Key {
+        key.clone()
+    } else {
+        Bytes::copy_from_slice(key)
+    }
 }
 
 fn matches_filter(filter: &Filter, meta: &Meta) -> bool {

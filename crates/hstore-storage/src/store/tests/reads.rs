@@ -1,5 +1,6 @@
 //! Tests for read visibility, caching and memory limits.
 
+use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_core::range::Range;
 
@@ -122,4 +123,15 @@ fn large_delete_is_atomic() {
         read(world.store(), &range).count
     };
     assert_eq!((count(0), count(5001)), (0, 5000));
+}
+
+#[test]
+fn filtered_range_does_not_retain_other_keys() {
+    let mut world = World::new();
+    world.run([put(b"a", b""), put(b"b", b"")]);
+    let mut range = all_at(0);
+    range.filter.mod_revision_min = Revision(1);
+    let records = read(world.store(), &range).records;
+    assert_eq!(records.len(), 2);
+    assert!(records.iter().all(|record| record.key.is_unique()));
 }
