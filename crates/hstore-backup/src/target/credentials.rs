@@ -1,19 +1,24 @@
 //! Reads S3 credentials from the environment, or from the file that it names.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
 use std::sync::Arc;
 
+use hstore_term::decode::Decoder;
 use object_store::StaticCredentialProvider;
 use object_store::aws::{AwsCredential, AwsCredentialProvider};
 
 use super::{Environment, TargetError};
 
+/// Only this much of a credentials file is read.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
 pub(super) fn load(variable: Environment<'_>) -> Result<AwsCredentialProvider, TargetError> {
     let credential = match (keys(variable), variable("AWS_SHARED_CREDENTIALS_FILE")) {
         (Some(credential), _) => credential,
         (None, Some(path)) => {
-            let text = std::fs::read_to_string(&path);
-            let text = text.map_err(|error| TargetError::unusable(&path, error))?;
+            let text = read_file(&path).map_err(|error| TargetError::unusable(&path, error))?;
             let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
             parse_file(&text, &profile).ok_or_else(|| {
                 let keys = "aws_access_key_id and aws_secret_access_key";
@@ -29,6 +34,10 @@ pub(super) fn load(variable: Environment<'_>) -> Result<AwsCredentialProvider, T
         return Err(TargetError::unusable("the S3 credentials", reason));
     }
     Ok(Arc::new(StaticCredentialProvider::new(credential)))
+}
+
+fn read_file(path: &str) -> io::Result<String> {
+    io::read_to_string(Decoder::new(File::open(path)?).take(FILE_BYTES_MAX))
 }
 
 fn keys(value: Environment<'_>) -> Option<AwsCredential> {
@@ -65,5 +74,18 @@ mod tests {
         assert_eq!(credential.token, None);
         assert!(parse_file(text, "a").is_none());
         assert!(parse_file(text, "default").is_none());
+    }
+
+    #[test]
+    fn files_saved_by_windows_editors_are_read() {
+        let text = "\u{feff}[default]\r\naws_access_key_id = 1\r\naws_secret_access_key = 2\r\n";
+        let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [text.as_bytes(), &utf_16] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, bytes).unwrap();
+            let text = read_file(file.path().to_str().unwrap()).unwrap();
+            let credential = parse_file(&text, "default").unwrap();
+            assert_eq!((&*credential.key_id, &*credential.secret_key), ("1", "2"));
+        }
     }
 }
