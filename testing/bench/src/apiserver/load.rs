@@ -29,7 +29,7 @@ use super::history::{History, List};
 use super::objects::{self, NAMESPACES, NODES, Resource, Write};
 use super::wire;
 
-pub(super) const INITIAL_PODS: u64 = 10 * NODES;
+pub(super) const INITIAL_PODS: u64 = 8 * NODES;
 pub(super) const INITIAL_EVENTS: u64 = INITIAL_PODS;
 /// The page size of kubectl and of informers.
 pub(super) const PAGE_OBJECTS: usize = 500;
