@@ -16,6 +16,7 @@ mod machine;
 mod model;
 mod options;
 mod read;
+mod renewals;
 mod response_limit;
 mod restore;
 mod sessions;

@@ -2,12 +2,13 @@
 //! proposed, and session state stays bounded.
 
 use hstore_core::auth::AUTH_BYTES_MAX;
-use hstore_core::command::{Command, Operation, RequestId};
+use hstore_core::command::{Command, ExtensionCommand, Operation, RequestId};
 use hstore_core::functions::MODULES_BYTES_MAX;
-use hstore_core::id::{LeaseTime, LogIndex};
+use hstore_core::id::{LeaseTime, LogIndex, NodeId, Term};
 use hstore_core::machine::STATE_BYTES_MAX;
 use hstore_core::options::{OPTION_VALUE_BYTES_MAX, OPTIONS_MAX};
 use hstore_core::outcome::{Outcome, Refusal};
+use hstore_core::renewals::LeaderId;
 
 use crate::common::*;
 
@@ -234,8 +235,12 @@ fn state_with_full_sessions_and_leases_stays_within_size_limit() {
         store.submit(index, id, overwrite(60 * 1024));
     }
     store.machine.advance(LeaseTime(1 << 60));
+    let (term, node) = (Term(1), NodeId(1));
+    let takeover = ExtensionCommand::TakeOverLeases(LeaderId { term, node });
+    store.extend_at(index + 1, &extension(takeover));
     for lease in i64::MIN..i64::MIN + LEASES_MAX {
         store.run(grant_lease(lease, 1 << 50)).unwrap();
+        store.run(Command::RenewLease { lease }).unwrap();
     }
     // Users and roles, the modules and the options are not filled, but have size limits.
     let others = AUTH_BYTES_MAX + MODULES_BYTES_MAX + OPTIONS_MAX * 2 * OPTION_VALUE_BYTES_MAX;

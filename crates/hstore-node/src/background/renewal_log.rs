@@ -22,8 +22,6 @@ const VERSION: ClusterVersion = ClusterVersion(2);
 /// a command this recent has closed every lease that is due.
 const LOG_INTERVAL: Duration = Duration::from_millis(500);
 
-const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// The progress of this node's takeover and `LogRenewals` commands.
 pub(super) struct RenewalLog {
     taken_over: Option<LeaderId>,
@@ -83,10 +81,13 @@ impl RenewalLog {
 
 /// Appends a command and waits until it is applied. It bypasses the proposal queue, which could
 /// forward it to a later leader, whose clock does not match the times in it.
+///
+/// It waits for as long as this node leads: with a timeout, slow commits would stop all expiry.
 async fn append(shared: &Shared, command: ExtensionCommand) -> Result<(), NodeError> {
     let bytes = encode_extension(&ExtensionProposal::new(Principal::Node, command));
-    match timeout(APPEND_TIMEOUT, shared.consensus.propose(vec![&bytes])).await {
-        Ok(Ok(_outcomes)) => Ok(()),
-        Ok(Err(_)) | Err(_) => Err(NodeError::OutcomeUnknown),
+    let (node, appending) = (shared.identity.node, shared.consensus.propose(vec![&bytes]));
+    match shared.renewer.while_leader(node, appending).await {
+        Some(Ok(_outcomes)) => Ok(()),
+        Some(Err(_)) | None => Err(NodeError::OutcomeUnknown),
     }
 }

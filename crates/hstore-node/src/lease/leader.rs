@@ -46,7 +46,7 @@ impl Renewer {
         }
     }
 
-    /// Has the leader renew a batch. Returns `None` if that failed or the leader changed.
+    /// Renews a batch on the leader. Returns `None` if that failed or the leader changed.
     pub(super) async fn renew(&self, mut request: RenewRequest) -> Option<RenewResponse> {
         let leader = self.consensus.leader()?;
         let deadline = Instant::now() + self.consensus.timing().read_round();
@@ -66,7 +66,11 @@ impl Renewer {
     }
 
     /// Runs `request`, unless the leader changes first.
-    async fn while_leader<F: Future>(&self, leader: NodeId, request: F) -> Option<F::Output> {
+    pub(crate) async fn while_leader<F: Future>(
+        &self,
+        leader: NodeId,
+        request: F,
+    ) -> Option<F::Output> {
         tokio::select! {
             biased;
             output = request => Some(output),
@@ -161,7 +165,8 @@ impl Renewer {
         let now = self.consensus.lease_clock().now();
         let read = |machine: &Machine| {
             let (unlogged, applied) = (self.unlogged.lock(), machine.lease_leader());
-            let is_informed = applied > named || applied == named && unlogged.leader() == named;
+            let has_all_renewals =
+                applied > named || applied == named && unlogged.leader() == named;
             let age_ms = machine.lease(request.lease).map(|state| {
                 let logged = state
                     .ends
@@ -170,7 +175,7 @@ impl Renewer {
                 let renewed_at = unlogged.renewed_at(request.lease).unwrap_or_default();
                 now.0.saturating_sub(logged.max(renewed_at.0))
             });
-            is_informed.then_some(AgeResponse { age_ms })
+            has_all_renewals.then_some(AgeResponse { age_ms })
         };
         self.consensus.store().try_with_machine(read)?
     }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use hstore_core::codec::{self, Batch};
-use hstore_core::command::{Command, Proposal};
+use hstore_core::command::{Command, ExtensionCommand, Proposal};
 use hstore_core::id::{LogId, LogIndex, Revision};
 use hstore_core::key::KeyRange;
 use hstore_core::machine::{Machine, View};
@@ -126,6 +126,7 @@ fn apply_proposals<V: View>(
         let revisions = match proposal.as_ref().map(|proposal| &proposal.command) {
             Some(Command::GrantLease(_) | Command::RenewLease { .. }) => 0,
             Some(Command::ExpireLeases) => machine.leases().count() as i64,
+            None if renews_leases(&bytes) => 0,
             _ => 1,
         };
         if revisions > last.0 - machine.revision().0 {
@@ -141,6 +142,13 @@ fn apply_proposals<V: View>(
         machine.apply_encoded(view, index, &bytes)?;
     }
     Ok(ControlFlow::Continue(()))
+}
+
+fn renews_leases(proposal: &Bytes) -> bool {
+    matches!(
+        codec::decode_extension(proposal.clone()).map(|proposal| proposal.command),
+        Ok(ExtensionCommand::TakeOverLeases(_) | ExtensionCommand::LogRenewals(_))
+    )
 }
 
 /// Applies the part of a lease expiry, which takes one revision per lease, that ends at `last`.

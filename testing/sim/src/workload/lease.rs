@@ -54,12 +54,17 @@ impl Proposer {
             return None;
         };
         let (generation, deadline) = (world.generation(host), Instant::now() + REQUEST_TIMEOUT);
-        let proposal = Proposal {
-            request: None,
-            author: self.clients.unrestricted_principal(),
-            command,
+        let author = self.clients.unrestricted_principal();
+        let response = if let Command::RenewLease { lease } = command {
+            node.renew_lease(&author, lease, deadline).await
+        } else {
+            let proposal = Proposal {
+                request: None,
+                author,
+                command,
+            };
+            node.propose(proposal, deadline).await
         };
-        let response = node.propose(proposal, deadline).await;
         world.wait_unpaused(host).await;
         // The response of a terminated process is lost.
         (world.generation(host) == generation).then_some(response.ok()?.1.result)

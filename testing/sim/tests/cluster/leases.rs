@@ -10,7 +10,7 @@ use crate::support::*;
 /// How late a lease may expire: one election plus a margin.
 const TOLERANCE: Duration = Duration::from_secs(3);
 
-async fn attach(node: &Node, key: impl Into<Bytes>, lease: i64) {
+pub(crate) async fn attach(node: &Node, key: impl Into<Bytes>, lease: i64) {
     let mut put = kv::put(key, "");
     put.lease = lease;
     execute(node, Command::Put(put)).await;
@@ -21,11 +21,11 @@ async fn renew(node: &Node, lease: i64, ttl: i64) {
     assert_eq!(renewed, Ok(Reply::Lease(LeaseReply::Renewed { ttl })));
 }
 
-async fn assert_expires(world: &World, sent_at: Instant, ttl_seconds: u64) {
-    let (lasted, ttl) = (
-        wait_expired(world).await - sent_at,
-        Duration::from_secs(ttl_seconds),
-    );
+pub(crate) async fn assert_expires(world: &World, sent_at: Instant, ttl_seconds: u64) {
+    let ttl = Duration::from_secs(ttl_seconds);
+    // Polling any earlier would only slow the test down.
+    sleep_until(sent_at + ttl - Duration::from_millis(100)).await;
+    let lasted = wait_expired(world).await - sent_at;
     assert!((ttl..=ttl + TOLERANCE).contains(&lasted), "{lasted:?}");
 }
 
