@@ -1,7 +1,8 @@
 //! Raises the limit on open file descriptors.
 //!
 //! The soft limit usually defaults to 1024 for programs that use `select`, while the hard limit is
-//! much higher. A node needs one descriptor per client and one per WAL segment.
+//! much higher. A node needs one descriptor per client, per WAL segment and per 32 MiB of its
+//! store.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
