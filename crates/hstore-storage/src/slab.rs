@@ -1,6 +1,6 @@
 //! Packs the keys and values of records into shared buffers.
 //!
-//! A slab holds about a hundred records and is freed when the last one is dropped. This avoids two
+//! A slab holds many records and is freed when the last one is dropped. This avoids two
 //! allocations per record, which one thread would allocate and another would free.
 //!
 //! Invariants:
@@ -11,7 +11,8 @@ use bytes::{Bytes, BytesMut};
 
 use hstore_core::record::Record;
 
-const SLAB_BYTES: usize = 32 * 1024;
+/// Large enough for values of several KiB, and below the size at which glibc maps an allocation.
+const SLAB_BYTES: usize = 120 * 1024;
 
 /// Records of at least this size get their own allocation.
 const LARGE_BYTES: usize = SLAB_BYTES / 8;
