@@ -1,13 +1,14 @@
-//! Encodes a large Range response in chunks, as the client consumes them. This avoids a second copy
-//! in memory, and avoids blocking the thread while the whole message is encoded.
+//! Encodes a Range response in chunks, as the client consumes them. This avoids a second copy in
+//! memory, and avoids blocking the thread while the whole message is encoded.
 //!
 //! The concatenated chunks are identical to the encoding of the whole message. A protobuf message
 //! is a sequence of fields, so each part is encoded as a message with only those fields set.
 
+use std::hint::black_box;
 use std::mem;
 use std::vec::IntoIter;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use hstore_proto::etcdserverpb::RangeResponse;
 use hstore_proto::mvccpb::KeyValue;
 use prost::Message as _;
@@ -17,16 +18,29 @@ use tonic::{Response, Status};
 
 use super::framing;
 
-/// A chunk ends once its records reach this size.
-const CHUNK_BYTES: usize = 256 * 1024;
+/// A chunk ends once its records reach this size. It is small enough to stay in the CPU cache until
+/// it is copied to the connection's buffer.
+const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Wraps `message` for tonic, which can only encode a message in one piece. A large message
-/// therefore travels in an extension, and [`attach_body`] replaces the empty one that tonic gets.
+/// The field number of `RangeResponse::kvs`.
+const KVS_FIELD: u32 = 2;
+
+/// An upper bound on a record's encoded size without its key and value, and on that of the suffix.
+const OVERHEAD_BYTES_MAX: usize = 64;
+
+const CACHE_LINE_BYTES: usize = 64;
+
+/// The number of cache lines of a value that are loaded early. The CPU prefetches the rest.
+const PREFETCH_LINES: usize = 6;
+
+/// Wraps `message` for tonic, which can only encode a message in one piece. A message with several
+/// records therefore travels in an extension, and [`attach_body`] replaces the empty one that tonic
+/// gets.
 pub(super) fn respond(message: RangeResponse) -> Result<Response<RangeResponse>, Status> {
-    let bytes = message.encoded_len();
-    if bytes <= CHUNK_BYTES {
+    if message.kvs.len() <= 1 {
         return Ok(Response::new(message));
     }
+    let bytes = message.encoded_len();
     let Ok(bytes) = u32::try_from(bytes) else {
         let detail = format!("the response of {bytes} bytes exceeds the gRPC message size limit");
         return Err(Status::resource_exhausted(detail));
@@ -88,31 +102,37 @@ impl Iterator for RangeChunks {
 
     fn next(&mut self) -> Option<Bytes> {
         let suffix = self.suffix.take()?;
-        let mut chunk = mem::take(&mut self.prefix);
-        let (mut kvs, mut bytes) = (Vec::new(), 0);
+        let (mut len, mut bytes) = (0, 0);
         while bytes < CHUNK_BYTES
-            && let Some(record) = self.records.next()
+            && let Some(record) = self.records.as_slice().get(len)
         {
-            bytes += record.encoded_len();
-            kvs.push(record);
+            bytes += OVERHEAD_BYTES_MAX + record.key.len() + record.value.len();
+            len += 1;
+            prefetch(&record.value);
         }
-        let records = RangeResponse {
-            kvs,
-            ..RangeResponse::default()
-        };
-        encode(&records, &mut chunk);
+        let mut chunk = Vec::with_capacity(self.prefix.len() + bytes + OVERHEAD_BYTES_MAX);
+        chunk.extend_from_slice(&mem::take(&mut self.prefix));
+        for record in self.records.by_ref().take(len) {
+            prost::encoding::message::encode(KVS_FIELD, &record, &mut chunk);
+        }
         if self.records.as_slice().is_empty() {
             encode(&suffix, &mut chunk);
         } else {
             self.suffix = Some(suffix);
         }
-        Some(chunk.freeze())
+        Some(chunk.into())
     }
 }
 
-fn encode(part: &RangeResponse, chunk: &mut BytesMut) {
-    chunk.reserve(part.encoded_len());
-    part.encode(chunk).expect("BytesMut grows on demand");
+/// Loads the start of `value` into the CPU cache. Values are scattered over the heap, and in a
+/// short loop their cache misses overlap.
+fn prefetch(value: &[u8]) {
+    let lines = value.iter().step_by(CACHE_LINE_BYTES).take(PREFETCH_LINES);
+    black_box(lines.fold(0, |all, byte| all ^ byte));
+}
+
+fn encode(part: &RangeResponse, chunk: &mut impl BufMut) {
+    part.encode(chunk).expect("the buffer grows on demand");
 }
 
 #[cfg(test)]
@@ -147,7 +167,7 @@ mod tests {
             (vec![CHUNK_BYTES], 1),
             (vec![CHUNK_BYTES, 0], 2),
             (vec![1, CHUNK_BYTES, 1, 1], 2),
-            (vec![1000; 1000], 4),
+            (vec![1000; 1000], 17),
         ] {
             let response = range_response(&values);
             let mut whole = BytesMut::from(&b"head"[..]);
