@@ -31,6 +31,10 @@ const SHARDS: usize = 4;
 /// Blocks and extents each get `1 / SHARE_DIVISOR` of the capacity, and values get the rest.
 const SHARE_DIVISOR: u64 = 8;
 
+/// A value of at least this size is cached only once it is read. It is a large part of its block,
+/// so reading it from the page cache wastes little work, and many such values are never read.
+pub(crate) const LARGE_VALUE_BYTES: usize = 1024;
+
 /// Per-entry overhead: the key, the value handle, list links and unused hash table slots.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
 

@@ -24,6 +24,11 @@ const FLUSH_POLL: Duration = Duration::from_millis(100);
 /// crash.
 const FLUSH_AFTER: Duration = Duration::from_secs(5);
 
+/// A buffer that fills a batch of the flush is written after this time already, because holding it
+/// longer costs memory and saves no work.
+const FLUSH_EARLY_AFTER: Duration = Duration::from_millis(500);
+const FLUSH_EARLY_BYTES_MIN: u64 = 1 << 20;
+
 /// The minimum pause between compaction steps.
 const COMPACT_PAUSE: Duration = Duration::from_millis(2);
 
@@ -58,7 +63,11 @@ pub(crate) async fn flush(shared: Arc<Shared>, executor: Executor) {
         let store = shared.store().clone();
         let stats = store.stats();
         let is_large = stats.recent_bytes >= (shared.config.recent_bytes_max / 4) as u64;
-        let is_old = flushed_at.elapsed() >= FLUSH_AFTER && stats.applied != flushed;
+        let age_max = match stats.recent_bytes {
+            FLUSH_EARLY_BYTES_MIN.. => FLUSH_EARLY_AFTER,
+            _ => FLUSH_AFTER,
+        };
+        let is_old = flushed_at.elapsed() >= age_max && stats.applied != flushed;
         if !is_large && !is_old {
             continue;
         }

@@ -21,6 +21,7 @@ use hstore_core::record::Position;
 use super::block_directory::BlockInfo;
 use super::{ActiveEngine, Shared, Store, StoreFault};
 use crate::blocks::{self, Block, BlockError, Body, CachedBlock};
+use crate::cache::LARGE_VALUE_BYTES;
 use crate::engine::IoMode;
 
 /// Maximum attempts to read a block while engines are being switched. After that the store is
@@ -38,6 +39,14 @@ pub(super) enum Access {
     Point,
     /// Many values. They only fill unused cache capacity.
     Scan,
+}
+
+impl Access {
+    /// Returns whether to cache the block in which `value` was found. A point read of a large value
+    /// is rarely followed by one of its few neighbors.
+    fn keeps_block(self, value: Option<&Bytes>) -> bool {
+        value.is_some_and(|value| self == Access::Scan || value.len() < LARGE_VALUE_BYTES)
+    }
 }
 
 /// The result of reading a value that is not in memory.
@@ -99,10 +108,10 @@ impl Store {
             }
             return Ok(Fetched::Value(value));
         }
-        let value = match self.value_in_known_block(position, mode)? {
+        let value = match self.value_in_known_block(position, mode, access)? {
             Some(value) => Some(value),
             None if mode == IoMode::NonBlocking => return Ok(Fetched::WouldBlock),
-            None => self.value_in_engine(position)?,
+            None => self.value_in_engine(position, access)?,
         };
         self.cache.record_miss();
         let Some(value) = value else {
@@ -119,6 +128,7 @@ impl Store {
         &self,
         position: Position,
         mode: IoMode,
+        access: Access,
     ) -> Result<Option<Bytes>, StoreFault> {
         let Some(info) = self.read().directory.locate(position) else {
             return Ok(None);
@@ -130,13 +140,17 @@ impl Store {
             return Ok(None);
         };
         let value = copy_value(position, body.value(position))?;
-        if value.is_some() {
+        if access.keeps_block(value.as_ref()) {
             self.cache_block(&info, body);
         }
         Ok(value)
     }
 
-    fn value_in_engine(&self, position: Position) -> Result<Option<Bytes>, StoreFault> {
+    fn value_in_engine(
+        &self,
+        position: Position,
+        access: Access,
+    ) -> Result<Option<Bytes>, StoreFault> {
         let Some(raw) = self.read_block(|shared| shared.directory.locate(position))? else {
             return Ok(None);
         };
@@ -146,7 +160,9 @@ impl Store {
             // The record was compacted, unless the engine returned the wrong block. Rule that out.
             decode(&raw)?;
         }
-        if !self.cache_extents(&self.active_engine()?, raw.info.last, &raw.bytes) {
+        if !self.cache_extents(&self.active_engine()?, raw.info.last, &raw.bytes)
+            && access.keeps_block(value.as_ref())
+        {
             self.cache_block(&raw.info, body);
         }
         Ok(value)

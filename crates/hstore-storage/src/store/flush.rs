@@ -19,6 +19,7 @@ use super::block_directory::BlockInfo;
 use super::metadata::{COUNTS_KEY, STATE_KEY};
 use super::{MIN_POSITION, Store, StoreFault, end_of};
 use crate::blocks::{self, PackedBlock, Packer};
+use crate::cache::LARGE_VALUE_BYTES;
 use crate::engine::WriteBatch;
 use crate::slab;
 use crate::write_buffer::Entry;
@@ -168,15 +169,15 @@ impl Store {
         last.map_or_else(Vec::new, |last| shared.write_buffer.take(last.last))
     }
 
-    /// Caches the newest value of each flushed key, since it is likely to be read next, and evicts
-    /// the value it superseded. A value superseded concurrently is evicted by the next flush.
+    /// Caches the newest value of each flushed key if it is small, and evicts the value it
+    /// superseded. A value superseded concurrently is evicted by the next flush.
     fn cache_newest(&self, flushed: Vec<Entry>) {
         for entry in flushed {
             if let Some(replaced) = entry.replaced {
                 self.cache.remove_value(replaced);
             }
             let Record { value, meta, .. } = entry.record;
-            if entry.is_newest && !meta.is_tombstone() {
+            if entry.is_newest && !meta.is_tombstone() && value.len() < LARGE_VALUE_BYTES {
                 self.cache
                     .insert_value(meta.position(), slab::detach_value(&value));
             }

@@ -21,6 +21,10 @@ use crate::disk::File;
 /// The approximate memory used by an entry in addition to its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
+/// The maximum number of synced entries in `tail`. Entries grow with the load, so this saves memory
+/// under light load, where a reader that is further behind can afford to read the file.
+const TAIL_LEN_MAX: usize = 512;
+
 /// The shared state and its lock, which is never held across disk I/O.
 pub(super) struct Shared {
     pub(super) dir: PathBuf,
@@ -94,9 +98,9 @@ impl Log {
         }
     }
 
-    /// Evicts the oldest entries until `tail` fits in `tail_bytes_max`. All must be durable.
+    /// Evicts the oldest entries until `tail` is within both limits. All must be durable.
     pub(super) fn mark_synced(&mut self, tail_bytes_max: usize) {
-        while self.tail_bytes > tail_bytes_max
+        while (self.tail_bytes > tail_bytes_max || self.tail.len() > TAIL_LEN_MAX)
             && let Some(removed) = self.tail.pop_front()
         {
             self.tail_bytes -= weight(&removed);
@@ -106,4 +110,28 @@ impl Log {
 
 fn weight(entry: &LogEntry) -> usize {
     entry.payload.len() + ENTRY_OVERHEAD_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use hstore_core::id::{LogIndex, NodeId, Term};
+
+    use super::*;
+
+    #[test]
+    fn tail_keeps_a_limited_number_of_synced_entries() {
+        let mut log = Log::default();
+        for index in 0..2 * TAIL_LEN_MAX as u64 {
+            let id = LogId {
+                term: Term(1),
+                leader: NodeId(1),
+                index: LogIndex(index),
+            };
+            let payload = "entry".into();
+            log.push_tail(LogEntry { id, payload });
+        }
+        assert_eq!(log.tail.len(), 2 * TAIL_LEN_MAX, "unsynced entries stay");
+        log.mark_synced(usize::MAX);
+        assert_eq!(log.tail[0].id.index.0, TAIL_LEN_MAX as u64);
+    }
 }

@@ -59,6 +59,18 @@ fn uncached_value_is_read_without_blocking_or_deferred() {
 }
 
 #[test]
+fn large_value_is_cached_only_once_read_and_without_its_block() {
+    let mut world = World::with(|it| *it = options(1 << 20));
+    world.run((0..6).map(|key| put(&[key], &compressible(key))));
+    let store = world.store();
+    store.flush().unwrap();
+    let cached_values = || store.stats().cache_bytes / VALUE_BYTES as u64;
+    assert_eq!(cached_values(), 0);
+    assert_eq!(read(store, &get(&[1])).records[0].value, compressible(1));
+    assert_eq!(cached_values(), 1);
+}
+
+#[test]
 fn scan_takes_long_and_evicts_no_values() {
     let mut world = World::with(|it| *it = options(32 * VALUE_BYTES as u64));
     world.run((0..=255).map(|key| put(&[key], &compressible(key))));
