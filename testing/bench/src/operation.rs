@@ -25,7 +25,7 @@ pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
 pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
 pub(super) const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
-const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const CHANGE: &str = "/hstore.v1.Functions/Change";
 
 /// The key that the increment operations share. It holds a decimal number.

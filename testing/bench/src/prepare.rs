@@ -7,15 +7,16 @@ use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use hstore_proto::etcdserverpb::request_op::Request as AnyRequest;
 use hstore_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse, PutRequest,
-    RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, PutRequest, RangeRequest, RangeResponse, RequestOp,
+    TxnRequest, TxnResponse,
 };
 use prost::Message;
 use tokio::time::timeout;
 
 use crate::generator::{REQUEST_TIMEOUT, Servers};
 use crate::grpc::Event;
-use crate::operation::{Dataset, GRANT, PUT, RANGE, TXN, key};
+use crate::operation::{Dataset, GRANT, KEEP_ALIVE, PUT, RANGE, TXN, key};
 
 const LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
 
@@ -99,7 +100,8 @@ impl Servers {
         Ok(revisions)
     }
 
-    /// Returns the IDs of `count` leases. Reuses those of earlier phases.
+    /// Returns the IDs of `count` leases. Reuses those of earlier phases. Each is renewed once, as
+    /// etcd's clients do when they start to keep a lease alive.
     pub(crate) async fn leases(&self, count: u64) -> Result<Vec<i64>> {
         let existing: LeaseLeasesResponse = self.call(LEASES, LeaseLeasesRequest {}).await?;
         let existing = existing.leases.iter().take(count as usize);
@@ -112,6 +114,11 @@ impl Servers {
         let granted: Vec<LeaseGrantResponse> =
             self.call_all(GRANT, missing, IN_FLIGHT, grant).await?;
         ids.extend(granted.iter().map(|lease| lease.id));
+        let renew = |number| LeaseKeepAliveRequest {
+            id: ids[number as usize],
+        };
+        let _: Vec<LeaseKeepAliveResponse> =
+            self.call_all(KEEP_ALIVE, count, IN_FLIGHT, renew).await?;
         Ok(ids)
     }
 
