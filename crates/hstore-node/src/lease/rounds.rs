@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use hstore_core::auth::Principal;
 use hstore_core::id::Revision;
 use tokio::sync::{mpsc, oneshot};
@@ -84,6 +84,13 @@ impl RenewalRounds {
                     if count == 0 {
                         // The node holds the sender, so the channel closes only at shutdown.
                         std::future::pending::<()>().await;
+                    }
+                    if count > 1 {
+                        // Tokio runs this task right after the connection that woke it. Let the
+                        // other connections add their renewals.
+                        tokio::task::yield_now().await;
+                        let late = self.rx.recv_many(&mut batch, ROUND_RENEWALS_MAX - count);
+                        let _count = late.now_or_never();
                     }
                     in_flight.push(round(&self.renewer, std::mem::take(&mut batch)));
                 }

@@ -121,6 +121,7 @@ async fn handle_rpc(
         }
         kind::RENEW_LEASES => shared.renewer.serve_renew(from, &body).await,
         kind::LEASE_AGE => shared.renewer.serve_age(&body),
+        kind::FOLLOWER_TERM => Ok(shared.renewer.serve_term(from).await),
         kind::LEADER_DOWN => {
             let response = shared.fast_failover.handle_poll(&body).await;
             response.ok_or_else(Rejection::malformed)

@@ -38,3 +38,5 @@ pub(crate) const CONSENT: u32 = 22;
 pub(crate) const RENEW_LEASES: u32 = 23;
 /// Requests the time since a lease's latest renewal, which may be unlogged. Leader only.
 pub(crate) const LEASE_AGE: u32 = 24;
+/// Requests the term in which the peer follows the sender.
+pub(crate) const FOLLOWER_TERM: u32 = 25;

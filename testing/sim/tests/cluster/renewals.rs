@@ -93,6 +93,8 @@ fn unlogged_renewal_survives_power_loss_of_all_nodes() {
 fn isolated_leader_acknowledges_nothing_and_its_earlier_renewal_survives() {
     run(53, async |world| {
         let nodes = cluster(&world, 3).await;
+        // After a follower's batch, the leader asks that follower first.
+        renew_unlogged(&nodes, 1).await;
         let sent_at = renew_unlogged(&nodes, 0).await;
         isolate(&world, 0);
         let deadline = sent_at + Duration::from_secs(5);
