@@ -1,5 +1,6 @@
 //! Assembles a node, starts its tasks and reports when it has recovered.
 
+use std::pin::Pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
@@ -43,8 +44,7 @@ impl Node {
     /// Starts a node from a data directory that has an identity. At stage `Founding` it bootstraps
     /// its cluster; at stage `Joining` it waits to be added by a member.
     pub async fn start(config: NodeConfig, env: Env) -> Result<Node, StartError> {
-        // Boxed because the future is large and would be embedded in every caller's.
-        let shared = Box::pin(start(config, env)).await?;
+        let shared = start_boxed(config, env).await?;
         Ok(Node { shared })
     }
 
@@ -68,6 +68,16 @@ impl Node {
     pub async fn auth_recovered(&self, deadline: Instant) -> Result<(), NodeError> {
         self.shared.wait_for(Recovered::Auth, deadline).await
     }
+}
+
+/// An `async fn` is compiled in each crate that polls it, and this one instantiates all of the
+/// node's tasks and openraft. Erasing its type compiles them once, in this crate.
+#[inline(never)]
+fn start_boxed(
+    config: NodeConfig,
+    env: Env,
+) -> Pin<Box<dyn Future<Output = Result<Arc<Shared>, StartError>> + Send>> {
+    Box::pin(start(config, env))
 }
 
 async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> {
