@@ -21,7 +21,7 @@ const PANEL_WIDTH: usize = 400;
 const PANEL_HEIGHT: usize = 128;
 const MARGIN: usize = 20;
 const BAR_LEFT: usize = 56;
-const BAR_WIDTH_MAX: f64 = 220.0;
+const BAR_WIDTH_MAX: f64 = 200.0;
 
 /// The image has its own background, so it is readable on any page. It follows the color scheme
 /// where the viewer supports that.
@@ -181,8 +181,8 @@ mod tests {
     fn bars_are_proportional_to_the_table_cells() {
         let table = format!("| {CPU_ROW} | 0.80 | 0.20 | 0.25 |\n| {MEMORY_ROW} | - | 9 | - |\n");
         let Chart { svg, link } = draw(&table).unwrap().unwrap();
-        assert!(svg.contains(r#"class="etcd" x="56" y="62" width="220.0""#));
-        assert!(svg.contains(r#"class="hstore" x="56" y="90" width="55.0""#));
+        assert!(svg.contains(r#"class="etcd" x="56" y="62" width="200.0""#));
+        assert!(svg.contains(r#"class="hstore" x="56" y="90" width="50.0""#));
         assert!(link.contains("etcd 0.80 cores, hstore 0.20 cores."));
         assert!(!svg.contains("MiB"), "an incomplete row has no panel");
     }
