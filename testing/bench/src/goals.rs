@@ -132,7 +132,7 @@ Both clusters stay up and take turns. A run starts when the previous cluster has
 - A list page has 500 keys and the count of the remaining range. Later pages use the revision of the first. A list covers
   either a random range of 1000 keys or all keys.
 - Each of the 100 watchers receives every put of 16 writers. The CPU time includes the puts.
-- Each keep-alive client has one stream and renews its share of the leases.
+- Each keep-alive client has one stream and renews its share of the leases. Every lease is renewed once before the run.
 ";
 
 async fn measure(

@@ -24,7 +24,7 @@ use tokio::time::{Instant as TokioInstant, sleep_until};
 
 use super::model::{
     EVENT_LEASE_REUSE, EVENT_TTL, LIST_INTERVAL, NODES_PER_NAMESPACE, PODS_PER_NAMESPACE,
-    PODS_PER_NODE, Resource, namespace_range, prefix_range,
+    PODS_PER_NODE, Resource, prefix_range,
 };
 use super::run::{API_SERVERS, Latencies, Run};
 use super::watcher::{Tally, Watcher};
@@ -209,7 +209,7 @@ impl Client {
             }
             Job::List => {
                 let namespace = self.rng.random_range(0..nodes / NODES_PER_NAMESPACE);
-                let (start, end) = namespace_range(namespace);
+                let (start, end) = self.resource.namespace_keys(namespace);
                 self.read_page(Listing::new(start, end, PODS_PER_NAMESPACE), due);
             }
             Job::Grant => self.call(GRANT, &event_lease(), due, Request::Grant),

@@ -84,6 +84,13 @@ impl Resource {
         Resource::ALL.iter().map(|it| it.write_rate(nodes)).sum()
     }
 
+    /// Returns the range of the objects that belong to the nodes of a namespace.
+    pub(super) fn namespace_keys(self, namespace: u64) -> (Bytes, Bytes) {
+        let objects = NODES_PER_NAMESPACE * self.objects_per_node();
+        let key = |namespace| self.key(namespace * objects).into();
+        (key(namespace), key(namespace + 1))
+    }
+
     /// Returns the key of an object. An event's key is that of its pod's number plus a suffix.
     pub(super) fn key(self, number: u64) -> String {
         let prefix = self.prefix();
@@ -111,11 +118,6 @@ pub(super) fn prefix_range(prefix: &str) -> (Bytes, Bytes) {
     (prefix.to_owned().into(), end.into())
 }
 
-/// Returns the range of the pods of a namespace.
-pub(super) fn namespace_range(namespace: u64) -> (Bytes, Bytes) {
-    prefix_range(&format!("{}team-{namespace:04}/", Resource::Pod.prefix()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -125,7 +127,7 @@ mod tests {
         for resource in Resource::ALL {
             assert!((0..3000).is_sorted_by_key(|number| resource.key(number)));
         }
-        let (start, end) = namespace_range(1);
+        let (start, end) = Resource::Pod.namespace_keys(1);
         let keys = (0..3000).map(|number| Resource::Pod.key(number));
         let inside = keys.filter(|key| start <= *key && end > *key);
         assert_eq!(inside.count() as u64, PODS_PER_NAMESPACE);

@@ -55,7 +55,6 @@ impl Simulation {
 
     /// Creates or deletes objects until the store holds those of `nodes` nodes.
     pub(super) async fn resize(&mut self, nodes: u64) -> Result<()> {
-        self.cluster.wait_until_idle().await?;
         for (&resource, revisions) in &mut self.revisions {
             let (stored, wanted) = (revisions.len() as u64, nodes * resource.objects_per_node());
             if wanted > stored {
@@ -70,7 +69,29 @@ impl Simulation {
             self.compact(self.count_events().await?.1).await?;
         }
         self.nodes = nodes;
-        self.cluster.wait_until_idle().await
+        self.cluster.wait_until_idle().await?;
+        self.read_all().await
+    }
+
+    /// Reads every key on every node of the store. Otherwise etcd's next compaction would take the
+    /// first page faults on all bulk-loaded data, and stall for longer than in a real cluster.
+    async fn read_all(&self) -> Result<()> {
+        let replicas = self.servers.addresses.len() as u64;
+        for resource in [Resource::Lease, Resource::Node, Resource::Pod] {
+            // Consecutive requests go to different nodes.
+            let request = |index| {
+                let (key, range_end) = resource.namespace_keys(index / replicas);
+                RangeRequest {
+                    key,
+                    range_end,
+                    keys_only: true,
+                    ..RangeRequest::default()
+                }
+            };
+            let count = self.nodes / NODES_PER_NAMESPACE * replicas;
+            let _: Vec<()> = self.servers.call_all(RANGE, count, 1, request).await?;
+        }
+        Ok(())
     }
 
     /// Runs the load, and measures it for `duration` after the warm-up.
@@ -206,10 +227,13 @@ async fn create(servers: &Servers, resource: Resource, first: u64, end: u64) -> 
 /// Deletes the objects numbered `first..end`, those of one namespace per request.
 async fn delete(servers: &Servers, resource: Resource, first: u64, end: u64) -> Result<()> {
     let batch = NODES_PER_NAMESPACE * resource.objects_per_node();
-    let request = |index: u64| DeleteRangeRequest {
-        key: resource.key(first + index * batch).into(),
-        range_end: resource.key(first + (index + 1) * batch).into(),
-        prev_kv: false,
+    let request = |index: u64| {
+        let (key, range_end) = resource.namespace_keys(first / batch + index);
+        DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv: false,
+        }
     };
     let responses: Vec<DeleteRangeResponse> = servers
         .call_all(DELETE_RANGE, (end - first) / batch, 1, request)
