@@ -27,6 +27,9 @@ const PER_KEY_THRESHOLD: u64 = 1000;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
+/// A watch starts at its node's revision, so followers need time to apply the previous phase.
+const SETTLE_TIME: Duration = Duration::from_millis(200);
+
 /// Writes for `duration` with `watchers` watches open. Each delivered event counts as an operation.
 pub(super) async fn drive(
     servers: &Servers,
@@ -34,6 +37,7 @@ pub(super) async fn drive(
     dataset: Dataset,
     duration: Duration,
 ) -> Result<LoadResult> {
+    sleep(SETTLE_TIME).await;
     let per_key = watchers >= PER_KEY_THRESHOLD;
     let delivered = Arc::new(AtomicU64::new(0));
     let mut tasks = JoinSet::new();
