@@ -59,7 +59,7 @@ const PANELS: [Panel; 4] = [
     Panel {
         row: MEMORY_ROW,
         title: "Store memory under kube-apiserver",
-        note: "Resident set of the largest node; lower is better",
+        note: "Peak RSS; counts etcd's mmap, not hstore's page cache",
         unit: "MiB",
     },
     Panel {

@@ -53,7 +53,7 @@ struct Sample {
     write_p50_ms: f64,
     write_p99_ms: f64,
     list_p50_ms: f64,
-    list_p99_ms: f64,
+    list_max_ms: f64,
     /// The requests per second that the API server sent to the store, and the lists among them.
     store_requests: f64,
     store_lists: f64,
@@ -165,7 +165,7 @@ async fn measure(
         write_p50_ms: ms(&latencies.writes, 0.5),
         write_p99_ms: ms(&latencies.writes, 0.99),
         list_p50_ms: ms(&latencies.lists, 0.5),
-        list_p99_ms: ms(&latencies.lists, 0.99),
+        list_max_ms: ms(&latencies.lists, 1.0),
         store_requests: (requests.all - requests_before.all) / seconds,
         store_lists: store_lists / seconds,
         object_bytes: Resource::ALL.map(|resource| load.history(resource).mean_bytes()),

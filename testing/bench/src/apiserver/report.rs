@@ -27,7 +27,7 @@ const ROWS: [Row; 10] = [
     ("Kubernetes write p50, ms", 1, |it| it.write_p50_ms),
     (LATENCY_ROW, 1, |it| it.write_p99_ms),
     ("Kubernetes list p50, ms", 1, |it| it.list_p50_ms),
-    ("Kubernetes list p99, ms", 1, |it| it.list_p99_ms),
+    ("slowest Kubernetes list, ms", 1, |it| it.list_max_ms),
     ("CPU of the API server, cores", 3, |it| it.apiserver_cores),
     ("requests to the store per second", 1, |it| {
         it.store_requests
