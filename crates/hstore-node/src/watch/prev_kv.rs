@@ -26,6 +26,9 @@ use super::types::{Delivery, Event, WatchId};
 /// The amount loaded per step, small enough to count as a short read.
 const STEP_BYTES: usize = 256 * 1024;
 
+/// Maximum values per step that are read from the page cache on the watcher's thread.
+const STEP_MISSES_MAX: usize = 32;
+
 type PrevRecords = Vec<Option<Record>>;
 
 /// Splits a delivery into parts and loads the previous value of each event.
@@ -149,13 +152,14 @@ impl PrevKvLoader {
 fn load(store: &Store, events: &[Arc<Event>], reads_disk: bool) -> Result<PrevRecords, StoreFault> {
     let mut loaded = Vec::new();
     let mut bytes = 0;
+    let mut misses_left = if reads_disk { 0 } else { STEP_MISSES_MAX };
     for event in events {
         let Record { key, meta, .. } = &event.record;
         let until = lookup_bound(meta.mod_revision);
         let is_creation = !meta.is_tombstone() && meta.create_revision == meta.mod_revision;
         let previous = if is_creation {
             None
-        } else if let Some(previous) = store.try_previous(key, until) {
+        } else if let Some(previous) = store.try_previous_within(key, until, &mut misses_left) {
             previous
         } else if reads_disk {
             store.previous(key, until)?

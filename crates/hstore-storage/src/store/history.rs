@@ -17,8 +17,10 @@ use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_core::record::{Meta, Position, Record};
 
+use super::fetch::{Access, Fetched};
 use super::read::missing_record;
 use super::{Store, StoreFault, end_of, fetch};
+use crate::engine::IoMode;
 use crate::slab::Slab;
 use crate::write_buffer::RECORD_OVERHEAD_BYTES;
 
@@ -229,10 +231,28 @@ impl Store {
 
     /// Like [`Store::previous`], but returns `None` instead of reading from disk.
     pub fn try_previous(&self, key: &[u8], revision: Revision) -> Option<Option<Record>> {
+        self.try_previous_within(key, revision, &mut 1)
+    }
+
+    /// Like [`Store::try_previous`], but each value that is not cached uses up one of `misses_left`
+    /// to be read from the page cache.
+    pub fn try_previous_within(
+        &self,
+        key: &[u8],
+        revision: Revision,
+        misses_left: &mut usize,
+    ) -> Option<Option<Record>> {
         let Some(meta) = self.previous_meta(key, revision) else {
             return Some(None);
         };
-        let value = self.value_in_memory(meta.position())?;
+        let value = self.value_in_memory(meta.position()).or_else(|| {
+            *misses_left = misses_left.checked_sub(1)?;
+            // An error recurs in the caller's blocking read.
+            match self.fetch(meta.position(), IoMode::NonBlocking, Access::Point) {
+                Ok(Fetched::Value(value)) => Some(value),
+                Ok(Fetched::Removed | Fetched::WouldBlock) | Err(_) => None,
+            }
+        })?;
         Some(Some(record(key, value, meta)))
     }
 

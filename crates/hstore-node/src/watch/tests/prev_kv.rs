@@ -94,6 +94,8 @@ fn canceling_next_does_not_restart_lookup() {
     assert_eq!(drain(&mut stream).len(), 1);
     fixture.put("k00", "new");
     fixture.settle();
+    // Without a cache, the lookup needs the read pool.
+    fixture.store.set_cache_bytes(0);
     fixture.store.flush().unwrap();
     // The server drops this future whenever a request arrives.
     for _request in 0..3 {

@@ -75,11 +75,14 @@ fn memory_read_defers_large_ranges() {
         let result = read.result.unwrap();
         assert_eq!((result.records.len() as u32, result.count as u32), expected);
     }
-    // Deleted keys also count toward the limit.
-    let delete = Delete {
-        keys: KeyRange::all(),
-        prev_kv: false,
+    // Deleted keys among live ones also count toward the limit.
+    let delete = |number| {
+        Command::Delete(Delete {
+            keys: KeyRange::One(key(number)),
+            prev_kv: false,
+        })
     };
-    apply(&store, 1, [Command::Delete(delete)]);
-    assert_eq!(try_read(&page), Attempt::TakesLong);
+    let deleted = (0..KEYS).filter(|number| number % 8 != 0);
+    apply(&store, 1, deleted.map(delete));
+    assert_eq!(try_read(&keys), Attempt::TakesLong);
 }

@@ -1,6 +1,7 @@
 //! Tests for reads through cached extents, and for cache admission.
 
 use hstore_core::auth::Principal;
+use hstore_core::id::Revision;
 
 use super::super::{Attempt, Store, StoreOptions, Unbounded};
 use super::world::*;
@@ -68,6 +69,18 @@ fn large_value_is_cached_only_once_read_and_without_its_block() {
     assert_eq!(cached_values(), 0);
     assert_eq!(read(store, &get(&[1])).records[0].value, compressible(1));
     assert_eq!(cached_values(), 1);
+}
+
+#[test]
+fn previous_value_is_read_without_blocking_within_limit() {
+    let mut world = World::with(|it| *it = options(SMALL_CACHE_BYTES));
+    world.run([put(b"key", &incompressible(0))]);
+    let store = world.store();
+    store.flush().unwrap();
+    let (next, mut misses_left) = (Revision(store.revision().0 + 1), 1);
+    let mut previous = || store.try_previous_within(b"key", next, &mut misses_left);
+    assert_eq!(previous().unwrap().unwrap().value, incompressible(0));
+    assert_eq!(previous(), None);
 }
 
 #[test]
