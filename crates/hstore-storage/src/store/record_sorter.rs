@@ -1,36 +1,40 @@
 //! Reorders records from position order, in which blocks hold them, to key order, in which the
 //! index is built. This is a merge sort in memory: batches that fit the CPU cache are sorted and
-//! packed into runs, and the runs are merged at the end. The cost barely depends on the order in
-//! which the keys were written.
-//!
-//! A packed record takes about 12 bytes, plus the bytes of its key that differ from the previous
-//! key in its run.
+//! packed into runs, and the runs are merged at the end.
 //!
 //! Invariants:
 //! - Records come out in key order, and those of one key in the order in which they were added.
-//! - Runs are never stored, so their encoding is not a format.
+//! - Beyond [`REPEATED_BYTES_MIN`], at most about half of the memory holds further copies of keys.
 
-use std::cmp::Ordering;
-use std::collections::BinaryHeap;
-use std::collections::binary_heap::PeekMut;
+mod digit;
+mod merge;
+mod run;
+
 use std::ops::Range;
 
-use prost::encoding::{decode_varint, encode_varint};
-
-use hstore_core::id::Revision;
 use hstore_core::record::Meta;
 
-/// A batch is sorted once it reaches either limit. Small in tests, so that they merge many runs.
-const BATCH_RECORDS_MAX: usize = if cfg!(test) { 16 } else { 64 * 1024 };
-const BATCH_KEY_BYTES_MAX: usize = 4 * 1024 * 1024;
+use self::digit::{DIGIT_BYTES, Digit};
 
-/// The key bytes that one sorting pass compares.
-const DIGIT_BYTES: usize = 11;
+/// A batch is sorted once it has this size. With its sort items it then fits an L2 cache of 1 MiB,
+/// without which cache misses dominate for random keys. Small in tests, so that they merge many runs.
+const BATCH_BYTES: usize = if cfg!(test) { 512 } else { 384 * 1024 };
+
+/// Runs are not merged early to save less memory than this.
+const REPEATED_BYTES_MIN: usize = if cfg!(test) { 1024 } else { 16 * 1024 * 1024 };
 
 /// Sorts records by key.
 #[derive(Debug, Default)]
 pub(super) struct RecordSorter {
-    batch: Batch,
+    /// The records that are not in a run yet: the lengths of the key and of the encoded metadata,
+    /// then both.
+    batch: Vec<u8>,
+    /// One for each record in `batch`.
+    items: Vec<SortItem>,
+    /// The records in `batch` that update or delete a key.
+    updates: usize,
+    /// An estimate of the key bytes in `packed` that another run may also have.
+    repeated_bytes: usize,
     /// All runs. One large allocation returns to the OS when it is freed, unlike many small ones.
     packed: Vec<u8>,
     /// The location of each run in `packed`, oldest first.
@@ -39,191 +43,117 @@ pub(super) struct RecordSorter {
 
 impl RecordSorter {
     pub(super) fn add(&mut self, key: &[u8], meta: Meta) {
-        let Batch { keys, records } = &mut self.batch;
-        records.push((keys.len()..keys.len() + key.len(), meta));
-        keys.extend_from_slice(key);
-        if records.len() >= BATCH_RECORDS_MAX || keys.len() >= BATCH_KEY_BYTES_MAX {
+        let offset = self.batch.len();
+        self.items.push(SortItem::new(key, offset));
+        self.batch
+            .extend_from_slice(&(key.len() as u64).to_be_bytes());
+        self.batch.extend_from_slice(key);
+        let meta_start = self.batch.len();
+        run::put_meta(&mut self.batch, &meta);
+        // The highest byte of the key's length is free.
+        self.batch[offset] = (self.batch.len() - meta_start) as u8;
+        self.updates += usize::from(meta.version != 1);
+        if self.batch.len() >= BATCH_BYTES {
             self.pack_batch();
+            if self.repeated_bytes > REPEATED_BYTES_MIN.max(self.packed.len() / 2) {
+                self.merge_runs();
+            }
         }
     }
 
     /// Visits all records in order.
-    pub(super) fn finish(mut self, mut visit: impl FnMut(&[u8], &Meta)) {
+    pub(super) fn finish(mut self, visit: impl FnMut(&[u8], &Meta)) {
         self.pack_batch();
-        drop(self.batch);
-        let runs = self.runs.into_iter().enumerate();
-        let cursors = runs.filter_map(|(run, range)| Cursor::first(run, &self.packed[range]));
-        let mut heap: BinaryHeap<Box<Cursor<'_>>> = cursors.map(Box::new).collect();
-        while let Some(mut least) = heap.peek_mut() {
-            visit(&least.key, &least.meta);
-            if !least.advance() {
-                PeekMut::pop(least);
-            }
-        }
+        let runs = self.runs.into_iter().map(|range| &self.packed[range]);
+        merge::merge(runs, visit);
     }
 
     fn pack_batch(&mut self) {
+        self.sort_batch();
         let start = self.packed.len();
+        let (records, mut key_bytes) = (self.items.len(), 0);
         let mut previous: &[u8] = &[];
-        for item in self.batch.sorted() {
-            let (key, meta) = self.batch.get(item.index());
-            let shared = common_prefix_len(previous, key);
-            let age = meta.mod_revision.0.wrapping_sub(meta.create_revision.0);
-            for field in [
-                meta.mod_revision.0 as u64,
-                u64::from(meta.sub),
-                age as u64,
-                meta.version as u64,
-                meta.lease as u64,
-                shared as u64,
-                (key.len() - shared) as u64,
-            ] {
-                encode_varint(field, &mut self.packed);
-            }
-            self.packed.extend_from_slice(&key[shared..]);
+        for item in self.items.drain(..) {
+            let (key, meta) = item.record(&self.batch);
+            key_bytes += run::put_key(&mut self.packed, previous, key);
+            self.packed.extend_from_slice(meta);
             previous = key;
         }
         self.runs.push(start..self.packed.len());
-        self.batch.keys.clear();
-        self.batch.records.clear();
+        self.repeated_bytes += key_bytes * std::mem::take(&mut self.updates) / records.max(1);
+        self.batch.clear();
     }
-}
 
-/// The records that are not in a run yet.
-#[derive(Debug, Default)]
-struct Batch {
-    keys: Vec<u8>,
-    /// The location of each record's key in `keys`, and its metadata.
-    records: Vec<(Range<usize>, Meta)>,
-}
-
-impl Batch {
-    fn get(&self, index: u32) -> (&[u8], &Meta) {
-        let (key, meta) = &self.records[index as usize];
-        (&self.keys[key.clone()], meta)
+    /// Replaces all runs with one, which stores each key once, as the index does. Otherwise a node
+    /// with many revisions of long keys would need far more memory to start than to run.
+    fn merge_runs(&mut self) {
+        let (mut merged, mut previous) = (Vec::new(), Vec::new());
+        let runs = self.runs.drain(..).map(|range| &self.packed[range]);
+        merge::merge(runs, |key, meta| {
+            run::put_key(&mut merged, &previous, key);
+            run::put_meta(&mut merged, meta);
+            key.clone_into(&mut previous);
+        });
+        self.runs.push(0..merged.len());
+        (self.packed, self.repeated_bytes) = (merged, 0);
     }
 
     /// Sorts by the first digit of the keys, then each group of equal digits by the next, and so on.
-    /// Comparing integers is several times faster than comparing keys through their locations.
-    fn sorted(&self) -> Vec<SortItem> {
-        let indexes = 0..self.records.len() as u32;
-        let mut items: Vec<_> = indexes.map(|index| SortItem::new(&[], index)).collect();
-        let mut groups = vec![(0..items.len(), 0)];
-        while let Some((range, offset)) = groups.pop() {
+    fn sort_batch(&mut self) {
+        let mut groups = vec![(0..self.items.len(), 0)];
+        while let Some((range, skipped)) = groups.pop() {
             let mut start = range.start;
-            let group = &mut items[range];
-            for item in group.iter_mut() {
-                *item = SortItem::new(&self.get(item.index()).0[offset..], item.index());
+            let group = &mut self.items[range];
+            if skipped > 0 {
+                for item in group.iter_mut() {
+                    let (key, _meta) = item.record(&self.batch);
+                    *item = SortItem::new(&key[skipped..], item.offset());
+                }
             }
             group.sort_unstable();
             for equal in group.chunk_by(|left, right| left.digit() == right.digit()) {
-                if equal.len() > 1 && equal[0].has_more_digits() {
-                    groups.push((start..start + equal.len(), offset + DIGIT_BYTES));
+                if equal.len() > 1 && !equal[0].digit().is_last() {
+                    groups.push((start..start + equal.len(), skipped + DIGIT_BYTES));
                 }
                 start += equal.len();
             }
         }
-        items
     }
 }
 
-/// From the most significant byte: [`DIGIT_BYTES`] of a key, padded with zeros; the remaining length
-/// of the key, capped at one more than that; and the record's index in the batch. The length puts a
-/// key before its extensions, and the index makes the sort stable.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// A digit of a record's key, followed by the record's offset in the batch, which makes the sort
+/// stable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct SortItem(u128);
 
 impl SortItem {
-    fn new(key: &[u8], index: u32) -> SortItem {
-        let mut bytes = [0; size_of::<u128>()];
-        match key.first_chunk::<DIGIT_BYTES>() {
-            Some(digit) => bytes[..DIGIT_BYTES].copy_from_slice(digit),
-            None => bytes[..key.len()].copy_from_slice(key),
-        }
-        bytes[DIGIT_BYTES] = key.len().min(DIGIT_BYTES + 1) as u8;
-        SortItem(u128::from_be_bytes(bytes) | u128::from(index))
+    #[inline]
+    fn new(key: &[u8], offset: usize) -> SortItem {
+        SortItem(Digit::first(key).0 << u32::BITS | offset as u128)
     }
 
-    fn index(self) -> u32 {
-        self.0 as u32
+    fn digit(self) -> Digit {
+        Digit(self.0 >> u32::BITS)
     }
 
-    /// Returns the key bytes and the length.
-    fn digit(self) -> u128 {
-        self.0 >> u32::BITS
+    fn offset(self) -> usize {
+        self.0 as u32 as usize
     }
 
-    fn has_more_digits(self) -> bool {
-        usize::from(self.digit() as u8) > DIGIT_BYTES
-    }
-}
-
-fn common_prefix_len(left: &[u8], right: &[u8]) -> usize {
-    let words = left.chunks_exact(8).zip(right.chunks_exact(8));
-    let len = 8 * words.take_while(|(left, right)| left == right).count();
-    let bytes = left[len..].iter().zip(&right[len..]);
-    len + bytes.take_while(|(left, right)| left == right).count()
-}
-
-/// The current record of a run. The order is reversed, because `BinaryHeap` yields its maximum.
-#[derive(PartialEq, Eq)]
-struct Cursor<'p> {
-    key: Vec<u8>,
-    /// The run's number, which orders the records of one key.
-    run: usize,
-    meta: Meta,
-    rest: &'p [u8],
-}
-
-impl<'p> Cursor<'p> {
-    fn first(run: usize, packed: &'p [u8]) -> Option<Cursor<'p>> {
-        let mut cursor = Cursor {
-            key: Vec::new(),
-            run,
-            meta: Meta::default(),
-            rest: packed,
-        };
-        cursor.advance().then_some(cursor)
-    }
-
-    /// Moves to the next record, or returns false at the end of the run.
-    fn advance(&mut self) -> bool {
-        let mut rest = self.rest;
-        if rest.is_empty() {
-            return false;
-        }
-        let mut field = || decode_varint(&mut rest).expect("a run holds whole records");
-        let mod_revision = field() as i64;
-        self.meta = Meta {
-            mod_revision: Revision(mod_revision),
-            sub: field() as u32,
-            create_revision: Revision(mod_revision.wrapping_sub(field() as i64)),
-            version: field() as i64,
-            lease: field() as i64,
-        };
-        let (shared, suffix_len) = (field() as usize, field() as usize);
-        let (suffix, rest) = rest.split_at(suffix_len);
-        self.key.truncate(shared);
-        self.key.extend_from_slice(suffix);
-        self.rest = rest;
-        true
-    }
-}
-
-impl Ord for Cursor<'_> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        (&other.key, other.run).cmp(&(&self.key, self.run))
-    }
-}
-
-impl PartialOrd for Cursor<'_> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
+    /// Returns the key and the encoded metadata.
+    #[inline]
+    fn record(self, batch: &[u8]) -> (&[u8], &[u8]) {
+        let header = batch[self.offset()..].split_first_chunk();
+        let (lengths, rest) = header.expect("the batch holds whole records");
+        let (key, rest) = rest.split_at(u64::from_be_bytes(*lengths) as u32 as usize);
+        (key, &rest[..usize::from(lengths[0])])
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use hstore_core::id::Revision;
+
     use super::*;
 
     /// Returns keys that are prefixes of each other, end in zeros or differ in one byte, around each
@@ -239,11 +169,26 @@ mod tests {
     }
 
     #[test]
+    fn revisions_of_a_long_key_do_not_each_store_it() {
+        let mut sorter = RecordSorter::default();
+        for version in 1..=100 {
+            for key in 0..10 {
+                let meta = Meta {
+                    version,
+                    ..Meta::default()
+                };
+                sorter.add(&[key; 256], meta);
+            }
+        }
+        assert!(sorter.packed.len() < 1000 * 24, "{}", sorter.packed.len());
+    }
+
+    #[test]
     fn output_matches_a_stable_sort() {
         let keys = keys();
         // Ascending, descending, scattered, few distinct keys, and one key.
         for stride in [1, keys.len() - 1, 37, keys.len() / 4, 0] {
-            for count in [0, 1, BATCH_RECORDS_MAX, 3 * keys.len() + 1] {
+            for count in (0..40).chain([100, 3 * keys.len() + 1]) {
                 let mut sorter = RecordSorter::default();
                 let mut expected = Vec::new();
                 for number in 0..count {
