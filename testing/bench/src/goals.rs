@@ -1,7 +1,7 @@
 //! `cargo xtask bench-goals`: compares hstore with etcd on the operations that Kubernetes depends on,
 //! with and without TLS, and checks each ratio against its goal.
 //!
-//! Both clusters are loaded once per value size and transport. They then take turns, so a drift in
+//! Both clusters are loaded once per value size and transport. They then run alternately, so a drift in
 //! the machine's speed affects both.
 
 use std::collections::BTreeMap;
@@ -126,7 +126,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 const INTRODUCTION: &str = "\
 ## Operations that Kubernetes depends on
 
-Both clusters stay up and take turns. A run starts when the previous cluster has finished its background work.
+Both clusters stay up and run alternately. After each run, the next waits up to 10 s for the cluster to become idle.
+The runs include no history compaction, and are usually too short to include one of hstore's snapshots, so sustained
+write rates are lower.
 
 - A get and a compare-and-swap choose a random key. The transaction is that of a kube-apiserver update, without conflicts.
 - A list page has 500 keys and the count of the remaining range. Later pages use the revision of the first. A list covers

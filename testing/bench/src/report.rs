@@ -126,12 +126,12 @@ fn cluster_table(text: &mut String, medians: &Results) -> Result<()> {
     text.push_str("| measure | nodes | etcd | hstore | ratio |\n| --- | --- | --- | --- | --- |\n");
     for (name, kind, digits) in [
         (
-            "resident memory of the largest node with all keys, MiB",
+            "resident memory of the largest node after bulk loading, MiB",
             ResultKind::Resident,
             0,
         ),
         (
-            "write amplification across all nodes while loading",
+            "write amplification across all nodes while bulk loading",
             ResultKind::WriteAmplification,
             2,
         ),

@@ -16,6 +16,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use tokio::time::sleep;
 
 use self::model::NODES_PER_NAMESPACE;
 use self::report::Capacity;
@@ -26,8 +27,11 @@ use crate::layout::Layout;
 use crate::setup::Comparison;
 use crate::system::System;
 
-/// The key formats have room for this number of nodes.
+/// The key formats support this number of nodes.
 const NODES_LIMIT: u64 = 900_000;
+
+/// A store may reject requests for a while after an overload.
+const RESIZE_RETRIES: usize = 2;
 
 /// Options of `bench-nodes`.
 #[derive(clap::Args)]
@@ -80,7 +84,13 @@ async fn search(options: &Options, system: System, binaries: &Path) -> Result<Ca
     let mut search = Search::new(options.nodes_first, options.nodes_max);
     let mut outcomes = BTreeMap::new();
     while let Some(nodes) = search.next() {
-        let resized = simulation.resize(nodes).await;
+        let mut resized = simulation.resize(nodes).await;
+        for _ in 0..RESIZE_RETRIES {
+            let Err(error) = &resized else { break };
+            println!("retrying to load {nodes} nodes: {error:#}");
+            sleep(Duration::from_secs(5)).await;
+            resized = simulation.resize(nodes).await;
+        }
         resized.with_context(|| format!("cannot load {nodes} nodes"))?;
         let outcome = simulation.run(Duration::from_secs(options.seconds)).await;
         let outcome = outcome.with_context(|| format!("with {nodes} nodes"))?;

@@ -31,6 +31,17 @@ pub(super) struct Capacity {
     pub(super) failed: Option<Outcome>,
 }
 
+impl Capacity {
+    /// Returns what ended the search, unless it was the store.
+    fn other_limit(&self) -> Option<&'static str> {
+        match &self.failed {
+            None => Some("the search reached `--nodes-max`"),
+            Some(outcome) => is_limited_by_generator(outcome)
+                .then_some("the generator could not keep its schedule"),
+        }
+    }
+}
+
 pub(super) fn introduction(duration: Duration) -> Result<String> {
     let mut text = String::from(
         "## Simulated Kubernetes nodes\n\n\
@@ -74,13 +85,18 @@ pub(super) fn introduction(duration: Duration) -> Result<String> {
          writes, lease grants and list\n\
          pages together, and that of all watch deliveries. An error counts as a late request. A \
          node count fails if two runs in\n\
-         a row fail, and a run that cannot pass stops early.",
+         a row fail, and a run that cannot pass stops early.\n\n\
+         Every compaction scans all stored objects, so short runs overweight that scan. This \
+         lowers etcd's count in\n\
+         particular, because its compaction pauses requests. `--seconds {}` gives Kubernetes' \
+         interval, but takes hours.",
         LIST_INTERVAL.as_secs(),
         EVENT_TTL.as_secs(),
         EVENT_LEASE_REUSE.as_secs(),
         WARM_UP.as_secs(),
         duration.as_secs(),
-        LATENCY_LIMIT.as_millis()
+        LATENCY_LIMIT.as_millis(),
+        300 - WARM_UP.as_secs()
     )?;
     Ok(text)
 }
@@ -91,7 +107,21 @@ pub(super) fn results(capacities: &[Capacity]) -> Result<String> {
         Some(capacity.passed.as_ref().map_or(0, |it| it.nodes) as f64)
     };
     let pair = (nodes(System::Etcd), nodes(System::Hstore));
-    let is_met = (pair.0.zip(pair.1)).map(|(etcd, hstore)| hstore > 0.0 && hstore >= GOAL * etcd);
+    let is_exact = |system| {
+        let is_bounded = |it: &Capacity| it.passed.is_some() && it.other_limit().is_none();
+        capacities
+            .iter()
+            .any(|it| it.system == system && is_bounded(it))
+    };
+    let is_met = (pair.0.zip(pair.1)).map(|(etcd, hstore)| hstore >= GOAL * etcd);
+    // A lower bound on a store's count cannot show that the other store wins.
+    let is_met = is_met.filter(|is_met| {
+        is_exact(if *is_met {
+            System::Etcd
+        } else {
+            System::Hstore
+        })
+    });
     let mut text = format!(
         "\n| measure | etcd | hstore | ratio | goal | result |\n\
          | --- | --- | --- | --- | --- | --- |\n\
@@ -107,15 +137,10 @@ pub(super) fn results(capacities: &[Capacity]) -> Result<String> {
         for outcome in capacity.passed.iter().chain(&capacity.failed) {
             writeln!(text, "{}", row(capacity.system, outcome))?;
         }
-        let limit = match &capacity.failed {
-            None => "the search reached `--nodes-max`",
-            Some(outcome) if is_limited_by_generator(outcome) => {
-                "the generator could not keep its schedule"
-            }
-            Some(_) => continue,
-        };
-        let name = capacity.system.name();
-        writeln!(notes, "\nThe count of {name} is a lower bound: {limit}.")?;
+        if let Some(limit) = capacity.other_limit() {
+            let name = capacity.system.name();
+            writeln!(notes, "\nThe count of {name} is a lower bound: {limit}.")?;
+        }
     }
     Ok(text + &notes)
 }
@@ -148,4 +173,40 @@ pub(super) fn row(system: System, outcome: &Outcome) -> String {
         outcome.generator_cores,
         p99(&latencies.send_delays),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::run::Latencies;
+    use super::*;
+
+    fn capacity(system: System, nodes: u64, send_delay_us: u64) -> Capacity {
+        let outcome = |has_passed| {
+            let mut latencies = Latencies::new();
+            latencies.send_delays.record(send_delay_us).unwrap();
+            Some(Outcome {
+                nodes,
+                has_passed,
+                latencies,
+                server_cores: 1.0,
+                generator_cores: 1.0,
+            })
+        };
+        let (passed, failed) = (outcome(true), outcome(false));
+        Capacity {
+            system,
+            passed,
+            failed,
+        }
+    }
+
+    #[test]
+    fn goal_is_not_met_if_the_generator_limited_etcd() {
+        for (etcd_delay_us, result) in [(1000, "| ≥ 5 | met |"), (60_000, "| ≥ 5 | - |")] {
+            let etcd = capacity(System::Etcd, 100, etcd_delay_us);
+            let text = results(&[etcd, capacity(System::Hstore, 500, 1000)]).unwrap();
+            assert!(text.contains(result), "{text}");
+            assert_eq!(text.contains("lower bound"), etcd_delay_us > 1000);
+        }
+    }
 }

@@ -8,8 +8,8 @@ use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use hstore_harness::process;
 use hstore_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantResponse, PutRequest,
-    RangeRequest, RangeResponse,
+    CompactionRequest, DeleteRangeRequest, LeaseGrantResponse, PutRequest, RangeRequest,
+    RangeResponse,
 };
 use tokio::time::sleep;
 
@@ -53,7 +53,8 @@ impl Simulation {
         }
     }
 
-    /// Creates or deletes objects until the store holds those of `nodes` nodes.
+    /// Creates or deletes objects until the store holds those of `nodes` nodes. After an error, a
+    /// second call completes the work.
     pub(super) async fn resize(&mut self, nodes: u64) -> Result<()> {
         for (&resource, revisions) in &mut self.revisions {
             let (stored, wanted) = (revisions.len() as u64, nodes * resource.objects_per_node());
@@ -134,10 +135,10 @@ impl Simulation {
             latencies.failures > 0 || run.is_stopped() || clients.iter().all(is_complete),
             "a watch did not deliver exactly the acknowledged writes"
         );
-        let has_passed = !run.is_stopped() && latencies.meet_limit();
-        if has_passed {
-            compacted?;
-            self.check_expiry().await?;
+        let mut has_passed = !run.is_stopped() && latencies.meet_limit();
+        if has_passed && let Err(error) = compacted.and(self.check_expiry().await) {
+            println!("the run fails despite its latency: {error:#}");
+            has_passed = false;
         }
         Ok(Outcome {
             nodes: self.nodes,
@@ -235,10 +236,7 @@ async fn delete(servers: &Servers, resource: Resource, first: u64, end: u64) -> 
             prev_kv: false,
         }
     };
-    let responses: Vec<DeleteRangeResponse> = servers
-        .call_all(DELETE_RANGE, (end - first) / batch, 1, request)
-        .await?;
-    let is_complete = |response: &DeleteRangeResponse| response.deleted == batch.cast_signed();
-    ensure!(responses.iter().all(is_complete), "objects are missing");
+    let count = (end - first) / batch;
+    let _: Vec<()> = servers.call_all(DELETE_RANGE, count, 1, request).await?;
     Ok(())
 }
