@@ -162,7 +162,7 @@ impl Leases {
         self.logged_through = self.logged_through.max(self.now.min(command.through));
     }
 
-    /// Returns the next lease to remove. An open lease holds up later ones until it is closed.
+    /// Returns the next lease to remove. An open lease delays later ones until it is closed.
     pub(super) fn first_expired(&self) -> Option<i64> {
         let (ends, lease) = self.by_expiry.first()?;
         let early = if injected_bugs::is_enabled(Bug::LeaseEndsEarly) {
