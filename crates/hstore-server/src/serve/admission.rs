@@ -149,6 +149,9 @@ impl Admission<'_> {
             (None, Some(identity)) if !(is_new && may_found) => identity,
             (None, _) => bootstrap_identity(settings, data)?,
         };
+        if join.is_none() && identity.stage == Stage::Joining {
+            join = JoinHosts::recorded(record, self.security);
+        }
         certificates.bind_to(&identity)?;
         Ok(Admitted {
             identity,

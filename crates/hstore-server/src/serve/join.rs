@@ -11,6 +11,7 @@ use hstore_core::id::{ClusterId, NodeId};
 use hstore_node::Identity;
 use hstore_proto::hstore::v1::add_member_progress::Step;
 use hstore_proto::hstore::v1::{AllocateNodeRequest, Member};
+use hstore_runtime::StartRecord;
 use hstore_term::{CommandError, command_error};
 use hstore_tls::Security;
 use tokio::time::{Instant, sleep, timeout};
@@ -58,6 +59,15 @@ impl JoinHosts {
             next: 0,
             peers,
         }
+    }
+
+    /// Returns the hosts of an interrupted join.
+    pub(super) fn recorded(record: &StartRecord, security: &Security) -> Option<JoinHosts> {
+        Some(JoinHosts {
+            hosts: record.joining.clone().filter(|hosts| !hosts.is_empty())?,
+            next: 0,
+            peers: record.joining_peers.then(|| security.clone()),
+        })
     }
 
     /// Leaves out this node's own address, which a member that it replaces may have had.

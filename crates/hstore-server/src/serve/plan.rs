@@ -5,7 +5,8 @@
 //! - A cluster is never bootstrapped in a used directory, nor next to a running cluster unless the
 //!   user explicitly requests it.
 //! - `join` never bootstraps a cluster.
-//! - A member can resume without contacting any other node.
+//! - A member can resume without contacting any other node. So can a node whose join was
+//!   interrupted after it got its ID, because the quorum may already depend on it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -181,22 +182,25 @@ impl Planner<'_> {
             (None, StartMode::Join { host: Some(host) }) => try_host(host).await,
             _ => None,
         };
+        let identity = data_dir::read_identity(&location.data).ok().flatten();
+        let has_id = identity.is_some_and(|identity| identity.stage == Stage::Joining);
         let join = match (joining, self.mode) {
             (None, _) => None,
             (Some(hosts), _) if record.joining_peers => {
                 let hosts = || hosts.iter().chain(&settings.seeds);
-                Some(
-                    self.retry(async || rediscover_peers(&security, hosts()).await)
-                        .await?,
-                )
+                let rediscover = async || rediscover_peers(&security, hosts()).await;
+                self.retry(has_id, rediscover).await?
             }
             (Some(_), StartMode::Join { host: Some(host) }) => {
-                Some(discover::via_hosts(host).await?)
+                match discover::via_hosts(host).await {
+                    Err(error) if has_id && error.code == ErrorCode::NoQuorum => None,
+                    discovered => Some(discovered?),
+                }
             }
-            (Some(hosts), _) => Some(
-                self.retry(async || self.rediscover(&settings, hosts).await)
-                    .await?,
-            ),
+            (Some(hosts), _) => {
+                let rediscover = async || self.rediscover(&settings, hosts).await;
+                self.retry(has_id, rediscover).await?
+            }
         };
         // `--name` may give the current name, but a node always starts under its original one.
         location.name.clone_from(&record.name);
@@ -211,15 +215,18 @@ impl Planner<'_> {
     }
 
     /// Finds the cluster of an interrupted join. Retries, because the node may already be a member
-    /// of a cluster that is itself just starting.
+    /// of a cluster that is itself just starting. A node that `has_id` starts instead of waiting,
+    /// and joins through the recorded hosts.
     async fn retry(
         &self,
+        has_id: bool,
         rediscover: impl AsyncFn() -> Result<ClusterView, CommandError>,
-    ) -> Result<ClusterView, CommandError> {
+    ) -> Result<Option<ClusterView>, CommandError> {
         let deadline = Instant::now() + join::STALL_TIMEOUT;
         let mut reported = false;
         loop {
             match rediscover().await {
+                Err(error) if join::is_transient(&error) && has_id => return Ok(None),
                 Err(error) if join::is_transient(&error) && Instant::now() < deadline => {
                     if !reported {
                         let message =
@@ -229,7 +236,7 @@ impl Planner<'_> {
                     }
                     sleep(join::RETRY_DELAY).await;
                 }
-                discovered => return discovered,
+                discovered => return discovered.map(Some),
             }
         }
     }

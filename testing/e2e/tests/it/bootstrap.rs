@@ -4,6 +4,8 @@ use std::fs;
 use std::time::Duration;
 
 use hstore_links::Addresses;
+use hstore_node::{Identity, Stage};
+use hstore_storage::os::OsDisk;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
@@ -77,6 +79,27 @@ fn simultaneous_starts_found_exactly_one_cluster() {
         nodes[0].cli("set key value").ok();
         assert_contains(&nodes[2].cli("get key").ok(), "value");
     }
+}
+
+#[test]
+fn voter_that_was_killed_before_it_recorded_its_join_restores_the_quorum() {
+    let world = World::new();
+    let nodes = start_all(&world, "");
+    let joiner = nodes.iter().position(|node| node.record().node_id != 1);
+    let (joiner, other) = (NAMES[joiner.unwrap()], NAMES[(joiner.unwrap() + 1) % 3]);
+    drop(nodes);
+    let (disk, data) = (OsDisk::new(), world.data(joiner));
+    let mut identity = Identity::read(&disk, &data).unwrap().unwrap();
+    (identity.stage, identity.member_since) = (Stage::Joining, None);
+    identity.write(&disk, &data).unwrap();
+    let (path, peer) = (data.join("settings.toml"), world.addresses(other).peer);
+    let record = fs::read_to_string(&path).unwrap();
+    let joining = format!("joining = ['{peer}']\njoining_peers = true\n");
+    fs::write(&path, joining + &record).unwrap();
+
+    let nodes = [joiner, other].map(|name| launch(&world, name, ""));
+    let [joiner, _other] = nodes.map(Node::ready);
+    joiner.cli("set key value").ok();
 }
 
 #[test]
