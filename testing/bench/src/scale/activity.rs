@@ -3,11 +3,13 @@
 //! Invariant: a failed activity is an error and produces no result.
 
 use std::io::Write;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use hdrhistogram::Histogram;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
 use hstore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -16,6 +18,7 @@ use hstore_proto::etcdserverpb::watch_request::RequestUnion;
 use hstore_proto::etcdserverpb::{
     CompactionRequest, RangeRequest, SnapshotRequest, WatchCreateRequest, WatchRequest,
 };
+use tokio::time::interval;
 use tonic::transport::Channel;
 
 use super::Phase;
@@ -34,7 +37,8 @@ pub(super) struct ActivityResult {
     pub(super) latency: Histogram<u64>,
 }
 
-/// Repeats `load` until `activity` completes.
+/// Repeats `load` until `activity` completes. Each repetition starts on schedule, even if requests
+/// of the previous one are outstanding, so that a stall delays as many requests as it should.
 pub(super) async fn measure_during(
     servers: &Servers,
     load: Load,
@@ -49,8 +53,14 @@ pub(super) async fn measure_during(
     };
     let foreground = async {
         let mut latency = histogram();
-        while !is_done.load(Ordering::Relaxed) {
-            latency.add(servers.drive(load).await?.latency)?;
+        let schedule = stream::unfold(interval(load.duration), |mut starts| async {
+            starts.tick().await;
+            (!is_done.load(Ordering::Relaxed)).then_some(((), starts))
+        });
+        let loads = schedule.map(|()| servers.drive(load));
+        let mut results = pin!(loads.buffer_unordered(usize::MAX));
+        while let Some(result) = results.next().await {
+            latency.add(result?.latency)?;
         }
         Ok::<_, anyhow::Error>(latency)
     };
@@ -93,8 +103,7 @@ pub(super) async fn catch_up_watch(address: &str) -> Result<Duration> {
         request_union: Some(RequestUnion::CreateRequest(create)),
     };
     // The request stream must stay open while responses are read.
-    let requests =
-        futures::StreamExt::chain(futures::stream::iter([request]), futures::stream::pending());
+    let requests = stream::iter([request]).chain(stream::pending());
     let client = WatchClient::connect(format!("http://{address}")).await?;
     let mut client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
     let mut responses = client.watch(requests).await?.into_inner();
