@@ -12,9 +12,10 @@ mod secret;
 pub mod status;
 
 /// The encoded `google.protobuf.FileDescriptorSet` for `proto/`.
-pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 
-/// Declares a module that contains the generated code of a protobuf package.
+/// Declares a module that contains the generated code of a protobuf package, which
+/// `tests/generated.rs` keeps up to date.
 macro_rules! package {
     ($module:ident, $package:tt, $doc:literal) => {
         #[doc = $doc]
@@ -26,7 +27,7 @@ macro_rules! package {
             reason = "generated code"
         )]
         pub mod $module {
-            tonic::include_proto!($package);
+            include!(concat!("generated/", $package, ".rs"));
         }
     };
 }
@@ -41,44 +42,17 @@ package!(v3lockpb, "v3lockpb", "etcd's Lock service.");
 pub mod grpc {
     /// The health checking service.
     pub mod health {
-        /// Version 1.
-        #[allow(
-            missing_docs,
-            unreachable_pub,
-            clippy::all,
-            clippy::pedantic,
-            reason = "generated code"
-        )]
-        pub mod v1 {
-            tonic::include_proto!("grpc.health.v1");
-        }
+        package!(v1, "grpc.health.v1", "Version 1.");
     }
 
     /// The server reflection service.
     pub mod reflection {
-        /// Version 1.
-        #[allow(
-            missing_docs,
-            unreachable_pub,
-            clippy::all,
-            clippy::pedantic,
-            reason = "generated code"
-        )]
-        pub mod v1 {
-            tonic::include_proto!("grpc.reflection.v1");
-        }
-
-        /// The predecessor of version 1.
-        #[allow(
-            missing_docs,
-            unreachable_pub,
-            clippy::all,
-            clippy::pedantic,
-            reason = "generated code"
-        )]
-        pub mod v1alpha {
-            tonic::include_proto!("grpc.reflection.v1alpha");
-        }
+        package!(v1, "grpc.reflection.v1", "Version 1.");
+        package!(
+            v1alpha,
+            "grpc.reflection.v1alpha",
+            "The predecessor of version 1."
+        );
     }
 }
 

@@ -19,13 +19,16 @@ const MACHINE_PATHS: &[(&str, &str)] = &[
 /// The only directory whose code may refer to openraft.
 const CONSENSUS_DIR: &str = "crates/hstore-node/src/raft/";
 
+/// The code generated from `proto/`.
+const GENERATED_DIR: &str = "crates/hstore-proto/src/generated/";
+
 /// Returns the violations in one file.
 pub(super) fn check(name: &str, text: &str) -> Vec<Violation> {
     let mut violations = Vec::new();
     let is_rust = Path::new(name)
         .extension()
         .is_some_and(|extension| extension == "rs");
-    if is_rust {
+    if is_rust && !name.starts_with(GENERATED_DIR) {
         if !text.starts_with("//!") {
             violations.push(Violation::new(
                 name,
