@@ -3,6 +3,8 @@
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
 COPY . .
+# The commit that `--version` shows: --build-arg HSTORE_COMMIT=$(git rev-parse HEAD)
+ARG HSTORE_COMMIT
 RUN cargo build --profile dist --locked --package hstore-server --package hstore-cli --bins \
     && mkdir /out \
     && strip -o /out/hstore-server target/dist/hstore-server \

@@ -41,6 +41,9 @@ use std::process::ExitCode;
 pub use hstore_term::Exit;
 pub use hstore_term::prompt::secret as ask_secret;
 
+/// The version and, if the build knew it, the commit, as in `0.2.0 (1a2b3c4d)`.
+pub const VERSION: &str = env!("HSTORE_VERSION");
+
 /// Runs the command-line client. `arguments` starts with the program name.
 pub async fn main_with(arguments: Vec<OsString>) -> ExitCode {
     entry::main(arguments).await

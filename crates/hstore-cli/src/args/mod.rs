@@ -53,7 +53,7 @@ const AFTER_HELP: &str = "Every change to the store gets the next revision numbe
 #[derive(Clone, Debug, Parser)]
 #[command(
     name = "hstore-cli",
-    version,
+    version = crate::VERSION,
     disable_help_flag = true,
     disable_help_subcommand = false,
     after_help = AFTER_HELP,
@@ -73,7 +73,7 @@ pub(crate) struct Cli {
 #[derive(Clone, Debug, Parser)]
 #[command(
     name = "hstore",
-    version,
+    version = crate::VERSION,
     no_binary_name = true,
     override_usage = "COMMAND [ARGUMENTS]",
     disable_help_flag = true,

@@ -31,7 +31,7 @@ pub(crate) use self::restore::{BackupCommand, BackupSource, Restore};
 #[derive(Debug, Parser)]
 #[command(
     name = "hstore-server",
-    version,
+    version = hstore_cli::VERSION,
     arg_required_else_help = true,
     subcommand_required = true,
     disable_help_flag = true,
