@@ -10,11 +10,11 @@
 mod state;
 mod token;
 
+use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use hstore_core::command::RequestId;
 use hstore_core::error::ErrorCode;
@@ -51,6 +51,13 @@ const RENEWALS_MAX: u32 = 3;
 const REAUTHS_MAX: u32 = 2;
 /// Timeout of background member discovery.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The response of any RPC.
+type AnyResponse = Box<dyn Any + Send>;
+
+/// Sends the message of one call with the given metadata.
+type Attempt<'a> =
+    dyn Fn(Channel, Request<()>) -> BoxFuture<'a, Result<AnyResponse, Status>> + Sync + 'a;
 
 /// State shared by all clones of a client.
 pub(crate) struct Shared {
@@ -153,10 +160,37 @@ impl Shared {
         send: S,
     ) -> Result<(R, Address), Error>
     where
-        Q: Clone,
-        S: Fn(Channel, Request<Q>) -> F,
-        F: Future<Output = Result<Response<R>, Status>>,
+        Q: Clone + Sync,
+        R: Send + 'static,
+        S: Fn(Channel, Request<Q>) -> F + Sync,
+        F: Future<Output = Result<Response<R>, Status>> + Send,
     {
+        let attempt = |channel, envelope: Request<()>| -> BoxFuture<'_, _> {
+            let response = send(channel, envelope.map(|()| request.clone()));
+            Box::pin(async move { Ok(Box::new(response.await?.into_inner()) as AnyResponse) })
+        };
+        let (response, address) = self.retry_boxed(kind, timeouts, &attempt).await?;
+        let response = response.downcast().expect("every attempt returns an `R`");
+        Ok((*response, address))
+    }
+
+    /// Neither generic nor `async`, so that the loop is compiled once instead of for every RPC in
+    /// every calling crate.
+    fn retry_boxed<'a>(
+        self: &'a Arc<Self>,
+        kind: Kind,
+        timeouts: Timeouts,
+        attempt: &'a Attempt<'a>,
+    ) -> BoxFuture<'a, Result<(AnyResponse, Address), Error>> {
+        Box::pin(self.retry(kind, timeouts, attempt))
+    }
+
+    async fn retry(
+        self: &Arc<Self>,
+        kind: Kind,
+        timeouts: Timeouts,
+        attempt: &Attempt<'_>,
+    ) -> Result<(AnyResponse, Address), Error> {
         let mut retry = RetryState::new(kind, timeouts);
         let _permit = match kind {
             Kind::Read => None,
@@ -189,7 +223,7 @@ impl Shared {
                 Ok(token) => {
                     // Authentication used part of the budget.
                     let budget = retry.attempt_budget(has_fallback)?;
-                    let mut message = Request::new(request.clone());
+                    let mut message = Request::new(());
                     message.set_timeout(budget);
                     if let Some(token) = token {
                         message.metadata_mut().insert(metadata::TOKEN, token);
@@ -199,10 +233,10 @@ impl Shared {
                         let id = request_id_header(&id.request);
                         message.metadata_mut().insert(metadata::REQUEST, id);
                     }
-                    match timeout(budget + DEADLINE_GRACE, send(channel, message)).await {
+                    match timeout(budget + DEADLINE_GRACE, attempt(channel, message)).await {
                         Ok(Ok(response)) => {
                             self.on_success(&address);
-                            return Ok((response.into_inner(), address));
+                            return Ok((response, address));
                         }
                         Ok(Err(status)) => AttemptError::from_status(&status),
                         Err(_) => AttemptError::timed_out(),
@@ -320,22 +354,14 @@ impl Shared {
         }
     }
 
-    /// Fetches the applied index at which a new session starts. Boxed because it recurses into
-    /// `call`.
-    fn applied_index(
-        self: &Arc<Self>,
-        timeouts: Timeouts,
-    ) -> BoxFuture<'_, Result<LogIndex, Error>> {
-        async move {
-            let send =
-                |channel, request| async move { NodeClient::new(channel).status(request).await };
-            let (status, _) = self
-                .call(Kind::Read, timeouts, NodeStatusRequest {}, send)
-                .await?;
-            let log = status.log.ok_or(Error::malformed("missing log status"))?;
-            Ok(LogIndex(log.applied_index))
-        }
-        .boxed()
+    /// Fetches the applied index at which a new session starts.
+    async fn applied_index(self: &Arc<Self>, timeouts: Timeouts) -> Result<LogIndex, Error> {
+        let send = |channel, request| async move { NodeClient::new(channel).status(request).await };
+        let (status, _) = self
+            .call(Kind::Read, timeouts, NodeStatusRequest {}, send)
+            .await?;
+        let log = status.log.ok_or(Error::malformed("missing log status"))?;
+        Ok(LogIndex(log.applied_index))
     }
 
     /// Discards the expired session that issued `id`, so that the next write starts a new one.
