@@ -10,6 +10,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use futures::future::BoxFuture;
+
 use crate::sync::Mutex;
 
 tokio::task_local! {
@@ -64,6 +66,17 @@ impl Gate {
             .await
         };
         CURRENT.scope(gate, gated).await
+    }
+
+    /// Puts `task` behind the gate, if there is one.
+    pub(crate) fn wrap<T: 'static>(
+        gate: Option<Gate>,
+        task: BoxFuture<'static, T>,
+    ) -> BoxFuture<'static, T> {
+        match gate {
+            Some(gate) => Box::pin(gate.run(task)),
+            None => task,
+        }
     }
 
     /// Runs `future` ungated, but gates the tasks that it spawns.

@@ -36,10 +36,8 @@ impl AsyncRuntime for GatedRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        match Gate::current() {
-            Some(gate) => TokioRuntime::spawn(gate.run(future)),
-            None => TokioRuntime::spawn(future),
-        }
+        // Boxed, because Tokio compiles its task machinery for each type of future.
+        TokioRuntime::spawn(Gate::wrap(Gate::current(), Box::pin(future)))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -50,7 +51,7 @@ impl Tasks {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        self.spawn_with(name, false, task);
+        self.spawn_with(name, false, Box::pin(task));
     }
 
     /// Spawns a task that stops the node if it exits.
@@ -59,15 +60,11 @@ impl Tasks {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        self.spawn_with(name, true, task);
+        self.spawn_with(name, true, Box::pin(task));
     }
 
-    fn spawn_with(
-        &self,
-        name: &'static str,
-        critical: bool,
-        task: impl Future<Output = ()> + Send + 'static,
-    ) {
+    /// Takes a boxed future, because Tokio compiles its task machinery for each type of future.
+    fn spawn_with(&self, name: &'static str, critical: bool, task: BoxFuture<'static, ()>) {
         let stop = self.stop.clone();
         let shutdown = self.shutdown.clone();
         let supervised = async move {
@@ -88,23 +85,20 @@ impl Tasks {
             }
         };
         let task = Runtime::scope(self.random(), supervised);
-        self.detach(self.tracker.track_future(task));
+        self.detach(Box::pin(self.tracker.track_future(task)));
     }
 
     /// Spawns the task that stops the others. It survives `stop`, and `join` does not wait for it.
     pub(crate) fn spawn_cleanup(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.detach(Runtime::scope(self.random(), task));
+        self.detach(Box::pin(Runtime::scope(self.random(), task)));
     }
 
     #[expect(
         clippy::disallowed_methods,
         reason = "all other code spawns through this task group"
     )]
-    fn detach(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let _detached = match &self.gate {
-            Some(gate) => self.runtime.spawn(gate.clone().run(task)),
-            None => self.runtime.spawn(task),
-        };
+    fn detach(&self, task: BoxFuture<'static, ()>) {
+        let _detached = self.runtime.spawn(Gate::wrap(self.gate.clone(), task));
     }
 
     /// Runs a future from outside the group with an RNG derived from the node's seed.
