@@ -18,11 +18,13 @@ mod websocket;
 use std::future::Future;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use hstore_node::{LeaderState, Node};
 use hstore_proto::hstore::v1::ProbeResponse;
 use hstore_runtime::peer;
 use hstore_telemetry::metrics::LEADER_CHANGES;
 use hstore_tls::{Caller, Port, Security};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -98,6 +100,28 @@ impl Api {
             ..self.server(Port::Peer, Service::Node(self.port.clone()), shutdown)
         };
         server.serve(listener, ConnectionLimit::new(PEER_CONNECTIONS_MAX))
+    }
+
+    /// [`Api::serve_clients`] for TCP.
+    ///
+    /// A generic future is compiled in the crate that polls it, with that crate's optimization
+    /// level. This function keeps the request path in this crate, which `--release` optimizes.
+    pub fn serve_tcp_clients(
+        &self,
+        listener: ThreadedListener,
+        port: Port,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(self.serve_clients(listener, port, shutdown))
+    }
+
+    /// [`Api::serve_peers`] for TCP, for the same reason as [`Api::serve_tcp_clients`].
+    pub fn serve_tcp_peers(
+        &self,
+        listener: TcpListener,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(self.serve_peers(listener, shutdown))
     }
 
     /// Serves only metrics, health checks and the version, without authentication. `port` decides

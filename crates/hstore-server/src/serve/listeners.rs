@@ -61,9 +61,9 @@ impl Listeners {
                 Purpose::Client { .. } => {
                     let threads = threads.clone();
                     let listener = ThreadedListener { listener, threads };
-                    tasks.spawn(api.serve_clients(listener, port, this.clients.clone()))
+                    tasks.spawn(api.serve_tcp_clients(listener, port, this.clients.clone()))
                 }
-                Purpose::Peer => tasks.spawn(api.serve_peers(listener, peers)),
+                Purpose::Peer => tasks.spawn(api.serve_tcp_peers(listener, peers)),
                 Purpose::Metrics { .. } => tasks.spawn(api.serve_metrics(listener, port, peers)),
             };
         }
