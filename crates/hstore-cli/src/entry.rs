@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
+use futures::future::LocalBoxFuture;
 use hstore_term::Exit;
 
 use crate::app::App;
@@ -12,7 +13,13 @@ use crate::failure::Failure;
 use crate::repl;
 
 /// Parses and runs `arguments`, which starts with the program name.
-pub(crate) async fn main(arguments: Vec<OsString>) -> ExitCode {
+///
+/// The future is boxed so that it is compiled here, and not again in each crate that awaits it.
+pub(crate) fn start(arguments: Vec<OsString>) -> LocalBoxFuture<'static, ExitCode> {
+    Box::pin(main(arguments))
+}
+
+async fn main(arguments: Vec<OsString>) -> ExitCode {
     let cli = match Cli::parse_args(&arguments) {
         Ok(cli) => cli,
         Err(error) if !error.use_stderr() => {

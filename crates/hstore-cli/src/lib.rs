@@ -46,12 +46,16 @@ pub const VERSION: &str = env!("HSTORE_VERSION");
 
 /// Runs the command-line client. `arguments` starts with the program name.
 pub async fn main_with(arguments: Vec<OsString>) -> ExitCode {
-    entry::main(arguments).await
+    entry::start(arguments).await
 }
 
 /// The interactive shell, for programs that embed it.
 pub mod shell {
     use std::process::ExitCode;
+
+    use futures::future::LocalBoxFuture;
+
+    use crate::Exit;
 
     /// Runs the shell against the nodes at `hosts` (`host:port`) and returns its exit code. Without
     /// a terminal, executes stdin as a script. It ignores the user's default context, and uses the
@@ -59,6 +63,11 @@ pub mod shell {
     ///
     /// The shell owns the terminal while it runs. Ctrl-C interrupts the current command.
     pub async fn run(hosts: Vec<String>) -> ExitCode {
-        crate::entry::shell(hosts).await.into()
+        start(hosts).await.into()
+    }
+
+    /// Like [`run`], but returns the exit code as an [`Exit`].
+    pub fn start(hosts: Vec<String>) -> LocalBoxFuture<'static, Exit> {
+        Box::pin(crate::entry::shell(hosts))
     }
 }
