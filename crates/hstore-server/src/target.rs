@@ -269,17 +269,23 @@ fn by_data_dir(dir: &Path, known: &[RunningNode]) -> Result<Target, CommandError
     }
 }
 
-/// Returns the registered local nodes, unregistering stopped ones whose data directory is gone.
+/// Returns the registered local nodes, unregistering stopped ones whose data directory is gone or
+/// now belongs to another cluster.
 pub(crate) fn registered_nodes(registry: &Registry) -> Vec<RunningNode> {
     let mut known = registry.known();
     known.retain(|node| {
-        let exists = node.is_alive() || node.data.exists();
+        let exists = node.is_alive() || (node.data.exists() && !is_replaced(node));
         if !exists && let Err(error) = registry.withdraw(node) {
             tracing::debug!(%error, node = node.name, "failed to remove stale registry entry");
         }
         exists
     });
     known
+}
+
+fn is_replaced(node: &RunningNode) -> bool {
+    let identity = data_dir::read_identity(&node.data).ok().flatten();
+    identity.is_some_and(|identity| identity.cluster.to_string() != node.cluster_id)
 }
 
 fn from_registry_entry(node: &RunningNode) -> Target {

@@ -1,4 +1,4 @@
-//! Arguments of `start` and `join`.
+//! Arguments of `start`, `join` and `local`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -59,4 +59,23 @@ pub(crate) struct Join {
     pub(crate) wait: Option<Duration>,
     #[command(flatten)]
     pub(crate) launch: Launch,
+}
+
+/// Arguments of `local`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Local {
+    /// Add nodes until the cluster has this many. Existing nodes are always resumed.
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = 3,
+        value_parser = clap::value_parser!(u8).range(1..=9)
+    )]
+    pub(crate) nodes: u8,
+    /// Directory that holds one data directory per node.
+    #[arg(long, value_name = "DIR", default_value = "hstore-data/local")]
+    pub(crate) data: PathBuf,
+    /// Leave the nodes running in the background instead of opening the shell.
+    #[arg(long)]
+    pub(crate) detach: bool,
 }

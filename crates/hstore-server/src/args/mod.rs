@@ -22,7 +22,7 @@ use hstore_runtime::data_dir::DataDirOptions;
 
 pub(crate) use self::config::{Config, ConfigCommand, ConfigGet, ConfigSources, ConfigTarget};
 pub(crate) use self::import::ImportEtcd;
-pub(crate) use self::launch::{Join, Launch};
+pub(crate) use self::launch::{Join, Launch, Local};
 pub(crate) use self::nodes::{List, Remove, Status, Stop, Targets};
 pub(crate) use self::recover::{BUMP_DEFAULT, Recover};
 pub(crate) use self::restore::{BackupCommand, BackupSource, Restore};
@@ -95,7 +95,10 @@ pub(crate) struct Certificates {
 }
 
 const AFTER_HELP: &str = "\
-Start a three-node cluster, one command per terminal:
+Start a three-node cluster on this machine, and open the shell:
+  hstore-server local
+
+Or start its nodes yourself, one per terminal:
   hstore-server start
   hstore-server join
   hstore-server join
@@ -134,6 +137,8 @@ pub(crate) enum CliCommand {
     /// Start a node and join a running cluster, on this machine or through HOST.
     #[command(after_help = launch::AFTER_HELP)]
     Join(Join),
+    /// Start or resume a cluster on this machine, and open the shell.
+    Local(Local),
     /// List the nodes of all local clusters, or of one host's cluster.
     #[command(visible_alias = "ls")]
     List(List),

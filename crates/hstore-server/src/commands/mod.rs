@@ -9,6 +9,7 @@ mod config;
 mod demo;
 mod import_etcd;
 mod list;
+mod local;
 mod man;
 mod recover;
 mod remove;
@@ -36,6 +37,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Exit, CommandError> {
     match cli.command {
         CliCommand::Start(launch) => start::start(launch, cli.host, output).await,
         CliCommand::Join(join) => start::join(join, cli.host, output).await,
+        CliCommand::Local(args) => local::run(&args, output).await,
         CliCommand::List(list) => list::run(list, output).await,
         CliCommand::Status(status) => status::run(&status, output).await,
         CliCommand::Stop(stop) => stop::run(&stop, output).await,

@@ -20,15 +20,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) async fn run(stop: &Stop, output: Output) -> Result<Exit, CommandError> {
     let cluster = stop.targets.cluster.as_deref();
-    let action = async |target: &Target| stop_one(target, stop.targets.timeout).await;
     if !stop.all {
+        let action = async |target: &Target| stop_one(target, stop.targets.timeout).await;
         return batch::for_each(&stop.targets, Scope::Local, output, action).await;
     }
     let running = target::running(cluster);
     if running.is_empty() {
         output::eprint_line("no node is running on this machine");
     }
-    let targets = running.into_iter().map(Target::Running);
+    local_nodes(running, stop.targets.timeout, output).await
+}
+
+/// Stops running nodes of this machine, one at a time.
+pub(super) async fn local_nodes(
+    nodes: Vec<RunningNode>,
+    time_limit: Duration,
+    output: Output,
+) -> Result<Exit, CommandError> {
+    let action = async |target: &Target| stop_one(target, time_limit).await;
+    let targets = nodes.into_iter().map(Target::Running);
     batch::run(targets.map(futures::future::ok), output, action).await
 }
 

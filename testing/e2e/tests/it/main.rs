@@ -43,6 +43,7 @@ mod import;
 mod import_tls;
 mod kills;
 mod lifecycle;
+mod local;
 mod locks;
 mod logs;
 mod overload;

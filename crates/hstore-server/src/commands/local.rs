@@ -1,0 +1,188 @@
+//! `local`: runs a cluster on this machine and opens the shell on it.
+//!
+//! The nodes are ordinary background nodes, one per subdirectory, so every other command works on
+//! them.
+//!
+//! Invariants:
+//! - A cluster is created only if the directory holds no node.
+//! - Leaving the shell stops exactly the nodes that this command started. No data is deleted.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use hstore_client::local::RunningNode;
+use hstore_runtime::{Signals, StartRecord, data_dir};
+use hstore_term::{CommandError, Exit, IoContext as _, command_error, output};
+use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
+
+use super::{batch, list, stop};
+use crate::args::{List, Local, Output};
+use crate::serve::{self, Progress};
+use crate::target;
+
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) async fn run(args: &Local, output: Output) -> Result<Exit, CommandError> {
+    let dir = std::path::absolute(&args.data).io_context(args.data.display())?;
+    let mut cluster = LocalCluster::open(dir)?;
+    // A signal takes effect after the start, when every node is registered and can be stopped.
+    let mut signals = Signals::listen(false)?;
+    let errors = tokio::task::block_in_place(|| cluster.start(args.nodes));
+    let hosts = running_in(&cluster.nodes).into_iter();
+    let hosts: Vec<String> = hosts.map(|node| node.client_address).collect();
+    let result = batch::finish(errors, !hosts.is_empty(), output);
+    if hosts.is_empty() {
+        return result;
+    }
+    let members = List {
+        host: Some(hosts.join(",")),
+        cluster: None,
+        watch: false,
+    };
+    let listed = list::run(members, output).await;
+    if args.detach {
+        return result.and(listed);
+    }
+    // The remaining nodes are usable, and the shell can help to diagnose the others.
+    for error in [result, listed].into_iter().filter_map(Result::err) {
+        error.print(output.is_json());
+    }
+    Progress::from(output).report(&cluster.banner(&hosts[0]));
+    let exit = match signals.next().now_or_never() {
+        Some(_signal) => Exit::Interrupted,
+        None => shell(hosts, &mut signals).await,
+    };
+    stop::local_nodes(running_in(&cluster.started), STOP_TIMEOUT, output).await?;
+    Ok(exit)
+}
+
+/// Runs the shell until it exits or the process is told to terminate.
+async fn shell(hosts: Vec<String>, signals: &mut Signals) -> Exit {
+    let terminal = tcgetattr(std::io::stdin());
+    // In the shell, Ctrl-C interrupts the current command.
+    let terminated = async { while signals.next().await == "SIGINT" {} };
+    tokio::select! {
+        exit = hstore_cli::shell::start(hosts) => exit,
+        () = terminated => {
+            // The shell is waiting for input, and cannot restore the terminal itself.
+            if let Ok(state) = terminal {
+                let _may_be_closed = tcsetattr(std::io::stdin(), OptionalActions::Now, &state);
+            }
+            output::eprint_line("");
+            Exit::Ok
+        }
+    }
+}
+
+struct LocalCluster {
+    dir: PathBuf,
+    /// The data directories of all nodes.
+    nodes: Vec<PathBuf>,
+    /// Those whose node this command started.
+    started: Vec<PathBuf>,
+}
+
+impl LocalCluster {
+    /// Finds the nodes that earlier runs created in `dir`.
+    fn open(dir: PathBuf) -> Result<LocalCluster, CommandError> {
+        if StartRecord::read(&dir)?.is_some() {
+            let message = "is the data directory of a single node";
+            return Err(command_error!(Conflict, "{} {message}", dir.display())
+                .hint("pass its parent, or an empty directory, as --data"));
+        }
+        let mut nodes = Vec::new();
+        if dir.exists() {
+            for entry in std::fs::read_dir(&dir).io_context(dir.display())? {
+                let data = entry.io_context(dir.display())?.path();
+                if data.is_dir() && StartRecord::read(&data)?.is_some() {
+                    nodes.push(data);
+                }
+            }
+        }
+        nodes.sort();
+        Ok(LocalCluster {
+            dir,
+            nodes,
+            started: Vec::new(),
+        })
+    }
+
+    /// Resumes the stopped nodes, adds nodes until there are `count`, and returns the failures.
+    fn start(&mut self, count: u8) -> Vec<CommandError> {
+        let mut errors = self.resume();
+        while errors.is_empty() && self.nodes.len() < usize::from(count) {
+            errors.extend(self.add_node().err());
+        }
+        errors
+    }
+
+    /// Starts the stopped nodes together, because each of them waits for a quorum.
+    fn resume(&mut self) -> Vec<CommandError> {
+        let is_stopped = |data: &&PathBuf| running_in(std::slice::from_ref(data)).is_empty();
+        self.started = self.nodes.iter().filter(is_stopped).cloned().collect();
+        std::thread::scope(|scope| {
+            let start = |data| scope.spawn(move || spawn(&serve::restart_args(data)));
+            let threads: Vec<_> = self
+                .started
+                .iter()
+                .map(PathBuf::as_path)
+                .map(start)
+                .collect();
+            let results = threads.into_iter().map(|thread| {
+                let result = thread.join();
+                result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            });
+            results.filter_map(Result::err).collect()
+        })
+    }
+
+    fn add_node(&mut self) -> Result<(), CommandError> {
+        let name = data_dir::first_free(|name| self.nodes.contains(&self.dir.join(name)));
+        let data = self.dir.join(&name);
+        let mut arguments: Vec<OsString> = match running_in(&self.nodes).first() {
+            Some(member) => vec!["join".into(), member.client_address.as_str().into()],
+            None if self.nodes.is_empty() => vec!["start".into()],
+            None => {
+                let dir = self.dir.display();
+                return Err(command_error!(Unreachable, "no node in {dir} is ready")
+                    .hint("see server.log in each node's directory"));
+            }
+        };
+        arguments.extend(["--name".into(), name.into(), "--data".into()]);
+        arguments.push(data.clone().into());
+        self.nodes.push(data.clone());
+        self.started.push(data);
+        spawn(&arguments)
+    }
+
+    fn banner(&self, host: &str) -> String {
+        let is_tls = running_in(&self.nodes)
+            .iter()
+            .any(|node| node.tls().is_some());
+        let scheme = if is_tls { "https" } else { "http" };
+        let on_exit = if self.started.is_empty() {
+            "The nodes were already running, and keep running when you leave the shell."
+        } else {
+            "Leaving the shell stops the nodes that it started. Run this command again to resume."
+        };
+        format!(
+            "\n  data       {}\n  dashboard  {scheme}://{host}/\n  try        set foo bar\n\n{on_exit}",
+            output::path(&self.dir)
+        )
+    }
+}
+
+/// Starts a background node and waits until it is ready, without printing its progress.
+fn spawn(arguments: &[OsString]) -> Result<(), CommandError> {
+    serve::spawn(arguments, None, Progress::Json).map(drop)
+}
+
+/// Returns the running nodes whose data directory is one of `dirs`.
+fn running_in(dirs: &[PathBuf]) -> Vec<RunningNode> {
+    let is_listed = |data: &Path| dirs.iter().any(|dir| data_dir::same_dir(dir, data));
+    let mut running = target::running(None);
+    running.retain(|node| is_listed(&node.data));
+    running
+}

@@ -1,0 +1,92 @@
+//! `hstore-server local`, the first command of the README.
+
+use std::fs;
+use std::io::Write as _;
+use std::process::Command;
+
+use crate::harness::{CommandOutput, Signal, World, assert_contains, server_binary};
+use crate::lifecycle::DetachedGuard;
+
+/// Returns a `local` command whose nodes choose free ports.
+fn local(world: &World, flags: &str) -> Command {
+    let mut command = world.command(server_binary(), format!("local {flags}"));
+    command.env("HSTORE_LISTEN", "127.0.0.1:0");
+    command.env("HSTORE_PEER_LISTEN", "127.0.0.1:0");
+    command
+}
+
+fn script(world: &World, flags: &str, script: &str) -> CommandOutput {
+    world.run_with_input(&mut local(world, flags), script)
+}
+
+fn running_names(world: &World) -> Vec<String> {
+    world.running().into_iter().map(|node| node.name).collect()
+}
+
+#[test]
+fn second_run_resumes_the_cluster_and_leaves_no_process() {
+    let world = World::new();
+    let _guard = DetachedGuard { world: &world };
+    let first = script(&world, "", "set greeting kept-value\n").ok();
+    assert_eq!(first.matches("follower").count(), 2, "{first}");
+    assert_eq!(running_names(&world), [""; 0]);
+
+    let second = script(&world, "", "get greeting\n").ok();
+    assert_contains(&second, "kept-value");
+    assert_eq!(second.matches(" stopped").count(), 3, "{second}");
+    assert_eq!(script(&world, "", "get absent\n").code, 3);
+    assert_eq!(running_names(&world), [""; 0]);
+}
+
+#[test]
+fn shell_stops_only_the_nodes_that_it_started() {
+    let world = World::new();
+    let _guard = DetachedGuard { world: &world };
+    world.run(&mut local(&world, "--detach --nodes 2")).ok();
+    assert_eq!(running_names(&world), ["n1", "n2"]);
+    assert_contains(&script(&world, "", "set a 1\n").ok(), "n3 stopped");
+    assert_eq!(running_names(&world), ["n1", "n2"]);
+}
+
+#[test]
+fn closing_the_terminal_stops_the_nodes() {
+    let world = World::new();
+    let _guard = DetachedGuard { world: &world };
+    let (stdin, mut keyboard) = std::io::pipe().unwrap();
+    let mut shell = world.spawn("shell", local(&world, "--nodes 1").stdin(stdin));
+    keyboard.write_all(b"set a 1\n").unwrap();
+    shell.await_output("rev 2");
+    shell.signal(Signal::HUP).unwrap();
+    assert_eq!(shell.await_exit(), 0);
+    assert_eq!(running_names(&world), [""; 0]);
+}
+
+#[test]
+fn deleted_cluster_is_forgotten_when_a_new_one_takes_its_directory() {
+    let world = World::new();
+    let _guard = DetachedGuard { world: &world };
+    script(&world, "--nodes 1", "set a 1\n").ok();
+    fs::remove_dir_all(world.path("hstore-data")).unwrap();
+    world.run(&mut local(&world, "--nodes 1 --detach")).ok();
+    assert_eq!(world.cli("get a").code, 3);
+    let table = world.server("list").ok();
+    assert_eq!(table.matches("n1 ").count(), 1, "{table}");
+    world.server("kill n1").ok();
+    world.server("restart n1").ok();
+}
+
+#[test]
+fn damaged_node_is_reported_and_never_replaced_by_a_new_cluster() {
+    let world = World::new();
+    let _guard = DetachedGuard { world: &world };
+    script(&world, "--nodes 1", "set a 1\n").ok();
+    let data = world.path("hstore-data/local/n1");
+    let output = script(&world, &format!("--data {}", data.display()), "");
+    output.failed(4, "conflict").stderr_has("single node");
+
+    fs::write(data.join("identity"), "damaged").unwrap();
+    let output = script(&world, "", "get a\n");
+    assert_ne!(output.code, 0, "{output:?}");
+    output.stderr_has("identity");
+    assert!(!world.path("hstore-data/local/n2").exists());
+}
