@@ -14,6 +14,8 @@
 )]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a failing test may panic"))]
 
+pub mod baseline;
+mod code_size;
 mod dist;
 mod metadata;
 pub mod shell;
@@ -67,6 +69,8 @@ const TOOLS: &[(&str, &str, &str)] = &[
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", version)]
 enum Task {
+    /// Check how much machine code each crate generates, which determines the build time.
+    CodeSize(code_size::Options),
     /// Build the tarball and the Debian package.
     Dist(dist::Options),
     /// Format the code and apply clippy's automatic fixes.
@@ -97,6 +101,7 @@ pub fn run() -> Result<()> {
         .iter()
         .map(|(task, _, summary)| Command::new(task).about(summary));
     match Task::from_arg_matches(&Task::command().subcommands(tools).get_matches())? {
+        Task::CodeSize(options) => code_size::run(&options),
         Task::Dist(options) => dist::run(&options),
         Task::Fix => verify::fix(),
         Task::InstallCheck => dist::installation(),

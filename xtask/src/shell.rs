@@ -102,19 +102,22 @@ pub fn succeeds(program: &str, arguments: &[&str]) -> bool {
 /// Cargo derives the features of dependencies from the selected packages. The selection is
 /// therefore the same for all binaries, and each dependency is compiled once per profile.
 pub fn build(profile: &str, binaries: &[&str]) -> Result<PathBuf> {
+    run(&mut build_command(profile, binaries))?;
+    Ok(target()?.join(if profile == "dev" { "debug" } else { profile }))
+}
+
+/// Returns the command that [`build`] runs.
+pub(crate) fn build_command(profile: &str, binaries: &[&str]) -> Command {
     let mut build = cargo();
     build.args(["build", "--locked", "--profile", profile]);
     build.args(binaries.iter().flat_map(|binary| ["--bin", binary]));
-    let dir = if profile == "dev" {
+    if profile == "dev" {
         // Requesting any test adds the features of all dev-dependencies, as in the test suite.
         build.args(["--workspace", "--test", "xtask_usage"]);
-        "debug"
     } else {
         build.args(optimized_packages());
-        profile
-    };
-    run(&mut build)?;
-    Ok(target()?.join(dir))
+    }
+    build
 }
 
 /// Returns the cargo arguments that select the packages of an optimized build.

@@ -8,26 +8,26 @@
 //! - The task fails, naming the benchmark, if a count exceeds the tolerance or has no baseline.
 //! - Nothing is written without `--update`.
 
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
+use hstore_harness::baseline::{Baseline, Measurement};
 use hstore_harness::{parallel, shell};
-
-const BASELINE_PATH: &str = "docs/counts.txt";
-
-/// Iterations of the two runs. Both are multiples of 32, the number of commands per log entry.
-const SHORT_RUN: u64 = 2048;
-const LONG_RUN: u64 = 10_240;
 
 /// Allowed increase in percent, which absorbs changes in code layout.
 const TOLERANCE: u64 = 5;
 
-/// Allowed increase in percent if the baseline came from a different compiler.
-const LOOSE_TOLERANCE: u64 = 25;
+const BASELINE: Baseline = Baseline::new(
+    "docs/counts.txt",
+    "count",
+    "Instructions per operation",
+    TOLERANCE,
+);
+
+/// Iterations of the two runs. Both are multiples of 32, the number of commands per log entry.
+const SHORT_RUN: u64 = 2048;
+const LONG_RUN: u64 = 10_240;
 
 /// Number of concurrent valgrind processes.
 const JOBS: usize = 2;
@@ -40,12 +40,6 @@ pub(crate) struct Options {
     update: bool,
     /// Run only benchmarks whose name contains one of these strings.
     names: Vec<String>,
-}
-
-struct Benchmark {
-    name: String,
-    operation: String,
-    instructions: u64,
 }
 
 /// Counts instructions, then checks or updates the baseline.
@@ -64,18 +58,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     });
     let counts = parallel::map(JOBS, &benchmarks, |it| per_operation(&program, &it.name));
     for (benchmark, count) in benchmarks.iter_mut().zip(counts) {
-        benchmark.instructions = count?;
+        benchmark.value = count?;
     }
-    let compiler = shell::read(Command::new("rustc").arg("--version"))?;
-    let path = shell::root().join(BASELINE_PATH);
     if options.update {
-        fs::write(&path, render_baseline(&benchmarks, compiler.trim()))?;
-        println!("{BASELINE_PATH}: {} benchmarks", benchmarks.len());
-        return Ok(());
+        BASELINE.update(&benchmarks)
+    } else {
+        BASELINE.check(&benchmarks)
     }
-    let baseline =
-        fs::read_to_string(&path).with_context(|| format!("cannot read {BASELINE_PATH}"))?;
-    compare(&benchmarks, &baseline, compiler.trim())
 }
 
 fn build() -> Result<PathBuf> {
@@ -92,15 +81,11 @@ fn build() -> Result<PathBuf> {
     Ok(shell::target()?.join("dist").join("hstore-micro"))
 }
 
-fn list_benchmarks(program: &Path) -> Result<Vec<Benchmark>> {
+fn list_benchmarks(program: &Path) -> Result<Vec<Measurement>> {
     let text = shell::read(&mut Command::new(program))?;
     let benchmarks = text.lines().map(|line| {
         let (name, operation) = line.split_once('\t').context("expected two fields")?;
-        Ok(Benchmark {
-            name: name.to_owned(),
-            operation: operation.to_owned(),
-            instructions: 0,
-        })
+        Ok(Measurement::new(name, 0, operation))
     });
     benchmarks.collect()
 }
@@ -136,82 +121,9 @@ fn parse_count(stderr: &str) -> Option<u64> {
     digits.parse().ok()
 }
 
-fn render_baseline(benchmarks: &[Benchmark], compiler: &str) -> String {
-    let mut text = format!(
-        "# Instructions per operation. `cargo xtask count` checks this file; `--update` rewrites \
-         it.\n\
-         # {compiler}\n"
-    );
-    for benchmark in benchmarks {
-        let Benchmark {
-            name,
-            operation,
-            instructions,
-        } = benchmark;
-        writeln!(text, "{name:<16} {instructions:>8}  {operation}").expect("infallible write");
-    }
-    text
-}
-
-/// Prints each count relative to the baseline, and fails on regressions.
-fn compare(benchmarks: &[Benchmark], baseline: &str, compiler: &str) -> Result<()> {
-    let same_compiler = baseline.lines().any(|line| line == format!("# {compiler}"));
-    let tolerance = if same_compiler {
-        TOLERANCE
-    } else {
-        LOOSE_TOLERANCE
-    };
-    if !same_compiler {
-        println!("count: the baseline is from a different compiler; tolerance is {tolerance}%");
-    }
-    let baseline: BTreeMap<&str, u64> = baseline
-        .lines()
-        .filter(|line| !line.starts_with('#'))
-        .filter_map(|line| {
-            let mut fields = line.split_whitespace();
-            Some((fields.next()?, fields.next()?.parse().ok()?))
-        })
-        .collect();
-    let mut regressed = Vec::new();
-    for benchmark in benchmarks {
-        let (name, now) = (benchmark.name.as_str(), benchmark.instructions);
-        let Some(before) = baseline.get(name).copied() else {
-            println!("{name:<16} {now:>8}  no baseline");
-            regressed.push(name);
-            continue;
-        };
-        let change = 100.0 * (now as f64 - before as f64) / before.max(1) as f64;
-        let note = if now * 100 > before * (100 + tolerance) {
-            regressed.push(name);
-            "  REGRESSED"
-        } else if now * (100 + tolerance) < before * 100 {
-            "  improved; record it with --update"
-        } else {
-            ""
-        };
-        println!("{name:<16} {now:>8}  {change:+.1} %{note}");
-    }
-    if regressed.is_empty() {
-        return Ok(());
-    }
-    bail!(
-        "instruction counts exceed {BASELINE_PATH}: {}. Fix the regression, or justify it and \
-         run `cargo xtask count --update`",
-        regressed.join(", ")
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn bench(name: &str, instructions: u64) -> Benchmark {
-        Benchmark {
-            name: name.to_owned(),
-            operation: "an operation".to_owned(),
-            instructions,
-        }
-    }
 
     #[test]
     fn parses_count_from_valgrind_output() {
@@ -219,18 +131,5 @@ mod tests {
         assert_eq!(parse_count(stderr), Some(12_345_678));
         assert_eq!(parse_count("==7== I refs:        9\n"), Some(9));
         assert_eq!(parse_count("==7== nothing\n"), None);
-    }
-
-    #[test]
-    fn regressed_or_unknown_benchmark_fails() {
-        let baseline = render_baseline(&[bench("one", 1000), bench("two", 100)], "rustc 1");
-        let compare = |benchmarks: &[Benchmark], compiler| compare(benchmarks, &baseline, compiler);
-        compare(&[bench("one", 1050), bench("two", 50)], "rustc 1").unwrap();
-        let error = compare(&[bench("one", 1051), bench("two", 100)], "rustc 1").unwrap_err();
-        assert!(error.to_string().contains("one"), "{error}");
-        assert!(!error.to_string().contains("two"), "{error}");
-        compare(&[bench("one", 1250)], "rustc 2").unwrap();
-        compare(&[bench("one", 1251)], "rustc 2").unwrap_err();
-        compare(&[bench("three", 1)], "rustc 1").unwrap_err();
     }
 }

@@ -25,7 +25,7 @@ pub mod undecided;
 pub mod wait;
 
 use anyhow::Result;
-pub use xtask::shell;
+pub use xtask::{baseline, shell};
 
 /// Builds a runtime with two workers, the core count of the smallest machine it shares with nodes.
 pub fn runtime() -> Result<tokio::runtime::Runtime> {
