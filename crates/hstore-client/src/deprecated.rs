@@ -1,13 +1,11 @@
 //! Deprecated aliases for names that were exported by an earlier release.
 #![allow(missing_docs, reason = "each deprecation note names the replacement")]
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
 
-use crate::local::Registry;
 use crate::v1::ClusterDescription;
 use crate::{Address, Client, Dial, Error, Watch};
 
@@ -19,18 +17,6 @@ pub type Past = crate::HistoryEntry;
 
 #[deprecated(note = "renamed to `HeldLock`")]
 pub type Held = crate::HeldLock;
-
-impl Registry {
-    #[deprecated(note = "renamed to `for_current_user`")]
-    pub fn of_this_user() -> Registry {
-        Self::for_current_user()
-    }
-
-    #[deprecated(note = "renamed to `dir`")]
-    pub fn folder(&self) -> &Path {
-        self.dir()
-    }
-}
 
 impl Client {
     #[deprecated(note = "renamed to `from_addresses`")]

@@ -7,7 +7,6 @@
 )]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests"))]
 
-mod address;
 mod admin;
 mod attempt_error;
 mod auth;
@@ -16,25 +15,22 @@ mod client;
 mod cluster;
 mod credentials;
 mod deprecated;
-mod dial;
-mod error;
 pub mod health;
 mod kv;
 mod lease;
-pub mod local;
 mod lock;
 mod node_admin;
 mod page;
-pub mod pem;
 mod pool;
 mod retry;
 mod scrub;
 mod session;
 mod settings;
 mod snapshot;
-mod tls;
 pub mod txn;
 mod watch;
+
+use hstore_net::{address, dial, error, tls};
 
 pub use address::{Address, CLIENT_PORT};
 pub use auth::AuthStatus;
@@ -42,16 +38,17 @@ pub use client::{Client, TIMEOUT};
 pub use credentials::Credentials;
 pub use deprecated::*;
 pub use dial::{Connector, Dial, Wire};
-pub use error::Error;
+pub use error::{AdminError, Error};
 pub use hstore_core::auth::{Access, Permission};
 pub use hstore_core::error::ErrorCode;
 pub use hstore_core::id::Revision;
 pub use hstore_core::key::KeyRange;
+pub use hstore_net::{local, pem};
 pub use hstore_proto::{etcdserverpb, hstore::v1};
 pub use kv::{Expect, History, HistoryEntry, KeyValue, Read, Swap, WithRevision};
 pub use lease::Lease;
 pub use lock::{Fence, HeldLock, Leadership, Observation, Session};
-pub use node_admin::{AdminClient, AdminError};
+pub use node_admin::AdminClient;
 pub use page::{Page, Pages};
 pub use pem::TlsError;
 pub use snapshot::Snapshot;

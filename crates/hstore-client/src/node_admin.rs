@@ -26,6 +26,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::address::Address;
 use crate::attempt_error::normalize_message;
 use crate::dial::Connector;
+use crate::error::AdminError;
 use crate::tls::{Failure, Http2Dial, Tls};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,42 +38,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 const PROBE_GRACE: Duration = Duration::from_millis(500);
 
 type Result<T, E = AdminError> = std::result::Result<T, E>;
-
-/// A failed request to one node.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{message}")]
-pub struct AdminError {
-    /// The machine-readable error code.
-    pub code: ErrorCode,
-    /// The cause, including the node's address.
-    pub message: String,
-    /// A suggested remedy.
-    pub hint: Option<String>,
-}
-
-impl AdminError {
-    /// Reports that no node could be reached at `host`.
-    pub fn unreachable(host: &str, reason: impl std::fmt::Display) -> AdminError {
-        let hint = "check that the node is running and that this is its client address";
-        AdminError {
-            code: ErrorCode::Unreachable,
-            message: format!("cannot reach an hstore node at {host}: {reason}"),
-            hint: Some(hint.to_owned()),
-        }
-    }
-
-    /// Converts a transport error, which may be a TLS failure.
-    fn transport(host: &str, error: &(dyn std::error::Error + 'static)) -> AdminError {
-        match Failure::find(error) {
-            Some(failure) => AdminError {
-                code: failure.code,
-                message: format!("{host}: {}", failure.cause),
-                hint: Some(normalize_message(failure.remedy)),
-            },
-            None => AdminError::unreachable(host, root_cause(error)),
-        }
-    }
-}
 
 /// A connection to one node.
 #[derive(Clone, Debug)]
@@ -136,7 +101,7 @@ impl AdminClient {
         });
         let channel = match timeout(CONNECT_TIMEOUT, connect).await {
             Ok(Ok(channel)) => channel,
-            Ok(Err(error)) => return Err(AdminError::transport(host, &error)),
+            Ok(Err(error)) => return Err(transport_error(host, &error)),
             Err(_elapsed) => return Err(AdminError::unreachable(host, "connection timed out")),
         };
         let mut client = AdminClient {
@@ -296,7 +261,7 @@ impl AdminClient {
                 format!("{host} responded, but is not an hstore node"),
                 Some("check that this is the node's client address"),
             ),
-            (Origin::Way, _) => return AdminError::transport(host, status),
+            (Origin::Way, _) => return transport_error(host, status),
             (_, Some((cause, remedy))) => (format!("{host}: {cause}"), Some(remedy)),
             (_, None) => (format!("{host}: {}", failure.detail), None),
         };
@@ -374,7 +339,19 @@ fn connector(host: &str, tls: Option<&Tls>) -> Result<Option<Connector>> {
     };
     let parsed = host.parse::<Address>();
     let tls = tls.or_server_name(parsed.as_ref().map_or(host, Address::host));
-    Ok(Some(Connector::new(Arc::new(Http2Dial(tls)))))
+    Ok(Some(Connector::new(Arc::new(Http2Dial::new(tls)))))
+}
+
+/// Converts a transport error, which may be a TLS failure.
+fn transport_error(host: &str, error: &(dyn std::error::Error + 'static)) -> AdminError {
+    match Failure::find(error) {
+        Some(failure) => AdminError {
+            code: failure.code,
+            message: format!("{host}: {}", failure.cause),
+            hint: Some(normalize_message(failure.remedy)),
+        },
+        None => AdminError::unreachable(host, root_cause(error)),
+    }
 }
 
 fn root_cause(error: &dyn std::error::Error) -> String {

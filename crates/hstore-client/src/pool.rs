@@ -69,7 +69,7 @@ impl Pool {
 
     pub(crate) fn with_tls(mut self, tls: Tls) -> Pool {
         self.connect_timeout = TLS_CONNECT_TIMEOUT;
-        self.with_dialer(Arc::new(Http2Dial(tls)))
+        self.with_dialer(Arc::new(Http2Dial::new(tls)))
     }
 
     /// Returns a pool that uses the same transport but only ever contains `address`.

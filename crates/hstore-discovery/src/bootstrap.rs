@@ -39,7 +39,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hstore_client::v1::ProbeResponse;
+use hstore_proto::hstore::v1::ProbeResponse;
 
 use crate::Candidate;
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use hstore_client::v1::ProbeResponse;
 use hstore_discovery::bootstrap::{Agreement, Decision, SeedResult};
+use hstore_proto::hstore::v1::ProbeResponse;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use hstore_client::Address;
+use hstore_net::address::Address;
 use hstore_term::{CommandError, command_error};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl EtcdEndpoint {
         let address: Address = format!("http://{bare}")
             .trim_end_matches('/')
             .parse()
-            .map_err(|error: hstore_client::Error| {
+            .map_err(|error: hstore_net::error::Error| {
                 command_error!(InvalidArgument, "invalid etcd endpoint `{text}`: {error}")
             })?;
         Ok(EtcdEndpoint {

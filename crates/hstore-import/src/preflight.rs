@@ -11,7 +11,7 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::join_all;
-use hstore_client::describe_tls_error;
+use hstore_net::tls::describe_tls_error;
 use hstore_term::{CommandError, command_error};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;

@@ -7,10 +7,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use hstore_client::rustls::{ClientConfig, RootCertStore, crypto};
-use hstore_client::{TlsError, pem};
 use hstore_core::error::ErrorCode;
+use hstore_net::pem::{self, TlsError};
 use hstore_term::CommandError;
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 use tonic::transport::{ClientTlsConfig, Identity};
 
 /// The ALPN identifier of HTTP/2.
@@ -56,12 +56,12 @@ impl Tls {
         let roots = pem::roots(ca.as_deref()).map_err(|error| in_file(cacert, error))?;
         let mut grpc = ClientTlsConfig::new().trust_anchors(roots.roots.clone());
         let tls = match &files.identity {
-            None => hstore_client::Tls::from_pem(ca.as_deref(), None)?,
+            None => hstore_net::tls::Tls::from_pem(ca.as_deref(), None)?,
             Some((cert, key)) => {
                 let (cert_pem, key_pem) = (pem::read(cert)?, pem::read(key)?);
                 pem::certificates(&cert_pem).map_err(|error| error.in_file(cert))?;
                 grpc = grpc.identity(Identity::from_pem(&cert_pem, &key_pem));
-                hstore_client::Tls::from_pem(ca.as_deref(), Some((&cert_pem, &key_pem)))
+                hstore_net::tls::Tls::from_pem(ca.as_deref(), Some((&cert_pem, &key_pem)))
                     .map_err(|error| error.in_file(key))?
             }
         };

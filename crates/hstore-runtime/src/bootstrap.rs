@@ -9,10 +9,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use hstore_client::local::Registry;
 use hstore_core::id::{ClusterId, Incarnation, LogId, LogIndex, NodeId, Term};
 use hstore_core::membership::{Member, Membership};
 use hstore_core::settings::is_node_name;
+use hstore_net::local::Registry;
 use hstore_node::Identity;
 use hstore_storage::disk::{Disk, OpenMode};
 use hstore_storage::os::{DirectoryLock, OsDisk};

@@ -9,8 +9,8 @@
 
 use std::path::{Path, PathBuf};
 
-use hstore_client::local::{Registry, RunningNode};
 use hstore_core::settings::is_node_name;
+use hstore_net::local::{Registry, RunningNode};
 use hstore_node::Identity;
 use hstore_storage::os::{LockError, OsDisk};
 use hstore_telemetry::logging;
@@ -398,7 +398,7 @@ mod tests {
             let node = RunningNode {
                 name: name.to_owned(),
                 pid,
-                process_start: hstore_client::local::process_start(pid).unwrap(),
+                process_start: hstore_net::local::process_start(pid).unwrap(),
                 cluster_id: format!("c{name}"),
                 data,
                 ..RunningNode::default()

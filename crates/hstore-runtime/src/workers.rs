@@ -4,7 +4,7 @@
 use std::num::NonZero;
 use std::thread::available_parallelism;
 
-use hstore_client::local::Registry;
+use hstore_net::local::Registry;
 
 /// Returns this node's share of the CPUs, given the nodes currently running on the host.
 pub fn workers() -> usize {
@@ -28,7 +28,7 @@ fn share(processors: usize, others: usize) -> usize {
 #[cfg(test)]
 mod tests {
 
-    use hstore_client::local::RunningNode;
+    use hstore_net::local::RunningNode;
 
     use super::*;
 

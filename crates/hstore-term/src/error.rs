@@ -4,8 +4,8 @@
 use std::fmt;
 use std::io::IsTerminal as _;
 
-use hstore_client::AdminError;
 use hstore_core::error::ErrorCode;
+use hstore_net::error::AdminError;
 
 use crate::exit::Exit;
 use crate::output;

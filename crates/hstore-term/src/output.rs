@@ -7,7 +7,7 @@
 use std::fmt;
 use std::io::{self, Write as _};
 
-use hstore_client::v1::Role;
+use hstore_proto::hstore::v1::Role;
 
 /// Prints a line to stdout.
 pub fn print_line(line: impl fmt::Display) {

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use hstore_client::pem;
+use hstore_net::pem;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use hstore_client::NODE_NAME;
 use hstore_core::id::{ClusterId, NodeId};
+use hstore_net::tls::NODE_NAME;
 use tokio::net::lookup_host;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};

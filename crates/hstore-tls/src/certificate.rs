@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::time::SystemTime;
 
-use hstore_client::v1::CertificateInfo;
+use hstore_proto::hstore::v1::CertificateInfo;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use x509_parser::extensions::GeneralName;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hstore_client::v1::CertificateInfo;
+use hstore_proto::hstore::v1::CertificateInfo;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};

@@ -31,7 +31,7 @@ pub use authority::Issued;
 pub use caller::{Access, Caller, member_name};
 pub use config::Protocol;
 pub use error::{SecurityError, TrustError};
-pub use hstore_client::v1::{CertificateInfo, TlsMode, TokenInfo};
+pub use hstore_proto::hstore::v1::{CertificateInfo, TlsMode, TokenInfo};
 pub use managed::NodeNames;
 pub use secret::SharedSecret;
 pub use security::{Port, Security};

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hstore_client::NODE_NAME;
-use hstore_client::v1::TlsMode;
 use hstore_core::id::{ClusterId, NodeId};
+use hstore_net::tls::NODE_NAME;
+use hstore_proto::hstore::v1::TlsMode;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::authority::parse_certificates;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use hstore_client::Tls;
+use hstore_net::tls::Tls;
 use rcgen::{KeyPair, PKCS_ED25519};
 use ring::hmac;
 use tokio_rustls::rustls::ServerConfig;

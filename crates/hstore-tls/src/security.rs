@@ -9,9 +9,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hstore_client::v1::CertificateInfo;
-use hstore_client::{Address, NODE_NAME, Tls};
 use hstore_core::id::{ClusterId, NodeId};
+use hstore_net::address::Address;
+use hstore_net::tls::{NODE_NAME, Tls};
+use hstore_proto::hstore::v1::CertificateInfo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::timeout;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use hstore_client::{NODE_NAME, Tls};
 use hstore_core::id::{ClusterId, NodeId};
+use hstore_net::tls::{NODE_NAME, Tls};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer,
     KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use hstore_client::v1::{TlsMode, TokenInfo};
+use hstore_proto::hstore::v1::{TlsMode, TokenInfo};
 use serde::{Deserialize, Serialize};
 
 use crate::authority::{Authority, CA_LIFETIME, Issued, parse_certificates};

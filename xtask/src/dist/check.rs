@@ -44,7 +44,7 @@ pub(super) fn packages(tarball: &Path, deb: &Path) -> Result<()> {
 pub(crate) fn installation() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let dir = scratch.path();
-    let crates = ["hstore-core", "hstore-proto", "hstore-client"];
+    let crates = ["hstore-core", "hstore-net", "hstore-proto", "hstore-client"];
     // In a used target directory, cargo could reuse an older package with the same version.
     shell::run(
         shell::cargo()

@@ -20,24 +20,33 @@ const LAYERS: &[(&str, &[&str])] = &[
     // The client is an optional dependency, which the simulator does not enable.
     ("hstore-workload", &["hstore-check", "hstore-client"]),
     ("hstore-proto", &["hstore-core"]),
-    ("hstore-client", &["hstore-proto"]),
+    ("hstore-net", &["hstore-core"]),
+    ("hstore-client", &["hstore-net", "hstore-proto"]),
     ("hstore-etcd-snapshot", &["hstore-proto", "hstore-storage"]),
     ("hstore-fake-node", &["hstore-proto"]),
     // The CLI reads backup files (docs/adr/0010).
-    ("hstore-cli", &["hstore-etcd-snapshot", "hstore-term"]),
-    ("hstore-term", &["hstore-client"]),
+    (
+        "hstore-cli",
+        &["hstore-client", "hstore-etcd-snapshot", "hstore-term"],
+    ),
+    ("hstore-term", &["hstore-net", "hstore-proto"]),
     (
         "hstore-telemetry",
         &["hstore-node", "hstore-proto", "hstore-term"],
     ),
-    ("hstore-tls", &["hstore-client"]),
-    ("hstore-discovery", &["hstore-client"]),
+    ("hstore-tls", &["hstore-net", "hstore-proto"]),
+    ("hstore-discovery", &["hstore-proto"]),
     ("hstore-etcd-flags", &["hstore-term"]),
     ("hstore-runtime", &["hstore-telemetry", "hstore-tls"]),
     ("hstore-backup", &["hstore-runtime"]),
     (
         "hstore-api",
-        &["hstore-etcd-snapshot", "hstore-http2", "hstore-runtime"],
+        &[
+            "hstore-client",
+            "hstore-etcd-snapshot",
+            "hstore-http2",
+            "hstore-runtime",
+        ],
     ),
     ("hstore-import", &["hstore-runtime"]),
     ("hstore-demo", &["hstore-api", "hstore-links"]),
@@ -221,6 +230,12 @@ mod tests {
             ("hstore-storage", "hstore-proto"),
             ("hstore-cli", "hstore-node"),
             ("hstore-node", "hstore-node"),
+            ("hstore-discovery", "hstore-client"),
+            ("hstore-net", "hstore-client"),
+            ("hstore-runtime", "hstore-client"),
+            ("hstore-telemetry", "hstore-client"),
+            ("hstore-term", "hstore-client"),
+            ("hstore-tls", "hstore-client"),
             ("hstore-server", "xtask"),
         ] {
             let mut edges = vec![(from, &[][..]), (to, &[][..])];

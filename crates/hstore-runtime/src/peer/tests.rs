@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, stream};
-use hstore_client::{Dial, Wire};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, Incarnation, NodeId};
+use hstore_net::dial::{Dial, Wire};
 use hstore_node::{
     AcceptError, Class, Duplex, FRAME_BYTES_MAX, Hello, PeerAddress, Transport, TransportError,
 };

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use hstore_client::{Dial, Wire, describe_tls_error};
 use hstore_core::error::ErrorCode;
+use hstore_net::dial::{Dial, Wire};
+use hstore_net::tls::describe_tls_error;
 use hstore_node::{Duplex, Hello, PeerAddress, Transport, TransportError};
 use hstore_telemetry::metrics::PEERS;
 use hstore_tls::Security;

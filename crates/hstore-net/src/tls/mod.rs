@@ -1,4 +1,4 @@
-//! The client's TLS configuration and handshake.
+//! The TLS configuration and handshake of outgoing connections.
 //!
 //! Invariant: unless the caller supplies its own rustls configuration, the server's certificate and
 //! name are always verified.
@@ -20,9 +20,8 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, crypto};
 
-pub(crate) use self::failure::Failure;
-pub use self::failure::describe_tls_error;
-pub(crate) use self::http2::{Http2Dial, check_accepts_plaintext};
+pub use self::failure::{Failure, describe_tls_error};
+pub use self::http2::{Http2Dial, check_accepts_plaintext};
 use crate::address::Address;
 use crate::dial::{Dial, Wire};
 use crate::pem::{self, TlsError};
@@ -32,7 +31,7 @@ use crate::pem::{self, TlsError};
 pub const NODE_NAME: &str = "node.hstore.invalid";
 
 /// The idle time after which the kernel probes a connection.
-pub(crate) const TCP_KEEP_ALIVE: Duration = Duration::from_secs(30);
+pub const TCP_KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// The CAs that a client trusts, and the certificate that it presents.
 #[derive(Clone)]
@@ -96,7 +95,7 @@ impl Tls {
     }
 
     /// Like [`Tls::with_server_name`], but keeps a name that is already set.
-    pub(crate) fn or_server_name(mut self, name: &str) -> Tls {
+    pub fn or_server_name(mut self, name: &str) -> Tls {
         self.server_name.get_or_insert_with(|| name.into());
         self
     }

@@ -44,7 +44,7 @@ impl Address {
     }
 
     /// Returns the URI for tonic. Its scheme is always `http`, because the dialer adds TLS.
-    pub(crate) fn uri(&self) -> String {
+    pub fn uri(&self) -> String {
         format!("http://{self}")
     }
 
@@ -54,7 +54,7 @@ impl Address {
     }
 
     /// Returns whether the host is a wildcard address such as `0.0.0.0`.
-    pub(crate) fn is_unspecified(&self) -> bool {
+    pub fn is_unspecified(&self) -> bool {
         IpAddr::from_str(&self.host).is_ok_and(|ip| ip.is_unspecified())
     }
 

@@ -15,16 +15,20 @@ pub fn describe_tls_error(error: &io::Error) -> Option<String> {
 }
 
 /// A TLS error that a retry on the same node cannot fix.
-pub(crate) struct Failure {
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Failure {
     /// `AuthFailed` if either side rejected a certificate, and otherwise `TlsFailed`.
-    pub(crate) code: ErrorCode,
-    pub(crate) cause: String,
-    pub(crate) remedy: &'static str,
+    pub code: ErrorCode,
+    /// What failed, as a lowercase clause.
+    pub cause: String,
+    /// What to do, as a capitalized sentence without a period.
+    pub remedy: &'static str,
 }
 
 impl Failure {
     /// Searches `error` and its sources for a TLS error.
-    pub(crate) fn find(error: &(dyn std::error::Error + 'static)) -> Option<Failure> {
+    pub fn find(error: &(dyn std::error::Error + 'static)) -> Option<Failure> {
         let mut chain = iter::successors(Some(error), |error| error.source());
         let error = chain.find_map(|error| {
             let inner = error.downcast_ref::<io::Error>()?.get_ref()?;

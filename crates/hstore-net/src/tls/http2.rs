@@ -33,7 +33,15 @@ const ALERT_RECORD: u16 = 0x1503;
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A dialer whose connections the server has accepted.
-pub(crate) struct Http2Dial(pub(crate) Tls);
+#[derive(Debug)]
+pub struct Http2Dial(Tls);
+
+impl Http2Dial {
+    /// Creates a dialer that connects with `tls`.
+    pub fn new(tls: Tls) -> Http2Dial {
+        Http2Dial(tls)
+    }
+}
 
 impl Dial for Http2Dial {
     fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Wire>>> {
@@ -90,7 +98,11 @@ async fn is_plaintext(address: &str) -> io::Result<bool> {
 }
 
 /// Returns an error if the server rejects a plaintext connection but responds to a TLS handshake.
-pub(crate) async fn check_accepts_plaintext(address: &Address) -> Result<(), Failure> {
+pub fn check_accepts_plaintext(address: &Address) -> BoxFuture<'_, Result<(), Failure>> {
+    accepts_plaintext(address).boxed()
+}
+
+async fn accepts_plaintext(address: &Address) -> Result<(), Failure> {
     let requires_tls = async {
         let mut stream = TcpStream::connect((address.host(), address.port()))
             .await

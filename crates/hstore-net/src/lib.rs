@@ -1,0 +1,17 @@
+//! Finds nodes and opens connections to them: addresses, dialers, TLS configuration and the
+//! registry of local nodes. This crate sends no RPCs.
+//!
+//! Applications use `hstore-client`, which re-exports the types that they need.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "this crate performs the I/O that the deterministic crates must avoid"
+)]
+#![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests"))]
+
+pub mod address;
+mod deprecated;
+pub mod dial;
+pub mod error;
+pub mod local;
+pub mod pem;
+pub mod tls;
