@@ -1,6 +1,11 @@
 //! The lifecycle of a server process: lock the data directory, bind the ports, bootstrap, resume or
 //! join, serve requests, and shut down.
 //!
+//! - `plan` chooses the data directory, the settings and the cluster, and modifies nothing.
+//! - `admission` gives the node its identity, and makes it a member.
+//! - `run` serves the started node until it stops.
+//! - `security` provides the TLS configuration of all three, and `start` orders their steps.
+//!
 //! Invariants:
 //! - The data directory is locked before the store is opened and until the last writing thread
 //!   exits.
@@ -8,41 +13,24 @@
 //! - Shutdown has a timeout. The next start completes any remaining work without data loss.
 
 mod admission;
-mod agreement;
-mod background;
-mod certificates;
-mod control;
-mod enroll;
-mod founding;
-mod identity;
-mod join;
-mod listeners;
-mod live_settings;
-mod local_nodes;
-mod locate;
-mod old_cluster;
 mod options;
 mod plan;
 mod progress;
-mod ready;
+mod run;
 mod security;
-mod seeds;
-mod self_repair;
-mod server;
-mod shutdown;
 mod start;
-mod supervisor;
 
 use hstore_client::local::Registry;
 use hstore_runtime::Signals;
 use hstore_term::CommandError;
 
-use self::control::ShutdownHandle;
-use self::supervisor::Supervisor;
-pub(crate) use background::{reexec, restart_args, spawn};
-pub(crate) use old_cluster::{OldCluster, Presence};
+use self::run::control::ShutdownHandle;
+use self::run::shutdown;
+use self::run::supervisor::Supervisor;
 pub(crate) use options::{JoinOptions, ServeOptions, ServeOutcome};
+pub(crate) use plan::old_cluster::{OldCluster, Presence};
 pub(crate) use progress::Progress;
+pub(crate) use run::background::{reexec, restart_args, spawn};
 pub(crate) use security::join_token;
 
 /// Runs a server until it shuts down.

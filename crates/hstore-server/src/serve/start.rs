@@ -19,15 +19,15 @@ use hstore_term::{CommandError, IoContext as _, command_error, output};
 use hstore_tls::Security;
 use tokio::time::Instant;
 
+use super::admission::identity::check_cluster;
 use super::admission::{Admission, Admitted, Preflight};
-use super::background::detach_terminal;
-use super::control::ShutdownHandle;
-use super::identity::check_cluster;
-use super::listeners::Listeners;
 use super::options::ServeOptions;
 use super::plan::{Planner, StartPlan};
 use super::progress::Progress;
-use super::server::RunningServer;
+use super::run::background::detach_terminal;
+use super::run::control::ShutdownHandle;
+use super::run::listeners::Listeners;
+use super::run::server::RunningServer;
 use crate::ports;
 use crate::settings::{KEYS, Layer, Settings};
 
@@ -131,7 +131,7 @@ pub(super) async fn start(
         ),
     };
     // Before the listeners, so that a client never sees a repair as finished during its restart.
-    super::self_repair::start(node.clone()).await;
+    super::run::self_repair::start(node.clone()).await;
     let listeners = Listeners::start(context, ports, &settings, &certificates, record.forming)?;
     let archiver = tokio::spawn(hstore_backup::archive(node.clone(), data.clone()));
     Ok(RunningServer {

@@ -11,9 +11,9 @@ use hstore_core::error::ErrorCode;
 use hstore_term::{CommandError, command_error};
 use hstore_tls::JoinToken;
 
-use super::progress::{Progress, wait_until_ready};
 use crate::admin_credentials;
 use crate::render::Banner;
+use crate::serve::progress::{Progress, wait_until_ready};
 
 /// Spawns a background node and waits until it is ready, or returns `None` if it has to wait for
 /// other nodes. `arguments` excludes the program name.

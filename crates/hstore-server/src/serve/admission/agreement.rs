@@ -19,10 +19,10 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::enroll::NodeCredentials;
-use super::progress::Progress;
-use super::start::resource_error;
 use crate::discover::ClusterView;
 use crate::ports::{Ports, Purpose};
+use crate::serve::progress::Progress;
+use crate::serve::start::resource_error;
 use crate::settings::Settings;
 
 /// The delay between rounds grows to this, as a tenth of the time spent waiting.

@@ -6,6 +6,12 @@
 //!   secure cluster's node without one.
 //! - The start record says that a join is pending before the cluster learns of this node.
 
+mod agreement;
+pub(super) mod enroll;
+pub(super) mod founding;
+pub(super) mod identity;
+pub(super) mod join;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -16,13 +22,13 @@ use hstore_runtime::{StartRecord, recovery};
 use hstore_term::CommandError;
 use hstore_tls::{NodeNames, Security, TlsMode, Trust, member_name};
 
-use super::agreement::{Outcome, Waiter};
-use super::certificates::Certificates;
-use super::identity::{bootstrap_identity, draw_identity, join_identity};
-use super::join::JoinHosts;
+use self::agreement::{Outcome, Waiter};
+use self::identity::{bootstrap_identity, draw_identity, join_identity};
+use self::join::JoinHosts;
 use super::options::ServeOptions;
 use super::plan::{StartPlan, describe_cluster};
 use super::security;
+use super::security::certificates::Certificates;
 use crate::discover::ClusterView;
 use crate::ports::{ListenHosts, Ports};
 use crate::route;

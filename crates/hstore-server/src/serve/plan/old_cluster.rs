@@ -17,8 +17,9 @@ use hstore_tls::Security;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::enroll::{NodeCredentials, connect_peer};
-use super::{certificates, security};
+use crate::serve::admission::enroll::{NodeCredentials, connect_peer};
+use crate::serve::security;
+use crate::serve::security::certificates;
 use crate::settings::{Layer, Settings, Sources};
 
 /// The time limit for a connection attempt, and for a member's view of its cluster.

@@ -3,7 +3,7 @@
 use hstore_node::Node;
 use hstore_runtime::dynamic_settings::repair_config;
 
-pub(super) async fn start(node: Node) {
+pub(crate) async fn start(node: Node) {
     node.start_self_repair().await;
     tokio::spawn(async move {
         let mut settings = node.subscribe_settings();

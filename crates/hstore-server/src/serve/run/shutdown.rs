@@ -19,11 +19,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::control::ShutdownMode;
 use super::live_settings;
-use super::options::{ServeOptions, ServeOutcome};
-use super::progress::Progress;
 use super::ready::{become_ready, sync_addresses};
 use super::server::RunningServer;
 use super::supervisor::Supervisor;
+use crate::serve::options::{ServeOptions, ServeOutcome};
+use crate::serve::progress::Progress;
 
 /// Time allowed for the listeners to close after the node has stopped.
 const LISTENER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,7 +43,7 @@ enum StopCause {
 }
 
 /// Runs the server until it has shut down.
-pub(super) async fn wait(
+pub(crate) async fn wait(
     mut server: RunningServer,
     mut requests: mpsc::Receiver<ShutdownMode>,
     options: &ServeOptions,
@@ -233,7 +233,7 @@ fn stop_error(name: &str, reason: &StopReason) -> CommandError {
 }
 
 /// Returns the error for a failed node, or `None` if it was stopped or removed on request.
-pub(super) fn failure(name: &str, reason: &StopReason) -> Option<CommandError> {
+pub(crate) fn failure(name: &str, reason: &StopReason) -> Option<CommandError> {
     let err = stop_error(name, reason).exit(Exit::Failure);
     match reason {
         StopReason::Requested | StopReason::Removed => None,

@@ -6,6 +6,8 @@
 //! - A data directory that has a CA always uses it, whatever the command line says.
 //! - Secrets come from files, the environment or `--token`, and are never recorded as settings.
 
+pub(super) mod certificates;
+
 use std::io::Read as _;
 use std::path::Path;
 

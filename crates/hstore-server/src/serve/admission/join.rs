@@ -17,19 +17,19 @@ use hstore_tls::Security;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::enroll::{connect_peer, describe_peer};
-use super::progress::Progress;
 use crate::connect::connect;
 use crate::discover::{self, ClusterView};
+use crate::serve::progress::Progress;
 
 /// How long a join may go without progress. It may have to wait, since nodes join one at a time.
-pub(super) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
-pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The hosts to join through, tried in rotation.
-pub(super) struct JoinHosts {
+pub(crate) struct JoinHosts {
     hosts: Vec<String>,
     next: usize,
     /// Set if the hosts are peer addresses, which are contacted with this node's certificate.
@@ -38,7 +38,7 @@ pub(super) struct JoinHosts {
 
 impl JoinHosts {
     /// Lists the nodes that responded to discovery first, then the other members.
-    pub(super) fn new(view: &ClusterView, security: &Security) -> JoinHosts {
+    pub(crate) fn new(view: &ClusterView, security: &Security) -> JoinHosts {
         let responding = view.nodes.iter().map(|node| node.host.clone());
         let members = view.members().map(|member| {
             if view.is_peer {
@@ -62,7 +62,7 @@ impl JoinHosts {
     }
 
     /// Returns the hosts of an interrupted join.
-    pub(super) fn recorded(record: &StartRecord, security: &Security) -> Option<JoinHosts> {
+    pub(crate) fn recorded(record: &StartRecord, security: &Security) -> Option<JoinHosts> {
         Some(JoinHosts {
             hosts: record.joining.clone().filter(|hosts| !hosts.is_empty())?,
             next: 0,
@@ -71,19 +71,19 @@ impl JoinHosts {
     }
 
     /// Leaves out this node's own address, which a member that it replaces may have had.
-    pub(super) fn without(mut self, own: &[&String]) -> JoinHosts {
+    pub(crate) fn without(mut self, own: &[&String]) -> JoinHosts {
         let others = self.hosts.split_off(1).into_iter();
         self.hosts
             .extend(others.filter(|host| !own.contains(&host)));
         self
     }
 
-    pub(super) fn all(&self) -> &[String] {
+    pub(crate) fn all(&self) -> &[String] {
         &self.hosts
     }
 
     /// Returns the cluster as a responding host sees it.
-    pub(super) async fn describe(&self) -> Option<ClusterView> {
+    pub(crate) async fn describe(&self) -> Option<ClusterView> {
         for host in &self.hosts {
             let view = match &self.peers {
                 Some(security) => describe_peer(security, host).await,
@@ -110,7 +110,7 @@ impl JoinHosts {
 }
 
 /// Allocates a node ID. The same data directory always gets the same ID.
-pub(super) async fn allocate(
+pub(crate) async fn allocate(
     identity: Identity,
     name: &str,
     peer_address: &str,
@@ -145,7 +145,7 @@ pub(super) async fn allocate(
 
 /// Adds the node to the cluster and waits until it is a voter, or a caught-up learner that needs
 /// manual promotion. `snapshot_progress` grows while the node receives or installs a snapshot.
-pub(super) async fn become_member(
+pub(crate) async fn become_member(
     member: Member,
     hosts: &mut JoinHosts,
     progress: Progress,
@@ -234,7 +234,7 @@ async fn try_join(
     }
 }
 
-pub(super) fn is_transient(error: &CommandError) -> bool {
+pub(crate) fn is_transient(error: &CommandError) -> bool {
     error.code.is_retryable() || error.code == ErrorCode::OutcomeUnknown
 }
 

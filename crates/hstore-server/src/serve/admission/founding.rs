@@ -13,9 +13,9 @@ use hstore_tls::{JoinToken, Trust};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::join::RETRY_DELAY;
-use super::progress::Progress;
-use super::security::trust_error;
-use super::server::RunningServer;
+use crate::serve::progress::Progress;
+use crate::serve::run::server::RunningServer;
+use crate::serve::security::trust_error;
 
 const TOKEN_LIFETIME: Duration = Duration::from_hours(1);
 
@@ -23,7 +23,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Enables authentication and replicates the CA, if this node created one and has not done so yet.
 /// Returns a join token if `wants_token` is set.
-pub(super) async fn replicate_ca(
+pub(crate) async fn replicate_ca(
     server: &RunningServer,
     wants_token: bool,
 ) -> Result<Option<JoinToken>, CommandError> {
@@ -54,7 +54,7 @@ pub(super) async fn replicate_ca(
 }
 
 /// Waits until the cluster has had the expected number of voters, and then admits clients.
-pub(super) async fn wait_for_members(server: &RunningServer, progress: Progress) {
+pub(crate) async fn wait_for_members(server: &RunningServer, progress: Progress) {
     let expected = server.settings.bootstrap_expect.unwrap_or(1) as usize;
     let mut state = server.node.leader_state();
     loop {

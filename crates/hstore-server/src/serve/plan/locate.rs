@@ -12,12 +12,12 @@ use hstore_term::{CommandError, Exit, command_error};
 use hstore_tls::Port;
 use tokio::time::{Instant, sleep};
 
-use super::enroll::{self, NodeCredentials};
-use super::join;
-use super::plan::describe_cluster;
-use super::progress::Progress;
+use super::describe_cluster;
 use crate::discover::{self, ClusterView};
 use crate::route::is_loopback;
+use crate::serve::admission::enroll::{self, NodeCredentials};
+use crate::serve::admission::join;
+use crate::serve::progress::Progress;
 use crate::settings::Settings;
 
 const BROWSE_TIME: Duration = Duration::from_secs(2);

@@ -29,7 +29,7 @@ const WATCHDOG_USEC: &str = "WATCHDOG_USEC";
 const WATCHDOG_PID: &str = "WATCHDOG_PID";
 
 #[derive(Debug)]
-pub(super) struct Supervisor {
+pub(crate) struct Supervisor {
     socket: Option<UnixDatagram>,
     watchdog_interval: Option<Duration>,
 }
@@ -37,7 +37,7 @@ pub(super) struct Supervisor {
 impl Supervisor {
     /// Connects to `NOTIFY_SOCKET`. The variable stays set, because an in-place restart needs it
     /// again.
-    pub(super) fn from_env() -> Supervisor {
+    pub(crate) fn from_env() -> Supervisor {
         let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
         let socket = variable(NOTIFY_SOCKET).and_then(|address| match connect(&address) {
             Ok(socket) => Some(socket),
@@ -56,18 +56,18 @@ impl Supervisor {
         }
     }
 
-    pub(super) fn stopping(&self) {
+    pub(crate) fn stopping(&self) {
         self.try_notify("STOPPING=1\nSTATUS=stopping");
     }
 
     /// Reports an in-place restart as a reload: the process keeps its PID and sends `READY=1`
     /// again.
-    pub(super) fn restarting(&self) {
+    pub(crate) fn restarting(&self) {
         self.try_notify("RELOADING=1\nSTATUS=restarting");
     }
 
     /// Sends periodic watchdog pings. Never returns.
-    pub(super) async fn run_watchdog(&self) {
+    pub(crate) async fn run_watchdog(&self) {
         let Some(period) = self.watchdog_interval.filter(|_| self.socket.is_some()) else {
             return std::future::pending::<()>().await;
         };
@@ -81,7 +81,7 @@ impl Supervisor {
 
     /// Sends `READY=1`, then the node's status on every change. Waits if the queue is full, because
     /// a supervisor that misses `READY=1` kills the node. Never returns.
-    pub(super) async fn report_status(
+    pub(crate) async fn report_status(
         &self,
         mut state: watch::Receiver<LeaderState>,
         cluster: &str,

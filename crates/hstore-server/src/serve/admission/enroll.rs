@@ -15,26 +15,26 @@ use hstore_term::{CommandError, command_error};
 use hstore_tls::{JoinToken, Port, Security, Trust};
 use tokio::time::timeout;
 
-use super::certificates::use_provisionally;
-use super::security::{security_error, trust_error};
 use crate::connect::resolve_host;
 use crate::discover::ClusterView;
+use crate::serve::security::certificates::use_provisionally;
+use crate::serve::security::{security_error, trust_error};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The outcome of probing one address.
-pub(super) type Probed = (Candidate, Result<ProbeResponse, CommandError>);
+pub(crate) type Probed = (Candidate, Result<ProbeResponse, CommandError>);
 
 /// The credentials with which a node contacts others.
 #[derive(Clone, Copy)]
-pub(super) struct NodeCredentials<'a> {
-    pub(super) security: &'a Security,
-    pub(super) token: Option<&'a JoinToken>,
+pub(crate) struct NodeCredentials<'a> {
+    pub(crate) security: &'a Security,
+    pub(crate) token: Option<&'a JoinToken>,
 }
 
 impl NodeCredentials<'_> {
     /// Probes every address of a seed, which may be a client or a peer port.
-    pub(super) async fn probe(&self, seed: &str) -> Result<Vec<Probed>, CommandError> {
+    pub(crate) async fn probe(&self, seed: &str) -> Result<Vec<Probed>, CommandError> {
         let mut dialers = vec![self.dialer()?];
         if self.security.is_supplied() {
             dialers.push(self.security.dialer(Port::Client));
@@ -57,7 +57,7 @@ impl NodeCredentials<'_> {
     }
 
     /// Returns the view of the cluster among `hosts`, through its peer ports.
-    pub(super) async fn find(
+    pub(crate) async fn find(
         &self,
         hosts: &[String],
         cluster: Option<&str>,
@@ -103,7 +103,7 @@ impl NodeCredentials<'_> {
     }
 
     /// Obtains the cluster's CA from one of `members`, if that is needed, and describes the cluster.
-    pub(super) async fn enter(
+    pub(crate) async fn enter(
         &self,
         members: &[ProbeResponse],
     ) -> Result<ClusterView, CommandError> {
@@ -155,13 +155,13 @@ impl NodeCredentials<'_> {
 }
 
 /// Puts the CA that a member sent into effect.
-pub(super) fn adopt(security: &Security, response: &EnrollResponse) -> Result<(), CommandError> {
+pub(crate) fn adopt(security: &Security, response: &EnrollResponse) -> Result<(), CommandError> {
     let trust = Trust::decode(&response.trust).map_err(trust_error)?;
     use_provisionally(security, (response.version, trust))
 }
 
 /// Describes a member's cluster through its peer port.
-pub(super) async fn describe_peer(
+pub(crate) async fn describe_peer(
     security: &Security,
     address: &str,
 ) -> Result<ClusterView, CommandError> {
@@ -182,7 +182,7 @@ pub(super) async fn describe_peer(
 }
 
 /// Connects to a member's peer port with this node's certificate.
-pub(super) async fn connect_peer(
+pub(crate) async fn connect_peer(
     security: &Security,
     address: &str,
 ) -> Result<AdminClient, CommandError> {

@@ -12,38 +12,38 @@ use hstore_tls::Security;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::join::JoinHosts;
 use super::listeners::Listeners;
+use crate::serve::admission::join::JoinHosts;
 use crate::settings::Settings;
 
 /// A running node with its listeners, threads and directory lock.
-pub(super) struct RunningServer {
-    pub(super) settings: Settings,
-    pub(super) record: StartRecord,
+pub(crate) struct RunningServer {
+    pub(crate) settings: Settings,
+    pub(crate) record: StartRecord,
     /// The absolute path of the data directory.
-    pub(super) data: PathBuf,
-    pub(super) identity: Identity,
+    pub(crate) data: PathBuf,
+    pub(crate) identity: Identity,
     /// The name and addresses to advertise to the cluster.
-    pub(super) member: Member,
-    pub(super) name_is_generated: bool,
+    pub(crate) member: Member,
+    pub(crate) name_is_generated: bool,
     /// Whether the data directory had no identity before this start.
-    pub(super) is_new: bool,
+    pub(crate) is_new: bool,
     /// Whether the node saw a leader during startup.
-    pub(super) had_leader: bool,
-    pub(super) node: Node,
+    pub(crate) had_leader: bool,
+    pub(crate) node: Node,
     /// The hosts to join through, if the node is not a member yet.
-    pub(super) join: Option<JoinHosts>,
-    pub(super) security: Security,
-    pub(super) listeners: Listeners,
+    pub(crate) join: Option<JoinHosts>,
+    pub(crate) security: Security,
+    pub(crate) listeners: Listeners,
     /// Runs the continuous backup, and ends shortly after the node has stopped.
-    pub(super) archiver: JoinHandle<()>,
-    pub(super) threads: Arc<ThreadExecutors>,
-    pub(super) lock: DirectoryLock,
-    pub(super) started_at: Instant,
+    pub(crate) archiver: JoinHandle<()>,
+    pub(crate) threads: Arc<ThreadExecutors>,
+    pub(crate) lock: DirectoryLock,
+    pub(crate) started_at: Instant,
 }
 
 impl RunningServer {
-    pub(super) fn registry_entry(&self) -> RunningNode {
+    pub(crate) fn registry_entry(&self) -> RunningNode {
         let pid = std::process::id();
         RunningNode {
             name: self.member.name.clone(),
@@ -59,7 +59,7 @@ impl RunningServer {
         }
     }
 
-    pub(super) fn to_proto_member(&self) -> hstore_proto::hstore::v1::Member {
+    pub(crate) fn to_proto_member(&self) -> hstore_proto::hstore::v1::Member {
         hstore_proto::hstore::v1::Member {
             node_id: self.identity.node.0,
             name: self.member.name.clone(),

@@ -9,12 +9,12 @@ use hstore_runtime::random::{random_cluster_name, random_nonzero};
 use hstore_term::{CommandError, command_error};
 
 use super::join::{self, JoinHosts};
-use super::plan::describe_cluster;
 use crate::discover::ClusterView;
+use crate::serve::plan::describe_cluster;
 use crate::settings::Settings;
 
 /// Fails if the data directory belongs to a different cluster than the requested one.
-pub(super) fn check_cluster(
+pub(crate) fn check_cluster(
     settings: &Settings,
     data: &Path,
     identity: Option<&Identity>,
@@ -48,13 +48,13 @@ pub(super) fn check_cluster(
 }
 
 /// Returns the identity of an empty node. Its incarnation is durable before any peer sees it.
-pub(super) fn draw_identity(data: &Path) -> Result<Identity, CommandError> {
+pub(crate) fn draw_identity(data: &Path) -> Result<Identity, CommandError> {
     let identity = Identity::unassigned(Incarnation(random_nonzero()));
     write_identity(&identity, data)?;
     Ok(identity)
 }
 
-pub(super) fn bootstrap_identity(
+pub(crate) fn bootstrap_identity(
     settings: &Settings,
     data: &Path,
 ) -> Result<Identity, CommandError> {
@@ -65,7 +65,7 @@ pub(super) fn bootstrap_identity(
     Ok(identity)
 }
 
-pub(super) async fn join_identity(
+pub(crate) async fn join_identity(
     identity: Option<Identity>,
     name: &str,
     peer_address: &str,

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::security::{security_error, trust_error};
+use super::{security_error, trust_error};
 
 const DIR: &str = "tls";
 const TRUST_FILE: &str = "trust.json";
@@ -41,14 +41,14 @@ struct Stored {
 
 /// The TLS state of a node whose cluster has, or may get, its own CA.
 #[derive(Clone, Debug)]
-pub(super) struct Certificates {
-    pub(super) security: Security,
-    pub(super) names: NodeNames,
-    pub(super) data: PathBuf,
+pub(crate) struct Certificates {
+    pub(crate) security: Security,
+    pub(crate) names: NodeNames,
+    pub(crate) data: PathBuf,
 }
 
 /// Reads the trust document of a data directory, with its version.
-pub(super) fn load(data: &Path) -> Result<Option<(u64, Trust)>, CommandError> {
+pub(crate) fn load(data: &Path) -> Result<Option<(u64, Trust)>, CommandError> {
     let path = data.join(DIR).join(TRUST_FILE);
     let bytes = match fs::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -65,7 +65,7 @@ pub(super) fn load(data: &Path) -> Result<Option<(u64, Trust)>, CommandError> {
 }
 
 /// Puts a document into effect without storing it, before the node knows its names.
-pub(super) fn use_provisionally(
+pub(crate) fn use_provisionally(
     security: &Security,
     (version, trust): (u64, Trust),
 ) -> Result<(), CommandError> {
@@ -80,7 +80,7 @@ pub(super) fn use_provisionally(
 
 impl Certificates {
     /// Binds the node's certificate to its member, unless it is already.
-    pub(super) fn bind_to(&mut self, identity: &Identity) -> Result<(), CommandError> {
+    pub(crate) fn bind_to(&mut self, identity: &Identity) -> Result<(), CommandError> {
         let member = Some((identity.cluster, identity.node));
         if std::mem::replace(&mut self.names.member, member) == member {
             return Ok(());
@@ -89,14 +89,14 @@ impl Certificates {
     }
 
     /// Stores the document in effect, if there is one, and issues new certificates.
-    pub(super) fn refresh(&self) -> Result<(), CommandError> {
+    pub(crate) fn refresh(&self) -> Result<(), CommandError> {
         let current = self.security.trust();
         current.map_or(Ok(()), |(version, trust)| self.install(version, trust))
     }
 
     /// Stores a document and puts it into effect. A disk error does not prevent the latter, since an
     /// expired or revoked certificate would be worse.
-    pub(super) fn install(&self, version: u64, trust: Arc<Trust>) -> Result<(), CommandError> {
+    pub(crate) fn install(&self, version: u64, trust: Arc<Trust>) -> Result<(), CommandError> {
         let saved = self.save(version, &trust);
         let result = self.security.set_managed(version, trust, &self.names);
         result.map_err(security_error).and(saved)
@@ -129,7 +129,7 @@ impl Certificates {
     }
 
     /// Applies each newer document, and renews the certificates after two thirds of their lifetime.
-    pub(super) async fn maintain(self, mut documents: watch::Receiver<TrustDocument>) {
+    pub(crate) async fn maintain(self, mut documents: watch::Receiver<TrustDocument>) {
         // The wall clock, because that is the one by which certificates expire.
         let mut issued_at = SystemTime::now();
         loop {
@@ -164,7 +164,7 @@ impl Certificates {
 
 /// Reloads the operator's files whenever they change. Unusable files leave the previous
 /// configuration in effect, since a certificate and its key are rarely replaced at the same instant.
-pub(super) async fn reload(security: Security, supplied: Supplied) {
+pub(crate) async fn reload(security: Security, supplied: Supplied) {
     // The files may have changed since they were loaded, so the first check always loads them.
     let mut seen = None;
     loop {

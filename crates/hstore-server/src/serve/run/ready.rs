@@ -16,13 +16,14 @@ use hstore_term::CommandError;
 use hstore_tls::{JoinToken, Port};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::enroll::connect_peer;
-use super::options::ServeOptions;
-use super::progress::Progress;
 use super::server::RunningServer;
-use super::{founding, join};
 use crate::connect::connect;
 use crate::render::{Banner, StartKind};
+use crate::serve::admission::enroll::connect_peer;
+use crate::serve::admission::founding;
+use crate::serve::admission::join;
+use crate::serve::options::ServeOptions;
+use crate::serve::progress::Progress;
 
 /// How long startup waits for a leader. After that, the node reports that it is ready but has no
 /// leader.

@@ -11,25 +11,25 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::certificates::{self, Certificates};
 use super::seeds;
-use super::start::resource_error;
 use crate::ports::{Ports, Purpose};
+use crate::serve::security::certificates::{self, Certificates};
+use crate::serve::start::resource_error;
 use crate::settings::Settings;
 
 /// The listeners and background tasks of a server.
-pub(super) struct Listeners {
+pub(crate) struct Listeners {
     /// Stops the client listeners and the background tasks.
-    pub(super) clients: CancellationToken,
+    pub(crate) clients: CancellationToken,
     /// Stops the peer and metrics listeners.
-    pub(super) peers: CancellationToken,
-    pub(super) tasks: JoinSet<()>,
+    pub(crate) peers: CancellationToken,
+    pub(crate) tasks: JoinSet<()>,
     /// While set, client requests are rejected.
-    pub(super) forming: Arc<AtomicBool>,
+    pub(crate) forming: Arc<AtomicBool>,
 }
 
 impl Listeners {
-    pub(super) fn start(
+    pub(crate) fn start(
         context: ApiContext,
         ports: Ports,
         settings: &Settings,

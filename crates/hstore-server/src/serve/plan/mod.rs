@@ -8,6 +8,9 @@
 //! - A member can resume without contacting any other node. So can a node whose join was
 //!   interrupted after it got its ID, because the quorum may already depend on it.
 
+mod locate;
+pub(super) mod old_cluster;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -20,11 +23,13 @@ use hstore_term::{CommandError, command_error};
 use hstore_tls::{JoinToken, Security};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::enroll::NodeCredentials;
-use super::locate::Locator;
+use self::locate::Locator;
+use super::admission::enroll::NodeCredentials;
+use super::admission::join;
 use super::options::JoinOptions;
 use super::progress::Progress;
-use super::{certificates, join, security};
+use super::security;
+use super::security::certificates;
 use crate::discover::{self, ClusterView};
 use crate::settings::{Layer, Settings, Sources};
 

@@ -10,7 +10,7 @@ use hstore_node::Node;
 use hstore_tls::Security;
 use tokio::time::{sleep, timeout};
 
-use super::enroll::NodeCredentials;
+use crate::serve::admission::enroll::NodeCredentials;
 
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(30);

@@ -1,0 +1,13 @@
+//! Runs a started node: its listeners and background tasks, readiness and shutdown.
+
+pub(super) mod background;
+pub(super) mod control;
+pub(super) mod listeners;
+mod live_settings;
+mod local_nodes;
+mod ready;
+mod seeds;
+pub(super) mod self_repair;
+pub(super) mod server;
+pub(super) mod shutdown;
+pub(super) mod supervisor;
