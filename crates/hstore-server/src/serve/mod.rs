@@ -2,9 +2,10 @@
 //! join, serve requests, and shut down.
 //!
 //! - `plan` chooses the data directory, the settings and the cluster, and modifies nothing.
+//! - `decision` is a pure function from the resulting facts to resume, found, join or wait.
 //! - `admission` gives the node its identity, and makes it a member.
 //! - `run` serves the started node until it stops.
-//! - `security` provides the TLS configuration of all three, and `start` orders their steps.
+//! - `security` provides the TLS configuration of these phases, and `start` orders them.
 //!
 //! Invariants:
 //! - The data directory is locked before the store is opened and until the last writing thread
@@ -13,6 +14,7 @@
 //! - Shutdown has a timeout. The next start completes any remaining work without data loss.
 
 mod admission;
+mod decision;
 mod options;
 mod plan;
 mod progress;

@@ -19,9 +19,10 @@ use hstore_term::{CommandError, IoContext as _, command_error, output};
 use hstore_tls::Security;
 use tokio::time::Instant;
 
-use super::admission::identity::check_cluster;
-use super::admission::{Admission, Admitted, Preflight};
+use super::admission::{Admission, Admitted};
+use super::decision::decide;
 use super::options::ServeOptions;
+use super::plan::preflight::Preflight;
 use super::plan::{Planner, StartPlan};
 use super::progress::Progress;
 use super::run::background::detach_terminal;
@@ -45,25 +46,14 @@ pub(super) async fn start(
     }
     let disk = OsDisk::new();
     let (plan, preflight, lock) = plan_and_lock(options, registry, disk).await?;
-    let StartPlan {
-        settings,
-        layer,
-        location,
-        join: view,
-        host_cluster,
-        security,
-    } = plan;
-    let (data, name) = (location.data, location.name);
+    let (settings, location) = (&plan.settings, &plan.location);
+    let data = location.data.clone();
     bootstrap::check_finished(&data)?;
-    start_logging(options, &settings, &data)?;
+    start_logging(options, settings, &data)?;
 
     let identity = read_identity(&data)?;
-    check_cluster(
-        &settings,
-        &data,
-        identity.as_ref(),
-        view.as_ref().or(host_cluster.as_ref()),
-    )?;
+    let decision = decide(plan.facts(identity.as_ref()));
+    let decision = decision.map_err(|refusal| refusal.into_error(&data))?;
     let previous = location.record.as_ref().and_then(|record| {
         Some((
             record.client_address.parse().ok()?,
@@ -71,20 +61,21 @@ pub(super) async fn start(
         ))
     });
     let local_nodes = other_local_nodes(registry, &data);
-    let ports = ports::bind(&settings, &preflight.hosts, previous, &local_nodes)?;
+    let ports = ports::bind(settings, &preflight.hosts, previous, &local_nodes)?;
 
-    let mut record = location.record.unwrap_or_default();
-    record.name = name;
+    let mut record = location.record.clone().unwrap_or_default();
+    record.name.clone_from(&location.name);
     record.client_address = ports.client.bound.to_string();
     record.peer_address = ports.peer.bound.to_string();
     record.detached = options.background;
-    layer.save(&mut record);
+    plan.layer.save(&mut record);
     let name_is_generated = options.sources.settings()?.name.is_none();
     let admission = Admission {
         options,
-        settings: &settings,
+        settings,
+        preflight: &preflight,
         ports: &ports,
-        security: &security,
+        security: &plan.security,
         data: &data,
         name_is_generated,
     };
@@ -93,8 +84,9 @@ pub(super) async fn start(
         join,
         mut certificates,
         is_new,
-    } = Box::pin(admission.run(preflight, identity, view, &mut record)).await?;
+    } = Box::pin(admission.run(decision, &mut record)).await?;
 
+    let (settings, security) = (plan.settings, plan.security);
     let mut member = Member {
         name: record.name.clone(),
         started_as: None,
@@ -121,7 +113,7 @@ pub(super) async fn start(
         limits: settings.limits,
         lifecycle: Arc::new(control),
         data_folder: data.display().to_string(),
-        settings: start_settings(&layer, memory_bytes(options, &settings)),
+        settings: start_settings(&plan.layer, memory_bytes(options, &settings)),
         allowed_hosts: settings.allowed_hosts.clone(),
         examiner: HostProbe::new(
             Arc::clone(&options.disk),
@@ -306,7 +298,7 @@ async fn start_node(
         .map_err(|error| start_error(&error, data))
 }
 
-fn start_error(error: &StartError, data: &Path) -> CommandError {
+pub(super) fn start_error(error: &StartError, data: &Path) -> CommandError {
     let err = CommandError::new(error.code(), format!("{}: {error}", data.display()));
     match error {
         StartError::NoCluster | StartError::NoIdentity | StartError::Corrupt(_) => err.hint(

@@ -1,5 +1,4 @@
-//! Gives a starting node its identity and certificates: it resumes, founds a cluster, or obtains an
-//! ID from one.
+//! Carries out the startup decision: gives the node its identity and certificates.
 //!
 //! Invariants:
 //! - The CA is durable before the identity that depends on it, so a crash in between never leaves a
@@ -9,79 +8,36 @@
 mod agreement;
 pub(super) mod enroll;
 pub(super) mod founding;
-pub(super) mod identity;
+mod identity;
 pub(super) mod join;
 
 use std::path::Path;
 use std::sync::Arc;
 
 use hstore_client::v1::ProbeResponse;
-use hstore_node::{Identity, Stage};
-use hstore_runtime::data_dir::read_identity;
+use hstore_node::Identity;
+use hstore_runtime::data_dir::write_identity;
 use hstore_runtime::{StartRecord, recovery};
 use hstore_term::CommandError;
 use hstore_tls::{NodeNames, Security, TlsMode, Trust, member_name};
 
-use self::agreement::{Outcome, Waiter};
-use self::identity::{bootstrap_identity, draw_identity, join_identity};
+use self::agreement::Waiter;
+use self::identity::{bootstrap_identity, unassigned_identity};
 use self::join::JoinHosts;
+use super::decision::{Decision, Join};
 use super::options::ServeOptions;
-use super::plan::{StartPlan, describe_cluster};
+use super::plan::describe_cluster;
+use super::plan::preflight::Preflight;
 use super::security;
 use super::security::certificates::Certificates;
 use crate::discover::ClusterView;
-use crate::ports::{ListenHosts, Ports};
-use crate::route;
+use crate::ports::Ports;
 use crate::settings::{Endpoint, Settings};
-
-/// The decisions that are made, and can fail, before the data directory is created.
-pub(super) struct Preflight {
-    pub(super) hosts: ListenHosts,
-    route_to: Option<String>,
-    /// Whether the node creates a CA if it founds a cluster.
-    creates_ca: bool,
-}
-
-impl Preflight {
-    pub(super) fn check(plan: &StartPlan) -> Result<Preflight, CommandError> {
-        let (settings, security) = (&plan.settings, &plan.security);
-        // A damaged identity is reported once the directory is locked.
-        let identity = read_identity(&plan.location.data).ok().flatten();
-        let stage = identity.map_or(Stage::Drawn, |identity| identity.stage);
-        let is_waiting = stage == Stage::Drawn && settings.bootstrap_expect.is_some();
-        let recorded = plan.location.record.as_ref();
-        let neighbors: Vec<&String> = match &plan.join {
-            Some(view) => Vec::from_iter(view.responding_member().map(|other| &other.peer_address)),
-            None if is_waiting => settings.seeds.iter().collect(),
-            None => Vec::new(),
-        };
-        // A node stays on loopback if it can reach its cluster there and could not do so otherwise.
-        let may_listen = settings.insecure || security.uses_tls(hstore_tls::Port::Peer);
-        let neighbor = neighbors
-            .into_iter()
-            .find(|host| !route::is_loopback(host) && (may_listen || !route::is_local(host)));
-        let route_to = neighbor.or(recorded.and_then(|record| record.route_to.as_ref()));
-        let hosts = ListenHosts::resolve(settings, route_to.map(String::as_str))?;
-        // Nodes that start together have nothing but the secret by which to trust each other.
-        let needs_secret = is_waiting && settings.bootstrap_expect > Some(1);
-        // A restored or imported node is the only member of a cluster that has never run.
-        let is_restored = recorded.is_some_and(|record| record.client_address.is_empty());
-        let creates_ca = plan.join.is_none()
-            && (is_restored || matches!(stage, Stage::Drawn | Stage::Founding))
-            && (!needs_secret || security.secret().is_some())
-            && security::wants_ca(settings, &hosts, security);
-        security::check(settings, &hosts, security, creates_ca)?;
-        Ok(Preflight {
-            hosts,
-            route_to: route_to.cloned(),
-            creates_ca,
-        })
-    }
-}
 
 pub(super) struct Admission<'a> {
     pub(super) options: &'a ServeOptions,
     pub(super) settings: &'a Settings,
+    pub(super) preflight: &'a Preflight,
     pub(super) ports: &'a Ports,
     pub(super) security: &'a Security,
     pub(super) data: &'a Path,
@@ -98,76 +54,112 @@ pub(super) struct Admitted {
 }
 
 impl Admission<'_> {
-    /// Writes `record`, and the identity if the node has no cluster yet. `view` is the cluster to
-    /// join, if it is known.
+    /// Writes `record`, and the identity if the node has no cluster yet.
     pub(super) async fn run(
         &self,
-        preflight: Preflight,
-        mut identity: Option<Identity>,
-        mut view: Option<ClusterView>,
+        decision: Decision<'_>,
         record: &mut StartRecord,
     ) -> Result<Admitted, CommandError> {
-        let (settings, ports, data) = (self.settings, self.ports, self.data);
-        let is_new = identity
-            .as_ref()
-            .is_none_or(|own| own.stage == Stage::Drawn);
-        record.route_to = preflight.route_to;
+        record.route_to.clone_from(&self.preflight.route_to);
         // Dropping --bootstrap-expect releases a cluster that can never reach its size.
-        record.forming &= settings.bootstrap_expect.is_some();
-        if let Some(expect) = settings
-            .bootstrap_expect
-            .filter(|_| is_new && view.is_none())
-        {
-            record.write(data)?;
-            let drawn = identity.map_or_else(|| draw_identity(data), Ok)?;
-            let outcome = self.wait(expect, &drawn, &record.name).await?;
-            if outcome.view.is_some() {
-                // The preflight assumed a CA like the one that this node would have created.
-                security::check(settings, &preflight.hosts, self.security, false)?;
+        record.forming &= self.settings.bootstrap_expect.is_some();
+        let mut admitted = match decision {
+            Decision::Resume(identity) => self.resume(identity, None, record)?,
+            Decision::Found => self.found(record)?,
+            Decision::Join(Join::New {
+                cluster,
+                unassigned,
+            }) => self.join(cluster, unassigned, record).await?,
+            Decision::Join(Join::Continue { cluster, identity }) => {
+                let hosts = self.join_hosts(cluster, record);
+                let admitted = self.resume(identity, Some(hosts), record)?;
+                self.report_join(cluster, &record.name);
+                admitted
             }
-            if self.name_is_generated {
-                record.name = outcome.name;
+            Decision::Join(Join::Recorded(identity)) => {
+                let hosts = JoinHosts::recorded(record, self.security);
+                self.resume(identity, hosts, record)?
             }
-            record.forming = outcome.is_forming;
-            (view, identity) = (outcome.view, Some(drawn));
-        }
-        let mut certificates = self.certificates()?;
-        if preflight.creates_ca && view.is_none() && self.security.trust().is_none() {
-            let trust = Trust::new(TlsMode::Required).map_err(security::trust_error)?;
-            certificates.install(0, Arc::new(trust))?;
-        } else if is_new {
-            certificates.refresh()?;
-        }
-        let own = [&ports.client.advertised, &ports.peer.advertised];
-        let mut join = view.as_ref().map(|view| {
-            let hosts = JoinHosts::new(view, self.security).without(&own);
-            record.joining = Some(hosts.all().to_vec());
-            record.joining_peers = view.is_peer;
-            hosts
-        });
-        record.write(data)?;
-        let may_found = identity.is_none() || settings.bootstrap_expect.is_some();
-        let identity = match (view.as_ref().zip(join.as_mut()), identity) {
-            (Some((view, hosts)), identity) => {
-                self.report_join(view, &record.name);
-                join_identity(identity, &record.name, own[1], view, hosts, data).await?
+            Decision::Wait { expect, unassigned } => {
+                record.write(self.data)?;
+                let own = unassigned_identity(unassigned, self.data)?;
+                match self.wait(expect, &own, record).await? {
+                    Some(cluster) => self.join(&cluster, Some(&own), record).await?,
+                    None => self.found(record)?,
+                }
             }
-            (None, Some(identity)) if !(is_new && may_found) => identity,
-            (None, _) => bootstrap_identity(settings, data)?,
         };
-        if join.is_none() && identity.stage == Stage::Joining {
-            join = JoinHosts::recorded(record, self.security);
+        admitted.certificates.bind_to(&admitted.identity)?;
+        Ok(admitted)
+    }
+
+    fn resume(
+        &self,
+        identity: &Identity,
+        join: Option<JoinHosts>,
+        record: &StartRecord,
+    ) -> Result<Admitted, CommandError> {
+        let certificates = self.certificates()?;
+        // A restored node, and a founder that was interrupted, may have no CA yet.
+        if self.needs_ca() {
+            create_ca(&certificates)?;
         }
-        certificates.bind_to(&identity)?;
+        record.write(self.data)?;
         Ok(Admitted {
-            identity,
+            identity: identity.clone(),
             join,
             certificates,
-            is_new,
+            is_new: false,
         })
     }
 
-    async fn wait(&self, expect: u32, own: &Identity, name: &str) -> Result<Outcome, CommandError> {
+    fn found(&self, record: &StartRecord) -> Result<Admitted, CommandError> {
+        let certificates = self.certificates()?;
+        if self.needs_ca() {
+            create_ca(&certificates)?;
+        } else {
+            certificates.refresh()?;
+        }
+        record.write(self.data)?;
+        Ok(Admitted {
+            identity: bootstrap_identity(self.settings, self.data)?,
+            join: None,
+            certificates,
+            is_new: true,
+        })
+    }
+
+    /// Obtains an ID from `cluster`.
+    async fn join(
+        &self,
+        cluster: &ClusterView,
+        unassigned: Option<&Identity>,
+        record: &mut StartRecord,
+    ) -> Result<Admitted, CommandError> {
+        let certificates = self.certificates()?;
+        certificates.refresh()?;
+        let mut hosts = self.join_hosts(cluster, record);
+        record.write(self.data)?;
+        self.report_join(cluster, &record.name);
+        let own = unassigned_identity(unassigned, self.data)?;
+        let address = &self.ports.peer.advertised;
+        let identity = join::allocate(own, &record.name, address, cluster, &mut hosts).await?;
+        write_identity(&identity, self.data)?;
+        Ok(Admitted {
+            identity,
+            join: Some(hosts),
+            certificates,
+            is_new: true,
+        })
+    }
+
+    /// Returns the cluster to join, or `None` if the nodes agreed that this one founds it.
+    async fn wait(
+        &self,
+        expect: u32,
+        own: &Identity,
+        record: &mut StartRecord,
+    ) -> Result<Option<ClusterView>, CommandError> {
         let waiter = Waiter {
             settings: self.settings,
             ports: self.ports,
@@ -177,13 +169,35 @@ impl Admission<'_> {
         let own = ProbeResponse {
             incarnation: own.incarnation.0,
             cluster_name: self.settings.cluster.clone().unwrap_or_default(),
-            name: name.to_owned(),
+            name: record.name.clone(),
             peer_address: self.ports.peer.advertised.clone(),
             client_address: self.ports.client.advertised.clone(),
             bootstrap_expect: expect,
             ..ProbeResponse::default()
         };
-        waiter.wait(own).await
+        let outcome = waiter.wait(own).await?;
+        if outcome.view.is_some() {
+            // The preflight assumed a CA like the one that this node would have created.
+            security::check(self.settings, &self.preflight.hosts, self.security, false)?;
+        }
+        if self.name_is_generated {
+            record.name = outcome.name;
+        }
+        record.forming = outcome.is_forming;
+        Ok(outcome.view)
+    }
+
+    /// Returns the hosts of `cluster` to join through, and notes them in `record`.
+    fn join_hosts(&self, cluster: &ClusterView, record: &mut StartRecord) -> JoinHosts {
+        let own = [&self.ports.client.advertised, &self.ports.peer.advertised];
+        let hosts = JoinHosts::new(cluster, self.security).without(&own);
+        record.joining = Some(hosts.all().to_vec());
+        record.joining_peers = cluster.is_peer;
+        hosts
+    }
+
+    fn needs_ca(&self) -> bool {
+        self.preflight.creates_ca && self.security.trust().is_none()
     }
 
     fn certificates(&self) -> Result<Certificates, CommandError> {
@@ -218,4 +232,9 @@ impl Admission<'_> {
         }
         self.options.progress.report(&message);
     }
+}
+
+fn create_ca(certificates: &Certificates) -> Result<(), CommandError> {
+    let trust = Trust::new(TlsMode::Required).map_err(security::trust_error)?;
+    certificates.install(0, Arc::new(trust))
 }

@@ -1,5 +1,5 @@
-//! Plans a start before anything is modified: chooses the data directory and settings, and whether
-//! to bootstrap, resume or join.
+//! Plans a start before anything is modified: chooses the data directory and the settings, and looks
+//! for the cluster to join.
 //!
 //! Invariants:
 //! - A cluster is never bootstrapped in a used directory, nor next to a running cluster unless the
@@ -10,6 +10,7 @@
 
 mod locate;
 pub(super) mod old_cluster;
+pub(super) mod preflight;
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::locate::Locator;
 use super::admission::enroll::NodeCredentials;
 use super::admission::join;
+use super::decision::Facts;
 use super::options::JoinOptions;
 use super::progress::Progress;
 use super::security;
@@ -62,6 +64,22 @@ pub(super) struct StartPlan {
     pub(super) host_cluster: Option<ClusterView>,
     /// With the CA of the data directory or of the cluster to join, if there is one.
     pub(super) security: Security,
+}
+
+impl StartPlan {
+    /// Returns the facts for the startup decision. `identity` is that of the data directory.
+    pub(super) fn facts<'a>(&'a self, identity: Option<&'a Identity>) -> Facts<'a> {
+        let record = self.location.record.as_ref();
+        let join_hosts = record.and_then(|record| record.joining.as_ref());
+        Facts {
+            identity,
+            wanted_cluster: self.settings.cluster.as_deref(),
+            join_cluster: self.join.as_ref(),
+            host_cluster: self.host_cluster.as_ref(),
+            bootstrap_expect: self.settings.bootstrap_expect,
+            has_join_hosts: join_hosts.is_some_and(|hosts| !hosts.is_empty()),
+        }
+    }
 }
 
 #[derive(Debug)]

@@ -1,0 +1,150 @@
+//! Decides whether a starting node resumes, founds a cluster, joins one or waits for other nodes.
+//!
+//! [`decide`] performs no I/O. `plan` gathers its facts, and `admission` carries out its decision.
+//!
+//! Invariants:
+//! - A node that belongs to a cluster never founds, waits for or joins another one.
+//! - A node that has a cluster to join never founds one.
+//! - A node that has waited or tried to join may be known to other nodes, so it founds a cluster
+//!   only by agreement with them.
+
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+
+use hstore_node::{Identity, Stage, StartError};
+use hstore_term::{CommandError, command_error};
+
+use super::plan::describe_cluster;
+use super::start::start_error;
+use crate::discover::ClusterView;
+
+/// The observations that determine how a node starts.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Facts<'a> {
+    /// The identity in the data directory.
+    pub(super) identity: Option<&'a Identity>,
+    /// The name or ID given with `--cluster`.
+    pub(super) wanted_cluster: Option<&'a str>,
+    /// The running cluster that a new or interrupted join has found.
+    pub(super) join_cluster: Option<&'a ClusterView>,
+    /// The cluster of the host that was given to `join`, if the node has joined already.
+    pub(super) host_cluster: Option<&'a ClusterView>,
+    /// The value of `--bootstrap-expect`.
+    pub(super) bootstrap_expect: Option<u32>,
+    /// Whether the start record has the hosts of an interrupted join.
+    pub(super) has_join_hosts: bool,
+}
+
+/// How a node starts. `unassigned` is the identity of an earlier attempt that reached no cluster. It
+/// is reused, because other nodes may know its incarnation.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Decision<'a> {
+    /// Starts from the data directory, without contacting another node first.
+    Resume(&'a Identity),
+    /// Creates a cluster whose only member is this node.
+    Found,
+    /// Becomes a member of an existing cluster.
+    Join(Join<'a>),
+    /// Waits until `expect` nodes agree on a founder, and then founds or joins that cluster.
+    Wait {
+        expect: u32,
+        unassigned: Option<&'a Identity>,
+    },
+}
+
+/// The step at which a join begins.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Join<'a> {
+    /// The node needs an ID from `cluster`.
+    New {
+        cluster: &'a ClusterView,
+        unassigned: Option<&'a Identity>,
+    },
+    /// The node has an ID, and its cluster responded.
+    Continue {
+        cluster: &'a ClusterView,
+        identity: &'a Identity,
+    },
+    /// The node has an ID, but its cluster did not respond. The quorum may depend on this node, so
+    /// it starts at once and joins through the recorded hosts.
+    Recorded(&'a Identity),
+}
+
+/// Why a node must not start.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Refusal<'a> {
+    /// `--cluster` names a cluster other than the node's.
+    OtherName { own: &'a Identity, wanted: &'a str },
+    /// The node was told to join a cluster other than its own.
+    OtherCluster {
+        own: &'a Identity,
+        other: &'a ClusterView,
+    },
+    /// An earlier attempt reached no cluster, and this one has none to join or wait for.
+    NoCluster,
+}
+
+pub(super) fn decide(facts: Facts<'_>) -> Result<Decision<'_>, Refusal<'_>> {
+    match facts.identity {
+        Some(own) if own.stage != Stage::Drawn => with_cluster(facts, own),
+        unassigned => without_cluster(facts, unassigned),
+    }
+}
+
+fn without_cluster<'a>(
+    facts: Facts<'a>,
+    unassigned: Option<&'a Identity>,
+) -> Result<Decision<'a>, Refusal<'a>> {
+    match (facts.join_cluster, facts.bootstrap_expect, unassigned) {
+        (Some(cluster), _, _) => Ok(Decision::Join(Join::New {
+            cluster,
+            unassigned,
+        })),
+        (None, Some(expect), _) => Ok(Decision::Wait { expect, unassigned }),
+        (None, None, None) => Ok(Decision::Found),
+        (None, None, Some(_)) => Err(Refusal::NoCluster),
+    }
+}
+
+fn with_cluster<'a>(facts: Facts<'a>, own: &'a Identity) -> Result<Decision<'a>, Refusal<'a>> {
+    if let Some(wanted) = facts.wanted_cluster
+        && wanted != own.cluster_name
+        && wanted != own.cluster.to_string()
+    {
+        return Err(Refusal::OtherName { own, wanted });
+    }
+    if let Some(other) = facts.join_cluster.or(facts.host_cluster)
+        && other.description.cluster_id != own.cluster.0
+    {
+        return Err(Refusal::OtherCluster { own, other });
+    }
+    Ok(match (facts.join_cluster, own.stage) {
+        (Some(cluster), _) => Decision::Join(Join::Continue {
+            cluster,
+            identity: own,
+        }),
+        (None, Stage::Joining) if facts.has_join_hosts => Decision::Join(Join::Recorded(own)),
+        (None, _) => Decision::Resume(own),
+    })
+}
+
+impl Refusal<'_> {
+    /// Returns the cause and the remedy for the data directory `data`.
+    pub(super) fn into_error(self, data: &Path) -> CommandError {
+        let (own, other) = match self {
+            Refusal::OtherName { own, wanted } => (own, wanted.to_owned()),
+            Refusal::OtherCluster { own, other } => (own, describe_cluster(other)),
+            Refusal::NoCluster => return start_error(&StartError::NoCluster, data),
+        };
+        command_error!(
+            ClusterMismatch,
+            "the data directory {} belongs to cluster {} ({}), not to {other}",
+            data.display(),
+            own.cluster_name,
+            own.cluster
+        )
+        .hint("use a different --data, or start the node in its own cluster")
+    }
+}

@@ -1,0 +1,157 @@
+//! The startup decision for every combination of facts.
+
+use hstore_client::v1::ClusterDescription;
+use hstore_core::error::ErrorCode;
+use hstore_core::id::{ClusterId, Incarnation, LogIndex, NodeId};
+
+use super::*;
+
+/// The values of each fact, in the order of the columns of `TABLE`.
+const VALUES: [&[&str]; 6] = [
+    &["none", "drawn", "founding", "joining", "member"],
+    &["none", "name", "id", "other"],
+    &["none", "own", "other"],
+    &["none", "own", "other"],
+    &["no", "yes"],
+    &["no", "yes"],
+];
+
+/// A cell lists the values that it matches, or is `*` for all. Exactly one row matches each case.
+const TABLE: &str = "
+    identity                 --cluster     join       host      expect  hosts  decision
+    none                     *             none       *         no      *      found
+    drawn                    *             none       *         no      *      refuse: no cluster
+    none                     *             none       *         yes     *      wait for 3
+    drawn                    *             none       *         yes     *      wait for 3 as before
+    none                     *             own,other  *         *       *      join
+    drawn                    *             own,other  *         *       *      join as before
+    founding,joining,member  other         *          *         *       *      refuse: other name
+    founding,joining,member  none,name,id  other      *         *       *      refuse: other cluster
+    founding,joining,member  none,name,id  none       other     *       *      refuse: other cluster
+    founding,joining,member  none,name,id  own        *         *       *      continue join
+    joining                  none,name,id  none       none,own  *       yes    join recorded hosts
+    joining                  none,name,id  none       none,own  *       no     resume
+    founding,member          none,name,id  none       none,own  *       *      resume";
+
+const OWN: ClusterId = ClusterId(0xc1);
+const OTHER: ClusterId = ClusterId(0xc2);
+
+fn identity(stage: &str) -> Option<Identity> {
+    let drawn = Identity::unassigned(Incarnation(7));
+    let joining = drawn.clone().join(OWN, "blue".to_owned(), NodeId(2));
+    match stage {
+        "none" => None,
+        "drawn" => Some(drawn),
+        "founding" => Some(Identity::bootstrap(OWN, "blue".to_owned(), Incarnation(7))),
+        "joining" => Some(joining),
+        "member" => Some(joining.member(LogIndex(5))),
+        _ => panic!("unknown stage {stage}"),
+    }
+}
+
+/// Both clusters have the same name, as a restored cluster and its source do.
+fn cluster(which: &str) -> Option<ClusterView> {
+    let id = match which {
+        "none" => return None,
+        "own" => OWN,
+        _ => OTHER,
+    };
+    Some(ClusterView {
+        description: ClusterDescription {
+            cluster_id: id.0,
+            cluster_name: "blue".to_owned(),
+            ..ClusterDescription::default()
+        },
+        nodes: Vec::new(),
+        is_peer: false,
+    })
+}
+
+/// Returns the decision for one value of each fact, in the words of `TABLE`.
+fn decision(case: &[&str]) -> String {
+    let (identity, join, host) = (identity(case[0]), cluster(case[2]), cluster(case[3]));
+    let wanted = match case[1] {
+        "none" => None,
+        "name" => Some("blue".to_owned()),
+        "id" => Some(OWN.to_string()),
+        _ => Some("green".to_owned()),
+    };
+    let facts = Facts {
+        identity: identity.as_ref(),
+        wanted_cluster: wanted.as_deref(),
+        join_cluster: join.as_ref(),
+        host_cluster: host.as_ref(),
+        bootstrap_expect: (case[4] == "yes").then_some(3),
+        has_join_hosts: case[5] == "yes",
+    };
+    let reuse = |unassigned: Option<&Identity>| unassigned.map_or("", |_| " as before");
+    match decide(facts) {
+        Ok(Decision::Resume(_)) => "resume".to_owned(),
+        Ok(Decision::Found) => "found".to_owned(),
+        Ok(Decision::Join(Join::New { unassigned, .. })) => format!("join{}", reuse(unassigned)),
+        Ok(Decision::Join(Join::Continue { .. })) => "continue join".to_owned(),
+        Ok(Decision::Join(Join::Recorded(_))) => "join recorded hosts".to_owned(),
+        Ok(Decision::Wait { expect, unassigned }) => {
+            format!("wait for {expect}{}", reuse(unassigned))
+        }
+        Err(Refusal::OtherName { .. }) => "refuse: other name".to_owned(),
+        Err(Refusal::OtherCluster { .. }) => "refuse: other cluster".to_owned(),
+        Err(Refusal::NoCluster) => "refuse: no cluster".to_owned(),
+    }
+}
+
+fn all_cases() -> Vec<Vec<&'static str>> {
+    VALUES.iter().fold(vec![Vec::new()], |cases, values| {
+        let extend = |case: Vec<_>| {
+            values
+                .iter()
+                .map(move |value| [&case[..], &[*value]].concat())
+        };
+        cases.into_iter().flat_map(extend).collect()
+    })
+}
+
+#[test]
+fn every_combination_of_facts_has_the_decision_in_the_table() {
+    let lines = TABLE.trim().lines().skip(1);
+    let rows: Vec<Vec<&str>> = lines.map(|row| row.split_whitespace().collect()).collect();
+    let allows = |(value, cell): (&&str, &&str)| {
+        *cell == "*" || cell.split(',').any(|listed| listed == *value)
+    };
+    for case in all_cases() {
+        let matching = rows.iter().filter(|row| case.iter().zip(*row).all(allows));
+        let expected: Vec<String> = matching.map(|row| row[VALUES.len()..].join(" ")).collect();
+        assert_eq!(expected, [decision(&case)], "{case:?}");
+    }
+}
+
+#[test]
+fn refusal_names_the_cause_and_the_remedy() {
+    let (own, other) = (&identity("member").unwrap(), &cluster("other").unwrap());
+    let wanted = "green";
+    for (refusal, code, cause, remedy) in [
+        (
+            Refusal::OtherName { own, wanted },
+            ErrorCode::ClusterMismatch,
+            "/data belongs to cluster blue (00000000000000c1), not to green",
+            "use a different --data",
+        ),
+        (
+            Refusal::OtherCluster { own, other },
+            ErrorCode::ClusterMismatch,
+            "/data belongs to cluster blue (00000000000000c1), not to blue (",
+            "use a different --data",
+        ),
+        (
+            Refusal::NoCluster,
+            ErrorCode::DataUnusable,
+            "/data: the data directory does not belong to a cluster yet",
+            "an empty data directory",
+        ),
+    ] {
+        let error = refusal.into_error(Path::new("/data"));
+        assert_eq!(error.code, code, "{error}");
+        assert!(error.message().contains(cause), "{error}");
+        assert!(error.hint_text().unwrap().contains(remedy), "{error:?}");
+    }
+}

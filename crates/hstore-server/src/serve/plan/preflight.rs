@@ -1,0 +1,58 @@
+//! Chooses the hosts to listen on and checks their security, so that a start with unusable settings
+//! leaves no data directory behind.
+
+use hstore_node::Stage;
+use hstore_runtime::data_dir::read_identity;
+use hstore_term::CommandError;
+
+use super::StartPlan;
+use crate::ports::ListenHosts;
+use crate::route;
+use crate::serve::decision::{Decision, decide};
+use crate::serve::security;
+
+/// The decisions that are made, and can fail, before the data directory is created.
+pub(crate) struct Preflight {
+    pub(crate) hosts: ListenHosts,
+    pub(crate) route_to: Option<String>,
+    /// Whether the node creates a CA if it founds a cluster.
+    pub(crate) creates_ca: bool,
+}
+
+impl Preflight {
+    pub(crate) fn check(plan: &StartPlan) -> Result<Preflight, CommandError> {
+        let (settings, security) = (&plan.settings, &plan.security);
+        // A damaged identity is reported once the directory is locked.
+        let identity = read_identity(&plan.location.data).ok().flatten();
+        let decision = decide(plan.facts(identity.as_ref()));
+        let is_waiting = matches!(decision, Ok(Decision::Wait { .. }));
+        let stage = identity.map_or(Stage::Drawn, |identity| identity.stage);
+        let recorded = plan.location.record.as_ref();
+        let neighbors: Vec<&String> = match &plan.join {
+            Some(view) => Vec::from_iter(view.responding_member().map(|other| &other.peer_address)),
+            None if is_waiting => settings.seeds.iter().collect(),
+            None => Vec::new(),
+        };
+        // A node stays on loopback if it can reach its cluster there and could not do so otherwise.
+        let may_listen = settings.insecure || security.uses_tls(hstore_tls::Port::Peer);
+        let neighbor = neighbors
+            .into_iter()
+            .find(|host| !route::is_loopback(host) && (may_listen || !route::is_local(host)));
+        let route_to = neighbor.or(recorded.and_then(|record| record.route_to.as_ref()));
+        let hosts = ListenHosts::resolve(settings, route_to.map(String::as_str))?;
+        // Nodes that start together have nothing but the secret by which to trust each other.
+        let needs_secret = is_waiting && settings.bootstrap_expect > Some(1);
+        // A restored or imported node is the only member of a cluster that has never run.
+        let is_restored = recorded.is_some_and(|record| record.client_address.is_empty());
+        let creates_ca = plan.join.is_none()
+            && (is_restored || matches!(stage, Stage::Drawn | Stage::Founding))
+            && (!needs_secret || security.secret().is_some())
+            && security::wants_ca(settings, &hosts, security);
+        security::check(settings, &hosts, security, creates_ca)?;
+        Ok(Preflight {
+            hosts,
+            route_to: route_to.cloned(),
+            creates_ca,
+        })
+    }
+}
