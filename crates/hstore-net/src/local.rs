@@ -144,9 +144,10 @@ impl Registry {
             .truncate(true)
             .mode(0o600)
             .open(&temp_path)?;
-        file.write_all(&text)?;
-        drop(file);
-        fs::rename(&temp_path, &target)
+        // The record is not synced, because it is only a hint, and each start writes it again.
+        file.write_all(&text)
+            .and_then(|()| fs::rename(&temp_path, &target))
+            .inspect_err(|_| drop(fs::remove_file(&temp_path)))
     }
 
     /// Removes a node's record, unless another process has since replaced it.
@@ -319,6 +320,16 @@ mod tests {
         };
         registry.withdraw(&previous).expect("no error");
         assert_eq!(registry.known(), vec![node]);
+    }
+
+    #[test]
+    fn failed_publication_leaves_no_temporary_file() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let node = record("n1", 1);
+        fs::create_dir(dir.path().join(node.file_name())).expect("created");
+        let error = Registry::at(dir.path()).publish(&node).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::IsADirectory);
+        assert_eq!(fs::read_dir(&dir).expect("listed").count(), 1);
     }
 
     #[test]

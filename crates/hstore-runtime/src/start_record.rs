@@ -3,9 +3,10 @@
 //! The record is replaced atomically by rename, and only if its content has changed.
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::Path;
 
+use hstore_storage::os::replace_file;
 use hstore_term::{CommandError, IoContext as _};
 use serde::{Deserialize, Serialize};
 
@@ -69,17 +70,7 @@ impl StartRecord {
             "# Written by hstore-server at each start: how this node was started.\n\
              # Changes made here last until the next start; use flags or --config instead.\n\n{body}"
         );
-        let target = data.join(Self::FILE);
-        let temp = data.join(format!("{}.tmp", Self::FILE));
-        if !fs::read(&target).is_ok_and(|existing| existing == text.as_bytes()) {
-            let mut file = fs::File::create(&temp)?;
-            file.write_all(text.as_bytes())?;
-            file.sync_data()?;
-            fs::rename(&temp, &target)?;
-        }
-        // Sync even if the file is unchanged: the previous writer may have crashed before this
-        // point.
-        fs::File::open(data)?.sync_all()
+        replace_file(&data.join(Self::FILE), text.as_bytes())
     }
 
     /// Returns the name that the node has now.

@@ -8,8 +8,8 @@
 //! - Only the engine named by `CURRENT` is ever needed.
 
 use std::fmt;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use bytes::Bytes;
 
 use super::sled::{SledEngine, sync_tree};
 use super::{Engine, EngineFault, EngineNumber, EngineSource, SendVisitor, damaged, io_fault};
+use crate::os::replace_file;
 
 const CURRENT: &str = "CURRENT";
 const PREFIX: &str = "engine-";
 const MARKER_SUFFIX: &str = ".marker";
-const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// Stores sled engines in subdirectories of one root directory.
 pub struct DirectorySource {
@@ -60,24 +60,10 @@ impl DirectorySource {
     fn marker_path(&self, number: EngineNumber) -> PathBuf {
         self.root.join(format!("{number}{MARKER_SUFFIX}"))
     }
+}
 
-    /// Atomically replaces a file in the root directory. Skips the write if the contents are
-    /// unchanged, so that a restart does not wait for the file system journal.
-    fn replace(&self, path: &Path, bytes: &[u8]) -> Result<(), EngineFault> {
-        let mut temporary = path.as_os_str().to_owned();
-        temporary.push(TEMPORARY_SUFFIX);
-        let write = || -> io::Result<()> {
-            if !fs::read(path).is_ok_and(|old| old == bytes) {
-                let mut file = File::create(&temporary)?;
-                file.write_all(bytes)?;
-                file.sync_all()?;
-                fs::rename(&temporary, path)?;
-            }
-            // Sync even if unchanged: the previous writer may have crashed before this step.
-            File::open(&self.root)?.sync_all()
-        };
-        write().map_err(|source| io_fault("write metadata for", source))
-    }
+fn write_metadata(path: &Path, bytes: &[u8]) -> Result<(), EngineFault> {
+    replace_file(path, bytes).map_err(|source| io_fault("write metadata for", source))
 }
 
 impl EngineSource for DirectorySource {
@@ -123,7 +109,7 @@ impl EngineSource for DirectorySource {
     }
 
     fn save_marker(&self, number: EngineNumber, marker: &[u8]) -> Result<(), EngineFault> {
-        self.replace(&self.marker_path(number), marker)
+        write_metadata(&self.marker_path(number), marker)
     }
 
     fn create(&self) -> Result<(EngineNumber, Arc<dyn Engine>), EngineFault> {
@@ -144,7 +130,7 @@ impl EngineSource for DirectorySource {
     }
 
     fn switch(&self, number: EngineNumber) -> Result<(), EngineFault> {
-        self.replace(&self.root.join(CURRENT), format!("{number}\n").as_bytes())
+        write_metadata(&self.root.join(CURRENT), format!("{number}\n").as_bytes())
     }
 
     fn close(&self, number: EngineNumber, engine: Arc<dyn Engine>) -> Result<bool, EngineFault> {

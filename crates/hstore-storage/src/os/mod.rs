@@ -1,4 +1,4 @@
-//! The [`Disk`] implementation for real files, and the data directory lock.
+//! The [`Disk`] implementation for real files, the data directory lock, and atomic file replacement.
 //!
 //! Directories are created with mode 0700 and files with 0600. This module never interprets file
 //! contents and never retries a failed sync.
@@ -9,6 +9,7 @@
 )]
 
 mod lock;
+mod replacement;
 
 use std::{
     ffi::OsString,
@@ -21,6 +22,7 @@ use std::{
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 
 pub use self::lock::{DirectoryLock, LockError};
+pub use self::replacement::{FileReplacement, replace_file};
 pub use crate::deprecated::in_os::*;
 use crate::disk::{Disk, File, OpenMode};
 

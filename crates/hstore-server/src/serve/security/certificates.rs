@@ -6,9 +6,9 @@
 //!   peers before it has opened its log.
 //! - The document in effect never goes back, although the applied state can after a crash.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -16,6 +16,7 @@ use std::time::{Duration, SystemTime};
 use hstore_core::auth::ROOT_USER;
 use hstore_core::trust::TrustDocument;
 use hstore_node::Identity;
+use hstore_storage::os::replace_file;
 use hstore_term::{CommandError, IoContext as _, command_error};
 use hstore_tls::{NodeNames, Security, Supplied, TlsMode, Trust};
 use serde::{Deserialize, Serialize};
@@ -120,9 +121,8 @@ impl Certificates {
         let write = || {
             DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
             for (name, text) in &files {
-                replace_file(&dir.join(name), text)?;
+                replace_file(&dir.join(name), text.as_bytes())?;
             }
-            File::open(&dir)?.sync_all()?;
             File::open(&self.data)?.sync_all()
         };
         write().io_context(dir.display())
@@ -181,18 +181,4 @@ pub(crate) async fn reload(security: Security, supplied: Supplied) {
         });
         seen = check.await.ok();
     }
-}
-
-fn replace_file(path: &Path, text: &str) -> io::Result<()> {
-    let temp = path.with_extension("tmp");
-    let mut options = OpenOptions::new();
-    let mut file = options
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temp)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_data()?;
-    fs::rename(&temp, path)
 }
