@@ -19,7 +19,6 @@ pub(super) struct SharedToken(Arc<Mutex<Option<MetadataValue<Ascii>>>>);
 
 #[derive(Clone)]
 pub(super) struct EtcdAuth {
-    channel: Channel,
     user: Option<AuthenticateRequest>,
     pub(super) token: SharedToken,
 }
@@ -42,9 +41,8 @@ impl SharedToken {
 }
 
 impl EtcdAuth {
-    pub(super) fn new(channel: Channel, user: Option<AuthenticateRequest>) -> EtcdAuth {
+    pub(super) fn new(user: Option<AuthenticateRequest>) -> EtcdAuth {
         EtcdAuth {
-            channel,
             user,
             token: SharedToken::default(),
         }
@@ -72,13 +70,11 @@ impl EtcdAuth {
     }
 
     /// Requests and stores a new token.
-    pub(super) async fn login(&self) -> Result<(), Status> {
+    pub(super) async fn login(&self, channel: Channel) -> Result<(), Status> {
         let Some(user) = self.user.clone() else {
             return Ok(());
         };
-        let response = AuthClient::new(self.channel.clone())
-            .authenticate(user)
-            .await?;
+        let response = AuthClient::new(channel).authenticate(user).await?;
         let token = response.into_inner().token.parse::<MetadataValue<Ascii>>();
         let mut token = token.map_err(|_not_ascii| Status::unauthenticated("malformed token"))?;
         token.set_sensitive(true);

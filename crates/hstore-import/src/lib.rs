@@ -14,6 +14,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
 
 mod auth;
+mod channels;
 mod compare;
 mod endpoint;
 mod initial_snapshot;
@@ -226,7 +227,7 @@ impl Importer<'_> {
                             replicator.latest = replicator.latest.max(status?.revision);
                             last_response = Instant::now();
                         }
-                        Err(_elapsed) if last_response.elapsed() < RETRY_TIMEOUT => {}
+                        Err(_elapsed) if last_response.elapsed() < RETRY_TIMEOUT => self.etcd.fail_over(),
                         Err(_elapsed) => return Err(self.etcd.timeout_error()),
                     }
                     let applied = replicator.applied;

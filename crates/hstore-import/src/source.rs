@@ -1,7 +1,7 @@
 //! A read-only client for the source etcd, version 3.3 or later.
 //!
-//! Every RPC has a timeout. Transient errors are retried for `RETRY_TIMEOUT`; other errors fail the
-//! import.
+//! Every RPC has a timeout. Transient errors are retried on the next endpoint, for `RETRY_TIMEOUT`;
+//! other errors fail the import.
 
 use std::future::Future;
 use std::time::Duration;
@@ -20,18 +20,18 @@ use hstore_proto::mvccpb::KeyValue;
 use hstore_term::{CommandError, command_error};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
 use super::auth::{EtcdAuth, SharedToken};
+use super::channels::Channels;
 use super::endpoint::EtcdEndpoint;
 use super::preflight::check_endpoints;
-use super::tls::{Tls, TlsFiles};
+use super::tls::TlsFiles;
 
 /// How long etcd may be unavailable before the import fails. The import can then be resumed.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Maximum size of a response, which holds a page of keys or the events of one revision.
 const RESPONSE_BYTES_MAX: usize = 512 * 1024 * 1024;
@@ -46,7 +46,7 @@ const ZERO: Bytes = Bytes::from_static(&[0]);
 
 #[derive(Clone)]
 pub(super) struct Etcd {
-    channel: InterceptedService<Channel, SharedToken>,
+    channels: Channels,
     auth: EtcdAuth,
     /// The name used in messages.
     pub(super) name: String,
@@ -85,24 +85,22 @@ impl Etcd {
             let message = "--cacert, --cert and --key require an https:// endpoint";
             return Err(CommandError::new(ErrorCode::InvalidArgument, message));
         }
-        let tls = is_encrypted.then(|| Tls::read(files)).transpose()?;
-        let targets: Result<Vec<Endpoint>, CommandError> = sources
-            .iter()
-            .map(|source| grpc_endpoint(source, tls.as_ref()))
-            .collect();
-        let targets = targets?;
-        check_endpoints(&sources, tls.as_ref()).await?;
-        let channel = Channel::balance_list(targets.into_iter());
-        let auth = EtcdAuth::new(channel.clone(), user);
+        let tls = is_encrypted.then(|| files.read()).transpose()?;
+        let channels = Channels::new(&sources, tls.as_ref())?;
+        check_endpoints(&sources, tls.as_ref(), files).await?;
         Ok(Etcd {
-            channel: InterceptedService::new(channel, auth.token.clone()),
-            auth,
+            channels,
+            auth: EtcdAuth::new(user),
             name: format!("etcd at {}", endpoints.join(",")),
         })
     }
 
+    fn channel(&self) -> InterceptedService<Channel, SharedToken> {
+        InterceptedService::new(self.channels.current(), self.auth.token.clone())
+    }
+
     fn kv(&self) -> KvClient<InterceptedService<Channel, SharedToken>> {
-        KvClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX)
+        KvClient::new(self.channel()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns the cluster ID, revision and key count, using a linearizable read.
@@ -135,7 +133,7 @@ impl Etcd {
     /// Returns the IDs of all leases.
     pub(super) async fn leases(&self) -> Result<Vec<i64>, CommandError> {
         let list = || async {
-            LeaseClient::new(self.channel.clone())
+            LeaseClient::new(self.channel())
                 .max_decoding_message_size(RESPONSE_BYTES_MAX)
                 .lease_leases(LeaseLeasesRequest {})
                 .await
@@ -147,7 +145,7 @@ impl Etcd {
     /// Returns a lease, or `None` if it has expired or was revoked.
     pub(super) async fn lease(&self, id: i64) -> Result<Option<SourceLease>, CommandError> {
         let call = || async {
-            LeaseClient::new(self.channel.clone())
+            LeaseClient::new(self.channel())
                 .lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false })
                 .await
         };
@@ -180,7 +178,7 @@ impl Etcd {
                 futures::stream::iter([request]),
                 futures::stream::pending(),
             );
-            WatchClient::new(self.channel.clone())
+            WatchClient::new(self.channel())
                 .max_decoding_message_size(RESPONSE_BYTES_MAX)
                 .watch(requests)
                 .await
@@ -192,6 +190,11 @@ impl Etcd {
             let _status = self.status().await?;
         }
         self.with_retries("start a watch", call).await
+    }
+
+    /// Uses the next endpoint from now on. For callers that stop waiting before an RPC times out.
+    pub(super) fn fail_over(&self) {
+        self.channels.fail_over(self.channels.position());
     }
 
     pub(super) fn timeout_error(&self) -> CommandError {
@@ -220,10 +223,11 @@ impl Etcd {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         let mut logged_in = false;
         loop {
+            let position = self.channels.position();
             let last_error = match timeout(RPC_TIMEOUT, call()).await {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
                 Ok(Err(status)) if !logged_in && self.auth.needs_login(&status) => {
-                    match timeout(RPC_TIMEOUT, self.auth.login()).await {
+                    match timeout(RPC_TIMEOUT, self.auth.login(self.channels.current())).await {
                         Ok(Ok(())) => {
                             logged_in = true;
                             continue;
@@ -241,6 +245,7 @@ impl Etcd {
                 Ok(Err(status)) => status.message().to_owned(),
                 Err(_elapsed) => format!("no response within {} s", RPC_TIMEOUT.as_secs()),
             };
+            self.channels.fail_over(position);
             if Instant::now() + RETRY_DELAY >= deadline {
                 return Err(command_error!(
                     Unreachable,
@@ -282,23 +287,6 @@ fn is_transient(status: &Status) -> bool {
             | Code::Internal
             | Code::ResourceExhausted
     )
-}
-
-fn grpc_endpoint(source: &EtcdEndpoint, tls: Option<&Tls>) -> Result<Endpoint, CommandError> {
-    let invalid = |error: &tonic::transport::Error| {
-        command_error!(InvalidArgument, "invalid etcd endpoint `{source}`: {error}")
-    };
-    let mut endpoint =
-        Endpoint::from_shared(source.to_string()).map_err(|error| invalid(&error))?;
-    if let Some(tls) = tls.filter(|_| source.is_encrypted) {
-        endpoint = endpoint
-            .tls_config(tls.grpc.clone())
-            .map_err(|error| invalid(&error))?;
-    }
-    Ok(endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(Duration::from_secs(5))
-        .keep_alive_timeout(Duration::from_secs(5)))
 }
 
 /// Reads etcd's keys at one revision, adapting the page size to the size of the records.

@@ -1,20 +1,14 @@
-//! Client TLS configuration for the etcd import.
+//! The TLS files of the etcd import.
 //!
 //! Invariants:
 //! - The server's certificate and host name are always verified.
 //! - All files are parsed before connecting, and errors name the invalid file.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 
-use hstore_core::error::ErrorCode;
-use hstore_net::pem::{self, TlsError};
+use hstore_net::pem::TlsError;
+use hstore_net::tls::Tls;
 use hstore_term::CommandError;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
-use tonic::transport::{ClientTlsConfig, Identity};
-
-/// The ALPN identifier of HTTP/2.
-pub(super) const ALPN: &[u8] = b"h2";
 
 /// The files passed with `--cacert`, `--cert` and `--key`, as in etcdctl.
 #[derive(Clone, Debug, Default)]
@@ -29,70 +23,19 @@ impl TlsFiles {
     pub(super) fn any_set(&self) -> bool {
         self.cacert.is_some() || self.identity.is_some()
     }
-}
 
-/// The TLS configuration for all etcd endpoints.
-#[derive(Clone)]
-pub(super) struct Tls {
-    /// Used by the preflight check.
-    pub(super) config: Arc<ClientConfig>,
-    /// The same configuration for gRPC.
-    pub(super) grpc: ClientTlsConfig,
-    files: TlsFiles,
-}
-
-impl Tls {
-    pub(super) fn read(files: &TlsFiles) -> Result<Tls, CommandError> {
-        Tls::load(files).map_err(|error| command_error(&error))
-    }
-
-    fn load(files: &TlsFiles) -> Result<Tls, TlsError> {
-        let in_file = |path: Option<&Path>, error: TlsError| match path {
-            Some(path) => error.in_file(path),
-            None => error,
-        };
-        let cacert = files.cacert.as_deref();
-        let ca = cacert.map(pem::read).transpose()?;
-        let roots = pem::roots(ca.as_deref()).map_err(|error| in_file(cacert, error))?;
-        let mut grpc = ClientTlsConfig::new().trust_anchors(roots.roots.clone());
-        let tls = match &files.identity {
-            None => hstore_net::tls::Tls::from_pem(ca.as_deref(), None)?,
-            Some((cert, key)) => {
-                let (cert_pem, key_pem) = (pem::read(cert)?, pem::read(key)?);
-                pem::certificates(&cert_pem).map_err(|error| error.in_file(cert))?;
-                grpc = grpc.identity(Identity::from_pem(&cert_pem, &key_pem));
-                hstore_net::tls::Tls::from_pem(ca.as_deref(), Some((&cert_pem, &key_pem)))
-                    .map_err(|error| error.in_file(key))?
-            }
-        };
-        Ok(Tls {
-            config: Arc::clone(tls.config()),
-            grpc,
-            files: files.clone(),
-        })
+    pub(super) fn read(&self) -> Result<Tls, CommandError> {
+        let identity = self.identity.as_ref().map(|(cert, key)| (&**cert, &**key));
+        Tls::from_files(self.cacert.as_deref(), identity).map_err(|error| command_error(&error))
     }
 
     /// Describes the trusted CAs for error messages.
     pub(super) fn describe_roots(&self) -> String {
-        match &self.files.cacert {
+        match &self.cacert {
             Some(path) => format!("a CA in {}", path.display()),
             None => "a CA trusted by this machine".to_owned(),
         }
     }
-
-    pub(super) fn client_cert_path(&self) -> Option<&Path> {
-        let identity = self.files.identity.as_ref();
-        identity.map(|(cert, _key)| cert.as_path())
-    }
-}
-
-/// Returns a configuration that trusts no certificate, which is enough to detect TLS support.
-pub(super) fn probe_config() -> Result<Arc<ClientConfig>, CommandError> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| CommandError::new(ErrorCode::Internal, error.to_string()))?
-        .with_root_certificates(RootCertStore::empty());
-    Ok(Arc::new(builder.with_no_client_auth()))
 }
 
 fn command_error(error: &TlsError) -> CommandError {
@@ -111,6 +54,7 @@ fn command_error(error: &TlsError) -> CommandError {
 mod tests {
     use std::fs;
 
+    use hstore_core::error::ErrorCode;
     use rcgen::{CertifiedKey, generate_simple_self_signed};
     use tempfile::TempDir;
 
@@ -140,9 +84,9 @@ mod tests {
             cacert: Some(cert.clone()),
             identity: Some((cert, key)),
         };
-        let tls = Tls::read(&files).unwrap();
-        assert!(tls.config.client_auth_cert_resolver.has_certs());
-        assert!(tls.describe_roots().contains("/cert"));
+        let tls = files.read().unwrap();
+        assert!(tls.config().client_auth_cert_resolver.has_certs());
+        assert!(files.describe_roots().contains("/cert"));
     }
 
     #[test]
@@ -169,7 +113,7 @@ mod tests {
                 cacert: Some(cacert.clone()),
                 identity: identity.map(|(cert, key)| (cert.clone(), key.clone())),
             };
-            let error = Tls::read(&files).err().expect("invalid file");
+            let error = files.read().unwrap_err();
             assert_eq!(error.code, ErrorCode::FileUnusable, "{error}");
             error
         };

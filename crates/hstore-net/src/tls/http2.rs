@@ -8,29 +8,18 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use hstore_core::error::ErrorCode;
-use tokio::io::{
-    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf,
-};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::{self, InvalidMessage, RootCertStore};
+use tokio_rustls::rustls::{self, InvalidMessage};
 
-use super::{Failure, Tls, client_config};
+use super::Tls;
+use super::probe::{MAGIC, is_plaintext};
 use crate::address::Address;
 use crate::dial::{Dial, Wire};
-
-/// The bytes that start every HTTP/2 connection (RFC 9113, section 3.4).
-const MAGIC: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-/// The first two bytes of a TLS alert.
-const ALERT_RECORD: u16 = 0x1503;
-const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A dialer whose connections the server has accepted.
 #[derive(Debug)]
@@ -51,12 +40,13 @@ impl Dial for Http2Dial {
 
 async fn connect(tls: Tls, address: String) -> io::Result<Box<dyn Wire>> {
     use io::ErrorKind::{ConnectionReset, InvalidData, UnexpectedEof};
+    let address: Address = address.parse().map_err(io::Error::other)?;
     let mut stream = match tls.connect(&address).await {
         Ok(stream) => stream,
         // Both a plaintext server and one that is shutting down may disconnect without a word.
         Err(error)
             if matches!(error.kind(), ConnectionReset | UnexpectedEof)
-                && is_plaintext(&address).await.unwrap_or(false) =>
+                && is_plaintext(&address).await =>
         {
             let cause = rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType);
             return Err(io::Error::new(InvalidData, cause));
@@ -86,44 +76,6 @@ async fn connect(tls: Tls, address: String) -> io::Result<Box<dyn Wire>> {
         stream,
         skip_bytes: MAGIC.len(),
     }))
-}
-
-/// Returns whether the server answers a plaintext HTTP/2 preface with a SETTINGS frame.
-async fn is_plaintext(address: &str) -> io::Result<bool> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(&[MAGIC, &EMPTY_SETTINGS].concat()).await?;
-    let mut header = [0; EMPTY_SETTINGS.len()];
-    stream.read_exact(&mut header).await?;
-    Ok(header[3..] == EMPTY_SETTINGS[3..])
-}
-
-/// Returns an error if the server rejects a plaintext connection but responds to a TLS handshake.
-pub fn check_accepts_plaintext(address: &Address) -> BoxFuture<'_, Result<(), Failure>> {
-    accepts_plaintext(address).boxed()
-}
-
-async fn accepts_plaintext(address: &Address) -> Result<(), Failure> {
-    let requires_tls = async {
-        let mut stream = TcpStream::connect((address.host(), address.port()))
-            .await
-            .ok()?;
-        stream.write_all(MAGIC).await.ok()?;
-        if let Ok(start) = stream.read_u16().await {
-            return Some(start == ALERT_RECORD);
-        }
-        // Go servers send no alert. This handshake trusts no CA, so it ends at their certificate.
-        let tls = Tls::from_config(client_config(RootCertStore::empty().into(), None).ok()?);
-        let error = tls.connect(&address.to_string()).await.err()?;
-        Some(Failure::find(&error)?.code == ErrorCode::AuthFailed)
-    };
-    if timeout(CHECK_TIMEOUT, requires_tls).await != Ok(Some(true)) {
-        return Ok(());
-    }
-    Err(Failure {
-        code: ErrorCode::TlsFailed,
-        cause: "the server requires TLS".to_owned(),
-        remedy: "Connect with https:// and the cluster's CA certificate",
-    })
 }
 
 /// A stream that discards hyper's copy of [`MAGIC`].

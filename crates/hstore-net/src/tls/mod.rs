@@ -5,6 +5,7 @@
 
 mod failure;
 mod http2;
+mod probe;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName}
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, crypto};
 
 pub use self::failure::{Failure, describe_tls_error};
-pub use self::http2::{Http2Dial, check_accepts_plaintext};
+pub use self::http2::Http2Dial;
+pub use self::probe::{check_accepts_plaintext, is_plaintext, requires_tls};
 use crate::address::Address;
 use crate::dial::{Dial, Wire};
 use crate::pem::{self, TlsError};
@@ -94,7 +96,16 @@ impl Tls {
         &self.config
     }
 
+    /// Connects and completes the handshake. The caller limits the time.
+    pub fn connect<'a>(
+        &'a self,
+        address: &'a Address,
+    ) -> BoxFuture<'a, io::Result<TlsStream<TcpStream>>> {
+        self.handshake(address).boxed()
+    }
+
     /// Like [`Tls::with_server_name`], but keeps a name that is already set.
+    #[must_use]
     pub fn or_server_name(mut self, name: &str) -> Tls {
         self.server_name.get_or_insert_with(|| name.into());
         self
@@ -109,8 +120,7 @@ impl Tls {
         Arc::clone(&self.config)
     }
 
-    async fn connect(&self, address: &str) -> io::Result<TlsStream<TcpStream>> {
-        let address: Address = address.parse().map_err(io::Error::other)?;
+    async fn handshake(&self, address: &Address) -> io::Result<TlsStream<TcpStream>> {
         let name = self.server_name.as_deref().unwrap_or(address.host());
         let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
         let stream = TcpStream::connect((address.host(), address.port())).await?;
@@ -124,8 +134,8 @@ impl Tls {
 
 impl Dial for Tls {
     fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Wire>>> {
-        let (tls, address) = (self.clone(), address.to_owned());
-        async move { Ok(Box::new(tls.connect(&address).await?) as Box<dyn Wire>) }.boxed()
+        let (tls, address) = (self.clone(), address.parse().map_err(io::Error::other));
+        async move { Ok(Box::new(tls.connect(&address?).await?) as Box<dyn Wire>) }.boxed()
     }
 }
 

@@ -124,7 +124,7 @@ fn import_over_tls_verifies_the_server_certificate() {
 
     // An unreachable member is tolerated. Without a URL scheme, `--cacert` implies TLS.
     let closed_url = closed_address().replace("127.0.0.1", "https://localhost");
-    import(&format!("{by_name},{closed_url}"), trust).ok();
+    import(&format!("{closed_url},{by_name}"), trust).ok();
     let node = world.start("n1", "");
     let source = keys(&world, &dns_url, trust);
     let imported = keys(&world, &node.address(), "");
