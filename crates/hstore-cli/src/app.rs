@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal};
 
 use hstore_client::{Client, ErrorCode};
 use hstore_term::Exit;
+use hstore_term::output::{eprint_line, eprint_text};
 
 use crate::args::{Color, Command, Contexts, Format, Global, User};
 use crate::failure::Failure;
@@ -196,8 +197,8 @@ impl App {
             return *exit;
         }
         match self.format() {
-            Format::Json => eprintln!("{}", failure.json()),
-            Format::Table | Format::Raw => eprintln!("{}", failure.render(self.stderr_color())),
+            Format::Json => eprint_line(failure.json()),
+            Format::Table | Format::Raw => eprint_line(failure.render(self.stderr_color())),
         }
         failure.exit()
     }
@@ -205,7 +206,7 @@ impl App {
     /// Like `report`, but prefixes the script's line number.
     pub(crate) fn report_at_line(&self, failure: &Failure, line: u64) -> Exit {
         if self.format() != Format::Json && !matches!(failure, Failure::Unhealthy(_)) {
-            eprint!("line {line}: ");
+            eprint_text(format_args!("line {line}: "));
         }
         self.report(failure)
     }

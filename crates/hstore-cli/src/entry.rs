@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use futures::future::LocalBoxFuture;
 use hstore_term::Exit;
+use hstore_term::output::eprint_line;
 
 use crate::app::App;
 use crate::args::{Cli, first_paragraph, missing_subcommand, print_help, usage};
@@ -58,7 +59,7 @@ fn usage_error(error: &clap::Error, arguments: &[OsString]) -> Exit {
         } else {
             usage(error)
         };
-        eprintln!("{}", Failure::Usage(first_paragraph(&text)).json());
+        eprint_line(Failure::Usage(first_paragraph(&text)).json());
     } else if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         print_help(error);
     } else {

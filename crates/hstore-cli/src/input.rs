@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use hstore_client::KeyRange;
+use hstore_term::output::eprint_text;
 use tokio::net::unix::pipe::Receiver;
 
 use crate::failure::Failure;
@@ -94,7 +95,7 @@ pub(crate) async fn wait_for_line() -> io::Result<()> {
 /// Prompts for confirmation on the terminal. The default is no.
 pub(crate) async fn confirm(question: &str) -> Result<bool, Failure> {
     let failure = |error| Failure::io("terminal", error);
-    eprint!("{question} [y/N] ");
+    eprint_text(format_args!("{question} [y/N] "));
     wait_for_line().await.map_err(failure)?;
     let mut line = String::new();
     io::stdin().read_line(&mut line).map_err(failure)?;

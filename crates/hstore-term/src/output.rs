@@ -19,6 +19,11 @@ pub fn eprint_line(line: impl fmt::Display) {
     let _closed = writeln!(io::stderr().lock(), "{line}");
 }
 
+/// Prints text to stderr, without a line break.
+pub fn eprint_text(text: impl fmt::Display) {
+    let _closed = write!(io::stderr().lock(), "{text}");
+}
+
 /// Writes bytes to stdout and flushes it.
 pub fn print_raw(bytes: &[u8]) {
     let mut stdout = io::stdout().lock();

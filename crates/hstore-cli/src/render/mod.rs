@@ -18,6 +18,7 @@ use std::io::{self, Write};
 
 use hstore_client::{Change, KeyValue};
 use hstore_term::Table;
+use hstore_term::output::eprint_line;
 
 pub(crate) use self::view::View;
 use crate::args::Format;
@@ -44,8 +45,8 @@ pub(crate) fn print(view: View, result: &Data) -> io::Result<()> {
 /// Prints a remark to stderr, in the format of errors.
 pub(crate) fn note(format: Format, note: &str) {
     match format {
-        Format::Json => eprintln!("{}", serde_json::json!({ "note": note })),
-        Format::Table | Format::Raw => eprintln!("note: {note}"),
+        Format::Json => eprint_line(serde_json::json!({ "note": note })),
+        Format::Table | Format::Raw => eprint_line(format_args!("note: {note}")),
     }
 }
 

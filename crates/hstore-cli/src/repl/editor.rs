@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
+use hstore_term::output::{eprint_line, eprint_text};
 use rustyline::config::Configurer;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
@@ -65,7 +66,7 @@ impl Editor {
             Ok(mut printer) => Box::new(move |line| {
                 let _ignored = printer.print(line).is_err();
             }),
-            Err(_) => Box::new(|line| eprint!("{line}")),
+            Err(_) => Box::new(|line| eprint_text(line)),
         };
         let (prompts, prompt_rx) = sync_channel(1);
         let (event_tx, events) = mpsc::channel(1);
@@ -98,7 +99,7 @@ fn serve(
     let mut commands = Commands::interactive();
     while let Ok((prompt, discard)) = prompt_rx.recv() {
         if discard && commands.discard() {
-            eprintln!("note: the remaining pasted lines did not run");
+            eprint_line("note: the remaining pasted lines did not run");
         }
         let event = next_command(readline, &mut commands, &prompt);
         if let Ok(line) = &event {
@@ -131,7 +132,7 @@ fn next_command(
         match input {
             Ok(lines) => commands.push(&lines),
             Err(ReadlineError::Interrupted | ReadlineError::Eof) if commands.discard() => {
-                eprintln!("note: discarded the unfinished command");
+                eprint_line("note: discarded the unfinished command");
                 return Err(ReadlineError::Interrupted);
             }
             Err(error) => return Err(error),

@@ -18,6 +18,7 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use hstore_client::Client;
 use hstore_term::Exit;
+use hstore_term::output::eprint_line;
 use rustyline::error::ReadlineError;
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, JoinSet};
@@ -114,16 +115,16 @@ async fn interactive(app: &App, client: Client) -> Exit {
         Ok(editor) => editor,
         Err(failure) => return app.report(&failure),
     };
-    eprintln!(
+    eprint_line(format_args!(
         "hstore {}. Type `help` for commands, Ctrl-D to exit.",
         env!("CARGO_PKG_VERSION")
-    );
+    ));
     if !cluster.connected() {
         let tried: Vec<String> = client.addresses().iter().map(ToString::to_string).collect();
-        eprintln!(
+        eprint_line(format_args!(
             "note: no node is reachable at {}; retrying",
             tried.join(", ")
-        );
+        ));
     }
     tasks.spawn(print_changes(cluster.clone(), printer));
     let mut was_interrupted = false;
@@ -153,7 +154,7 @@ async fn interactive(app: &App, client: Client) -> Exit {
             // Ctrl-C discarded the line.
             Err(ReadlineError::Interrupted) => {}
             Err(ReadlineError::Eof) => {
-                eprintln!();
+                eprint_line("");
                 return Exit::Ok;
             }
             Err(error) => {
@@ -204,7 +205,7 @@ fn spawn_slow_notice(command: &Command, cluster: ClusterMonitor) -> JoinHandle<(
             Some(description) if cluster.connected() => monitor::summary(&description),
             _ => "no node is reachable".to_owned(),
         };
-        eprintln!("note: still waiting ({state})");
+        eprint_line(format_args!("note: still waiting ({state})"));
     })
 }
 

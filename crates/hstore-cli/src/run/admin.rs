@@ -4,6 +4,7 @@ use futures::future::join_all;
 use hstore_client::etcdserverpb::Member;
 use hstore_client::v1::{MemberStatus, Role, SettingChange};
 use hstore_client::{Client, Error, ErrorCode, KeyRange, Read, Revision};
+use hstore_term::output::eprint_line;
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::args::{self, Alarm, Leader};
@@ -25,7 +26,9 @@ pub(super) async fn member(context: &Context, command: &args::Member) -> Result<
         args::Member::List => client.members().await?,
         args::Member::Add { address, learner } => {
             let added = client.add_member(address, *learner).await?;
-            eprintln!("start the member with: hstore-server join --peer-listen {address}");
+            eprint_line(format_args!(
+                "start the member with: hstore-server join --peer-listen {address}"
+            ));
             vec![added]
         }
         args::Member::Promote { node } => {

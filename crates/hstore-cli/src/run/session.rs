@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hstore_client::{Fence, Session};
+use hstore_term::output::eprint_line;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::Failure;
@@ -57,9 +58,9 @@ pub(super) async fn open_session(
 pub(super) async fn close_session(session: Session) {
     let ttl = session.ttl().as_secs();
     if let Err(error) = session.close().await {
-        eprintln!(
+        eprint_line(format_args!(
             "note: could not revoke the session's lease ({error}); it expires within {ttl} s"
-        );
+        ));
     }
 }
 

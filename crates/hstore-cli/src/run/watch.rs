@@ -4,6 +4,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use hstore_client::Revision;
+use hstore_term::output::eprint_line;
 
 use crate::args::{ChangeKind, Format, Watch};
 use crate::failure::Failure;
@@ -46,7 +47,9 @@ async fn stream_changes(context: &Context, args: &Watch) -> Result<Data, Failure
     let mut watch = options.begin();
     let from = watch.ready().await?;
     if context.interactive && context.view.format == Format::Table {
-        eprintln!("note: watching from revision {from}; press Ctrl-C to stop");
+        eprint_line(format_args!(
+            "note: watching from revision {from}; press Ctrl-C to stop"
+        ));
     }
     let mut watch = watch.with_reconnect_timeout(RECONNECT_TIMEOUT);
     let mut remaining = args.count.unwrap_or(u64::MAX);

@@ -62,6 +62,18 @@ fn closing_the_terminal_stops_the_nodes() {
 }
 
 #[test]
+fn nodes_stop_even_if_the_shell_cannot_print() {
+    let world = World::new();
+    let _guard = DetachedGuard { world: &world };
+    let input = fs::File::open(world.file("script", b"get absent\n")).unwrap();
+    let full = || fs::File::create("/dev/full").unwrap();
+    let mut command = local(&world, "--nodes 1");
+    let status = command.stdin(input).stdout(full()).stderr(full()).status();
+    assert_eq!(status.unwrap().code(), Some(3));
+    assert_eq!(running_names(&world), [""; 0]);
+}
+
+#[test]
 fn deleted_cluster_is_forgotten_when_a_new_one_takes_its_directory() {
     let world = World::new();
     let _guard = DetachedGuard { world: &world };

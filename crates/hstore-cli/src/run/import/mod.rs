@@ -29,6 +29,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hstore_client::{Client, Error, ErrorCode};
+use hstore_term::output::eprint_line;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -88,7 +89,7 @@ pub(super) async fn run(context: &Context, args: &Import) -> Result<Data, Failur
     // A JSON error must be the only output on stderr. Its details include the warnings.
     if result.is_ok() || context.view.format != Format::Json {
         for warning in warnings {
-            eprintln!("warning: {warning}");
+            eprint_line(format_args!("warning: {warning}"));
         }
     }
     match result {
