@@ -4,6 +4,9 @@
 //! Usage counts blocks, including compacted data that is not reclaimed yet, and the write buffer.
 //! While the alarm is active, compaction reclaims all garbage regardless of cost.
 //!
+//! A flush can shrink the write buffer by far more than the hysteresis, because blocks are
+//! compressed. Only blocks can therefore raise the alarm.
+//!
 //! The engine's files do not count, or a node could remain over quota after deleting everything.
 //! sled uses two to four times the size of its contents and reuses space instead of releasing it
 //! (measured: 140 MiB for 32 MiB of live data after 100 MiB of changes, and 100 MiB with no live
@@ -22,6 +25,7 @@ use hstore_core::command::Command;
 use hstore_core::injected_bugs::{self, Bug};
 use tokio::time::sleep;
 
+use crate::env::Executor;
 use crate::shared::Shared;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,9 +34,16 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CLEAR_BELOW_TENTHS: u64 = 9;
 
 /// Runs until the node stops.
-pub(crate) async fn run(shared: Arc<Shared>) {
+pub(crate) async fn run(shared: Arc<Shared>, flusher: Executor) {
     loop {
         sleep(POLL_INTERVAL).await;
+        // Waiting for the regular flush would delay the alarm by seconds.
+        if is_over_quota_only_with_buffer(&shared) {
+            let store = shared.store().clone();
+            if let Ok(Err(fault)) = flusher.run(move || store.flush()).await {
+                shared.fail_stop(&fault);
+            }
+        }
         for change in changes(&shared) {
             let (verb, kind, node) = match change {
                 AlarmChange::Raise(alarm) => ("raising", alarm.kind, alarm.node),
@@ -47,6 +58,13 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
 }
 
+fn is_over_quota_only_with_buffer(shared: &Shared) -> bool {
+    shared.effective().quota_bytes.is_some_and(|quota| {
+        let stats = shared.store().stats();
+        stats.block_bytes <= quota && stats.used_bytes() > quota
+    })
+}
+
 fn changes(shared: &Shared) -> Vec<AlarmChange> {
     let me = shared.identity.node;
     let notices = shared.store().notices();
@@ -57,10 +75,13 @@ fn changes(shared: &Shared) -> Vec<AlarmChange> {
     if (quota.is_none() && notices.alarms.is_empty()) || is_suppressed {
         return Vec::new();
     }
-    let bytes = shared.store().stats().used_bytes();
-    if own_alarm.is_some() {
+    let stats = shared.store().stats();
+    let bytes = if own_alarm.is_some() {
         shared.store().request_full_reclaim();
-    }
+        stats.used_bytes()
+    } else {
+        stats.block_bytes
+    };
     let mut changes = Vec::new();
     changes.extend(own_change(quota, bytes, own_alarm).map(|raise| {
         let kind = AlarmKind::NoSpace;

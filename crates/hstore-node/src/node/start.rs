@@ -217,13 +217,13 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
     }
     tasks.spawn_critical("fast failover", shared.fast_failover.clone().run());
     tasks.spawn_critical("lease expiry", lease_expiry::run(state()));
-    tasks.spawn_critical("flusher", storage::flush(state(), flusher));
+    tasks.spawn_critical("flusher", storage::flush(state(), flusher.clone()));
     tasks.spawn_critical(
         "auto compaction",
         auto_compaction::run(state(), compactor.clone()),
     );
     tasks.spawn_critical("compaction", storage::compact(state(), compactor));
-    tasks.spawn_critical("quota", quota::run(state()));
+    tasks.spawn_critical("quota", quota::run(state(), flusher));
     tasks.spawn_critical("log maintenance", storage::maintain_log(state()));
     tasks.spawn_critical("renewal rounds", renewal_rounds.run());
     Ok(shared)

@@ -21,7 +21,7 @@ use super::{CLUSTER, DATA, Host, cluster, deadline, until};
 
 const SEGMENT_BYTES: u64 = 1 << 18;
 
-async fn propose(node: &Node, command: Command) {
+pub(super) async fn propose(node: &Node, command: Command) {
     let proposal = Proposal {
         request: None,
         author: Principal::Node,
@@ -32,7 +32,7 @@ async fn propose(node: &Node, command: Command) {
 }
 
 /// Writes an incompressible value.
-async fn put(node: &Node, key: u64, bytes: usize) {
+pub(super) async fn put(node: &Node, key: u64, bytes: usize) {
     let mut state = node.status().store.revision.0 as u32;
     let noise = std::iter::repeat_with(|| {
         state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
