@@ -1,11 +1,11 @@
 //! Runtime settings apply on every node and survive restarts and snapshots. Invalid values are
 //! rejected.
 
-use std::time::Duration;
+use tonic::Code;
 
-use bytes::Bytes;
-
-use crate::harness::{CommandOutput, Node, World, parse_json, poll, restart_all, until, wait_for};
+use crate::harness::{
+    CommandOutput, Node, World, assert_code, noise, parse_json, restart_all, until, wait_for,
+};
 
 use crate::catch_up::{SMALL_LOG, purge_beyond};
 
@@ -108,33 +108,18 @@ fn settings_apply_on_all_nodes_without_restart() {
 #[test]
 fn setting_a_quota_stops_writes_and_disabling_it_resumes_them() {
     let world = World::new();
-    let nodes = world.cluster(3, "--snapshot-log-bytes 1GiB");
-    let used = nodes
-        .iter()
-        .map(|node| node.status()?.store.map(|store| store.engine_bytes));
-    let used = used
-        .map(|bytes| bytes.expect("the node responds"))
-        .max()
-        .expect("three");
-    let quota = used + (1 << 20);
-    config(&world, &format!("set quota-bytes {quota}")).ok();
-    let value = Bytes::from(vec![b'v'; 1 << 20]);
+    let nodes = world.cluster(3, "");
+    config(&world, "set quota-bytes 2MiB").ok();
     let mut kv = nodes[0].kv();
-    let mut number = 0_u64;
-    let error = poll("writes are rejected", Duration::from_mins(1), || {
-        number += 1;
-        kv.put(format!("big/{number}"), value.clone()).err()
-    })
-    .unwrap();
-    assert!(format!("{error:?}").contains("no_space"), "{error:?}");
-    // Settings can change while other writes are rejected. The node that receives the change
-    // validates the quota against its own applied state.
-    for node in &nodes {
-        until("the node has applied all accepted writes", || {
-            let keys = node.status()?.store?.keys;
-            (keys + 1 >= number).then_some(())
-        });
+    // Compressible values would take almost no space once they are flushed.
+    for n in 0..3 {
+        if let Err(error) = kv.put(format!("big/{n}"), noise(n, 1 << 20)) {
+            assert_code(&error, Code::ResourceExhausted, "no_space");
+        }
     }
+    let error = until("writes are rejected", || kv.put("small", "1").err());
+    assert_code(&error, Code::ResourceExhausted, "no_space");
+    // Settings can change while other writes are rejected.
     config(&world, "set quota-bytes 1MiB").failed(2, "invalid_config");
     config(&world, "set quota-bytes off").ok();
     until("writes resume", || kv.put("after", "1").ok().map(|_| ()));
