@@ -8,9 +8,10 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use hstore_proto::etcdserverpb::WatchResponse;
 use hstore_proto::metadata;
-use http_body_util::Full;
+use http_body_util::{BodyExt as _, Full};
 use hyper::Request;
 use prost::Message;
+use tonic::Status;
 use tonic::body::Body;
 
 use crate::auth::access::ACCESS_TABLE;
@@ -33,26 +34,49 @@ async fn dispatcher() -> Dispatcher {
     Dispatcher::new(context, crate::ApiOptions::default(), Arc::default())
 }
 
-/// Returns the error code, or nothing on success.
-async fn call(dispatcher: &Dispatcher, path: &str, body: Vec<u8>) -> String {
+/// Returns the status of a call, from its headers or its trailers.
+async fn status(dispatcher: &Dispatcher, path: &str, body: Vec<u8>) -> Status {
     let body = BodySource::Internal(Body::new(Full::new(Bytes::from(body))));
     let request = Request::post(path).header(GZIP.0, GZIP.1).body(body);
     let response = dispatcher.handle(request.unwrap()).await.unwrap();
-    let code = response.headers().get(metadata::CODE);
+    if let Some(status) = Status::from_header_map(response.headers()) {
+        return status;
+    }
+    // Like a listener, stop at the trailers. Polling further would resume the failed stream.
+    let mut body = response.into_body();
+    loop {
+        let frame = within(body.frame()).await.expect(path).unwrap();
+        if let Some(trailers) = frame.trailers_ref() {
+            return Status::from_header_map(trailers).expect(path);
+        }
+    }
+}
+
+/// Returns the error code, or nothing on success.
+async fn call(dispatcher: &Dispatcher, path: &str, body: Vec<u8>) -> String {
+    let status = status(dispatcher, path, body).await;
+    let code = status.metadata().get(metadata::CODE);
     code.map_or("", |code| code.to_str().unwrap()).to_owned()
 }
 
 #[tokio::test]
 async fn every_method_decompresses_its_request() {
     let dispatcher = dispatcher().await;
+    // This is a field with wire type 7, which does not exist. No method is therefore executed, and
+    // only a decoder that receives this very byte reports the number.
+    let intact = compressed(b"\x0f");
+    let mut corrupt = intact.clone();
+    *corrupt.last_mut().unwrap() ^= 1;
     for (path, _) in ACCESS_TABLE {
-        // No method has this content, so none is executed.
-        let code = call(&dispatcher, path, compressed(b"\xff")).await;
-        let is_streaming = ["/Watch", "KeepAlive", "ReflectionInfo"].map(|end| path.ends_with(end));
-        assert!(
-            code == "invalid_argument" || code.is_empty() && is_streaming.contains(&true),
-            "{path}: {code}"
-        );
+        for (body, expected) in [
+            (&intact, "invalid wire type value: 7"),
+            (&corrupt, "cannot decompress"),
+        ] {
+            let status = status(&dispatcher, path, body.clone()).await;
+            // The cause is in the message or in the metadata, depending on the method.
+            let text = format!("{status:?}");
+            assert!(text.contains(expected), "{path}: {text}");
+        }
     }
 }
 
