@@ -18,11 +18,14 @@ pub fn command(program: impl AsRef<OsStr>, dir: &Path) -> Command {
     command
 }
 
-/// Like `command`, but runs in `dir` and inherits no hstore settings.
+/// Like `command`, but runs in `dir` and inherits no settings of hstore or etcd.
 pub fn isolated(program: impl AsRef<OsStr>, dir: &Path) -> Command {
     let mut command = command(program, dir);
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("HSTORE_") && name != "HSTORE_RUNTIME_DIR" {
+        let has_prefix = |prefix| name.to_string_lossy().starts_with(prefix);
+        if ["HSTORE_", "ETCD_", "ETCDCTL_"].into_iter().any(has_prefix)
+            && name != "HSTORE_RUNTIME_DIR"
+        {
             command.env_remove(name);
         }
     }

@@ -6,15 +6,16 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
 
+use anyhow::{Context as _, ensure};
 use hstore_harness::process::Process;
 use hstore_harness::tools::{skip, under_test};
-use hstore_harness::{launch, wait};
+use hstore_harness::{launch, shell, tools, wait};
 use hstore_links::Addresses;
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
-/// Where `.ci/install-tools` puts the newest etcd, relative to the target directory.
-const NEWEST_ETCD: &str = "tools/etcd/bin/etcd";
+/// The release that the table of differences describes besides the reference.
+const OLDER_ETCD: &str = "etcd 3.4.23";
 
 /// An etcd binary that serves as the reference.
 #[derive(Debug)]
@@ -24,32 +25,39 @@ pub(super) struct Oracle {
     program: PathBuf,
 }
 
-/// Returns the installed etcd binaries, oldest first.
-pub(super) fn oracles() -> Vec<Oracle> {
-    let server = under_test("hstore-server");
-    let target = server
-        .ancestors()
-        .nth(2)
-        .expect("the binary is two levels below the target directory");
-    let programs = [PathBuf::from("etcd"), target.join(NEWEST_ETCD)];
-    let oracles = programs.into_iter().filter_map(|program| {
-        let output = Command::new(&program).arg("--version").output();
-        let stdout = output.map(|output| output.stdout).unwrap_or_default();
-        let text = String::from_utf8_lossy(&stdout).into_owned();
-        let Some(version) = text
+impl Oracle {
+    fn new(program: PathBuf) -> anyhow::Result<Oracle> {
+        let text = shell::read(Command::new(&program).arg("--version"))?;
+        let version = text
             .lines()
-            .find_map(|line| line.strip_prefix("etcd Version: "))
-        else {
-            let case = format!("comparison with {}", program.display());
-            skip(&case, "cannot start the program; run .ci/install-tools");
-            return None;
-        };
-        Some(Oracle {
-            name: format!("etcd {version}"),
-            program,
-        })
+            .find_map(|line| line.strip_prefix("etcd Version: "));
+        let name = format!("etcd {}", version.context("the program is not etcd")?);
+        Ok(Oracle { name, program })
+    }
+}
+
+/// Returns the etcd on `PATH` and the reference from `.ci/install-tools`, if they are installed.
+pub(super) fn oracles() -> Vec<Oracle> {
+    let report = |case, oracle: anyhow::Result<Oracle>| {
+        oracle
+            .inspect_err(|error| skip(case, &error.to_string()))
+            .ok()
+    };
+    // Other releases and builds have differences of their own, which say nothing about hstore.
+    let older = Oracle::new("etcd".into()).and_then(|oracle| {
+        ensure!(
+            oracle.name == OLDER_ETCD,
+            "it is {}, not {OLDER_ETCD}",
+            oracle.name
+        );
+        Ok(oracle)
     });
-    oracles.collect()
+    let reference = tools::find("etcd", "etcd").and_then(Oracle::new);
+    let oracles = [
+        report("comparison with the etcd on PATH", older),
+        report("comparison with the reference etcd", reference),
+    ];
+    oracles.into_iter().flatten().collect()
 }
 
 pub(super) struct Server {

@@ -22,9 +22,14 @@ struct Release {
 }
 
 impl Release {
-    fn v3_4() -> anyhow::Result<Release> {
-        probe(ETCD).and(probe(ETCDCTL))?;
-        let [server, ctl, utl] = ["etcd", "etcdctl", "etcdctl"].map(PathBuf::from);
+    fn on_path() -> anyhow::Result<Release> {
+        let version = probe(ETCD).and(probe(ETCDCTL))?;
+        let utl = if version.contains("version: 3.4.") {
+            "etcdctl"
+        } else {
+            probe("etcdutl version").map(|_| "etcdutl")?
+        };
+        let [server, ctl, utl] = ["etcd", "etcdctl", utl].map(PathBuf::from);
         Ok(Release { server, ctl, utl })
     }
 
@@ -193,8 +198,8 @@ fn assert_round_trip(release: &Release) {
 }
 
 #[test]
-fn data_moves_from_etcd_3_4_and_back() {
-    assert_round_trip(&require!(Release::v3_4()));
+fn data_moves_from_the_etcd_on_path_and_back() {
+    assert_round_trip(&require!(Release::on_path()));
 }
 
 #[test]

@@ -65,8 +65,10 @@ fn etcdctl_puts_gets_deletes_and_runs_transactions() {
 fn check_maintenance(world: &World, all: &str, one: &str) {
     let run = |endpoints, line: &str| world.etcdctl(endpoints, line);
     let health = run(all, "endpoint health");
-    health.stderr_has("is healthy");
-    assert_eq!(health.code, 0);
+    // etcdctl 3.4 prints this report to stderr, and 3.5 to stdout.
+    let report = format!("{}{}", health.stdout, health.stderr);
+    assert_eq!(report.matches("is healthy").count(), 3, "{health:?}");
+    health.ok();
     let hashes = run(all, "endpoint hashkv").ok();
     let hashes: Vec<_> = hashes
         .lines()

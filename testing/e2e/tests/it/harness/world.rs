@@ -89,10 +89,10 @@ impl World {
         *reserved.entry(name.to_owned()).or_insert_with(take)
     }
 
-    /// Creates a command that is isolated from the host's hstore settings.
+    /// Creates a command that is isolated from the host's hstore and etcd settings.
     pub(crate) fn command(&self, program: impl AsRef<OsStr>, args: impl Args) -> Command {
         let mut command = launch::isolated(program, self.dir());
-        command.env("ETCDCTL_API", "3").args(args.words());
+        command.args(args.words());
         command
     }
 
