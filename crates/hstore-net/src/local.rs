@@ -300,7 +300,7 @@ mod tests {
     #[test]
     fn exited_process_is_known_but_not_running() {
         let dir = tempfile::tempdir().expect("create temp dir");
-        let registry = Registry::at(dir.path());
+        let registry = Registry::at(dir.path().join("below"));
         let mut exited = record("n1", 1);
         exited.process_start += 1; // Simulate PID reuse.
         registry.publish(&exited).expect("published");
@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn withdraw_keeps_record_of_another_process() {
         let dir = tempfile::tempdir().expect("create temp dir");
-        let registry = Registry::at(dir.path());
+        let registry = Registry::at(dir.path().join("below"));
         let node = record("n1", 1);
         registry.publish(&node).expect("published");
         let previous = RunningNode {
@@ -335,20 +335,22 @@ mod tests {
     #[test]
     fn skips_invalid_files() {
         let dir = tempfile::tempdir().expect("create temp dir");
-        let registry = Registry::at(dir.path());
-        fs::write(dir.path().join("a.json"), b"{\"name\":").expect("written");
-        fs::write(dir.path().join("b.json"), vec![b' '; 70_000]).expect("written");
-        fs::write(dir.path().join("c.txt"), b"{}").expect("written");
-        assert_eq!(registry.known(), vec![]);
+        let registry = Registry::at(dir.path().join("below"));
+        let node = record("n1", 1);
+        registry.publish(&node).expect("published");
+        fs::write(registry.dir().join("a.json"), b"{\"name\":").expect("written");
+        fs::write(registry.dir().join("b.json"), vec![b' '; 70_000]).expect("written");
+        fs::write(registry.dir().join("c.txt"), b"{}").expect("written");
+        assert_eq!(registry.known(), vec![node]);
     }
 
     #[test]
     fn world_writable_directory_is_not_trusted() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().expect("create temp dir");
-        let registry = Registry::at(dir.path());
+        let registry = Registry::at(dir.path().join("below"));
         registry.publish(&record("n1", 1)).expect("published");
-        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).expect("set");
+        fs::set_permissions(registry.dir(), fs::Permissions::from_mode(0o777)).expect("set");
         assert_eq!(registry.known(), vec![]);
         assert!(registry.publish(&record("n2", 2)).is_err());
     }

@@ -35,7 +35,7 @@ mod tests {
     #[test]
     fn restarted_node_does_not_count_itself() {
         let directory = tempfile::tempdir().unwrap();
-        let registry = Registry::at(directory.path());
+        let registry = Registry::at(directory.path().join("registry"));
         let parent = std::os::unix::process::parent_id();
         for (node_id, pid, expected) in [(1, std::process::id(), 0), (2, parent, 1)] {
             let node = RunningNode {
