@@ -25,7 +25,7 @@ use crate::layout::Layout;
 use crate::operation::{Dataset, Operation};
 use crate::results::{Metric, Phase, ResultKey, ResultKind, Results, medians};
 use crate::system::System;
-use crate::{connections, document, operation, plan, report, watch};
+use crate::{document, operation, plan, report, watch};
 
 pub(crate) const KEY_BYTES: u64 = 16;
 
@@ -169,7 +169,7 @@ async fn measure(options: &Options) -> Result<()> {
         symlink(tools::find("etcd", "etcd")?, binaries.join("etcd"))?;
     }
     // Consul needs one connection per client. The servers inherit the raised limit.
-    connections::raise_fd_limit()?;
+    process::raise_open_file_limit()?;
     let mut systems = Vec::new();
     let mut versions = Vec::new();
     for system in options.systems() {

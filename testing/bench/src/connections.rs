@@ -4,10 +4,10 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
+use hstore_harness::process;
 use hstore_proto::etcdserverpb::RangeRequest;
 use prost::Message as _;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -26,7 +26,7 @@ pub(super) struct ConnectionSet(Vec<Connection>);
 impl ConnectionSet {
     /// Opens `clients` connections to the nodes round-robin and reads one key on each.
     pub(super) async fn open(addresses: &[String], clients: usize) -> Result<ConnectionSet> {
-        raise_fd_limit()?;
+        process::raise_open_file_limit()?;
         let mut tasks = JoinSet::new();
         for worker in 0..CONNECT_CONCURRENCY {
             let addresses = addresses.to_vec();
@@ -115,14 +115,4 @@ async fn drain(connection: &mut Connection, limit: Duration) -> Result<(usize, b
     };
     let ended = timeout(limit, receiving).await.ok().transpose()?;
     Ok((bytes, ended.is_some()))
-}
-
-/// Raises the soft limit on open file descriptors to the hard limit.
-pub(super) fn raise_fd_limit() -> Result<()> {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    let all = Rlimit {
-        current: maximum,
-        maximum,
-    };
-    setrlimit(Resource::Nofile, all).context("cannot raise the open file limit")
 }

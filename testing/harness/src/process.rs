@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitStatus};
 
 use anyhow::{Context, Result};
 pub use rustix::process::Signal;
-use rustix::process::{Pid, kill_process, kill_process_group};
+use rustix::process::{Pid, Resource, getrlimit, kill_process, kill_process_group, setrlimit};
 
 use crate::wait::{until, wait_for};
 
@@ -180,6 +180,13 @@ pub fn memory(id: u32, field: &str) -> Result<u64> {
         .trim()
         .parse::<u64>()?
         * 1024)
+}
+
+/// Raises this process's soft limit on open files to the hard limit.
+pub fn raise_open_file_limit() -> Result<()> {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    setrlimit(Resource::Nofile, limit).context("cannot raise the open file limit")
 }
 
 /// Returns the user and system CPU time consumed by this process.

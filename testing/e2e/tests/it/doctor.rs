@@ -12,6 +12,9 @@ use crate::harness::{
 /// Maximum time from a fault until `doctor` reports it.
 const DETECT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// With the default, `doctor` rightly reports a host whose hard limit is 4096 open files.
+pub(crate) const FEW_CONNECTIONS: &str = "--max-connections 512";
+
 /// The exit code and JSON output of `doctor`.
 struct Report {
     code: i32,
@@ -73,7 +76,7 @@ fn await_finding(world: &World, hosts: &[&Node], code: &str, node: &str) -> Find
 #[test]
 fn healthy_cluster_has_no_problems() {
     let world = World::new();
-    let nodes = world.cluster(3, "");
+    let nodes = world.cluster(3, FEW_CONNECTIONS);
     let disk = world.path("").display().to_string();
     let report = run_doctor(&world, &[&nodes[0]], &["--disk", &disk]);
     // Ignore findings that depend on the test host's disk.
@@ -292,7 +295,7 @@ fn nearly_full_and_exceeded_quota_are_reported() {
 #[test]
 fn host_diagnostics_require_root() {
     let world = World::new();
-    let node = world.start("n1", "");
+    let node = world.start("n1", FEW_CONNECTIONS);
     crate::auth::enable_auth(&node);
     node.cli("doctor").failed(6, "user_empty");
     let report = node.cli("--user worker:secret doctor --json").json();

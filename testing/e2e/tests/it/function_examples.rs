@@ -8,6 +8,8 @@ use std::time::Duration;
 use hstore_harness::{shell, tools};
 use hstore_wasm::{Context, Module};
 
+use crate::harness::probe;
+
 /// Reports what a program that uses the C library can see.
 const PROBE: &str = r#"
     #include <stdio.h>
@@ -31,8 +33,9 @@ const PROBE: &str = r#"
 
 /// Compiles a C file as a `reactor` or a `command`. Returns `None` if the toolchain is missing.
 fn build(source: &Path, model: &str) -> Option<Module> {
-    if !Path::new("/usr/lib/wasm32-wasi/libc.a").is_file() {
-        tools::skip("C change functions", "clang and wasi-libc are missing");
+    let programs = probe("clang --version").and(probe("wasm-ld --version"));
+    if programs.is_err() || !Path::new("/usr/lib/wasm32-wasi/libc.a").is_file() {
+        tools::skip("C change functions", "clang, lld or wasi-libc is missing");
         return None;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -44,7 +47,7 @@ fn build(source: &Path, model: &str) -> Option<Module> {
         .arg("-o")
         .args([&output, source])
         .output()
-        .expect("clang is installed; run .ci/install-tools");
+        .unwrap();
     assert!(built.status.success(), "{built:?}");
     Some(Module::compile(&std::fs::read(output).unwrap()).unwrap())
 }

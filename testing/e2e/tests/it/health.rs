@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tonic::Request;
 
+use crate::doctor::FEW_CONNECTIONS;
 use crate::harness::{
     Node, TIMEOUT, World, await_leader, code_of, endpoint, host_list, http, parse_json, runtime,
     wait_for,
@@ -26,10 +27,11 @@ fn an_isolated_leader_reports_no_quorum_and_tools_use_the_view_of_the_majority()
         runtime
             .block_on(async { proxy.add_node(number, &addresses) })
             .unwrap();
-        let node = match nodes.first() {
-            None => world.launch(&name, "start"),
-            Some(first) => world.launch(&name, &["join", &first.address()]),
+        let subcommand = match nodes.first() {
+            None => "start".to_owned(),
+            Some(first) => format!("join {}", first.address()),
         };
+        let node = world.launch(&name, format!("{subcommand} {FEW_CONNECTIONS}"));
         proxy.origins().register_process(number, node.process.id());
         nodes.push(node.ready());
     }

@@ -12,17 +12,17 @@ const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/7bff7
 
 #[test]
 fn a_cleanly_stopped_data_directory_opens() {
-    assert_complete(&unpack(), "stopped");
+    assert_complete(&require!(unpack()), "stopped");
 }
 
 #[test]
 fn the_data_directory_of_a_killed_node_opens() {
-    assert_complete(&unpack(), "killed");
+    assert_complete(&require!(unpack()), "killed");
 }
 
 #[test]
 fn a_backup_restores() {
-    let world = unpack();
+    let world = require!(unpack());
     world
         .server("restore backup.snap --data restored --name n0")
         .ok();
@@ -33,7 +33,7 @@ fn a_backup_restores() {
 fn the_data_directory_of_a_killed_node_is_recovered() {
     // The namespace keeps `recover` from probing the recorded peer address on this host.
     require!(probe("unshare -rn true"));
-    let world = unpack();
+    let world = require!(unpack());
     let mut recover = world.command("unshare", "-rn");
     recover.arg(server_binary());
     world
@@ -49,7 +49,8 @@ fn the_data_directory_of_a_killed_node_is_recovered() {
     assert_eq!(written["revision"], 1_000_000_024);
 }
 
-fn unpack() -> World {
+fn unpack() -> anyhow::Result<World> {
+    probe("tar --version").and(probe("xz --version"))?;
     let world = World::new();
     world
         .run(&mut world.command("tar", &["--no-same-owner", "-xf", ARCHIVE]))
@@ -61,7 +62,7 @@ fn unpack() -> World {
             assert!(record[key].as_str().unwrap().starts_with("127.0.0.1:"));
         }
     }
-    world
+    Ok(world)
 }
 
 fn assert_complete(world: &World, directory: &str) {

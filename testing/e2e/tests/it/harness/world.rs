@@ -58,6 +58,9 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new() -> World {
+        // Each reserved port holds a descriptor until the process exits. Without nextest, one
+        // process runs all tests, and reserves about as many as the usual soft limit of 1024.
+        hstore_harness::process::raise_open_file_limit().unwrap();
         World {
             dir: Arc::new(TempDir::with_prefix("hstore-it-").unwrap()),
             addresses: Arc::default(),
