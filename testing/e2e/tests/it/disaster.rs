@@ -23,18 +23,12 @@ fn recover(world: &World, name: &str) -> CommandOutput {
 
 /// Returns the size and modification time of every file below `dir`.
 fn files(dir: &Path) -> BTreeMap<PathBuf, (u64, i64, i64)> {
-    let mut all = BTreeMap::new();
-    for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
-        let (name, metadata) = (PathBuf::from(entry.file_name()), entry.metadata().unwrap());
-        if metadata.is_dir() {
-            let below = files(&entry.path()).into_iter();
-            all.extend(below.map(|(path, facts)| (name.join(path), facts)));
-        } else {
-            let facts = (metadata.len(), metadata.mtime(), metadata.mtime_nsec());
-            all.insert(name, facts);
-        }
-    }
-    all
+    let describe = |path: PathBuf| {
+        let metadata = fs::metadata(&path).unwrap();
+        let facts = (metadata.len(), metadata.mtime(), metadata.mtime_nsec());
+        (path.strip_prefix(dir).unwrap().to_owned(), facts)
+    };
+    files_under(dir).into_iter().map(describe).collect()
 }
 
 /// Asserts that an old member stops by itself, and erases it.
@@ -148,12 +142,7 @@ fn damaged_snapshot_is_replaced_by_the_log_or_named() {
 #[test]
 fn secure_cluster_is_recovered_only_without_quorum_and_keeps_its_credentials() {
     let world = World::new();
-    let mut nodes = vec![world.start("n1", "--tls")];
-    let created = world.server("token create --output json").json();
-    world.file("token", created["token"].as_str().unwrap().as_bytes());
-    for name in ["n2", "n3"] {
-        nodes.push(world.launch(name, "join --token-file token").ready());
-    }
+    let mut nodes = world.secure_cluster();
     world.server("credentials root --dir root").ok();
     nodes[0].cli("set a 1").ok();
     recover(&world, "n1").stderr_has("data_in_use");

@@ -1,14 +1,14 @@
 //! Moves snapshot files between real etcd servers and hstore, in both directions.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use hstore_harness::{launch, tools};
+use hstore_harness::tools;
 use serde_json::Value;
 
 use crate::harness::{
-    CommandOutput, ETCD, ETCDCTL, Kv, Node, Process, World, assert_contains, authenticate, noise,
-    probe, put_op, require, server_binary, txn, until,
+    CommandOutput, ETCD, ETCDCTL, Etcd, Kv, Node, World, assert_contains, authenticate, noise,
+    probe, put_op, require, server_binary, txn,
 };
 
 const ROOT: &str = "--user root:secret";
@@ -44,12 +44,12 @@ impl Release {
         world.run(&mut world.command(&self.ctl, args))
     }
 
-    fn start(&self, world: &World, name: &str) -> (Process, String) {
-        start_with_etcd_flags(world, &self.server, name)
+    fn start(&self, world: &World, name: &str) -> Etcd {
+        Etcd::start_program(world, &self.server, name)
     }
 
     /// Checks and restores `file` with etcd's tools, and starts etcd on the result.
-    fn restore(&self, world: &World, file: &str, name: &str) -> (Process, String) {
+    fn restore(&self, world: &World, file: &str, name: &str) -> Etcd {
         let peer = format!("http://{}", world.addresses(name).peer);
         let restore = format!(
             "snapshot restore {file} --data-dir data-{name} --name n1 --initial-cluster n1={peer} \
@@ -73,24 +73,6 @@ impl Release {
         });
         responses.collect()
     }
-}
-
-fn start_with_etcd_flags(world: &World, program: &Path, name: &str) -> (Process, String) {
-    let addresses = world.addresses(name);
-    // A short election timeout saves most of a second for each start.
-    let mut command = world.command(program, "--heartbeat-interval 20 --election-timeout 200");
-    launch::etcd(&mut command, &world.data(name), &[addresses], 0, "http");
-    let (process, address) = (
-        world.spawn(name, &mut command),
-        addresses.client.to_string(),
-    );
-    until("the server responds to a read", || {
-        match Kv::connect(&address).get("k") {
-            Err(status) if !status.message().contains("user name is empty") => None,
-            _ => Some(()),
-        }
-    });
-    (process, address)
 }
 
 /// Writes history with transactions, deletions, a large value and a compaction at revision 20.
@@ -149,7 +131,8 @@ fn restore_and_start(world: &World, file: &str, name: &str) -> Node {
 
 fn assert_round_trip(release: &Release) {
     let world = World::new();
-    let (etcd, address) = release.start(&world, "source");
+    let etcd = release.start(&world, "source");
+    let address = etcd.address.clone();
     populate(release, &world, &address);
     let revisions = [20, 43, 0];
     let expected = release.dump(&world, &address, &revisions);
@@ -180,7 +163,8 @@ fn assert_round_trip(release: &Release) {
         .stderr_has("not saved: log-level");
     saved.ok();
 
-    let (_etcd, address) = release.restore(&world, "back.db", "back");
+    let etcd = release.restore(&world, "back.db", "back");
+    let address = etcd.address.clone();
     assert!(release.dump(&world, &address, &revisions) == expected);
     assert_populated(release, &world, &address);
     // The last two steps make bbolt rebalance and free the tree that hstore wrote.
@@ -243,12 +227,12 @@ fn export_that_would_lock_out_root_needs_a_decision() {
 
     node.cli_with_input(format!("{save} --force --set-root-password"), "other\n")
         .ok();
-    let (_etcd, address) = release.restore(&world, "etcd.db", "etcd");
-    assert!(Kv::connect(&address).get("k").is_err());
+    let etcd = release.restore(&world, "etcd.db", "etcd");
+    assert!(etcd.kv().get("k").is_err());
     let all = release
         .ctl(
             &world,
-            &address,
+            &etcd.address,
             "--user root:other get  --from-key \u{1} -w json",
         )
         .json();
@@ -263,15 +247,16 @@ fn export_that_would_lock_out_root_needs_a_decision() {
 fn backup_job_for_etcd_works_in_etcd_mode() {
     let release = require!(Release::v3_5());
     let world = World::new();
-    let (_node, address) = start_with_etcd_flags(&world, &server_binary(), "n1");
+    let node = Etcd::start_program(&world, server_binary(), "n1");
+    let address = node.address.clone();
     populate(&release, &world, &address);
     let expected = release.dump(&world, &address, &[20, 0]);
     release
         .ctl(&world, &address, &format!("{ROOT} snapshot save job.db"))
         .ok();
-    let (_etcd, restored) = release.restore(&world, "job.db", "etcd");
-    assert!(release.dump(&world, &restored, &[20, 0]) == expected);
-    assert_populated(&release, &world, &restored);
+    let restored = release.restore(&world, "job.db", "etcd");
+    assert!(release.dump(&world, &restored.address, &[20, 0]) == expected);
+    assert_populated(&release, &world, &restored.address);
 
     world
         .cli(format!("--host {address} {ROOT} snapshot save native"))

@@ -5,10 +5,9 @@ use std::fs;
 use std::process::Command;
 
 use crate::harness::{
-    ETCD, ETCDCTL, Kv, Process, World, assert_contains, closed_address, http, members, probe,
+    ETCD, ETCDCTL, Etcd, Kv, Process, World, assert_contains, closed_address, http, members, probe,
     require, runtime, server_binary, until, wait_for,
 };
-use crate::import::Etcd;
 use crate::import_tls::Authority;
 
 const TLS: &str = "--cert-file server.pem --key-file server.key --trusted-ca-file ca.pem \

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use tonic::Code;
 
 use crate::harness::{
-    Disk, Journal, Kv, Node, STRACE, World, Writers, assert_code, await_leader, code_of, noise,
-    probe, require, until, wait_for,
+    Disk, Journal, Kv, Node, STRACE, World, Writers, assert_code, await_leader, code_of,
+    files_under, noise, probe, require, until, wait_for,
 };
 
 /// Size of a WAL segment's preamble; see docs/formats.md.
@@ -46,13 +46,9 @@ fn assert_stops_with(node: &mut Node, error: &str) {
 }
 
 pub(crate) fn last_segment(data: &Path) -> PathBuf {
-    let mut names: Vec<_> = fs::read_dir(data.join("wal"))
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .filter(|path| path.extension().is_some_and(|end| end == "wal"))
-        .collect();
-    names.sort();
-    names.pop().expect("a log has a segment")
+    let mut files = files_under(&data.join("wal")).into_iter();
+    let last = files.rfind(|path| path.extension().is_some_and(|end| end == "wal"));
+    last.expect("a log has a segment")
 }
 
 /// Returns the start offset of each record in a segment, followed by the end of the last one.
@@ -225,7 +221,7 @@ fn damaged_or_missing_store_is_rebuilt() {
     ];
     for (description, pattern, corrupt) in corruptions {
         node.stop();
-        let files = list_files(&node.data.join("store"));
+        let files = files_under(&node.data.join("store"));
         let selected: Vec<_> = files
             .iter()
             .filter(|file| file.to_string_lossy().contains(pattern))
@@ -240,22 +236,6 @@ fn damaged_or_missing_store_is_rebuilt() {
         node = world.start("n1", "");
         assert_eq!(node.scan(b"k/"), expected, "{description}");
     }
-}
-
-fn list_files(dir: &Path) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    let mut pending = vec![dir.to_path_buf()];
-    while let Some(dir) = pending.pop() {
-        for entry in fs::read_dir(dir).into_iter().flatten() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                pending.push(path);
-            } else {
-                files.push(path);
-            }
-        }
-    }
-    files
 }
 
 #[test]

@@ -9,38 +9,9 @@ use hstore_proto::etcdserverpb::request_op::Request as Op;
 use hstore_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RangeResponse, RequestOp};
 
 use crate::harness::{
-    CommandOutput, ETCD, ETCDCTL, Kv, Process, Signal, World, assert_contains, probe, put_op,
-    require, server_binary, txn, until,
+    CommandOutput, ETCD, ETCDCTL, Etcd, Kv, Signal, World, assert_contains, probe, put_op, require,
+    server_binary, txn, until,
 };
-
-/// A single-node etcd process.
-pub(crate) struct Etcd {
-    _process: Process,
-    pub(crate) address: String,
-}
-
-impl Etcd {
-    pub(crate) fn start(world: &World, name: &str) -> Etcd {
-        let etcd = Etcd::spawn(world, name, "http", "");
-        until("etcd serves", || etcd.kv().get("x").ok().map(drop));
-        etcd
-    }
-
-    /// Starts etcd with the given client URL scheme, without waiting for it to be ready.
-    pub(crate) fn spawn(world: &World, name: &str, scheme: &str, flags: &str) -> Etcd {
-        let addresses = world.addresses(name);
-        let mut command = world.command("etcd", flags);
-        hstore_harness::launch::etcd(&mut command, &world.data(name), &[addresses], 0, scheme);
-        Etcd {
-            _process: world.spawn(name, &mut command),
-            address: addresses.client.to_string(),
-        }
-    }
-
-    fn kv(&self) -> Kv {
-        Kv::connect(&self.address)
-    }
-}
 
 fn delete(key: &str, end: &str) -> RequestOp {
     RequestOp {

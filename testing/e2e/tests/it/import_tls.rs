@@ -7,8 +7,8 @@ use rcgen::{
 };
 use serde_json::Value;
 
-use crate::harness::{ETCD, ETCDCTL, World, closed_address, probe, require, until, wait_for};
-use crate::import::{Etcd, import_once};
+use crate::harness::{ETCD, ETCDCTL, Etcd, World, closed_address, probe, require, until, wait_for};
+use crate::import::import_once;
 
 /// A certificate authority.
 pub(crate) struct Authority {

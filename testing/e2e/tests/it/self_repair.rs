@@ -6,22 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::harness::{Node, World, assert_contains, http, noise, until, wait_for};
-
-/// Returns the files under `dir`, in path order.
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let expand = |path: PathBuf| {
-        if path.is_dir() {
-            files(&path)
-        } else {
-            vec![path]
-        }
-    };
-    let mut paths: Vec<PathBuf> = entries.flat_map(|entry| expand(entry.path())).collect();
-    paths.sort();
-    paths
-}
+use crate::harness::{Node, World, assert_contains, files_under, http, noise, until, wait_for};
 
 /// Waits for a file with this extension that is long enough, and flips a bit in the newest one.
 fn flip(dir: &Path, extension: &str, offset: u64) -> PathBuf {
@@ -29,7 +14,9 @@ fn flip(dir: &Path, extension: &str, offset: u64) -> PathBuf {
         path.extension().is_some_and(|it| it == extension)
             && fs::metadata(path).is_ok_and(|it| it.len() > offset)
     };
-    let path = until("the file exists", || files(dir).into_iter().rfind(is_match));
+    let path = until("the file exists", || {
+        files_under(dir).into_iter().rfind(is_match)
+    });
     let file = fs::File::options()
         .read(true)
         .write(true)
@@ -77,7 +64,7 @@ fn scrub_repairs_flipped_bits_in_every_kind_of_file() {
     }
     assert!(!wal.exists() && !values.exists());
     assert_eq!(
-        [&n1, &n2, &n3].map(|data| files(&data.join("damaged")).len()),
+        [&n1, &n2, &n3].map(|data| files_under(&data.join("damaged")).len()),
         [1; 3]
     );
     assert_contains(&nodes[0].cli("doctor").stdout, "damage_repaired");
@@ -112,7 +99,7 @@ fn compaction_frees_disk_space_without_defragmentation() {
     let mut kv = node.kv();
     let revisions = [0; 70].map(|_| kv.put("k", value.clone()).unwrap());
     let disk_bytes = || {
-        let files = files(&world.data("n1")).into_iter();
+        let files = files_under(&world.data("n1")).into_iter();
         files
             .filter_map(|path| Some(512 * fs::metadata(path).ok()?.blocks()))
             .sum::<u64>()

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use crate::harness::{
-    World, assert_contains, cli_binary, closed_address, probe, require, server_binary, wait_for,
+    World, assert_contains, closed_address, probe, require, server_binary, wait_for,
 };
 use crate::lifecycle::DetachedGuard;
 
@@ -40,20 +40,7 @@ fn pasted_lines_all_run_and_open_quotes_prompt() {
     require!(probe("script --version"));
     let world = World::new();
     let node = world.start("n1", "");
-    let (stdin, mut keyboard) = std::io::pipe().unwrap();
-    let run = "stty rows 30 cols 100; exec \"$CLI\"";
-    let mut command = world.command(
-        "script",
-        &["--quiet", "--return", "--flush", "--command", run],
-    );
-    command
-        .arg("/dev/null")
-        .env("CLI", cli_binary())
-        .env("HSTORE_HISTORY", "")
-        .env("SHELL", "/bin/sh")
-        .env("TERM", "xterm")
-        .stdin(stdin);
-    let mut terminal = world.spawn("screen", &mut command);
+    let (mut terminal, mut keyboard) = world.terminal("");
     // The editor enables bracketed paste when it starts to read.
     terminal.await_output("\x1b[?2004h");
     for (input, output) in [

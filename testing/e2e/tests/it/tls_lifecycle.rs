@@ -6,21 +6,11 @@ use std::time::Instant;
 
 use crate::harness::*;
 
-fn secure_cluster(world: &World) -> Vec<Node> {
-    let mut nodes = vec![world.start("n1", "--tls")];
-    let created = world.server("token create --output json").json();
-    world.file("token", created["token"].as_str().unwrap().as_bytes());
-    for name in ["n2", "n3"] {
-        nodes.push(world.launch(name, "join --token-file token").ready());
-    }
-    nodes
-}
-
 #[test]
 fn certificates_are_renewed_while_running_and_after_they_expired() {
     let world = World::new();
     // A join is not retried, so the short lifetime begins once the cluster is complete.
-    let mut nodes = secure_cluster(&world);
+    let mut nodes = world.secure_cluster();
     for node in &mut nodes {
         node.stop();
         *node = world.start(&node.name, "--certificate-lifetime 6s");
@@ -44,7 +34,7 @@ fn certificates_are_renewed_while_running_and_after_they_expired() {
 #[test]
 fn removed_member_is_refused_although_its_certificate_is_valid() {
     let world = World::new();
-    let mut nodes = secure_cluster(&world);
+    let mut nodes = world.secure_cluster();
     nodes[2].stop();
     world.server("remove n3 --yes").ok();
     let (code, output) = world.launch("n3", "start").wait_exit();

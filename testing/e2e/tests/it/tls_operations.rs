@@ -157,11 +157,7 @@ fn revoked_token_is_refused() {
 #[test]
 fn ca_rotation_waits_for_every_member_and_fails_no_write() {
     let world = World::new();
-    let mut nodes = vec![world.start("n1", "--tls")];
-    let (_id, token) = create_token(&world);
-    for name in ["n2", "n3"] {
-        nodes.push(world.launch(name, format!("join --token {token}")).ready());
-    }
+    let mut nodes = world.secure_cluster();
     world.server("credentials app --role root --dir old").ok();
     nodes[2].stop();
     for node in &nodes[..2] {

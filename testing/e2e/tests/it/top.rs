@@ -3,7 +3,7 @@
 
 use std::io::Write as _;
 
-use crate::harness::{World, cli_binary, parse_json, probe, require, until};
+use crate::harness::{World, parse_json, probe, require, until};
 
 #[test]
 fn only_one_shot_output_works_without_a_terminal() {
@@ -40,21 +40,7 @@ fn interactive_mode_shows_failures_handles_keys_and_restores_the_terminal() {
     require!(probe("script --version"));
     let world = World::new();
     let mut nodes = world.cluster(3, "");
-    let (stdin, mut keyboard) = std::io::pipe().unwrap();
-    let run = "stty rows 30 cols 100; exec \"$CLI\" top -h \"$ADDRESS\"";
-    let mut command = world.command(
-        "script",
-        &["--quiet", "--return", "--flush", "--command", run],
-    );
-    command
-        .arg("/dev/null")
-        .env("CLI", cli_binary())
-        .env("ADDRESS", nodes[0].address())
-        .env("SHELL", "/bin/sh")
-        .env("TERM", "xterm")
-        .stdin(stdin);
-    // Killing `script` also ends the program in its terminal.
-    let mut terminal = world.spawn("screen", &mut command);
+    let (mut terminal, mut keyboard) = world.terminal(&format!("top -h {}", nodes[0].address()));
     for word in ["REQ/S", "n1", "n2", "n3"] {
         terminal.await_output(word);
     }

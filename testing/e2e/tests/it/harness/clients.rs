@@ -82,21 +82,14 @@ impl Kv {
     }
 
     pub(crate) fn get(&mut self, key: &str) -> Result<Option<Bytes>, Status> {
-        let response = self.range(RangeRequest {
-            key: Bytes::copy_from_slice(key.as_bytes()),
-            ..RangeRequest::default()
-        })?;
-        Ok(response.kvs.into_iter().next().map(|pair| pair.value))
+        self.value(point_read(key))
     }
 
     /// Reads the node's local value, which may be stale.
     pub(crate) fn get_serializable(&mut self, key: &str) -> Result<Option<Bytes>, Status> {
-        let response = self.range(RangeRequest {
-            key: Bytes::copy_from_slice(key.as_bytes()),
-            serializable: true,
-            ..RangeRequest::default()
-        })?;
-        Ok(response.kvs.into_iter().next().map(|pair| pair.value))
+        let mut request = point_read(key);
+        request.get_mut().serializable = true;
+        self.value(request)
     }
 
     /// Reads a value with an authentication token.
@@ -111,13 +104,14 @@ impl Kv {
         value: &str,
         key: &str,
     ) -> Result<Option<Bytes>, Status> {
-        let mut request = Request::new(RangeRequest {
-            key: Bytes::copy_from_slice(key.as_bytes()),
-            ..RangeRequest::default()
-        });
-        request.set_timeout(DEADLINE);
+        let mut request = point_read(key);
         let value = value.parse().expect("metadata is text");
         request.metadata_mut().insert(name, value);
+        self.value(request)
+    }
+
+    fn value(&mut self, mut request: Request<RangeRequest>) -> Result<Option<Bytes>, Status> {
+        request.set_timeout(DEADLINE);
         let call = self.client.range(request);
         let response = self.runtime.block_on(within(DEADLINE, call))?;
         Ok(response.kvs.into_iter().next().map(|pair| pair.value))
@@ -179,6 +173,13 @@ impl Kv {
             }
         }
     }
+}
+
+fn point_read(key: &str) -> Request<RangeRequest> {
+    Request::new(RangeRequest {
+        key: Bytes::copy_from_slice(key.as_bytes()),
+        ..RangeRequest::default()
+    })
 }
 
 pub(crate) fn put_op(key: String, value: &str) -> RequestOp {

@@ -1,6 +1,7 @@
 //! The test harness: isolated environments, node processes and a journal of acknowledged writes.
 
 mod clients;
+mod etcd;
 mod journal;
 mod memory;
 mod network;
@@ -14,6 +15,7 @@ pub(crate) use clients::{
     Kv, assert_code, authenticate, code_of, endpoint, http, http_with, members, put_op, runtime,
     status, txn,
 };
+pub(crate) use etcd::Etcd;
 pub(crate) use hstore_harness::disk::Disk;
 pub(crate) use hstore_harness::process::{Process, Signal};
 pub(crate) use hstore_harness::wait::{TIMEOUT, poll, until, wait_for};
@@ -24,4 +26,4 @@ pub(crate) use node::{Node, await_leader, host_list, restart_all};
 pub(crate) use noise::noise;
 pub(crate) use output::{CommandOutput, assert_contains, parse_json};
 pub(crate) use prerequisites::{ETCD, ETCDCTL, STRACE, probe, require};
-pub(crate) use world::{Args, World, cli_binary, closed_address, server_binary};
+pub(crate) use world::{Args, World, cli_binary, closed_address, files_under, server_binary};

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
+use std::io::PipeWriter;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -136,6 +137,22 @@ impl World {
         Process::start(command, &self.path(&format!("{name}.log"))).unwrap()
     }
 
+    /// Starts `hstore-cli` in a pseudo-terminal, and returns the screen and the keyboard. It needs
+    /// the program `script`, whose death also ends the CLI.
+    pub(crate) fn terminal(&self, args: &str) -> (Process, PipeWriter) {
+        let (stdin, keyboard) = std::io::pipe().unwrap();
+        let run = format!("stty rows 30 cols 100; exec \"$CLI\" {args}");
+        let mut command = self.command("script", "--quiet --return --flush --command");
+        command
+            .args([&run, "/dev/null"])
+            .env("CLI", cli_binary())
+            .env("HSTORE_HISTORY", "")
+            .env("SHELL", "/bin/sh")
+            .env("TERM", "xterm")
+            .stdin(stdin);
+        (self.spawn("screen", &mut command), keyboard)
+    }
+
     /// Runs `command` to completion. Panics after `COMMAND_TIMEOUT`.
     pub(crate) fn run(&self, command: &mut Command) -> CommandOutput {
         let [stdout, stderr] = [(); 2].map(|()| NamedTempFile::new_in(self.dir()).unwrap());
@@ -195,6 +212,17 @@ impl World {
         nodes
     }
 
+    /// Starts three nodes with a cluster CA, and leaves their join token in the file `token`.
+    pub(crate) fn secure_cluster(&self) -> Vec<Node> {
+        let mut nodes = vec![self.start("n1", "--tls")];
+        let created = self.server("token create --output json").json();
+        self.file("token", created["token"].as_str().unwrap().as_bytes());
+        for name in ["n2", "n3"] {
+            nodes.push(self.launch(name, "join --token-file token").ready());
+        }
+        nodes
+    }
+
     /// Returns the running nodes in this world's registry.
     pub(crate) fn running(&self) -> Vec<RunningNode> {
         Registry::at(self.path("runtime")).running()
@@ -219,4 +247,17 @@ pub(crate) fn cli_binary() -> PathBuf {
 /// Returns an address that is reserved for this test and has no listener.
 pub(crate) fn closed_address() -> String {
     format!("127.0.0.1:{}", take_port(&[Ipv4Addr::LOCALHOST]).unwrap())
+}
+
+/// Returns the files at any depth under `dir`, in path order. A missing directory has none.
+pub(crate) fn files_under(dir: &Path) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        match entry.path() {
+            path if path.is_dir() => paths.extend(files_under(&path)),
+            path => paths.push(path),
+        }
+    }
+    paths.sort();
+    paths
 }
