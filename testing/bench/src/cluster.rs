@@ -8,7 +8,6 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use bytes::Bytes;
 use hstore_harness::fleet::{Flavor, Fleet, FleetConfig, NodeConnection, StartMode};
 use hstore_harness::process::Process;
 use hstore_links::{Addresses, LinkFault, between};
@@ -16,10 +15,9 @@ use hstore_proto::etcdserverpb::PutRequest;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
 use tokio::time::{sleep, timeout};
 
-use super::command::{consul, redis};
 use super::generator::Servers;
 use super::layout::{LINK_DELAY, Layout};
-use super::operation::{self, Dataset};
+use super::operation;
 use super::system::System;
 
 /// Index of the written-sectors field in a block device's statistics, and the sector size (Linux,
@@ -88,8 +86,6 @@ impl Cluster {
                 .add_rule(between(&all, &all), LinkFault::Delay(LINK_DELAY));
         }
         let members = fleet.addresses();
-        // This process reserves the port on every node's address.
-        let gossip = Addresses::take(1, false)?.client.port();
         let mut cluster = Cluster {
             addresses: members.iter().map(|node| node.client.to_string()).collect(),
             first_write: Duration::ZERO,
@@ -100,24 +96,10 @@ impl Cluster {
         let start = Instant::now();
         // The first hstore node accepts writes alone, and the others join one at a time.
         let initial = if is_hstore { 1 } else { layout.nodes };
-        for index in 0..initial {
-            let dir = fleet.node(index).disk.path().to_owned();
-            match system {
-                System::Redis => fleet.node(index).spawn(&mut redis(members[index], &dir))?,
-                System::Consul => fleet
-                    .node(index)
-                    .spawn(&mut consul(index, &members, gossip, &dir))?,
-                _ => fleet.start_node(index)?,
-            }
-        }
-        if matches!(system, System::Redis | System::Consul) {
-            cluster.wait_for_all(system).await?;
-            cluster.first_write = start.elapsed();
-        } else {
-            cluster.wait_for_write(START_TIMEOUT).await?;
-            cluster.first_write = start.elapsed();
-            cluster.wait_for_voters(initial, START_TIMEOUT).await?;
-        }
+        (0..initial).try_for_each(|index| fleet.start_node(index))?;
+        cluster.wait_for_write(START_TIMEOUT).await?;
+        cluster.first_write = start.elapsed();
+        cluster.wait_for_voters(initial, START_TIMEOUT).await?;
         for index in initial..layout.nodes {
             fleet.start_node(index)?;
             cluster.wait_for_voters(index + 1, START_TIMEOUT).await?;
@@ -272,34 +254,6 @@ impl Cluster {
         self.fleet
             .wait_until("a write succeeds", limit, POLL_INTERVAL, check)
             .await
-    }
-
-    /// Waits until every node acknowledges a write. Used for systems without the etcd API.
-    async fn wait_for_all(&self, system: System) -> Result<()> {
-        let probe = Dataset {
-            keys: 1,
-            value_bytes: 1,
-        };
-        for address in self.addresses.clone() {
-            let server = Servers {
-                addresses: vec![address],
-                pool: Bytes::from_static(b"1"),
-                tls: None,
-            };
-            // Use a long timeout. Consul holds a write until there is a leader, even if the client
-            // has given up, so an abandoned probe could overwrite a loaded key.
-            let fill = || timeout(START_TIMEOUT, system.fill(&server, probe));
-            let check = async || matches!(fill().await, Ok(Ok(())));
-            self.fleet
-                .wait_until(
-                    "all nodes accept writes",
-                    START_TIMEOUT,
-                    POLL_INTERVAL,
-                    check,
-                )
-                .await?;
-        }
-        Ok(())
     }
 
     async fn wait_for_voters(&self, voters: usize, limit: Duration) -> Result<()> {

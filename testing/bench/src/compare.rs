@@ -58,8 +58,7 @@ pub(crate) struct Options {
     /// not a wrapper script. May be repeated.
     #[arg(long = "rival", value_name = "NAME=PATH", value_parser = CustomServer::parse)]
     pub(crate) rivals: Vec<&'static CustomServer>,
-    /// Measure only these comma-separated systems: `etcd`, `hstore`, `redis`, `consul` or a
-    /// `--rival` name.
+    /// Measure only these comma-separated systems: `etcd`, `hstore` or a `--rival` name.
     #[arg(long, value_delimiter = ',')]
     pub(crate) only: Vec<String>,
     /// Measure only this cluster layout: `1`, `3` or `3-apart`.
@@ -69,7 +68,7 @@ pub(crate) struct Options {
     /// the phases of `bench-goals`. May be repeated.
     #[arg(long)]
     pub(crate) phase: Vec<String>,
-    /// Use mutual TLS on the client and peer ports. Redis and Consul are not measured.
+    /// Use mutual TLS on the client and peer ports.
     #[arg(long)]
     pub(crate) tls: bool,
     /// Measure this server binary instead of building one.
@@ -97,11 +96,10 @@ impl Options {
         systems.retain(|system| {
             self.only.is_empty() || self.only.iter().any(|only| only == system.name())
         });
-        systems.retain(|system| !(self.tls && matches!(system, System::Redis | System::Consul)));
         systems
     }
 
-    pub(crate) fn phases(&self, system: System, layout: Layout) -> Vec<Phase> {
+    pub(crate) fn phases(&self, layout: Layout) -> Vec<Phase> {
         let mut phases = if self.phase.is_empty() {
             plan::phases(layout)
         } else {
@@ -109,29 +107,41 @@ impl Options {
         };
         phases.retain(|phase| {
             let label = phase.to_string();
-            let selected =
-                self.phase.is_empty() || self.phase.iter().any(|part| label.contains(part));
-            plan::supports(system, phase) && selected
+            self.phase.is_empty() || self.phase.iter().any(|part| label.contains(part))
         });
         phases
+    }
+
+    /// Rejects names and phases that select nothing, before the build takes its time.
+    fn validate(&self) -> Result<()> {
+        let names: BTreeSet<_> = self.rivals.iter().map(|rival| &rival.name).collect();
+        ensure!(
+            names.len() == self.rivals.len(),
+            "each --rival needs its own name"
+        );
+        let systems = self.systems();
+        for only in &self.only {
+            ensure!(
+                systems.iter().any(|system| system.name() == only),
+                "there is no benchmark of `{only}`: only servers with etcd's API are measured; \
+                 pass `etcd`, `hstore` or the name of a --rival to --only"
+            );
+        }
+        let labels: Vec<_> = plan::all_phases().iter().map(Phase::to_string).collect();
+        for part in &self.phase {
+            ensure!(
+                labels.iter().any(|label| label.contains(part)),
+                "no phase contains `{part}`; the phases are:\n{}",
+                labels.join("\n")
+            );
+        }
+        Ok(())
     }
 }
 
 /// Runs the benchmark and writes the report.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let names: BTreeSet<_> = options.rivals.iter().map(|rival| &rival.name).collect();
-    ensure!(
-        names.len() == options.rivals.len(),
-        "each --rival needs its own name"
-    );
-    let labels: Vec<_> = plan::all_phases().iter().map(Phase::to_string).collect();
-    for part in &options.phase {
-        ensure!(
-            labels.iter().any(|label| label.contains(part)),
-            "no phase contains `{part}`; the phases are:\n{}",
-            labels.join("\n")
-        );
-    }
+    options.validate()?;
     if !options.built {
         // An unoptimized load generator would be the bottleneck.
         return shell::rebuild_and_exec("dist", options.server.is_none());
@@ -168,8 +178,6 @@ async fn measure(options: &Options) -> Result<()> {
     if options.systems().contains(&System::Etcd) {
         symlink(tools::find("etcd", "etcd")?, binaries.join("etcd"))?;
     }
-    // Consul needs one connection per client. The servers inherit the raised limit.
-    process::raise_open_file_limit()?;
     let mut systems = Vec::new();
     let mut versions = Vec::new();
     for system in options.systems() {
@@ -180,7 +188,7 @@ async fn measure(options: &Options) -> Result<()> {
     }
     ensure!(
         !systems.is_empty(),
-        "nothing to measure: `--only` must name an installed system or a `--rival`"
+        "nothing to measure: no selected --rival could be started"
     );
     let mut layouts = Layout::ALL.to_vec();
     layouts.retain(|layout| options.nodes.is_none_or(|only| only == *layout));
@@ -261,7 +269,7 @@ async fn measure_cluster(
         written.transpose().map(Option::flatten)
     };
     let written = written_bytes()?;
-    timeout(LONG_TIMEOUT, system.fill(&servers, dataset))
+    timeout(LONG_TIMEOUT, servers.load(dataset))
         .await
         .context("timed out loading the keys")??;
     cluster.wait_until_idle().await?;
@@ -272,19 +280,19 @@ async fn measure_cluster(
             (after - before) as f64 / loaded as f64,
         );
     }
-    wait_for_keys(system, &servers, dataset).await?;
+    wait_for_keys(&servers, dataset).await?;
     record(
         ResultKind::Resident,
         cluster.resident_bytes()? as f64 / f64::from(1 << 20),
     );
     let duration = Duration::from_secs_f64(options.seconds);
-    for phase in options.phases(system, layout) {
+    for phase in options.phases(layout) {
         let result = measure_phase(system, &cluster, &servers, phase, dataset, duration)
             .await
             .with_context(|| phase.to_string());
         let Some(metrics) = skip_if_optional(system, result)? else {
             // Give up on an unresponsive system instead of timing out in every remaining phase.
-            wait_for_keys(system, &servers, dataset).await?;
+            wait_for_keys(&servers, dataset).await?;
             continue;
         };
         for (metric, value) in metrics {
@@ -304,7 +312,7 @@ async fn measure_cluster(
 }
 
 /// Waits until every node serves the loaded keys. This rejects a system that does not replicate.
-async fn wait_for_keys(system: System, servers: &Servers, dataset: Dataset) -> Result<()> {
+async fn wait_for_keys(servers: &Servers, dataset: Dataset) -> Result<()> {
     let load = Load {
         operation: Operation::Get,
         pace: Pace::Closed(PROBE_CLIENTS),
@@ -313,7 +321,7 @@ async fn wait_for_keys(system: System, servers: &Servers, dataset: Dataset) -> R
     };
     let start = Instant::now();
     loop {
-        let read = timeout(REQUEST_TIMEOUT, system.drive(servers, load)).await;
+        let read = timeout(REQUEST_TIMEOUT, servers.drive(load)).await;
         match read.map_err(anyhow::Error::from).flatten() {
             Ok(_) => return Ok(()),
             Err(error) if start.elapsed() > REQUEST_TIMEOUT => {
@@ -344,11 +352,7 @@ pub(crate) async fn measure_phase(
                 dataset,
                 duration,
             };
-            if matches!(system, System::Redis | System::Consul) {
-                system.drive(servers, load).boxed_local()
-            } else {
-                servers.prepare(load).await?.run().boxed_local()
-            }
+            servers.prepare(load).await?.run().boxed_local()
         }
     };
     let start = Instant::now();
@@ -377,4 +381,28 @@ pub(crate) async fn measure_phase(
         (Metric::Cpu, cpu_us),
         (Metric::GeneratorCores, generator / elapsed),
     ]))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Task;
+
+    #[test]
+    fn only_must_name_a_measured_system() {
+        let validate = |line: &str| {
+            let Ok(Task::Bench(options)) = Task::parse_line(line) else {
+                panic!("cannot parse {line}");
+            };
+            options.validate().map_err(|error| error.to_string())
+        };
+        for name in ["redis", "consul", "ectd"] {
+            let error = validate(&format!("bench --only hstore,{name}")).unwrap_err();
+            assert!(
+                error.contains(&format!("no benchmark of `{name}`")),
+                "{error}"
+            );
+        }
+        // Tests run in the crate directory.
+        validate("bench --only etcd,mine --rival mine=Cargo.toml").unwrap();
+    }
 }

@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn rejects_built_in_names() {
-        for name in ["etcd", "hstore", "redis", "consul"] {
+        for name in ["etcd", "hstore"] {
             CustomServer::parse(&format!("{name}=Cargo.toml")).unwrap_err();
         }
     }

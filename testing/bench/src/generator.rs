@@ -54,24 +54,6 @@ pub(super) struct LoadResult {
     pub(super) latency: Histogram<u64>,
 }
 
-impl LoadResult {
-    /// Waits for the workers of a load that began at `start`, and merges their latencies.
-    pub(super) async fn collect(
-        mut tasks: JoinSet<Result<Histogram<u64>>>,
-        start: Instant,
-    ) -> Result<LoadResult> {
-        let mut latency = histogram();
-        while let Some(result) = tasks.join_next().await {
-            latency.add(result??)?;
-        }
-        Ok(LoadResult {
-            seconds: start.elapsed().as_secs_f64(),
-            operations: latency.len(),
-            latency,
-        })
-    }
-}
-
 /// The client addresses of the cluster under test.
 #[derive(Clone, Debug)]
 pub(super) struct Servers {
@@ -163,7 +145,15 @@ impl PreparedLoad {
                 }
             }
         }
-        LoadResult::collect(tasks, start).await
+        let mut latency = histogram();
+        while let Some(result) = tasks.join_next().await {
+            latency.add(result??)?;
+        }
+        Ok(LoadResult {
+            seconds: start.elapsed().as_secs_f64(),
+            operations: latency.len(),
+            latency,
+        })
     }
 }
 

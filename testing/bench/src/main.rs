@@ -14,10 +14,8 @@ mod backup_cost;
 mod change;
 mod chart;
 mod cluster;
-mod command;
 mod compare;
 mod connections;
-mod consul;
 mod count;
 mod custom;
 mod document;
@@ -30,7 +28,6 @@ mod nodes;
 mod operation;
 mod plan;
 mod prepare;
-mod redis;
 mod report;
 mod restore;
 mod results;
@@ -69,6 +66,13 @@ enum Task {
     Scale(scale::Options),
     /// Compare the CPU time per put with and without TLS, and update docs/benchmarks.md.
     TlsCost(tls_cost::Options),
+}
+
+#[cfg(test)]
+impl Task {
+    fn parse_line(line: &str) -> Result<Task, clap::Error> {
+        Task::try_parse_from(["xtask"].into_iter().chain(line.split(' ')))
+    }
 }
 
 fn main() -> ExitCode {

@@ -4,7 +4,6 @@ use super::generator::Pace;
 use super::layout::Layout;
 use super::operation::Operation;
 use super::results::Phase;
-use super::system::System;
 
 pub(super) const COMPARE_AND_SWAP: Phase = closed(Operation::CompareAndSwap, 64);
 pub(super) const GET: Phase = closed(Operation::Get, 64);
@@ -55,35 +54,4 @@ pub(super) fn phases(layout: Layout) -> Vec<Phase> {
 /// Returns the phases that `--phase` selects from.
 pub(super) fn all_phases() -> Vec<Phase> {
     [&phases(Layout::local(3))[..], &GOAL_PHASES].concat()
-}
-
-/// Returns whether `system` runs `phase`. Redis and Consul run only closed-loop puts and the kinds
-/// of get that they offer.
-pub(super) fn supports(system: System, phase: &Phase) -> bool {
-    let reads: &[Operation] = match system {
-        System::Etcd | System::Hstore | System::Custom(_) => return true,
-        System::Redis => &[Operation::Get],
-        System::Consul => &[Operation::Get, Operation::SerializableGet],
-    };
-    matches!(phase, Phase::Clients(operation, Pace::Closed(_))
-        if *operation == Operation::Put || reads.contains(operation))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn redis_and_consul_run_only_supported_phases() {
-        let summary = |system| {
-            let mut phases = phases(Layout::local(3));
-            phases.retain(|phase| supports(system, phase));
-            let lines: Vec<_> = phases.iter().map(Phase::to_string).collect();
-            (lines.len(), lines.last().cloned())
-        };
-        let last = |line: &str| Some(line.to_owned());
-        assert_eq!(summary(System::Redis), (5, last("linearizable get | 256")));
-        assert_eq!(summary(System::Consul), (6, last("serializable get | 256")));
-        assert_eq!(summary(System::Hstore).0, phases(Layout::local(3)).len());
-    }
 }

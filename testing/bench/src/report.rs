@@ -96,7 +96,7 @@ fn phase_table(
          | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |"
     )?;
     for &layout in layouts {
-        for phase in options.phases(system, layout) {
+        for phase in options.phases(layout) {
             let pair = |metric| lookup(medians, system, layout, ResultKind::Load(phase, metric));
             let (rate, cpu) = (pair(Metric::PerSecond), pair(Metric::Cpu));
             if rate == (None, None) {
@@ -168,17 +168,7 @@ fn cluster_table(text: &mut String, medians: &Results) -> Result<()> {
     Ok(())
 }
 
-// Introductions to the comparison tables.
-
-const REDIS: &str = "Redis runs with `appendfsync always`, which syncs once per event loop iteration. It is an\n\
-     upper bound: it has no quorum, revisions, history or typed messages.";
-
-const CONSUL: &str = "Consul also replicates with Raft and syncs before acknowledging. It is driven over \
-     HTTP/1.1,\n\
-     with one connection per client and more generator CPU per request on the same cores, so \
-     part\n\
-     of the difference is due to the protocol. The version listed above may be years old.";
-
+/// The introduction to the table of a `--rival`.
 const CUSTOM: &str = "This etcd-compatible server gets the same flags and load as etcd. Its durability was not\n\
      verified. A cluster size is omitted if the server failed to run it in any round.";
 
@@ -189,13 +179,10 @@ fn comparison(
     medians: &Results,
     system: System,
 ) -> Result<()> {
-    let (title, description) = match system {
-        // The main tables cover these two.
-        System::Etcd | System::Hstore => return Ok(()),
-        System::Redis => ("Single node compared with Redis".to_owned(), REDIS),
-        System::Consul => ("Compared with Consul".to_owned(), CONSUL),
-        System::Custom(custom) => (format!("Compared with {}", custom.name), CUSTOM),
-    };
+    // The main tables cover etcd and hstore.
+    if system.is_required() {
+        return Ok(());
+    }
     // A system that started but failed every phase has only startup results.
     let phase_keys = medians
         .keys()
@@ -210,7 +197,7 @@ fn comparison(
     let name = system.name();
     writeln!(
         text,
-        "\n## {title}\n\n{description}\nA dash marks a failed or skipped measurement.\n"
+        "\n## Compared with {name}\n\n{CUSTOM}\nA dash marks a failed or skipped measurement.\n"
     )?;
     let layouts = Vec::from_iter(layouts);
     phase_table(text, options, medians, system, &layouts)?;
@@ -325,10 +312,11 @@ mod tests {
 
     #[test]
     fn comparison_includes_only_measured_layouts() {
-        let options = options(&["--phase", "put | 64"]);
+        let options = options(&["--phase", "put | 64", "--rival", "mine=src/main.rs"]);
+        let rival = System::Custom(options.rivals[0]);
         let table = |medians: &Results| {
             let mut text = String::new();
-            comparison(&mut text, &options, medians, System::Consul).unwrap();
+            comparison(&mut text, &options, medians, rival).unwrap();
             text
         };
         let key = |system, nodes, kind| ResultKey {
@@ -336,22 +324,19 @@ mod tests {
             layout: Layout::local(nodes),
             kind,
         };
-        let rate = ResultKind::Load(
-            options.phases(System::Consul, Layout::local(1))[0],
-            Metric::PerSecond,
-        );
-        let started = (key(System::Consul, 1, ResultKind::FirstWrite), 1.0);
+        let rate = ResultKind::Load(options.phases(Layout::local(1))[0], Metric::PerSecond);
+        let started = (key(rival, 1, ResultKind::FirstWrite), 1.0);
         assert_eq!(table(&Results::from([started])), "");
         let text = table(&Results::from([
-            (key(System::Consul, 1, ResultKind::Resident), 70.0),
-            (key(System::Consul, 1, rate), 2.0),
+            (key(rival, 1, ResultKind::Resident), 70.0),
+            (key(rival, 1, rate), 2.0),
             (key(System::Hstore, 1, rate), 3.0),
             (key(System::Hstore, 3, rate), 4.0),
         ]));
         assert!(text.contains("| 1 | put | 64 | 2 | 3 | 1.50 |"), "{text}");
         assert!(!text.contains("| 3 | put"), "{text}");
         assert!(
-            text.contains("of 1 with all keys: consul 70 MiB, hstore - MiB"),
+            text.contains("of 1 with all keys: mine 70 MiB, hstore - MiB"),
             "{text}"
         );
         assert!(!text.contains("node of 3"), "{text}");

@@ -8,9 +8,8 @@ use anyhow::{Context, Result};
 use tokio::time::timeout;
 
 use super::custom::CustomServer;
-use super::generator::{Load, LoadResult, REQUEST_TIMEOUT, Servers};
+use super::generator::REQUEST_TIMEOUT;
 use super::layout::Layout;
-use super::operation::Dataset;
 
 /// A system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,22 +18,17 @@ pub(super) enum System {
     Etcd,
     /// An optimized build of hstore.
     Hstore,
-    /// Debian's Redis, syncing before every response.
-    Redis,
-    /// The key-value store of HashiCorp's Consul.
-    Consul,
     /// An etcd-compatible server passed with `--rival`.
     Custom(&'static CustomServer),
 }
 
 impl System {
     /// The built-in systems, in measurement order.
-    pub(super) const ALL: [System; 4] =
-        [System::Etcd, System::Hstore, System::Redis, System::Consul];
+    pub(super) const ALL: [System; 2] = [System::Etcd, System::Hstore];
 
-    /// Redis runs only as a single node, and only etcd and hstore run with delayed links.
+    /// Only etcd and hstore run with delayed links.
     pub(super) fn supports(self, layout: Layout) -> bool {
-        (self != System::Redis || layout.nodes == 1) && (self.is_required() || !layout.is_delayed)
+        self.is_required() || !layout.is_delayed
     }
 
     /// Returns whether a failure of this system fails the benchmark.
@@ -46,8 +40,6 @@ impl System {
         match self {
             System::Etcd => "etcd",
             System::Hstore => "hstore",
-            System::Redis => "redis",
-            System::Consul => "consul",
             System::Custom(server) => server.name.as_str(),
         }
     }
@@ -56,8 +48,6 @@ impl System {
         match self {
             System::Etcd => binaries.join("etcd"),
             System::Hstore => binaries.join("hstore-server"),
-            System::Redis => PathBuf::from("redis-server"),
-            System::Consul => PathBuf::from("consul"),
             System::Custom(server) => server.path.clone(),
         }
     }
@@ -71,16 +61,9 @@ impl System {
         let output = timeout(REQUEST_TIMEOUT, command.kill_on_drop(true).output())
             .await
             .with_context(|| format!("`{path} --version` timed out"))?
-            .with_context(|| {
-                format!("cannot start {path} (Debian has redis-server, conda-forge has consul)")
-            })?;
+            .with_context(|| format!("cannot start {path}"))?;
         let text = String::from_utf8_lossy(&output.stdout);
-        let line = text.lines().next().unwrap_or_default();
-        let number = match line.split_once(" v=") {
-            Some((_, rest)) => rest.split(' ').next().unwrap_or_default(),
-            None => line.rsplit(' ').next().unwrap_or_default(),
-        };
-        let number = number.trim_start_matches('v');
+        let number = version_number(&text);
         let mut version = format!("{} {number}", self.name());
         if self == System::Hstore {
             let profile = cargo_profile(&program).unwrap_or_else(|| "unknown".to_owned());
@@ -88,24 +71,14 @@ impl System {
         }
         Ok(version)
     }
+}
 
-    /// Writes every key once.
-    pub(super) async fn fill(self, servers: &Servers, dataset: Dataset) -> Result<()> {
-        match self {
-            System::Redis => super::redis::fill(servers, dataset).await,
-            System::Consul => super::consul::fill(servers, dataset).await,
-            System::Etcd | System::Hstore | System::Custom(_) => servers.load(dataset).await,
-        }
-    }
-
-    /// Runs a load to completion.
-    pub(super) async fn drive(self, servers: &Servers, load: Load) -> Result<LoadResult> {
-        match self {
-            System::Redis => super::redis::drive(servers, load).await,
-            System::Consul => super::consul::drive(servers, load).await,
-            System::Etcd | System::Hstore | System::Custom(_) => servers.drive(load).await,
-        }
-    }
+/// Returns the first line of `--version` from its first number on, which includes hstore's commit.
+fn version_number(output: &str) -> String {
+    let words = output.lines().next().unwrap_or_default().split(' ');
+    let words = words.map(|word| word.strip_prefix('v').unwrap_or(word));
+    let rest = words.skip_while(|word| !word.starts_with(|first: char| first.is_ascii_digit()));
+    rest.collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the profile of a binary that is still in Cargo's output directory.
@@ -121,6 +94,17 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn version_has_the_number_and_the_commit() {
+        for (output, expected) in [
+            ("etcd Version: 3.5.30\nGit SHA: 1\n", "3.5.30"),
+            ("hstore-server 0.2.0 (1a2b3c4d)\n", "0.2.0 (1a2b3c4d)"),
+            ("other v1.2\n", "1.2"),
+        ] {
+            assert_eq!(version_number(output), expected);
+        }
+    }
 
     #[test]
     fn profile_is_known_only_in_cargo_output_directory() {
