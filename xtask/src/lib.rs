@@ -36,7 +36,6 @@ const TOOLS: &[(&str, &str, &str)] = &[
     ),
     ("bench-backup", "hstore-bench", "Measure the cost of backup"),
     ("bench-change", "hstore-bench", "Benchmark change functions"),
-    ("bench-goals", "hstore-bench", "Check performance goals"),
     ("bench-nodes", "hstore-bench", "Simulate Kubernetes nodes"),
     ("bench-restore", "hstore-bench", "Time recover and restore"),
     ("chaos", "hstore-chaos", "Inject faults into a real cluster"),
@@ -94,6 +93,12 @@ pub fn run() -> Result<()> {
         .skip(1)
         .find(|word| word != "help")
         .unwrap_or_default();
+    // This released name of `bench --kubernetes` is not listed in the help.
+    let name = if name == "bench-goals" {
+        "bench".into()
+    } else {
+        name
+    };
     if let Some((_, binary, _)) = TOOLS.iter().find(|(task, ..)| name == *task) {
         return shell::exec(&shell::build("dev", &[binary])?.join(binary), &[]);
     }

@@ -1,7 +1,7 @@
 //! `cargo xtask bench-backup`: compares put latency with and without continuous backup.
 //!
-//! Each round measures two fresh clusters back to back, and the rounds alternate their order. The
-//! archive is a directory on the nodes' disk, so it competes with their WALs.
+//! Each run gets a fresh cluster. The archive is a directory on the nodes' disk, so it competes with
+//! their WALs.
 //!
 //! Invariant: a run with backup counts only if the archive holds all of its writes.
 
@@ -15,12 +15,12 @@ use tempfile::TempDir;
 use crate::cluster::Cluster;
 use crate::generator::{Load, Pace};
 use crate::operation::{Dataset, Operation};
-use crate::results::median;
-use crate::setup::{Report, Setup, enable_backup, wait_for_archive};
+use crate::paired;
+use crate::setup::{Setup, enable_backup, wait_for_archive};
+use crate::system::System;
 
 const NODES: usize = 3;
 const VALUE_BYTES: usize = 256;
-const INCREASE_PERCENT_MAX: f64 = 20.0;
 const LOADS: [(&str, Pace); 2] = [
     ("1,000 puts/s", Pace::Open(1000)),
     ("64 clients", Pace::Closed(64)),
@@ -39,44 +39,35 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
     #[command(flatten)]
-    pub(crate) setup: Setup,
+    setup: Setup,
 }
 
 /// The p99 latency under each load, in milliseconds.
 type Sample = [f64; LOADS.len()];
 
-pub(crate) async fn measure(options: &Options, binaries: &Path) -> Result<Report> {
-    let mut rounds: Vec<(Sample, Sample)> = Vec::new();
-    for round in 1..=options.rounds {
-        let is_backup_first = round % 2 == 0;
-        let mut without = run_cluster(options, binaries, is_backup_first).await?;
-        let mut with = run_cluster(options, binaries, !is_backup_first).await?;
-        if is_backup_first {
-            std::mem::swap(&mut without, &mut with);
-        }
-        println!("round {round}: p99 {without:.2?} ms without backup, {with:.2?} ms with backup");
-        rounds.push((without, with));
-    }
+/// Runs the benchmark and prints the report.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let (rounds, seconds, keys) = (options.rounds, options.seconds, options.keys);
+    let task = format!("bench-backup --rounds {rounds} --seconds {seconds} --keys {keys}");
+    let measure = async |binaries: &Path| measure(options, binaries).await;
+    options.setup.print(&task, &[System::Hstore], measure)
+}
+
+async fn measure(options: &Options, binaries: &Path) -> Result<String> {
+    let run = async |has_backup| run_cluster(options, binaries, has_backup).await;
+    let effects = paired::measure("backup", options.rounds, run).await?;
     let mut table = format!(
         "| {NODES} nodes, {VALUE_BYTES}-byte values | put p99 without backup | with backup | \
          median change |\n| --- | --- | --- | --- |\n"
     );
-    let mut goals = Vec::new();
-    for (index, (load, _pace)) in LOADS.iter().enumerate() {
-        let pairs = || rounds.iter().map(|round| (round.0[index], round.1[index]));
-        let without = median(pairs().map(|(without, _with)| without));
-        let with = median(pairs().map(|(_without, with)| with));
-        let change = median(pairs().map(|(without, with)| (with / without - 1.0) * 100.0));
+    for ((load, _pace), p99) in LOADS.iter().zip(effects) {
+        let (without, with, change) = (p99.without, p99.with, p99.change_percent);
         writeln!(
             table,
             "| {load} | {without:.2} ms | {with:.2} ms | {change:+.1}% |"
         )?;
-        goals.push((
-            format!("p99 changes by {change:+.1}% at {load} (limit: {INCREASE_PERCENT_MAX}%)"),
-            change <= INCREASE_PERCENT_MAX,
-        ));
     }
-    Ok(Report { table, goals })
+    Ok(table)
 }
 
 async fn run_cluster(options: &Options, binaries: &Path, has_backup: bool) -> Result<Sample> {

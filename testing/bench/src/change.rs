@@ -21,7 +21,7 @@ use crate::layout::Layout;
 use crate::operation::{COUNTER_FUNCTION, COUNTER_KEY, Dataset, Operation, parse_counter};
 use crate::results::median;
 use crate::scale::activity::kv_client;
-use crate::setup::{Report, Setup};
+use crate::setup::Setup;
 use crate::system::System;
 
 const NODES: usize = 3;
@@ -36,13 +36,6 @@ const WASM: Case = (System::Hstore, Operation::WasmIncrement);
 const ETCD_LOOP: Case = (System::Etcd, Operation::CompareAndSwapLoop);
 const CASES: [Case; 4] = [PUT, BUILT_IN, WASM, ETCD_LOOP];
 
-/// The minimum ratios between the rates of two cases.
-const GOALS: [(Case, Case, f64); 3] = [
-    (BUILT_IN, PUT, 0.8),
-    (BUILT_IN, ETCD_LOOP, 50.0),
-    (WASM, ETCD_LOOP, 20.0),
-];
-
 /// Options of `bench-change`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -53,10 +46,20 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
     #[command(flatten)]
-    pub(crate) setup: Setup,
+    setup: Setup,
 }
 
-pub(crate) async fn measure(options: &Options, binaries: &Path) -> Result<Report> {
+/// Runs the benchmark and prints the report.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let task = format!(
+        "bench-change --rounds {} --seconds {}",
+        options.rounds, options.seconds
+    );
+    let measure = async |binaries: &Path| measure(options, binaries).await;
+    options.setup.print(&task, &System::ALL, measure)
+}
+
+async fn measure(options: &Options, binaries: &Path) -> Result<String> {
     let mut results: BTreeMap<Case, Vec<LoadResult>> = BTreeMap::new();
     let mut order = CASES;
     for round in 1..=options.rounds {
@@ -70,19 +73,15 @@ pub(crate) async fn measure(options: &Options, binaries: &Path) -> Result<Report
     }
     let median_rate = |case| median(results[&case].iter().map(rate));
     let mut table = format!(
-        "| {NODES} nodes, {CLIENTS} clients, one key | successful operations/s |\n| --- | --- |\n"
+        "| {NODES} nodes, {CLIENTS} clients, one key | successful operations/s | ratio to put | \
+         ratio to etcd |\n| --- | --- | --- | --- |\n"
     );
     for case in CASES {
-        writeln!(table, "| {} | {:.0} |", name(case), median_rate(case))?;
+        let (name, rate) = (name(case), median_rate(case));
+        let [put, etcd] = [PUT, ETCD_LOOP].map(|reference| rate / median_rate(reference));
+        writeln!(table, "| {name} | {rate:.0} | {put:.2} | {etcd:.2} |")?;
     }
-    let goals = GOALS.map(|(case, reference, goal)| {
-        let ratio = median_rate(case) / median_rate(reference);
-        let (case, reference) = (name(case), name(reference));
-        let text = format!("{case} reaches {ratio:.2} times {reference} (goal: {goal})");
-        (text, ratio >= goal)
-    });
-    let goals = goals.into();
-    Ok(Report { table, goals })
+    Ok(table)
 }
 
 fn name((system, operation): Case) -> String {

@@ -8,14 +8,12 @@
 //!   continues.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use futures::FutureExt as _;
-use hstore_harness::{interrupt, process, shell, tools};
-use tempfile::TempDir;
+use hstore_harness::process;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, LONG_TIMEOUT};
@@ -24,8 +22,9 @@ use crate::generator::{Load, Pace, REQUEST_TIMEOUT, Servers};
 use crate::layout::Layout;
 use crate::operation::{Dataset, Operation};
 use crate::results::{Metric, Phase, ResultKey, ResultKind, Results, medians};
+use crate::setup::Setup;
 use crate::system::System;
-use crate::{document, operation, plan, report, watch};
+use crate::{document, kubernetes, operation, plan, report, watch};
 
 pub(crate) const KEY_BYTES: u64 = 16;
 
@@ -37,13 +36,21 @@ const PHASE_GRACE: Duration = Duration::from_mins(2);
 const PROBE_CLIENTS: usize = 100;
 
 /// Options of `bench`.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Debug, clap::Args)]
 pub(crate) struct Options {
+    /// Measure the operations that Kubernetes depends on, with and without TLS, instead of puts,
+    /// gets and recovery.
+    #[arg(long, conflicts_with_all = ["value_bytes", "rivals", "nodes", "phase", "tls"])]
+    kubernetes: bool,
     /// Number of rounds to take the median of.
     #[arg(long, default_value_t = 3)]
     pub(crate) rounds: usize,
-    /// Duration of each phase, in seconds.
-    #[arg(long, default_value_t = 3.0)]
+    /// Duration of each phase, in seconds. With `--kubernetes`, the default is 5.
+    #[arg(
+        long,
+        default_value_t = 3.0,
+        default_value_if("kubernetes", "true", "5")
+    )]
     pub(crate) seconds: f64,
     /// Number of keys.
     #[arg(long, default_value_t = 100_000)]
@@ -65,26 +72,22 @@ pub(crate) struct Options {
     #[arg(long, value_parser = Layout::parse)]
     pub(crate) nodes: Option<Layout>,
     /// Run only phases whose table row contains this string, such as `put | 64`. This also selects
-    /// the phases of `bench-goals`. May be repeated.
+    /// the phases of `--kubernetes`. May be repeated.
     #[arg(long)]
     pub(crate) phase: Vec<String>,
     /// Use mutual TLS on the client and peer ports.
     #[arg(long)]
     pub(crate) tls: bool,
-    /// Measure this server binary instead of building one.
-    #[arg(long, value_name = "PATH")]
-    pub(crate) server: Option<PathBuf>,
     /// Write the report to this file [default: its section of docs/benchmarks.md, or no file with
     /// `--quick`, `--only`, `--nodes`, `--phase`, `--tls` or `--server`].
     #[arg(long)]
     output: Option<PathBuf>,
-    /// Skip the build and use the optimized binaries next to this executable.
-    #[arg(long, hide = true)]
-    built: bool,
+    #[command(flatten)]
+    setup: Setup,
 }
 
 impl Options {
-    pub(crate) fn is_full_run(&self) -> bool {
+    fn is_full_run(&self) -> bool {
         let is_filtered = !self.only.is_empty() || self.nodes.is_some() || !self.phase.is_empty();
         !(self.quick || self.tls || is_filtered)
     }
@@ -112,8 +115,18 @@ impl Options {
         phases
     }
 
-    /// Rejects names and phases that select nothing, before the build takes its time.
+    /// Rejects options that would measure nothing, before the build takes its time.
     fn validate(&self) -> Result<()> {
+        ensure!(self.rounds > 0, "--rounds must be at least 1");
+        ensure!(
+            Duration::try_from_secs_f64(self.seconds).is_ok_and(|time| !time.is_zero()),
+            "--seconds must be positive"
+        );
+        ensure!(
+            !self.kubernetes || self.keys >= kubernetes::KEYS_MIN,
+            "--kubernetes needs at least {} keys",
+            kubernetes::KEYS_MIN
+        );
         let names: BTreeSet<_> = self.rivals.iter().map(|rival| &rival.name).collect();
         ensure!(
             names.len() == self.rivals.len(),
@@ -140,48 +153,36 @@ impl Options {
 }
 
 /// Runs the benchmark and writes the report.
-pub(crate) fn run(options: &Options) -> Result<()> {
+pub(crate) fn run(mut options: Options) -> Result<()> {
     options.validate()?;
-    if !options.built {
-        // An unoptimized load generator would be the bottleneck.
-        return shell::rebuild_and_exec("dist", options.server.is_none());
-    }
-    let mut options = options.clone();
     if options.quick {
         options.rounds = 1;
         options.seconds = options.seconds.min(0.5);
         options.keys = options.keys.min(10_000);
     }
-    let runtime = hstore_harness::runtime()?;
-    runtime.block_on(interrupt::cancel_on_signal(Box::pin(measure(&options))))
+    options.setup.run(&options.systems(), async |binaries| {
+        let (section, text) = if options.kubernetes {
+            ("operations", kubernetes::measure(&options, binaries).await?)
+        } else {
+            ("bench", measure(&options, binaries).await?)
+        };
+        println!("{text}");
+        if let Some(path) = &options.output {
+            std::fs::write(path, text)?;
+            println!("written to {}", path.display());
+        } else if options.is_full_run() && options.setup.is_own_build() {
+            document::write_section(section, &text)?;
+        }
+        Ok(())
+    })
 }
 
-/// Creates the directory for the data of all clusters, with a link to the selected server.
-pub(crate) fn link_server(server: Option<&Path>) -> Result<TempDir> {
-    let directory = TempDir::with_prefix_in("bench-", shell::target()?)?;
-    let server = match server {
-        Some(server) => std::path::absolute(server)?,
-        None => shell::sibling_binary("hstore-server")?,
-    };
-    ensure!(
-        server.is_file(),
-        "{} is missing; pass the server binary as --server",
-        server.display()
-    );
-    symlink(server, directory.path().join("hstore-server"))?;
-    Ok(directory)
-}
-
-async fn measure(options: &Options) -> Result<()> {
-    let directory = link_server(options.server.as_deref())?;
-    let binaries = directory.path().to_owned();
-    if options.systems().contains(&System::Etcd) {
-        symlink(tools::find("etcd", "etcd")?, binaries.join("etcd"))?;
-    }
+/// Measures puts, gets and recovery on new clusters, and returns the report.
+async fn measure(options: &Options, binaries: &Path) -> Result<String> {
     let mut systems = Vec::new();
     let mut versions = Vec::new();
     for system in options.systems() {
-        if let Some(version) = skip_if_optional(system, system.version(&binaries).await)? {
+        if let Some(version) = skip_if_optional(system, system.version(binaries).await)? {
             systems.push(system);
             versions.push(version);
         }
@@ -205,7 +206,7 @@ async fn measure(options: &Options) -> Result<()> {
                     start.elapsed().as_secs_f64()
                 );
                 let result =
-                    measure_cluster(round, *system, layout, options, &binaries, &mut results)
+                    measure_cluster(round, *system, layout, options, binaries, &mut results)
                         .await
                         .with_context(|| format!("{} with {layout} nodes", system.name()));
                 skip_if_optional(*system, result)?;
@@ -213,16 +214,12 @@ async fn measure(options: &Options) -> Result<()> {
         }
         rounds.push(results);
     }
-    let disk = report::sync_ms(&binaries)?;
-    let text = report::render(options, &versions, &medians(&rounds), disk)?;
-    println!("{text}");
-    if let Some(path) = &options.output {
-        std::fs::write(path, text)?;
-        println!("written to {}", path.display());
-    } else if options.is_full_run() && options.server.is_none() {
-        document::write_section("bench", &text)?;
-    }
-    Ok(())
+    report::render(
+        options,
+        &versions,
+        &medians(&rounds),
+        report::sync_ms(binaries)?,
+    )
 }
 
 /// Prints and ignores the error of an optional system. Errors of required systems are returned.
@@ -385,24 +382,52 @@ pub(crate) async fn measure_phase(
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::Task;
+
+    fn parse(line: &str) -> Result<Options> {
+        let Task::Bench(options) = Task::parse_line(line)? else {
+            panic!("{line} is another task");
+        };
+        options.validate().map(|()| options)
+    }
+
+    #[test]
+    fn released_alias_keeps_its_flags_and_defaults() {
+        let settings = |line| {
+            let options = parse(line).unwrap();
+            let load = (options.rounds, options.seconds.to_string(), options.keys);
+            (options.kubernetes, load, options.systems().len())
+        };
+        assert_eq!(settings("bench"), (false, (3, "3".into(), 100_000), 2));
+        for line in ["bench-goals", "bench --kubernetes"] {
+            assert_eq!(settings(line), (true, (3, "5".into(), 100_000), 2));
+        }
+        let all = "bench-goals --rounds 1 --seconds 2 --keys 1000 --only etcd --server x --built";
+        assert_eq!(settings(all), (true, (1, "2".into(), 1000), 1));
+        for flags in [
+            "--rounds 0",
+            "--seconds 0",
+            "--keys 999",
+            "--tls",
+            "--nodes 1",
+        ] {
+            parse(&format!("bench-goals {flags}")).unwrap_err();
+        }
+    }
 
     #[test]
     fn only_must_name_a_measured_system() {
-        let validate = |line: &str| {
-            let Ok(Task::Bench(options)) = Task::parse_line(line) else {
-                panic!("cannot parse {line}");
-            };
-            options.validate().map_err(|error| error.to_string())
-        };
         for name in ["redis", "consul", "ectd"] {
-            let error = validate(&format!("bench --only hstore,{name}")).unwrap_err();
+            let error = parse(&format!("bench --only hstore,{name}"))
+                .unwrap_err()
+                .to_string();
             assert!(
                 error.contains(&format!("no benchmark of `{name}`")),
                 "{error}"
             );
         }
         // Tests run in the crate directory.
-        validate("bench --only etcd,mine --rival mine=Cargo.toml").unwrap();
+        parse("bench --only etcd,mine --rival mine=Cargo.toml").unwrap();
     }
 }

@@ -20,12 +20,13 @@ mod count;
 mod custom;
 mod document;
 mod generator;
-mod goals;
 mod grpc;
+mod kubernetes;
 mod layout;
 mod list;
 mod nodes;
 mod operation;
+mod paired;
 mod plan;
 mod prepare;
 mod report;
@@ -38,15 +39,20 @@ mod ticker;
 mod tls_cost;
 mod watch;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Parser;
 use hstore_harness::shell;
 
+/// The released name of `bench --kubernetes`.
+const KUBERNETES_ALIAS: &str = "bench-goals";
+
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
-    /// Benchmark hstore against etcd on puts and gets, and update docs/benchmarks.md.
+    /// Benchmark hstore against etcd on basic operations, and update docs/benchmarks.md.
+    #[command(alias = KUBERNETES_ALIAS)]
     Bench(compare::Options),
     /// Compare hstore with etcd under a real kube-apiserver, and update docs/benchmarks.md.
     BenchApiserver(apiserver::Options),
@@ -54,8 +60,6 @@ enum Task {
     BenchBackup(backup_cost::Options),
     /// Compare increments of one key with puts and with etcd's compare-and-swap loop.
     BenchChange(change::Options),
-    /// Compare the operations that Kubernetes depends on with etcd, and update docs/benchmarks.md.
-    BenchGoals(goals::Options),
     /// Find the largest number of simulated Kubernetes nodes, and update docs/benchmarks.md.
     BenchNodes(nodes::Options),
     /// Compare `recover` and `restore` with etcd's restore, each until the first write.
@@ -71,23 +75,35 @@ enum Task {
 #[cfg(test)]
 impl Task {
     fn parse_line(line: &str) -> Result<Task, clap::Error> {
-        Task::try_parse_from(["xtask"].into_iter().chain(line.split(' ')))
+        let words = ["xtask"].into_iter().chain(line.split(' '));
+        Task::try_parse_from(expand_alias(words.map(OsString::from).collect()))
     }
 }
 
 fn main() -> ExitCode {
-    shell::exit_code(match Task::parse() {
-        Task::Bench(options) => compare::run(&options),
+    let arguments = expand_alias(std::env::args_os().collect());
+    shell::exit_code(match Task::parse_from(arguments) {
+        Task::Bench(options) => compare::run(options),
         Task::BenchApiserver(options) => apiserver::run(&options),
-        Task::BenchBackup(options) => options.setup.run(backup_cost::measure, &options),
-        Task::BenchChange(options) => options.setup.run(change::measure, &options),
-        Task::BenchGoals(options) => goals::run(&options),
+        Task::BenchBackup(options) => backup_cost::run(&options),
+        Task::BenchChange(options) => change::run(&options),
         Task::BenchNodes(options) => nodes::run(&options),
-        Task::BenchRestore(options) => options.setup.run(restore::measure, &options),
+        Task::BenchRestore(options) => restore::run(&options),
         Task::Count(options) => count::run(&options),
         Task::Scale(options) => scale::run(&options),
         Task::TlsCost(options) => tls_cost::run(&options),
     })
+}
+
+/// Adds the flag that `KUBERNETES_ALIAS` implies, which an alias in clap cannot do.
+fn expand_alias(mut arguments: Vec<OsString>) -> Vec<OsString> {
+    if arguments
+        .get(1)
+        .is_some_and(|task| task == KUBERNETES_ALIAS)
+    {
+        arguments.insert(2, "--kubernetes".into());
+    }
+    arguments
 }
 
 #[test]

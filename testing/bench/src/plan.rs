@@ -14,9 +14,9 @@ pub(super) const STEADY_PUT: Phase = Phase::Clients(Operation::Put, Pace::Open(1
 pub(super) const KEEP_ALIVE: Phase = closed(Operation::KeepAlive(64), 64);
 pub(super) const KEEP_ALIVE_MANY: Phase = closed(Operation::KeepAlive(10_000), 64);
 
-/// The phases of `bench-goals`, which `bench` runs only on request. Leases outlive their phase, so
+/// The phases of `--kubernetes`, which `--phase` can also select. Leases outlive their phase, so
 /// keep-alives come last.
-const GOAL_PHASES: [Phase; 8] = [
+const KUBERNETES_PHASES: [Phase; 8] = [
     GET,
     LIST_PREFIX,
     LIST_ALL,
@@ -53,5 +53,5 @@ pub(super) fn phases(layout: Layout) -> Vec<Phase> {
 
 /// Returns the phases that `--phase` selects from.
 pub(super) fn all_phases() -> Vec<Phase> {
-    [&phases(Layout::local(3))[..], &GOAL_PHASES].concat()
+    [&phases(Layout::local(3))[..], &KUBERNETES_PHASES].concat()
 }

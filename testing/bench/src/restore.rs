@@ -20,7 +20,7 @@ use crate::layout::Layout;
 use crate::operation::{self, Dataset, key};
 use crate::scale::activity::{backup, kv_client};
 use crate::scale::bulk;
-use crate::setup::{Report, Setup, enable_backup, server, wait_for_archive};
+use crate::setup::{Setup, enable_backup, server, wait_for_archive};
 use crate::system::System;
 
 /// Options of `bench-restore`.
@@ -33,7 +33,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 1000, value_parser = operation::parse_value_bytes)]
     value_bytes: usize,
     #[command(flatten)]
-    pub(crate) setup: Setup,
+    setup: Setup,
 }
 
 struct Row {
@@ -42,7 +42,17 @@ struct Row {
     total_seconds: f64,
 }
 
-pub(crate) async fn measure(options: &Options, binaries: &Path) -> Result<Report> {
+/// Runs the benchmark and prints the report.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let task = format!(
+        "bench-restore --keys {} --value-bytes {}",
+        options.keys, options.value_bytes
+    );
+    let measure = async |binaries: &Path| measure(options, binaries).await;
+    options.setup.print(&task, &System::ALL, measure)
+}
+
+async fn measure(options: &Options, binaries: &Path) -> Result<String> {
     let dataset = Dataset {
         keys: options.keys,
         value_bytes: options.value_bytes,
@@ -50,20 +60,19 @@ pub(crate) async fn measure(options: &Options, binaries: &Path) -> Result<Report
     let etcd = measure_etcd(dataset, binaries).await?;
     let hstore = measure_hstore(dataset, binaries).await?;
     let mut table = format!(
-        "| {} keys, {}-byte values | command | command and start |\n| --- | --- | --- |\n",
+        "| {} keys, {}-byte values | command | command and start | ratio to etcd |\n\
+         | --- | --- | --- | --- |\n",
         dataset.keys, dataset.value_bytes
     );
     for row in [&etcd].into_iter().chain(&hstore) {
         let (name, command, total) = (row.name, row.command_seconds, row.total_seconds);
-        writeln!(table, "| {name} | {command:.1} s | {total:.1} s |")?;
+        let ratio = total / etcd.total_seconds;
+        writeln!(
+            table,
+            "| {name} | {command:.1} s | {total:.1} s | {ratio:.2} |"
+        )?;
     }
-    let goals = hstore.map(|row| {
-        let ratio = row.total_seconds / etcd.total_seconds;
-        let text = format!("{} takes {ratio:.2} times as long as etcd", row.name);
-        (text, ratio <= 1.0)
-    });
-    let goals = goals.into();
-    Ok(Report { table, goals })
+    Ok(table)
 }
 
 async fn measure_etcd(dataset: Dataset, binaries: &Path) -> Result<Row> {

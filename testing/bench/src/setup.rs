@@ -1,6 +1,5 @@
 //! The options and steps that several benchmarks share.
 
-use std::fmt::Write as _;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,14 +12,14 @@ use tempfile::TempDir;
 
 use crate::scale::activity::revision;
 use crate::system::System;
-use crate::{chart, compare, document, report};
+use crate::{chart, document, report};
 
 const ARCHIVE_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Selects the binaries to measure.
-#[derive(clap::Args)]
+#[derive(Debug, clap::Args)]
 pub(crate) struct Setup {
-    /// Measure this server binary instead of building one.
+    /// Measure this server binary instead of building one, and update no document.
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
     /// Skip the build and use the optimized binaries next to this executable.
@@ -28,52 +27,70 @@ pub(crate) struct Setup {
     built: bool,
 }
 
-/// The result of a benchmark.
-pub(crate) struct Report {
-    /// A Markdown table.
-    pub(crate) table: String,
-    /// Each goal with its measured value, and whether it was met.
-    pub(crate) goals: Vec<(String, bool)>,
-}
-
 impl Setup {
-    /// Runs `measure` with the directory of the binaries, and prints its report. Fails if a goal is
-    /// missed.
-    pub(crate) fn run<Options>(
+    /// Returns whether this tree's server is measured, whose results may be published.
+    pub(crate) fn is_own_build(&self) -> bool {
+        self.server.is_none()
+    }
+
+    /// Builds the optimized binaries, and runs `measure` with a directory that links to those of
+    /// `systems` and holds the data of all clusters.
+    pub(crate) fn run(
         &self,
-        measure: impl AsyncFnOnce(&Options, &Path) -> Result<Report>,
-        options: &Options,
+        systems: &[System],
+        measure: impl AsyncFnOnce(&Path) -> Result<()>,
     ) -> Result<()> {
         if !self.built {
-            return shell::rebuild_and_exec("dist", self.server.is_none());
+            // An unoptimized load generator would be the bottleneck.
+            return shell::rebuild_and_exec("dist", self.is_own_build());
         }
-        let directory = self.link_binaries()?;
-        let binaries = directory.path();
-        let runtime = hstore_harness::runtime()?;
-        let measuring = Box::pin(measure(options, binaries));
-        let Report { mut table, goals } =
-            runtime.block_on(interrupt::cancel_on_signal(measuring))?;
-        let machine = report::machine(report::sync_ms(binaries)?);
-        let etcd = runtime.block_on(System::Etcd.version(binaries))?;
-        writeln!(table, "\n- machine: {machine}\n- reference: {etcd}")?;
-        for (goal, is_met) in &goals {
-            writeln!(
-                table,
-                "- {}: {goal}",
-                if *is_met { "met" } else { "missed" }
-            )?;
-        }
-        println!("\n{table}");
-        ensure!(goals.iter().all(|goal| goal.1), "a goal was missed");
-        Ok(())
+        let directory = self.link_binaries(systems)?;
+        let measuring = Box::pin(measure(directory.path()));
+        hstore_harness::runtime()?.block_on(interrupt::cancel_on_signal(measuring))
     }
 
-    /// Creates the directory for the data of all clusters, with links to both servers.
-    fn link_binaries(&self) -> Result<TempDir> {
-        let directory = compare::link_server(self.server.as_deref())?;
-        symlink(tools::find("etcd", "etcd")?, directory.path().join("etcd"))?;
+    /// Like `run`, and prints the table that `measure` returns with the conditions of `task`.
+    pub(crate) fn print(
+        &self,
+        task: &str,
+        systems: &[System],
+        measure: impl AsyncFnOnce(&Path) -> Result<String>,
+    ) -> Result<()> {
+        self.run(systems, async |binaries| {
+            let conditions = conditions(task, systems, binaries).await?;
+            println!("\n{}\n{conditions}", measure(binaries).await?);
+            Ok(())
+        })
+    }
+
+    fn link_binaries(&self, systems: &[System]) -> Result<TempDir> {
+        let directory = TempDir::with_prefix_in("bench-", shell::target()?)?;
+        let server = match &self.server {
+            Some(server) => std::path::absolute(server)?,
+            None => shell::sibling_binary("hstore-server")?,
+        };
+        ensure!(
+            server.is_file(),
+            "{} is missing; pass the server binary as --server",
+            server.display()
+        );
+        symlink(server, System::Hstore.program(directory.path()))?;
+        if systems.contains(&System::Etcd) {
+            let link = System::Etcd.program(directory.path());
+            symlink(tools::find("etcd", "etcd")?, link)?;
+        }
         Ok(directory)
     }
+}
+
+/// Returns the list items that state how `task` measures `systems`.
+pub(crate) async fn conditions(task: &str, systems: &[System], binaries: &Path) -> Result<String> {
+    let mut versions = Vec::new();
+    for system in systems {
+        versions.push(system.version(binaries).await?);
+    }
+    let (command, sync_ms) = (format!("cargo xtask {task}"), report::sync_ms(binaries)?);
+    Ok(report::conditions(&command, &versions, sync_ms))
 }
 
 /// The options of a comparison with etcd that has a section in docs/benchmarks.md.
@@ -99,29 +116,19 @@ impl Comparison {
         measure: impl AsyncFnOnce(&[System], &Path) -> Result<String>,
     ) -> Result<()> {
         let Comparison { only, setup } = self;
-        if !setup.built {
-            return shell::rebuild_and_exec("dist", setup.server.is_none());
-        }
-        let directory = setup.link_binaries()?;
-        let binaries = directory.path();
-        let mut systems = vec![System::Etcd, System::Hstore];
+        let mut systems = System::ALL.to_vec();
         systems.retain(|system| only.as_ref().is_none_or(|only| only == system.name()));
-        let runtime = hstore_harness::runtime()?;
-        let mut versions = Vec::new();
-        for system in &systems {
-            versions.push(runtime.block_on(system.version(binaries))?);
-        }
-        let command = format!("cargo xtask {task}");
-        let conditions = report::conditions(&command, &versions, report::sync_ms(binaries)?);
-        let measuring = Box::pin(measure(&systems, binaries));
-        let results = runtime.block_on(interrupt::cancel_on_signal(measuring))?;
-        let text = format!("{introduction}\n{conditions}{results}");
-        println!("\n{text}");
-        if only.is_none() && setup.server.is_none() {
-            document::write_section(section, &text)?;
-            chart::update()?;
-        }
-        Ok(())
+        setup.run(&systems, async |binaries| {
+            let conditions = conditions(task, &systems, binaries).await?;
+            let results = measure(&systems, binaries).await?;
+            let text = format!("{introduction}\n{conditions}{results}");
+            println!("\n{text}");
+            if only.is_none() && setup.is_own_build() {
+                document::write_section(section, &text)?;
+                chart::update()?;
+            }
+            Ok(())
+        })
     }
 }
 

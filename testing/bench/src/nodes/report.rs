@@ -10,15 +10,11 @@ use super::model::{EVENT_LEASE_REUSE, EVENT_TTL, LIST_INTERVAL, PODS_PER_NAMESPA
 use super::run::{COMPACTION_INTERVAL, COMPACTION_WINDOW, LATENCY_LIMIT, WARM_UP, p99};
 use super::simulation::Outcome;
 use crate::chart::LOWER_BOUND;
-use crate::goals::verdict;
 use crate::report::{cell, ratio};
 use crate::system::System;
 
 /// The label of the row that the chart reads.
 pub(crate) const NODES_ROW: &str = "largest node count with p99 under 100 ms";
-
-/// The goal for hstore's node count, as a multiple of etcd's.
-const GOAL: f64 = 5.0;
 
 pub(super) const RUN_HEADER: &str = "\
 | store | nodes | writes /s | result | request p99 ms | list page p99 ms | watch p99 ms | errors | \
@@ -115,21 +111,6 @@ pub(super) fn results(capacities: &[Capacity]) -> Result<String> {
         Some(capacity.passed.as_ref().map_or(0, |it| it.nodes) as f64)
     };
     let pair = (nodes(System::Etcd), nodes(System::Hstore));
-    let is_exact = |system| {
-        let is_bounded = |it: &Capacity| it.passed.is_some() && it.other_limit().is_none();
-        capacities
-            .iter()
-            .any(|it| it.system == system && is_bounded(it))
-    };
-    let is_met = (pair.0.zip(pair.1)).map(|(etcd, hstore)| hstore >= GOAL * etcd);
-    // A lower bound on a store's count cannot show that the other store wins.
-    let is_met = is_met.filter(|is_met| {
-        is_exact(if *is_met {
-            System::Etcd
-        } else {
-            System::Hstore
-        })
-    });
     let count = |system| {
         let is_limited = |it: &Capacity| it.system == system && it.other_limit().is_some();
         let is_lower_bound = capacities.iter().any(is_limited);
@@ -137,16 +118,15 @@ pub(super) fn results(capacities: &[Capacity]) -> Result<String> {
         format!("{mark}{}", cell(nodes(system), 0))
     };
     let mut text = format!(
-        "\n| measure | etcd | hstore | ratio | goal | result |\n\
-         | --- | --- | --- | --- | --- | --- |\n\
-         | {NODES_ROW} | {} | {} | {} | ≥ {GOAL} | {} |\n\n\
-         These runs bound the result. The send delay is the time by which the generator missed its \
-         schedule.\n\n\
+        "\n| measure | etcd | hstore | ratio |\n\
+         | --- | --- | --- | --- |\n\
+         | {NODES_ROW} | {} | {} | {} |\n\n\
+         These runs bound the result. The send delay is the time by which the generator fell behind \
+         its schedule.\n\n\
          {RUN_HEADER}\n",
         count(System::Etcd),
         count(System::Hstore),
         ratio(pair),
-        verdict(is_met)
     );
     let mut notes = String::new();
     for capacity in capacities {
@@ -217,8 +197,11 @@ mod tests {
     }
 
     #[test]
-    fn goal_is_not_met_if_the_generator_limited_etcd() {
-        for (etcd_delay_us, result) in [(1000, "| ≥ 5 | met |"), (60_000, "| ≥ 5 | - |")] {
+    fn count_is_a_lower_bound_if_the_generator_limited_it() {
+        for (etcd_delay_us, result) in [
+            (1000, "| 100 | 500 | 5.00 |\n"),
+            (60_000, "| ≥ 100 | 500 | 5.00 |\n"),
+        ] {
             let etcd = capacity(System::Etcd, 100, etcd_delay_us);
             let text = results(&[etcd, capacity(System::Hstore, 500, 1000)]).unwrap();
             assert!(text.contains(result), "{text}");

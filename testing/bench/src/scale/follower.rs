@@ -85,9 +85,9 @@ fn table(rate: u32, baseline: Vec<u64>, delayed: Vec<u64>) -> String {
         "\n\
          {rate} puts per second through two of {NODES} nodes; p99 in milliseconds, median of \
          {ROUNDS} rounds\n\
-         \n| baseline | one follower delayed {} ms | ratio | target |\n\
-         | --- | --- | --- | --- |\n\
-         | {baseline:.2} | {delayed:.2} | {:.2} | 1.10 at most |\n",
+         \n| baseline | one follower delayed {} ms | ratio |\n\
+         | --- | --- | --- |\n\
+         | {baseline:.2} | {delayed:.2} | {:.2} |\n",
         DELAY.as_millis(),
         delayed / baseline
     )
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn ratio_compares_medians() {
         let text = table(1000, vec![9000, 2000, 1000], vec![2200, 1100, 90_000]);
-        let line = "| 2.00 | 2.20 | 1.10 | 1.10 at most |";
+        let line = "| 2.00 | 2.20 | 1.10 |\n";
         assert!(text.contains(line), "{text}");
     }
 }

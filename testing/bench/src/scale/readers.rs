@@ -26,9 +26,6 @@ const SCAN_TIME_MAX: Duration = Duration::from_secs(30);
 
 const RESTART_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Target for the peak memory of a node.
-const TARGET_MIB: u64 = 512;
-
 /// Runs the measurement and returns a Markdown table.
 pub(super) async fn measure(options: &Options, binaries: &Path) -> Result<String> {
     let mut cluster = Cluster::start_hstore(options.nodes, binaries).await?;
@@ -52,9 +49,9 @@ pub(super) async fn measure(options: &Options, binaries: &Path) -> Result<String
         "\n\
          {SCANNERS} clients scan 1 GiB from one node for up to {} s: peak memory of the largest \
          node, and latency of {} gets and puts per second, in milliseconds\n\
-         \n| peak MiB | target | duration s | {QUANTILES} |\n\
-         | --- | --- | --- | --- | --- | --- | --- |\n\
-         | {} | {TARGET_MIB} | {:.1} | {} |\n",
+         \n| peak MiB | duration s | {QUANTILES} |\n\
+         | --- | --- | --- | --- | --- | --- |\n\
+         | {} | {:.1} | {} |\n",
         SCAN_TIME_MAX.as_secs(),
         options.rate,
         cluster.peak_bytes()? >> 20,
