@@ -8,8 +8,8 @@ use std::time::Duration;
 use tonic::Code;
 
 use crate::harness::{
-    Disk, World, assert_code, closed_address, code_of, parse_json, put_op, require, server_binary,
-    txn,
+    Disk, World, assert_code, closed_address, code_of, concurrently, parse_json, put_op, require,
+    server_binary, txn,
 };
 
 #[test]
@@ -271,12 +271,13 @@ fn node_survives_garbage_on_both_ports() {
     let world = World::new();
     let node = world.start("n1", "");
     let peer = node.record().peer_address.clone();
+    let inputs = [
+        &b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"[..],
+        &[0xff; 4096][..],
+        &b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\xff\xff\xff\xff\xff\xff\xff\xff\xff"[..],
+    ];
     for address in [node.address(), peer] {
-        for garbage in [
-            &b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"[..],
-            &[0xff; 4096][..],
-            &b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\xff\xff\xff\xff\xff\xff\xff\xff\xff"[..],
-        ] {
+        concurrently(&inputs, |garbage| {
             let mut socket = std::net::TcpStream::connect(&address).unwrap();
             socket
                 .set_read_timeout(Some(Duration::from_secs(1)))
@@ -285,7 +286,7 @@ fn node_survives_garbage_on_both_ports() {
             drop(socket.write_all(garbage));
             let mut response = Vec::new();
             drop(socket.read_to_end(&mut response));
-        }
+        });
     }
     node.put("a", "1");
 }

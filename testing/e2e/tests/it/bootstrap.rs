@@ -59,17 +59,18 @@ pub(crate) fn await_voters(count: usize, list: impl Fn() -> CommandOutput) -> Ve
     })
 }
 
+/// The first four rounds cover both modes, with and without kills. `cargo xtask soak` runs 100.
 #[test]
 fn simultaneous_starts_found_exactly_one_cluster() {
     let rounds = std::env::var("HSTORE_TEST_BOOTSTRAP_ROUNDS");
-    for round in 0..rounds.map_or(10, |rounds| rounds.parse().unwrap()) {
+    for round in 0..rounds.map_or(4, |rounds| rounds.parse().unwrap()) {
         let world = World::new();
         world.file("secret", SECRET);
         let flags = MODES[round % 2];
         let mut nodes = NAMES.map(|name| launch(&world, name, flags));
         // Some rounds also kill nodes at random points of the bootstrap.
         let mut rng = StdRng::seed_from_u64(round as u64);
-        for _ in 0..if round % 5 == 4 { 5 } else { 0 } {
+        for _ in 0..if matches!(round % 10, 2 | 3) { 5 } else { 0 } {
             std::thread::sleep(Duration::from_millis(rng.random_range(0..300)));
             let index = rng.random_range(0..3);
             nodes[index].kill();

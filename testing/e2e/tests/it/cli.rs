@@ -1,6 +1,6 @@
 //! Subcommands and exit codes of `hstore-cli`.
 
-use crate::harness::{World, assert_contains, closed_address, parse_json, wait_for};
+use crate::harness::{World, assert_contains, closed_address, concurrently, parse_json, wait_for};
 
 #[test]
 fn subcommands_return_the_expected_exit_codes() {
@@ -60,11 +60,12 @@ fn subcommands_return_the_expected_exit_codes() {
 fn closed_port_is_reported_as_unreachable() {
     let world = World::new();
     let closed = closed_address();
-    for subcommand in ["get foo", "set foo bar", "read", "nodes", "export"] {
+    let subcommands = ["get foo", "set foo bar", "read", "nodes", "export"];
+    concurrently(&subcommands, |subcommand| {
         let output = world.cli(format!("-h {closed} {subcommand}"));
         output.failed(5, "unreachable");
         assert!(output.stdout.is_empty(), "{output:?}");
-    }
+    });
 }
 
 #[test]

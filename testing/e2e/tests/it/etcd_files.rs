@@ -79,7 +79,7 @@ impl Release {
 fn populate(release: &Release, world: &World, address: &str) {
     let mut kv = Kv::connect(address);
     for n in 0..40 {
-        let puts = (0..10).map(|i| put_op(format!("k/{}", (n * 7 + i) % 150), &"v".repeat(n * 20)));
+        let puts = (0..10).map(|i| put_op(format!("k/{}", (n * 7 + i) % 150), "v".repeat(n * 20)));
         kv.txn(txn(puts.collect())).unwrap();
     }
     kv.put("k/large", noise(1, 300_000)).unwrap();

@@ -257,27 +257,29 @@ fn minority_reports_no_quorum_within_the_deadline_and_recovers() {
         (code_of(&status).1 == "no_quorum").then_some(())
     });
     let deadline = Duration::from_secs(3);
-    let started_at = Instant::now();
-    let status = kv
-        .put_within("x", "1", deadline)
-        .expect_err("there is no majority");
-    assert_code(&status, Code::Unavailable, "no_quorum");
-    assert!(
-        started_at.elapsed() <= deadline,
-        "the response took {:?}",
-        started_at.elapsed()
-    );
-    // On a busy host the node's error may arrive late, but the read never returns a value.
-    wait_for("a linearizable read reports no_quorum", || {
-        let status = kv.get("before").expect_err("a read needs a majority");
-        code_of(&status).1 == "no_quorum"
+    // Each request waits for its whole deadline, so they wait together.
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            survivor.cli("set x 1").failed(5, "no_quorum");
+        });
+        // On a busy host the node's error may arrive late, but the read never returns a value.
+        scope.spawn(|| {
+            wait_for("a linearizable read reports no_quorum", || {
+                let read = survivor.kv().get_within("before", deadline);
+                code_of(&read.expect_err("a read needs a majority")).1 == "no_quorum"
+            });
+        });
+        let started_at = Instant::now();
+        let write = kv.put_within("x", "1", deadline);
+        let elapsed = started_at.elapsed();
+        let status = write.expect_err("there is no majority");
+        assert_code(&status, Code::Unavailable, "no_quorum");
+        assert!(elapsed <= deadline, "the response took {elapsed:?}");
     });
     let stale = kv
         .get_serializable("before")
         .expect("a serializable read needs no majority");
     assert_eq!(stale, Some(Bytes::from_static(b"1")));
-    let output = survivor.cli("set x 1");
-    output.failed(5, "no_quorum");
     let rows = survivor.members().expect("the node lists the members");
     assert_eq!(rows.len(), 3, "unreachable members are listed");
     assert_eq!(rows.iter().filter(|row| row.reachable).count(), 1);

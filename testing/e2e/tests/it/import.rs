@@ -35,7 +35,7 @@ fn mutate(kv: &mut Kv, n: u64) {
         ],
         1 => vec![delete("other/", "other0")],
         2 => vec![delete(&key(n), ""), put_op(key(n + 2), "d")],
-        _ => vec![put_op(key(n), &format!("value {n}"))],
+        _ => vec![put_op(key(n), format!("value {n}"))],
     };
     kv.txn(txn(ops)).unwrap();
 }

@@ -16,8 +16,9 @@ const WRITERS: usize = 4;
 /// Acknowledged writes that a round waits for, before and after the kill.
 const WRITES_PER_ROUND: u64 = 60;
 
-/// Use `cargo xtask chaos` for longer runs.
-const ROUNDS: usize = 10;
+/// Each kind of kill happens twice, so that it also meets a recovered cluster. CI repeats them many
+/// more times with `cargo xtask chaos`.
+const ROUNDS: usize = 4;
 
 #[test]
 fn killed_leaders_and_killed_clusters_lose_no_acknowledged_write() {

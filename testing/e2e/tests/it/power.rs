@@ -10,8 +10,8 @@ use crate::harness::{
     Disk, Journal, Node, World, Writers, probe, require, restart_all, server_binary, until,
 };
 
-/// Number of power losses. Use `cargo xtask chaos` for longer runs.
-const ROUNDS: usize = 6;
+/// Number of power losses. CI runs many more with `cargo xtask chaos`.
+const ROUNDS: usize = 3;
 const WRITERS: usize = 4;
 /// Acknowledged writes before each power loss.
 const WRITES_PER_ROUND: u64 = 60;

@@ -13,13 +13,18 @@ use hstore_proto::etcdserverpb::{RangeRequest, RangeStreamResponse};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::harness::{Node, PeakMemory, World, assert_code, endpoint, noise, runtime, wait_for};
+use crate::harness::{
+    Node, PeakMemory, World, assert_code, endpoint, noise, put_op, runtime, txn, wait_for,
+};
 
 const MIB: u64 = 1 << 20;
 
 /// 96 MiB of incompressible values in total.
 const KEYS: usize = 1536;
 const VALUE_BYTES: usize = 64 * 1024;
+
+/// The keys are loaded 1 MiB at a time, to save syncs.
+const KEYS_PER_TXN: usize = 16;
 
 /// Number of clients that read the whole range concurrently.
 const READERS: usize = 100;
@@ -42,8 +47,9 @@ const RESPONSE_BYTES: u64 = (KEYS * VALUE_BYTES) as u64;
 fn populated_node(world: &World) -> Node {
     let node = world.start("n1", "--cache-bytes 8MiB");
     let mut kv = node.kv();
-    for n in 0..KEYS {
-        kv.put(format!("big/{n:04}"), noise(n as u64, VALUE_BYTES))
+    let put = |n: usize| put_op(format!("big/{n:04}"), noise(n as u64, VALUE_BYTES));
+    for first in (0..KEYS).step_by(KEYS_PER_TXN) {
+        kv.txn(txn((first..first + KEYS_PER_TXN).map(put).collect()))
             .unwrap();
     }
     node

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::{Node, World, http};
+use crate::harness::{Node, World, concurrently, http};
 
 fn copy(from: &Path, to: &Path) {
     hstore_harness::shell::run(Command::new("cp").arg("-a").args([from, to])).unwrap();
@@ -27,15 +27,16 @@ fn crashed_members_restart_without_credentials_and_serve_nothing_stale() {
 
     // The join host is down.
     let alone = world.join("n2", &nodes[0], "");
-    for line in [
+    let lines = [
         "get secret --serializable",
         "snapshot save stale.snap",
         "status",
-    ] {
+    ];
+    concurrently(&lines, |line| {
         let rejected = alone.cli(format!("--timeout 1s {line}"));
         assert_ne!(rejected.code, 0, "{line}");
         rejected.stderr_has("no_quorum");
-    }
+    });
     assert!(!world.path("stale.snap").exists());
     assert_eq!(
         ["GET /livez", "GET /readyz"].map(|request| http(&alone.address(), request, "").0),

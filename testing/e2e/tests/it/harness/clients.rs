@@ -82,14 +82,23 @@ impl Kv {
     }
 
     pub(crate) fn get(&mut self, key: &str) -> Result<Option<Bytes>, Status> {
-        self.value(point_read(key))
+        self.get_within(key, DEADLINE)
+    }
+
+    /// Like `get`, with a custom deadline that is also sent to the server.
+    pub(crate) fn get_within(
+        &mut self,
+        key: &str,
+        deadline: Duration,
+    ) -> Result<Option<Bytes>, Status> {
+        self.value(point_read(key), deadline)
     }
 
     /// Reads the node's local value, which may be stale.
     pub(crate) fn get_serializable(&mut self, key: &str) -> Result<Option<Bytes>, Status> {
         let mut request = point_read(key);
         request.get_mut().serializable = true;
-        self.value(request)
+        self.value(request, DEADLINE)
     }
 
     /// Reads a value with an authentication token.
@@ -107,13 +116,17 @@ impl Kv {
         let mut request = point_read(key);
         let value = value.parse().expect("metadata is text");
         request.metadata_mut().insert(name, value);
-        self.value(request)
+        self.value(request, DEADLINE)
     }
 
-    fn value(&mut self, mut request: Request<RangeRequest>) -> Result<Option<Bytes>, Status> {
-        request.set_timeout(DEADLINE);
+    fn value(
+        &mut self,
+        mut request: Request<RangeRequest>,
+        deadline: Duration,
+    ) -> Result<Option<Bytes>, Status> {
+        request.set_timeout(deadline);
         let call = self.client.range(request);
-        let response = self.runtime.block_on(within(DEADLINE, call))?;
+        let response = self.runtime.block_on(within(deadline, call))?;
         Ok(response.kvs.into_iter().next().map(|pair| pair.value))
     }
 
@@ -182,10 +195,10 @@ fn point_read(key: &str) -> Request<RangeRequest> {
     })
 }
 
-pub(crate) fn put_op(key: String, value: &str) -> RequestOp {
+pub(crate) fn put_op(key: String, value: impl AsRef<[u8]>) -> RequestOp {
     let put = PutRequest {
         key: key.into(),
-        value: value.to_owned().into(),
+        value: Bytes::copy_from_slice(value.as_ref()),
         ..PutRequest::default()
     };
     RequestOp {

@@ -27,3 +27,8 @@ pub(crate) use noise::noise;
 pub(crate) use output::{CommandOutput, assert_contains, parse_json};
 pub(crate) use prerequisites::{ETCD, ETCDCTL, STRACE, probe, require};
 pub(crate) use world::{Args, World, cli_binary, closed_address, files_under, server_binary};
+
+/// Runs `check` for all `cases` at once. This is for cases that each wait for a timeout.
+pub(crate) fn concurrently<T: Sync>(cases: &[T], check: impl Fn(&T) + Sync) {
+    hstore_harness::parallel::map(cases.len(), cases, check);
+}

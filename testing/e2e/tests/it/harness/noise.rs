@@ -5,13 +5,14 @@ use bytes::Bytes;
 /// Returns `len` pseudorandom bytes determined by `seed`.
 pub(crate) fn noise(seed: u64, len: usize) -> Bytes {
     let mut state = (seed + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut next = || {
+    // In a debug build, an iterator over single bytes takes several times as long.
+    let mut noise = Vec::with_capacity(len + 8);
+    while noise.len() < len {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        state.to_le_bytes()
-    };
-    let mut noise: Vec<u8> = (0..len.div_ceil(8)).flat_map(|_| next()).collect();
+        noise.extend_from_slice(&state.to_le_bytes());
+    }
     noise.truncate(len);
     noise.into()
 }
