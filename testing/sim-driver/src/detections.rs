@@ -64,7 +64,7 @@ fn invariants(reasons: &str) -> impl Iterator<Item = String> {
         let mut parts = reason.split(": ");
         let invariant = parts.next().unwrap_or_default();
         match parts.next() {
-            Some(kind) if invariant == "judge" => format!("{invariant}: {kind}"),
+            Some(kind) if invariant == "history" => format!("{invariant}: {kind}"),
             _ => invariant.to_owned(),
         }
     })
@@ -130,12 +130,12 @@ mod tests {
     fn merge_replaces_entries_and_round_trips() {
         let (first, second) = ("vote-not-synced", "change-applied-twice");
         let old = Detection::new(second, 1, "swarm", "election_safety: node 1 leads");
-        let new = Detection::new(second, 2, "swarm", "judge: wrong_value: operation 7");
-        let other = Detection::new(first, 3, "swarm", "serve: 3 of 20");
-        assert_eq!(new.invariant, "judge: wrong_value");
+        let new = Detection::new(second, 2, "swarm", "history: wrong_value: operation 7");
+        let other = Detection::new(first, 3, "swarm", "availability: 3 of 20");
+        assert_eq!(new.invariant, "history: wrong_value");
         assert_eq!(old.invariant, "election_safety");
-        assert!(new.matches("serve: 3 of 20; judge: wrong_value: operation 9"));
-        assert!(!new.matches("serve: 3 of 20; judge: wrong_reply: operation 9"));
+        assert!(new.matches("availability: 3 of 20; history: wrong_value: operation 9"));
+        assert!(!new.matches("availability: 3 of 20; history: wrong_reply: operation 9"));
         let list = Detections::default()
             .merge([old])
             .merge([new.clone(), other.clone()]);

@@ -192,13 +192,11 @@ mod tests {
         let outcome = |verdict: &str| {
             classify(Outcome {
                 verdict: verdict.to_owned(),
-                reason: "judge: lost".to_owned(),
+                reason: "lost".to_owned(),
                 ..Outcome::default()
             })
         };
-        assert!(
-            matches!(outcome("violation"), Verdict::Violation(reasons) if reasons == "judge: lost")
-        );
+        assert!(matches!(outcome("violation"), Verdict::Violation(reasons) if reasons == "lost"));
         assert!(matches!(outcome("ok"), Verdict::Passed));
         for verdict in ["invalid", "died"] {
             assert!(

@@ -24,7 +24,7 @@ pub async fn difference(nodes: &[Node], keys: &[Bytes]) -> Option<String> {
             let actual = read(node).await.map(|(_header, records)| records);
             if actual != expected {
                 return Some(format!(
-                    "same_entries_same_content: {key:?} on node {} is {actual:?}, on node {} {expected:?}",
+                    "content_agreement: {key:?} on node {} is {actual:?}, on node {} {expected:?}",
                     node.status().node,
                     first.status().node
                 ));

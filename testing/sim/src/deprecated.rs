@@ -64,8 +64,14 @@ pub(crate) mod in_invariants {
     #[deprecated(note = "renamed to `ClusterSample`")]
     pub type Sight = crate::invariants::ClusterSample;
 
-    #[deprecated(note = "renamed to `Invariant`")]
-    pub use crate::invariants::Invariant as Law;
+    #[deprecated(note = "`InvariantChecker` checks the simulator's invariants")]
+    pub trait Invariant: Send {
+        fn name(&self) -> &'static str;
+        fn look(&mut self, sample: &crate::invariants::ClusterSample) -> Result<(), String>;
+    }
+
+    #[allow(deprecated, reason = "both names were released")]
+    pub use self::Invariant as Law;
 
     #[deprecated(note = "renamed to `InvariantChecker`")]
     pub type Court = crate::invariants::InvariantChecker;

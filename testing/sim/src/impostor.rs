@@ -34,7 +34,7 @@ pub fn probe(node: &Node) -> Option<String> {
         let accepted = node.accept(hello, theirs).is_ok();
         accepted.then(|| {
             format!(
-                "only_members_are_admitted: node {} accepted {hello:?} for member {member:?}",
+                "peer_identity: node {} accepted {hello:?} for member {member:?}",
                 status.node
             )
         })

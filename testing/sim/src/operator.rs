@@ -283,7 +283,10 @@ impl Operator {
             | StopReason::DiskFull(_)
             | StopReason::Internal(_)
             | StopReason::Removed => {
-                self.record_failure(format!("node {} stopped: {reason}", self.world.id(index)));
+                self.record_failure(format!(
+                    "no_unexpected_exit: node {} stopped: {reason}",
+                    self.world.id(index)
+                ));
                 self.hold_down(index, RESTART_DELAY);
             }
         }
@@ -349,7 +352,9 @@ impl Operator {
             _ if self.world.disk(index).is_offline() => {}
             _ => {
                 let id = self.world.id(index);
-                self.record_failure(format!("node {id} failed to start: {error}"));
+                self.record_failure(format!(
+                    "no_failed_start: node {id} failed to start: {error}"
+                ));
                 return false;
             }
         }
@@ -381,7 +386,9 @@ impl Operator {
         let (id, incarnation) = (self.world.id(index), self.world.member(index).incarnation);
         let known = self.state().ids.insert(id, incarnation);
         if known.is_some_and(|known| known != incarnation) {
-            self.record_failure(format!("ID {id} was assigned to two data directories"));
+            self.record_failure(format!(
+                "unique_node_id: ID {id} was assigned to two data directories"
+            ));
         }
     }
 

@@ -107,7 +107,7 @@ impl Run<'_> {
         if self.plan.change_clients() > 0
             && let Err(error) = self.clients.add_functions(&self.world.running()[0]).await
         {
-            violations.push(format!("serve: cannot add a function: {error}"));
+            violations.push(format!("availability: cannot add a function: {error}"));
         }
         let (finish, finish_rx) = watch::channel(None);
         let mut watchers = JoinSet::new();
@@ -116,7 +116,7 @@ impl Run<'_> {
             watchers.spawn(clients.run_watcher(nth, finish_rx.clone()));
         }
         if !self.fault_phase().await {
-            violations.push("calm: faults or clients did not finish".to_owned());
+            violations.push("workload_termination: faults or clients did not finish".to_owned());
         }
         violations.extend(self.recovery_phase().await);
         // Watchers can only be expected to catch up in a healthy cluster.
@@ -195,17 +195,21 @@ impl Run<'_> {
         let settled = || self.operator.is_settled().then_some(());
         if within(SETTLE_TIMEOUT, settled).await.is_none() {
             let hosts = self.operator.describe_hosts();
-            return vec![format!("settle: after {SETTLE_TIMEOUT:?}: {hosts:?}")];
+            return vec![format!(
+                "host_recovery: after {SETTLE_TIMEOUT:?}: {hosts:?}"
+            )];
         }
         if within(LEADER_TIMEOUT, || world.leader()).await.is_none() {
-            violations.push(format!("lead: no leader after {LEADER_TIMEOUT:?}"));
+            violations.push(format!(
+                "leader_election: no leader after {LEADER_TIMEOUT:?}"
+            ));
         }
         // Long enough for the nodes to detect half-open connections.
         sleep(GRACE).await;
         let done = || self.clients.pending_setting().is_none().then_some(());
         if self.plan.mix.tuners > 0 && within(SETTINGS_TIMEOUT, done).await.is_none() {
             violations.push(format!(
-                "settings_are_done: {:?}",
+                "settings_convergence: {:?}",
                 self.clients.pending_setting()
             ));
         }
@@ -215,14 +219,18 @@ impl Run<'_> {
         }
         let succeeded = self.clients.probe(&self.operator.members()).await;
         if succeeded < 20 {
-            violations.push(format!("serve: only {succeeded} of 20 requests succeeded"));
+            violations.push(format!(
+                "availability: only {succeeded} of 20 requests succeeded"
+            ));
         }
         let nodes = world.running();
         violations.extend(self.clients.final_violations(nodes.first()).await);
         let converged = within(CONVERGE_TIMEOUT, || self.has_converged().then_some(())).await;
         if converged.is_none() {
             let states = self.states();
-            violations.push(format!("converge: after {CONVERGE_TIMEOUT:?}: {states:?}"));
+            violations.push(format!(
+                "convergence: after {CONVERGE_TIMEOUT:?}: {states:?}"
+            ));
         }
         for node in world.running() {
             self.observer.collect(&node).await;
@@ -267,7 +275,7 @@ impl Run<'_> {
             (status.node, status.store.room_bytes, status.alarms)
         });
         Some(format!(
-            "room_comes_back: {} s after all keys were deleted: {:?}",
+            "quota_recovery: {} s after all keys were deleted: {:?}",
             FREE_SPACE_TIMEOUT.as_secs(),
             sizes.collect::<Vec<_>>()
         ))
@@ -291,7 +299,7 @@ impl Run<'_> {
             }
         });
         if joined.await.is_err() {
-            violations.push("watches_hear_all: watchers did not finish".to_owned());
+            violations.push("watch_liveness: watchers did not finish".to_owned());
         }
         violations
     }
@@ -361,7 +369,7 @@ impl Run<'_> {
         let result = check_with_limits(&history, &SEARCH_LIMITS);
         found.join(result.violations);
         for violation in found.retained().iter().take(10) {
-            violations.push(format!("judge: {violation}"));
+            violations.push(format!("history: {violation}"));
         }
         let mut fault_counts = self.tally.counts();
         let (writes, reads) = self.clients.counts();
@@ -434,7 +442,7 @@ impl Run<'_> {
 /// Passes a negative control if the history checker, and no other check, found a violation.
 fn negative_control_verdict(mut violations: Vec<String>) -> (Verdict, Vec<String>) {
     let before = violations.len();
-    violations.retain(|reason| !reason.starts_with("judge: "));
+    violations.retain(|reason| !reason.starts_with("history: "));
     if violations.len() == before {
         violations.push("the checker did not detect the negative control".to_owned());
     }

@@ -81,7 +81,7 @@ async fn round<L: LeaseClient>(
         let early = Duration::from_nanos(expiry.0.saturating_sub(recorder.now().0));
         if !early.is_zero() {
             recorder.report(format!(
-                "leases_last: lease {id} expired {early:?} early (seen by a {request})"
+                "lease_ttl: lease {id} expired {early:?} early (seen by a {request})"
             ));
         }
     };
@@ -108,7 +108,7 @@ async fn round<L: LeaseClient>(
             recorder.revoke_lease(id);
             match leases.revoke(rng, id).await {
                 Some(true) if leases.exists(rng, id, true).await == Some(true) => {
-                    recorder.report(format!("leases_end: revoked lease {id} still exists"));
+                    recorder.report(format!("lease_expiry: revoked lease {id} still exists"));
                 }
                 Some(false) => on_missing(expiry, "revocation"),
                 _ => {}
@@ -135,8 +135,8 @@ where
         match remaining().await {
             Ok(left) if left.is_empty() => return Ok(()),
             _ if Instant::now() <= deadline => sleep(POLL_INTERVAL).await,
-            Ok(left) => bail!("leases_end: still present after {timeout:?}: {left:?}"),
-            Err(error) => bail!("leases_end: cannot list leases within {timeout:?}: {error}"),
+            Ok(left) => bail!("lease_expiry: still present after {timeout:?}: {left:?}"),
+            Err(error) => bail!("lease_expiry: cannot list leases within {timeout:?}: {error}"),
         }
     }
 }

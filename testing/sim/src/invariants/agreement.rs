@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 
 use hstore_core::id::{LogId, LogIndex};
 
-use super::{ClusterSample, Invariant};
+use super::{ClusterSample, SampleInvariant};
 
 #[derive(Default)]
 pub(super) struct Agreement {
     committed: BTreeMap<LogIndex, LogId>,
 }
 
-impl Invariant for Agreement {
+impl SampleInvariant for Agreement {
     fn name(&self) -> &'static str {
-        "committed_entries_agree"
+        "state_machine_safety"
     }
 
-    fn look(&mut self, sample: &ClusterSample) -> Result<(), String> {
+    fn check(&mut self, sample: &ClusterSample) -> Result<(), String> {
         for observed in &sample.nodes {
             let status = &observed.status;
             let known = [

@@ -2,16 +2,16 @@
 
 use hstore_core::id::{LogId, LogIndex};
 
-use super::{ClusterSample, Invariant};
+use super::{ClusterSample, SampleInvariant};
 
 pub(super) struct Bounds;
 
-impl Invariant for Bounds {
+impl SampleInvariant for Bounds {
     fn name(&self) -> &'static str {
-        "purged_snapshot_applied_committed_last"
+        "log_index_order"
     }
 
-    fn look(&mut self, sample: &ClusterSample) -> Result<(), String> {
+    fn check(&mut self, sample: &ClusterSample) -> Result<(), String> {
         let index = |id: Option<LogId>| id.map(|id| id.index);
         for observed in &sample.nodes {
             let status = &observed.status;

@@ -6,7 +6,7 @@
 use hstore_core::id::LogId;
 use hstore_node::Role;
 
-use super::{ClusterSample, Invariant};
+use super::{ClusterSample, SampleInvariant};
 
 /// Tracks the highest entry ever observed as committed.
 #[derive(Default)]
@@ -14,12 +14,12 @@ pub(super) struct Completeness {
     committed: Option<LogId>,
 }
 
-impl Invariant for Completeness {
+impl SampleInvariant for Completeness {
     fn name(&self) -> &'static str {
         "leader_completeness"
     }
 
-    fn look(&mut self, sample: &ClusterSample) -> Result<(), String> {
+    fn check(&mut self, sample: &ClusterSample) -> Result<(), String> {
         let known = self.committed;
         let newest = known.into_iter().chain(sample.committed());
         self.committed = newest.max_by_key(|id| id.index);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 
-use super::{ClusterSample, Invariant};
+use super::{ClusterSample, SampleInvariant};
 
 #[derive(Default)]
 pub(super) struct Election {
@@ -17,12 +17,12 @@ pub(super) struct Election {
     committed: BTreeMap<LogIndex, LogId>,
 }
 
-impl Invariant for Election {
+impl SampleInvariant for Election {
     fn name(&self) -> &'static str {
         "election_safety"
     }
 
-    fn look(&mut self, sample: &ClusterSample) -> Result<(), String> {
+    fn check(&mut self, sample: &ClusterSample) -> Result<(), String> {
         for observed in &sample.nodes {
             let state = &observed.status.standing;
             let node = observed.status.node;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use hstore_core::id::LogId;
 
-use super::{ClusterSample, Invariant};
+use super::{ClusterSample, SampleInvariant};
 
 /// Tracks the predecessor and payload checksum of each entry.
 #[derive(Default)]
@@ -15,12 +15,12 @@ pub(super) struct Matching {
     known: BTreeMap<LogId, (Option<LogId>, u32)>,
 }
 
-impl Invariant for Matching {
+impl SampleInvariant for Matching {
     fn name(&self) -> &'static str {
         "log_matching"
     }
 
-    fn look(&mut self, sample: &ClusterSample) -> Result<(), String> {
+    fn check(&mut self, sample: &ClusterSample) -> Result<(), String> {
         for disk in sample.logs.iter().flatten() {
             if disk.lost {
                 continue;

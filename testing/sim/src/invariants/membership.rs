@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use hstore_core::id::LogId;
 use hstore_core::membership::Membership;
 
-use super::{ClusterSample, Invariant};
+use super::{ClusterSample, SampleInvariant};
 
 #[derive(Default)]
 pub(super) struct Memberships {
     known: BTreeMap<LogId, Membership>,
 }
 
-impl Invariant for Memberships {
+impl SampleInvariant for Memberships {
     fn name(&self) -> &'static str {
-        "one_change_of_voters_at_a_time"
+        "membership_agreement"
     }
 
-    fn look(&mut self, sample: &ClusterSample) -> Result<(), String> {
+    fn check(&mut self, sample: &ClusterSample) -> Result<(), String> {
         for observed in &sample.nodes {
             let membership = &observed.status.standing.membership;
             let Some(id) = membership.log_id else {

@@ -22,12 +22,12 @@ pub use self::sample::{ClusterSample, DiskSample, DurableLog, LogCache, NodeSamp
 pub use crate::deprecated::in_invariants::*;
 
 /// A property checked against successive samples of the cluster.
-pub trait Invariant: Send {
+trait SampleInvariant: Send {
     /// Returns the name used in reports.
     fn name(&self) -> &'static str;
 
     /// Checks a sample and describes the violation, if any.
-    fn look(&mut self, sample: &ClusterSample) -> Result<(), String>;
+    fn check(&mut self, sample: &ClusterSample) -> Result<(), String>;
 }
 
 /// Limits the violations retained, because one bug tends to fail every later check.
@@ -35,7 +35,7 @@ const VIOLATIONS_MAX: usize = 10;
 
 /// Checks all invariants and accumulates their violations.
 pub struct InvariantChecker {
-    invariants: Vec<Box<dyn Invariant>>,
+    invariants: Vec<Box<dyn SampleInvariant>>,
     violations: Vec<String>,
     checks: u64,
 }
@@ -68,7 +68,7 @@ impl InvariantChecker {
         self.checks += 1;
         let mut violations = Vec::new();
         for invariant in &mut self.invariants {
-            if let Err(message) = invariant.look(sample) {
+            if let Err(message) = invariant.check(sample) {
                 violations.push(format!("{}: {message}", invariant.name()));
             }
         }

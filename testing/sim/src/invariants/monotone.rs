@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use hstore_core::id::{LogIndex, NodeId, Revision, Term};
 use hstore_node::NodeStatus;
 
-use super::{ClusterSample, Invariant};
+use super::{ClusterSample, SampleInvariant};
 
 #[derive(Clone, Copy, Debug)]
 struct Progress {
@@ -45,12 +45,12 @@ impl Progress {
     }
 }
 
-impl Invariant for Monotone {
+impl SampleInvariant for Monotone {
     fn name(&self) -> &'static str {
-        "nothing_goes_back"
+        "monotonic_progress"
     }
 
-    fn look(&mut self, sample: &ClusterSample) -> Result<(), String> {
+    fn check(&mut self, sample: &ClusterSample) -> Result<(), String> {
         for observed in &sample.nodes {
             let status = &observed.status;
             let now = Progress::new(observed.life, status);

@@ -2,16 +2,16 @@
 
 use hstore_core::id::{LogId, NodeId};
 
-use super::{ClusterSample, DiskSample, Invariant};
+use super::{ClusterSample, DiskSample, SampleInvariant};
 
 pub(super) struct Quorum;
 
-impl Invariant for Quorum {
+impl SampleInvariant for Quorum {
     fn name(&self) -> &'static str {
-        "committed_on_a_quorum_of_synced_disks"
+        "quorum_durability"
     }
 
-    fn look(&mut self, sample: &ClusterSample) -> Result<(), String> {
+    fn check(&mut self, sample: &ClusterSample) -> Result<(), String> {
         let (Some(logs), Some(committed)) = (&sample.logs, sample.committed()) else {
             return Ok(());
         };

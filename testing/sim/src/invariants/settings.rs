@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use hstore_core::id::LogIndex;
 use hstore_core::settings::SettingsVersion;
 
-use super::{ClusterSample, Invariant};
+use super::{ClusterSample, SampleInvariant};
 
 #[derive(Default)]
 pub(super) struct Versions {
@@ -37,12 +37,12 @@ impl Versions {
     }
 }
 
-impl Invariant for Versions {
+impl SampleInvariant for Versions {
     fn name(&self) -> &'static str {
-        "settings_are_counted"
+        "settings_version_order"
     }
 
-    fn look(&mut self, sample: &ClusterSample) -> Result<(), String> {
+    fn check(&mut self, sample: &ClusterSample) -> Result<(), String> {
         for observed in &sample.nodes {
             let status = &observed.status;
             let index = status.applied.map_or(LogIndex(0), |id| id.index);

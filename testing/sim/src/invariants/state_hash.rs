@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use hstore_core::id::{LogIndex, Revision};
 
-use super::{ClusterSample, Invariant};
+use super::{ClusterSample, SampleInvariant};
 
 /// Tracks the state hash and revision at each observed index.
 #[derive(Default)]
@@ -12,12 +12,12 @@ pub(super) struct StateHashes {
     states: BTreeMap<LogIndex, (u64, Revision)>,
 }
 
-impl Invariant for StateHashes {
+impl SampleInvariant for StateHashes {
     fn name(&self) -> &'static str {
-        "same_entries_same_state"
+        "state_hash_agreement"
     }
 
-    fn look(&mut self, sample: &ClusterSample) -> Result<(), String> {
+    fn check(&mut self, sample: &ClusterSample) -> Result<(), String> {
         for observed in &sample.nodes {
             let status = &observed.status;
             let Some(applied) = status.applied else {

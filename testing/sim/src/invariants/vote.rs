@@ -1,15 +1,15 @@
 //! A node's current term is synced to disk, so it cannot vote twice in a term after a power loss.
 
-use super::{ClusterSample, Invariant};
+use super::{ClusterSample, SampleInvariant};
 
 pub(super) struct Votes;
 
-impl Invariant for Votes {
+impl SampleInvariant for Votes {
     fn name(&self) -> &'static str {
-        "votes_are_durable"
+        "vote_durability"
     }
 
-    fn look(&mut self, sample: &ClusterSample) -> Result<(), String> {
+    fn check(&mut self, sample: &ClusterSample) -> Result<(), String> {
         for disk in sample.logs.iter().flatten() {
             let node = sample.nodes.iter().find(|node| node.at == disk.at);
             let (Some(node), Some(Ok(log))) = (node, &disk.log) else {

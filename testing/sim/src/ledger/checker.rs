@@ -1,15 +1,15 @@
 //! Checks the authorization and quota invariants, and those of [`super::settings`], against the
 //! committed log after recovery.
 //!
-//! 1. `rights_hold`: a proposal's result matches the principal's permissions at its log position. A
-//!    read's result matches them at some index within its range.
-//! 2. `rights_leave_no_trace`: a request that had to be rejected for missing permissions or lack of
+//! 1. `authorization`: a proposal's result matches the principal's permissions at its log position.
+//!    A read's result matches them at some index within its range.
+//! 2. `no_rejected_write`: a request that had to be rejected for missing permissions or lack of
 //!    space wrote nothing.
-//! 3. `rights_name_who_asks`: the log attributes each request to the principal that sent it.
-//! 4. `watches_end_with_rights`: a watcher receives no value written after it lost read permission.
-//! 5. `rights_are_agreed`: every node ends with the users and roles that the log produces.
-//! 6. `room_is_minded`: a command is rejected for lack of space exactly if it grows the store while
-//!    a `NoSpace` alarm is raised.
+//! 3. `principal_attribution`: the log attributes each request to the principal that sent it.
+//! 4. `watch_authorization`: a watcher receives no value written after it lost read permission.
+//! 5. `auth_agreement`: every node ends with the users and roles that the log produces.
+//! 6. `quota_enforcement`: a command is rejected for lack of space exactly if it grows the store
+//!    while a `NoSpace` alarm is raised.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,7 +77,7 @@ pub fn check(
         if written.contains(value) {
             let prefix: String = String::from_utf8_lossy(value).chars().take(12).collect();
             verdict.violation(format!(
-                "rights_leave_no_trace: {prefix:?} at {index} was written instead of being \
+                "no_rejected_write: {prefix:?} at {index} was written instead of being \
                  rejected with {code}"
             ));
         }
@@ -146,7 +146,7 @@ impl Verdict {
             };
             if !principals.contains(&&decision.principal) {
                 self.violation(format!(
-                    "rights_name_who_asks: {} at {} is attributed to {:?} but was sent by \
+                    "principal_attribution: {} at {} is attributed to {:?} but was sent by \
                      {principals:?}",
                     decision.description, decision.index, decision.principal
                 ));
@@ -162,7 +162,7 @@ impl Verdict {
         let mut expected = states.map(|users| users.may_read(&access.author, &access.keys));
         if !expected.any(|expected| expected == access.told) {
             self.violation(format!(
-                "rights_hold: {} of {:?} by {:?} returned {:?} between {} and {}",
+                "authorization: {} of {:?} by {:?} returned {:?} between {} and {}",
                 access.what, access.keys, access.author, access.told, access.from, access.upto
             ));
         }
@@ -182,7 +182,7 @@ impl Verdict {
             self.judged += 1;
             if !states.any(|users| users.may_read(&delivery.author, &delivery.keys).is_ok()) {
                 self.violation(format!(
-                    "watches_end_with_rights: {:?} received the write at {index} but had no \
+                    "watch_authorization: {:?} received the write at {index} but had no \
                      permission to read {:?} from there to {}",
                     delivery.author, delivery.keys, delivery.upto
                 ));
@@ -200,7 +200,7 @@ impl Verdict {
             let state = (auth.is_enabled(), auth.revision().0);
             if state != users.status() || names != users.names() {
                 self.violation(format!(
-                    "rights_are_agreed: node {} is at {state:?} with {names:?}, the log at {:?} \
+                    "auth_agreement: node {} is at {state:?} with {names:?}, the log at {:?} \
                      with {:?}",
                     node.status().node,
                     users.status(),
@@ -213,9 +213,9 @@ impl Verdict {
 
 fn invariant_name(is_quota: bool) -> &'static str {
     if is_quota {
-        "room_is_minded"
+        "quota_enforcement"
     } else {
-        "rights_hold"
+        "authorization"
     }
 }
 
@@ -330,13 +330,13 @@ mod tests {
         let good = [(1, Ok(())), (2, full), (3, Ok(())), (4, no_user)];
         assert!(find_violations(&proposal_records(&good), &["v1", "v3"]).is_empty());
         for (bad, invariant) in [
-            ((1, full), "room_is_minded"),
-            ((2, Ok(())), "room_is_minded"),
-            ((3, full), "room_is_minded"),
-            ((1, no_user), "rights_hold"),
-            ((4, Ok(())), "rights_hold"),
-            ((5, Ok(())), "rights_hold"),
-            ((5, full), "room_is_minded"),
+            ((1, full), "quota_enforcement"),
+            ((2, Ok(())), "quota_enforcement"),
+            ((3, full), "quota_enforcement"),
+            ((1, no_user), "authorization"),
+            ((4, Ok(())), "authorization"),
+            ((5, Ok(())), "authorization"),
+            ((5, full), "quota_enforcement"),
         ] {
             let violations = find_violations(&proposal_records(&[bad]), &[]);
             assert!(
@@ -350,12 +350,12 @@ mod tests {
     fn detects_forbidden_writes_and_wrong_principal() {
         for value in ["v2", "v4"] {
             let violations = find_violations(&LedgerRecords::default(), &[value]);
-            assert!(violations.len() == 1 && violations[0].starts_with("rights_leave_no_trace"));
+            assert!(violations.len() == 1 && violations[0].starts_with("no_rejected_write"));
         }
         let mut other = proposal_records(&[(1, Ok(()))]);
         other.asked[0].author = Principal::Node;
         let violations = find_violations(&other, &[]);
-        assert!(violations.len() == 1 && violations[0].starts_with("rights_name_who_asks"));
+        assert!(violations.len() == 1 && violations[0].starts_with("principal_attribution"));
     }
 
     #[test]
@@ -406,6 +406,6 @@ mod tests {
         assert!(find_violations(&delivery(1, 3, "v3"), &[]).is_empty());
         assert!(find_violations(&delivery(3, 3, "v4"), &[]).is_empty());
         let violations = find_violations(&delivery(1, 3, "v4"), &[]);
-        assert!(violations.len() == 1 && violations[0].starts_with("watches_end_with_rights"));
+        assert!(violations.len() == 1 && violations[0].starts_with("watch_authorization"));
     }
 }

@@ -1,11 +1,11 @@
 //! Checks the settings invariants against the committed log after recovery.
 //!
-//! 1. `settings_hold`: a change returns the result it had at its log position. An acknowledged
+//! 1. `settings_atomicity`: a change returns the result it had at its log position. An acknowledged
 //!    change is in the log, a rejected one has no effect, and one that was not retried under its
 //!    request ID appears at most once.
-//! 2. `settings_are_seen`: a linearizable read returns the settings that the log defines for its
-//!    version, and that version is no older than any acknowledged before the read started.
-//! 3. `settings_are_agreed`: every node ends with the settings that the log produces.
+//! 2. `settings_linearizability`: a linearizable read returns the settings that the log defines for
+//!    its version, and that version is no older than any acknowledged before the read started.
+//! 3. `settings_agreement`: every node ends with the settings that the log produces.
 
 use std::sync::Arc;
 
@@ -87,7 +87,7 @@ impl Verdict {
             .collect();
         if record.is_single && entries.len() > 1 {
             self.violation(format!(
-                "settings_hold: {:?} was requested once but is in the log at {} and {}",
+                "settings_atomicity: {:?} was requested once but is in the log at {} and {}",
                 record.command, entries[0].index, entries[1].index
             ));
         }
@@ -101,8 +101,8 @@ impl Verdict {
         match (result, matching) {
             (Ok(_), Some(_)) => self.settings += 1,
             (Ok(version), None) if is_complete => self.violation(format!(
-                "settings_hold: {:?} was acknowledged with version {version}, but the log has \
-                 {entries:?}",
+                "settings_atomicity: {:?} was acknowledged with version {version}, but the log \
+                 has {entries:?}",
                 record.command
             )),
             // A change may be rejected before it reaches the log. An expired session or an unknown
@@ -114,7 +114,7 @@ impl Verdict {
             {
                 if let Some(entry) = entries.iter().find(|entry| entry.result.is_ok()) {
                     self.violation(format!(
-                        "settings_hold: {:?} was rejected with {code} but applied at {}",
+                        "settings_atomicity: {:?} was rejected with {code} but applied at {}",
                         record.command, entry.index
                     ));
                 }
@@ -133,8 +133,8 @@ impl Verdict {
         self.judged += 1;
         if version < *min_version {
             self.violation(format!(
-                "settings_are_seen: node {node} returned version {version} after {min_version} \
-                 was acknowledged"
+                "settings_linearizability: node {node} returned version {version} after \
+                 {min_version} was acknowledged"
             ));
         }
         if replay
@@ -142,7 +142,7 @@ impl Verdict {
             .is_some_and(|model| !model.matches(settings))
         {
             self.violation(format!(
-                "settings_are_seen: node {node} returned {settings:?}, expected {:?}",
+                "settings_linearizability: node {node} returned {settings:?}, expected {:?}",
                 replay.settings_at(version.0)
             ));
         }
@@ -154,7 +154,7 @@ impl Verdict {
             let settings = node.settings();
             if !model.matches(&settings) {
                 self.violation(format!(
-                    "settings_are_agreed: node {} has {settings:?}, expected {model:?}",
+                    "settings_agreement: node {} has {settings:?}, expected {model:?}",
                     node.status().node
                 ));
             }
@@ -236,7 +236,7 @@ mod tests {
             assert!(
                 violations
                     .iter()
-                    .all(|message| message.starts_with("settings_hold"))
+                    .all(|message| message.starts_with("settings_atomicity"))
             );
         }
     }
@@ -253,6 +253,6 @@ mod tests {
         };
         assert!(find_violations(&read(0)).is_empty());
         let violations = find_violations(&read(1));
-        assert!(violations.len() == 1 && violations[0].starts_with("settings_are_seen"));
+        assert!(violations.len() == 1 && violations[0].starts_with("settings_linearizability"));
     }
 }

@@ -239,7 +239,7 @@ impl Client {
 
     fn on_rejection(&mut self, code: ErrorCode, call: &Call) {
         if code == ErrorCode::NoSpace && matches!(call, Call::Delete(_)) {
-            let violation = "room_is_minded: a deletion was rejected for lack of space";
+            let violation = "quota_enforcement: a deletion was rejected for lack of space";
             self.clients.recorder().report(violation.to_owned());
         }
         if let Some(login) = &mut self.login {

@@ -1,10 +1,10 @@
 //! Checks the lock invariants against the store's full history after recovery.
 //!
-//! 1. `locks_exclude`: the lock has at most one holder at a time.
-//! 2. `locks_fence`: a fenced write succeeds only while its lock key exists, and tokens never
+//! 1. `lock_exclusion`: the lock has at most one holder at a time.
+//! 2. `lock_fencing`: a fenced write succeeds only while its lock key exists, and tokens never
 //!    decrease.
-//! 3. `locks_end`: no abandoned waiter remains in the queue.
-//! 4. `locks_go_on`: after a holder is lost, the waiters acquire the lock in order and in time.
+//! 3. `lock_cleanup`: no abandoned waiter remains in the queue.
+//! 4. `lock_liveness`: after a holder is lost, the waiters acquire the lock in order and in time.
 
 use std::time::Duration;
 
@@ -38,22 +38,22 @@ const PROBE_LEASES: [i64; 3] = [-1, -2, -3];
 pub(super) async fn check(clients: &Clients, node: &Node) -> Vec<String> {
     let mut violations = Vec::new();
     if let Err(error) = check_queue_drains(node).await {
-        violations.push(format!("locks_end: {error}"));
+        violations.push(format!("lock_cleanup: {error}"));
     }
     match read_lock(clients, node).await {
         Ok(lock) => {
             for violation in lock::check(&lock).retained() {
                 let invariant = match violation.kind {
-                    Kind::FenceBroken | Kind::TokenWentBack => "locks_fence",
-                    _ => "locks_exclude",
+                    Kind::FenceBroken | Kind::TokenWentBack => "lock_fencing",
+                    _ => "lock_exclusion",
                 };
                 violations.push(format!("{invariant}: {}", violation.sentence));
             }
         }
-        Err(error) => violations.push(format!("locks_exclude: cannot read the history: {error}")),
+        Err(error) => violations.push(format!("lock_exclusion: cannot read the history: {error}")),
     }
     if let Err(error) = check_liveness(clients).await {
-        violations.push(format!("locks_go_on: {error:#}"));
+        violations.push(format!("lock_liveness: {error:#}"));
     }
     violations
 }

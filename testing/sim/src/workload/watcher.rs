@@ -449,7 +449,7 @@ impl Watcher {
                 self.record_access(watch, watch.created_at, watch.created_at, result);
             }
             _ => {
-                let message = format!("watch_refused: unexpected rejection: {refusal}");
+                let message = format!("watch_creation: unexpected rejection: {refusal}");
                 self.clients.recorder().report(message);
             }
         }
@@ -524,7 +524,7 @@ fn lag_violation(watches: &[Watch], upto: Revision) -> String {
         .map(|watch| format!("{} is at {}", watch.id, watch.next))
         .collect();
     format!(
-        "watches_hear_all: {} s after recovery at revision {upto}, watch {}",
+        "watch_liveness: {} s after recovery at revision {upto}, watch {}",
         DRAIN_TIMEOUT.as_secs(),
         lagging.join(", watch ")
     )

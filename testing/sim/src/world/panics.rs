@@ -81,7 +81,7 @@ pub(super) fn unexplained(started_at: Instant, exits: &[Instant]) -> Vec<String>
         |record: &&PanicRecord| !exits.iter().any(|exit| record.is_explained_by(*exit));
     let describe = |record: &PanicRecord| {
         let after = record.at - started_at;
-        format!("nobody_panics: after {after:?}: {}", record.message)
+        format!("no_panic: after {after:?}: {}", record.message)
     };
     PANICS.with_borrow(|all| all.iter().filter(is_unexplained).map(describe).collect())
 }

@@ -98,7 +98,7 @@ fn final_lock_checks_fail_if_their_requests_fail() {
         };
         let clients = Clients::new(world.clone(), mix, false);
         let violations = clients.final_violations(nodes.first()).await.concat();
-        for invariant in ["locks_end", "locks_exclude", "locks_go_on"] {
+        for invariant in ["lock_cleanup", "lock_exclusion", "lock_liveness"] {
             assert!(violations.contains(invariant), "{violations}");
         }
     });

@@ -174,7 +174,7 @@ impl Watcher {
                 Ok(Ok(batch)) => self.record_batch(recorder, batch),
                 Ok(Err(error)) => return self.on_error(recorder, &error, true),
                 Err(_elapsed) => bail!(
-                    "watches_hear_all: watch {} is at revision {} and did not receive {target} \
+                    "watch_liveness: watch {} is at revision {} and did not receive {target} \
                      within {DRAIN_TIMEOUT:?}",
                     self.id,
                     self.next
