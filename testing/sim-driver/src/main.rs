@@ -3,7 +3,8 @@
 //! Invariants:
 //! - Regression seeds run first.
 //! - A failing seed prints the command that reproduces it.
-//! - Invalid runs never count as passed, and too many of them fail the task.
+//! - Invalid runs never count as passed, and too many invalid runs or unchecked results fail the
+//!   task.
 //! - A process that hangs is killed and counts as failed.
 #![allow(
     clippy::print_stdout,
@@ -18,8 +19,8 @@ mod injected_bugs;
 mod network;
 mod reduce;
 mod runner;
+mod totals;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
@@ -28,9 +29,10 @@ use std::time::Instant;
 
 use anyhow::{Result, bail};
 use clap::{Args, Parser, Subcommand};
-use hstore_harness::{parallel, shell, undecided};
+use hstore_harness::{parallel, shell};
 
-use self::runner::{Outcome, RunSpec, Simulator};
+use self::runner::{RunSpec, Simulator};
+use self::totals::Totals;
 
 /// The list of seeds that have failed in the past.
 const REGRESSIONS: &str = "testing/sim/regressions.txt";
@@ -43,12 +45,6 @@ const ALL: &str = "all";
 
 /// Number of seeds between progress messages.
 const PROGRESS: usize = 100;
-
-/// Minimum batch size for checking rates. Normally 2-3% of runs are invalid.
-const RATE_RUNS_MIN: usize = 50;
-
-/// Minimum batch size in which every scheduled kind of fault must take effect at least once.
-const COVERAGE_RUNS_MIN: usize = 500;
 
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
@@ -248,62 +244,6 @@ fn parse_regressions(text: &str) -> Result<Vec<RunSpec>> {
     Ok(specs)
 }
 
-/// The aggregated results of a batch.
-#[derive(Default)]
-struct Totals {
-    passed: usize,
-    invalid: usize,
-    failed: Vec<(RunSpec, String)>,
-    sim_seconds: f64,
-    ops: u64,
-    windows: u64,
-    undecided: u64,
-    injected: BTreeMap<String, u64>,
-}
-
-impl Totals {
-    fn add(&mut self, spec: RunSpec, outcome: Outcome) {
-        self.sim_seconds += outcome.sim_seconds;
-        self.ops += outcome.ops;
-        self.windows += outcome.windows;
-        self.undecided += outcome.undecided;
-        for (kind, count) in outcome.injected {
-            *self.injected.entry(kind).or_default() += count;
-        }
-        match outcome.verdict.as_str() {
-            "ok" => self.passed += 1,
-            "invalid" => self.invalid += 1,
-            _ => {
-                let (seed, scenario) = (spec.seed, &spec.scenario);
-                println!("sim: seed {seed} of {scenario} failed: {}", outcome.reason);
-                println!("  cargo xtask sim --seed {seed} --scenario {scenario}");
-                self.failed.push((spec, outcome.line));
-            }
-        }
-    }
-
-    fn runs(&self) -> usize {
-        self.passed + self.invalid + self.failed.len()
-    }
-
-    /// Detects problems that no single run reveals. A feature that never works makes runs invalid
-    /// instead of failing them.
-    fn coverage_gap(&self) -> Option<String> {
-        let runs = self.runs();
-        // Allow 6%, plus three runs for random variation in small batches.
-        if runs >= RATE_RUNS_MIN && self.invalid > runs * 6 / 100 + 3 {
-            return Some(format!("{} of {runs} seeds are invalid", self.invalid));
-        }
-        let excess = undecided::excess("search windows", self.undecided, self.windows);
-        if runs >= RATE_RUNS_MIN && excess.is_some() {
-            return excess;
-        }
-        let mut injected = self.injected.iter();
-        let (kind, _zero) = injected.find(|(_kind, count)| **count == 0)?;
-        (runs >= COVERAGE_RUNS_MIN).then(|| format!("{kind} had no effect in {runs} seeds"))
-    }
-}
-
 fn run_batch(simulator: &Simulator, options: &Options) -> Result<()> {
     let specs = select_runs(simulator, options)?;
     let total = specs.len();
@@ -320,7 +260,7 @@ fn run_batch(simulator: &Simulator, options: &Options) -> Result<()> {
             println!("{}", outcome.line);
         }
         let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
-        totals.add(spec.clone(), outcome);
+        totals.add(spec, outcome);
         let (runs, seconds) = (totals.runs(), start.elapsed().as_secs());
         if runs.is_multiple_of(PROGRESS) {
             println!("sim: {runs} of {total} seeds after {seconds} s");
@@ -331,38 +271,8 @@ fn run_batch(simulator: &Simulator, options: &Options) -> Result<()> {
     if remaining > 0 {
         println!("not run: {remaining} of {total} seeds (time limit reached)");
     }
-    report(&totals, start.elapsed().as_secs_f64());
-    if !totals.failed.is_empty() {
-        bail!("{} seeds failed", totals.failed.len());
-    }
-    match totals.coverage_gap() {
-        Some(problem) => bail!("{problem}; check for a workload or fault that never succeeds"),
-        None => Ok(()),
-    }
-}
-
-fn report(totals: &Totals, seconds: f64) {
-    let injected = totals.injected.iter().filter(|(_kind, count)| **count > 0);
-    let kinds: Vec<String> = injected
-        .map(|(kind, count)| format!("{kind} {count}"))
-        .collect();
-    println!(
-        "injected faults ({} kinds): {}",
-        kinds.len(),
-        kinds.join(", ")
-    );
-    println!(
-        "sim: {:.2} simulated hours in {:.0} s ({:.0}x), {} operations checked, {} of {} windows \
-         undecided, {} invalid",
-        totals.sim_seconds / 3600.0,
-        seconds,
-        totals.sim_seconds / seconds.max(0.001),
-        totals.ops,
-        totals.undecided,
-        totals.windows,
-        totals.invalid
-    );
-    println!("{} passed, {} failed", totals.passed, totals.failed.len());
+    totals.print(start.elapsed().as_secs_f64());
+    totals.check()
 }
 
 #[cfg(test)]
@@ -390,42 +300,5 @@ mod tests {
         assert_eq!(parsed, [("swarm", 24), ("etcd-20418", 7)]);
         assert!(parse_regressions("24").is_err());
         assert!(parse_regressions("swarm x").is_err());
-    }
-
-    #[test]
-    fn too_many_undecided_windows_fail_a_batch() {
-        let totals = |undecided| Totals {
-            passed: RATE_RUNS_MIN,
-            windows: 400,
-            undecided,
-            ..Totals::default()
-        };
-        assert_eq!(totals(100).coverage_gap(), None);
-        assert!(totals(101).coverage_gap().unwrap().contains("undecided"));
-    }
-
-    #[test]
-    fn invalid_runs_or_ineffective_faults_fail_a_batch() {
-        let totals = |passed, invalid, injected| Totals {
-            passed,
-            invalid,
-            injected: BTreeMap::from([
-                ("crash".to_owned(), 9),
-                ("torn_write".to_owned(), injected),
-            ]),
-            ..Totals::default()
-        };
-        for (passed, invalid, injected) in [(975, 25, 1), (94, 6, 0), (0, 49, 0), (487, 12, 0)] {
-            assert_eq!(totals(passed, invalid, injected).coverage_gap(), None);
-        }
-        let all = totals(0, 50, 1).coverage_gap();
-        assert_eq!(all.as_deref(), Some("50 of 50 seeds are invalid"));
-        let many = totals(920, 80, 1).coverage_gap();
-        assert_eq!(many.as_deref(), Some("80 of 1000 seeds are invalid"));
-        let kind = totals(488, 12, 0).coverage_gap();
-        assert_eq!(
-            kind.as_deref(),
-            Some("torn_write had no effect in 500 seeds")
-        );
     }
 }

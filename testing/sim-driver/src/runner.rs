@@ -35,6 +35,8 @@ pub(super) struct Outcome {
     pub(super) ops: u64,
     pub(super) windows: u64,
     pub(super) undecided: u64,
+    /// The unchecked results, by kind.
+    pub(super) coverage: BTreeMap<String, Count>,
     #[serde(rename = "struck")]
     pub(super) injected: BTreeMap<String, u64>,
     #[serde(rename = "trace_hash")]
@@ -42,6 +44,13 @@ pub(super) struct Outcome {
     /// The raw report, or an error message if there was none.
     #[serde(skip)]
     pub(super) line: String,
+}
+
+/// The results of one kind, and how many of them could not be checked.
+#[derive(Clone, Copy, Debug, Default, serde::Deserialize)]
+pub(super) struct Count {
+    pub(super) unchecked: u64,
+    pub(super) total: u64,
 }
 
 /// A built simulator binary.

@@ -13,13 +13,17 @@ use tokio::time::Instant;
 /// Timeout for reading the history of one key.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Describes the first difference between the nodes' records. The nodes must be idle and have
-/// applied the same entries.
+/// Describes the first difference between the nodes' records, or a failure to read them. The nodes
+/// must be idle and have applied the same entries.
 pub async fn difference(nodes: &[Node], keys: &[Bytes]) -> Option<String> {
     let (first, others) = nodes.split_first()?;
     for key in keys {
         let read = |node| key_history(node, key.clone(), Consistency::Serializable, READ_TIMEOUT);
         let expected = read(first).await.map(|(_header, records)| records);
+        // Equal errors on all nodes would otherwise count as agreement.
+        if let Err(error) = &expected {
+            return Some(format!("content_agreement: cannot read {key:?}: {error}"));
+        }
         for node in others {
             let actual = read(node).await.map(|(_header, records)| records);
             if actual != expected {

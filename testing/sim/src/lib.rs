@@ -9,6 +9,7 @@
 )]
 
 pub mod content;
+pub mod coverage;
 mod deprecated;
 pub mod impostor;
 pub mod invariants;

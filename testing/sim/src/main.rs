@@ -17,7 +17,7 @@ use hstore_core::injected_bugs;
 use hstore_sim::nemesis::{from_text, to_text};
 use hstore_sim::plan::Plan;
 use hstore_sim::report::Verdict;
-use hstore_sim::run::run_plan;
+use hstore_sim::run::run_plan_with_coverage;
 use hstore_sim::scenario;
 
 /// Simulate whole clusters deterministically on a virtual clock.
@@ -112,12 +112,12 @@ fn run(options: &RunOptions) -> Result<ExitCode> {
         let text = fs::read_to_string(path).with_context(|| path.display().to_string())?;
         plan.strikes = from_text(&text).with_context(|| path.display().to_string())?;
     }
-    let (report, trace) = run_plan(options.plan.seed, &plan, options.trace.is_some());
+    let (full, trace) = run_plan_with_coverage(options.plan.seed, &plan, options.trace.is_some());
     if let Some(path) = &options.trace {
         fs::write(path, trace).with_context(|| path.display().to_string())?;
     }
-    println!("{}", serde_json::to_string(&report)?);
-    Ok(match report.verdict {
+    println!("{}", serde_json::to_string(&full)?);
+    Ok(match full.report.verdict {
         Verdict::Ok | Verdict::Invalid => ExitCode::SUCCESS,
         Verdict::Violation => ExitCode::FAILURE,
     })

@@ -12,6 +12,7 @@ use hstore_node::{Consistency, Node};
 use tokio::time::{sleep, timeout};
 
 use crate::content::key_history;
+use crate::coverage::Count;
 use crate::impostor;
 use crate::invariants::{ClusterSample, InvariantChecker, LogCache, ServedRevisions};
 use crate::ledger::CommittedLog;
@@ -72,6 +73,14 @@ impl Observer {
     /// Returns the number of checks performed.
     pub fn check_count(&self) -> u64 {
         self.checker().check_count()
+    }
+
+    /// Counts the samples and reads that the invariants could not check.
+    pub(crate) fn coverage(&self) -> Vec<(&'static str, Count)> {
+        let served = self.served.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.checker().coverage();
+        counts.push(("rollback_reads", served.reads));
+        counts
     }
 
     /// Checks the invariants once, including those about disks if `check_disks` is set.

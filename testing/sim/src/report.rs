@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::coverage::Coverage;
+
 /// The overall result of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -14,6 +16,17 @@ pub enum Verdict {
     Invalid,
     /// A check failed.
     Violation,
+}
+
+/// A report with the counts of unchecked results. Its JSON is a superset of that of [`Report`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FullReport {
+    /// The verdict and statistics.
+    #[serde(flatten)]
+    pub report: Report,
+    /// The results that the checks could not verify.
+    pub coverage: Coverage,
 }
 
 /// The verdict and statistics of one run.

@@ -2,12 +2,14 @@
 //!
 //! Invariants:
 //! 1. After the fault phase all faults are healed, and the cluster must recover in bounded time.
-//! 2. Every checker sees the complete client history.
+//! 2. Every checker sees the complete client history, except in runs with lock clients.
 //! 3. A run with too little coverage is invalid and does not count as a pass.
+//! 4. Results that a check cannot verify are counted in the report.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hstore_check::checker::check_with_limits;
+use hstore_check::checker::{Report as HistoryReport, check_with_limits};
 use hstore_check::history::History;
 use hstore_check::search::Limits;
 use hstore_check::violation::Violations;
@@ -18,12 +20,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::content::difference;
-use crate::ledger;
+use crate::coverage::{Count, Coverage};
+use crate::ledger::{self, Findings};
 use crate::nemesis::{Nemesis, Tally};
 use crate::observer::Observer;
 use crate::operator::Operator;
 use crate::plan::Plan;
-use crate::report::{Report, Verdict};
+use crate::report::{FullReport, Report, Verdict};
 use crate::workload::Clients;
 use crate::world::{World, run_with, within};
 
@@ -58,6 +61,12 @@ const SEARCH_LIMITS: Limits = Limits {
 
 /// Runs a plan. Returns the report and the trace, which is empty unless `keep_trace` is set.
 pub fn run_plan(seed: u64, plan: &Plan, keep_trace: bool) -> (Report, String) {
+    let (full, trace) = run_plan_with_coverage(seed, plan, keep_trace);
+    (full.report, trace)
+}
+
+/// Like [`run_plan`], and also counts the results that could not be checked.
+pub fn run_plan_with_coverage(seed: u64, plan: &Plan, keep_trace: bool) -> (FullReport, String) {
     run_with(seed, keep_trace, async |world| {
         let run = Run::new(world, plan);
         let report = run.execute(seed).await;
@@ -90,7 +99,7 @@ impl Run<'_> {
         }
     }
 
-    async fn execute(&self, seed: u64) -> Report {
+    async fn execute(&self, seed: u64) -> FullReport {
         let knobs = self.plan.knobs;
         self.world.configure(move |config| knobs.apply(config));
         self.world.cluster(self.plan.nodes).await;
@@ -128,10 +137,10 @@ impl Run<'_> {
         self.observer.check(true);
         violations.extend(self.observer.violations());
         violations.extend(self.operator.failures());
-        let log_verdict = self.check_ledger();
-        violations.extend(log_verdict.broken.iter().cloned());
+        let ledger = self.check_ledger();
+        violations.extend(ledger.verdict.broken.iter().cloned());
         violations.extend(self.world.panics());
-        self.report(seed, violations, &log_verdict)
+        self.report(seed, violations, &ledger)
     }
 
     /// Runs the clients and the nemesis, then heals all faults. Returns whether they finished in
@@ -328,15 +337,16 @@ impl Run<'_> {
     }
 
     /// Checks the recorded responses against the committed log.
-    fn check_ledger(&self) -> ledger::Verdict {
+    fn check_ledger(&self) -> Findings {
         let (Some(ledger), Some(log)) = (self.clients.ledger(), self.observer.committed_log())
         else {
-            return ledger::Verdict::default();
+            return Findings::default();
         };
         let history = self.clients.history();
         let records = history.log.iter().flat_map(|entry| &entry.records);
         let written = records.filter_map(|record| record.value.clone()).collect();
-        let verdict = ledger::check(&ledger.records(), &log, &written, &self.world.running());
+        let findings = Findings::new(&ledger.records(), &log, &written, &self.world.running());
+        let verdict = &findings.verdict;
         self.world.trace.record(&format!(
             "log up to {}: {} checked, {} denied, {} over quota",
             verdict.upto, verdict.judged, verdict.denied, verdict.full
@@ -346,34 +356,17 @@ impl Run<'_> {
             let trace = &self.world.trace;
             trace.record(&format!("{settings} settings changes are in the log"));
         }
-        verdict
+        findings
     }
 
-    fn report(
-        &self,
-        seed: u64,
-        mut violations: Vec<String>,
-        log_verdict: &ledger::Verdict,
-    ) -> Report {
-        // Lock operations are not in the history; the lock invariants cover them.
-        let mut history = match self.plan.mix.lockers {
-            0 => self.clients.history(),
-            _ => History::default(),
-        };
-        let mut missing = Vec::new();
-        let mut found = Violations::default();
-        if self.plan.change_clients() > 0 {
-            found = self.clients.check_changes(&mut history);
-            missing = self.clients.missing_changes();
+    /// Describes the coverage minimums that the run missed.
+    fn missed_minimums(&self, log: &ledger::Verdict) -> Vec<String> {
+        let plan = self.plan;
+        let mut missed = Vec::new();
+        if plan.change_clients() > 0 {
+            missed = self.clients.missing_changes();
         }
-        let result = check_with_limits(&history, &SEARCH_LIMITS);
-        found.join(result.violations);
-        for violation in found.retained().iter().take(10) {
-            violations.push(format!("history: {violation}"));
-        }
-        let mut fault_counts = self.tally.counts();
-        let (writes, reads) = self.clients.counts();
-        let (plan, log) = (self.plan, log_verdict);
+        let (writes, _reads) = self.clients.counts();
         for (actual, needed, description) in [
             (writes, plan.writes_min, "writes were acknowledged"),
             (
@@ -389,27 +382,72 @@ impl Run<'_> {
             ),
         ] {
             if actual < needed {
-                missing.push(format!("{actual} {description}, {needed} are needed"));
+                missed.push(format!("{actual} {description}, {needed} are needed"));
             }
         }
-        for kind in self.plan.kinds() {
-            // Kinds that never had an effect are reported with a count of 0.
-            if *fault_counts.entry(kind).or_default() == 0 {
-                missing.push(format!("{kind} never had an effect"));
+        for (kind, count) in self.fault_counts() {
+            if count == 0 {
+                missed.push(format!("{kind} never had an effect"));
             }
         }
+        missed
+    }
+
+    /// Returns the number of effective faults of each scheduled kind, which may be 0.
+    fn fault_counts(&self) -> BTreeMap<String, u64> {
+        let scheduled = self.plan.kinds().into_iter().map(|kind| (kind, 0));
+        let counts = scheduled.chain(self.tally.counts());
+        counts
+            .map(|(kind, count)| (kind.as_str().to_owned(), count))
+            .collect()
+    }
+
+    fn coverage(&self, history: &HistoryReport, ledger: &Findings) -> Coverage {
+        let events = Count::new(history.watch_unchecked, history.watch_events);
+        let mut counts = vec![
+            ("responses", Count::new(history.unchecked, history.answered)),
+            ("watch_events", events),
+            ("process_exits", self.world.exit_count()),
+        ];
+        counts.extend(ledger.coverage());
+        counts.extend(self.observer.coverage());
+        counts
+            .into_iter()
+            .map(|(kind, count)| (kind.to_owned(), count))
+            .collect()
+    }
+
+    fn report(&self, seed: u64, mut violations: Vec<String>, ledger: &Findings) -> FullReport {
+        // Lock operations are not in the history; the lock invariants cover them.
+        let mut history = match self.plan.mix.lockers {
+            0 => self.clients.history(),
+            _ => History::default(),
+        };
+        let mut found = Violations::default();
+        if self.plan.change_clients() > 0 {
+            found = self.clients.check_changes(&mut history);
+        }
+        let result = check_with_limits(&history, &SEARCH_LIMITS);
+        let coverage = self.coverage(&result, ledger);
+        found.join(result.violations);
+        for violation in found.retained().iter().take(10) {
+            violations.push(format!("history: {violation}"));
+        }
+        let log = &ledger.verdict;
+        let missed = self.missed_minimums(log);
         let (verdict, reasons) = if self.plan.must_fail {
             negative_control_verdict(violations)
         } else if !violations.is_empty() {
             (Verdict::Violation, violations)
-        } else if !missing.is_empty() {
-            (Verdict::Invalid, missing)
+        } else if !missed.is_empty() {
+            (Verdict::Invalid, missed)
         } else {
             (Verdict::Ok, Vec::new())
         };
         let trace = &self.world.trace;
         trace.record(&format!("verdict {verdict:?}"));
-        Report {
+        let (writes, reads) = self.clients.counts();
+        let report = Report {
             seed,
             scenario: self.plan.scenario.clone(),
             verdict,
@@ -420,22 +458,20 @@ impl Run<'_> {
             writes,
             reads,
             unknown: result.unknown,
-            struck: fault_counts
-                .into_iter()
-                .map(|(kind, count)| (kind.as_str().to_owned(), count))
-                .collect(),
+            struck: self.fault_counts(),
             windows: result.windows,
             undecided: result.undecided,
             watch_streams: result.watch_streams,
             watch_events: result.watch_events,
-            log_judged: log_verdict.judged,
-            denied: log_verdict.denied,
-            full: log_verdict.full,
-            settings: log_verdict.settings,
+            log_judged: log.judged,
+            denied: log.denied,
+            full: log.full,
+            settings: log.settings,
             looks: self.observer.check_count(),
             trace_lines: trace.count(),
             trace_hash: format!("{:016x}", trace.hash()),
-        }
+        };
+        FullReport { report, coverage }
     }
 }
 

@@ -19,6 +19,7 @@ mod vote;
 
 pub(crate) use self::no_rollback::ServedRevisions;
 pub use self::sample::{ClusterSample, DiskSample, DurableLog, LogCache, NodeSample};
+use crate::coverage::Count;
 pub use crate::deprecated::in_invariants::*;
 
 /// A property checked against successive samples of the cluster.
@@ -28,6 +29,11 @@ trait SampleInvariant: Send {
 
     /// Checks a sample and describes the violation, if any.
     fn check(&mut self, sample: &ClusterSample) -> Result<(), String>;
+
+    /// Counts the samples that this invariant applies to, if it cannot check all of them.
+    fn coverage(&self) -> Option<(&'static str, Count)> {
+        None
+    }
 }
 
 /// Limits the violations retained, because one bug tends to fail every later check.
@@ -51,7 +57,7 @@ impl Default for InvariantChecker {
                 Box::new(matching::Matching::default()),
                 Box::new(membership::Memberships::default()),
                 Box::new(monotone::Monotone::default()),
-                Box::new(quorum::Quorum),
+                Box::new(quorum::Quorum::default()),
                 Box::new(state_hash::StateHashes::default()),
                 Box::new(settings::Versions::default()),
                 Box::new(vote::Votes),
@@ -88,6 +94,12 @@ impl InvariantChecker {
     /// Returns the recorded violations.
     pub fn violations(&self) -> &[String] {
         &self.violations
+    }
+
+    /// Returns the counts of the invariants that skip samples.
+    pub(crate) fn coverage(&self) -> Vec<(&'static str, Count)> {
+        let invariants = self.invariants.iter();
+        invariants.filter_map(|it| it.coverage()).collect()
     }
 
     /// Returns the number of samples checked.

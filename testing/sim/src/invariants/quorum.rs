@@ -3,12 +3,20 @@
 use hstore_core::id::{LogId, NodeId};
 
 use super::{ClusterSample, DiskSample, SampleInvariant};
+use crate::coverage::Count;
 
-pub(super) struct Quorum;
+#[derive(Default)]
+pub(super) struct Quorum {
+    samples: Count,
+}
 
 impl SampleInvariant for Quorum {
     fn name(&self) -> &'static str {
         "quorum_durability"
+    }
+
+    fn coverage(&self) -> Option<(&'static str, Count)> {
+        Some(("quorum_samples", self.samples))
     }
 
     fn check(&mut self, sample: &ClusterSample) -> Result<(), String> {
@@ -25,7 +33,9 @@ impl SampleInvariant for Quorum {
         };
         // The entry may have been committed under a different set of voters.
         let since = membership.log_id.map(|id| id.index);
-        if membership.is_joint() || since > Some(committed.index) {
+        let is_changing = membership.is_joint() || since > Some(committed.index);
+        self.samples.record(!is_changing);
+        if is_changing {
             return Ok(());
         }
         let holds = |node: &NodeId| {

@@ -23,6 +23,7 @@ use super::replay::{Decision, Replay};
 use super::{
     AccessRecord, AuthResult, CommittedLog, LedgerRecords, ProposalRecord, WatchRecord, applied,
 };
+use crate::coverage::Count;
 
 const VIOLATIONS_MAX: usize = 5;
 
@@ -43,6 +44,18 @@ pub struct Verdict {
     pub upto: LogIndex,
 }
 
+/// A verdict with the counts of what it does not cover.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    pub(crate) verdict: Verdict,
+    /// The responses that could not be checked, in addition to `verdict.judged`.
+    pub(super) unchecked: u64,
+    /// Whether the observed log reaches the applied index of every node.
+    pub(super) is_complete: bool,
+    /// The comparison of the final permissions and settings, which needs a complete log.
+    final_states: Count,
+}
+
 /// Checks the records against the log. `written` contains every value of every revision.
 pub fn check(
     records: &LedgerRecords,
@@ -50,76 +63,105 @@ pub fn check(
     written: &BTreeSet<Bytes>,
     nodes: &[Node],
 ) -> Verdict {
-    let replay = Replay::new(log);
-    let mut verdict = Verdict {
-        full: replay.full,
-        upto: replay.upto,
-        ..Verdict::default()
-    };
-    let is_complete = nodes.iter().all(|node| applied(node) <= replay.upto);
-    for proposal in &records.asked {
-        verdict.check_proposal(proposal, &replay, is_complete);
-    }
-    verdict.check_principals(records, &replay);
-    for access in &records.looked {
-        verdict.check_access(access, &replay);
-    }
-    for delivery in &records.heard {
-        verdict.check_delivery(delivery, &replay);
-    }
-    for change in &records.tuned {
-        verdict.check_settings_change(change, &replay, is_complete);
-    }
-    for read in &records.read {
-        verdict.check_settings_read(read, &replay);
-    }
-    for (value, index, code) in replay.forbidden() {
-        if written.contains(value) {
-            let prefix: String = String::from_utf8_lossy(value).chars().take(12).collect();
-            verdict.violation(format!(
-                "no_rejected_write: {prefix:?} at {index} was written instead of being \
-                 rejected with {code}"
-            ));
-        }
-    }
-    if is_complete {
-        verdict.check_final_auth(&replay, nodes);
-        verdict.check_final_settings(&replay, nodes);
-    }
-    verdict
+    Findings::new(records, log, written, nodes).verdict
 }
 
-impl Verdict {
+impl Findings {
+    /// Like [`check`], and also counts the unchecked results.
+    pub(crate) fn new(
+        records: &LedgerRecords,
+        log: &CommittedLog,
+        written: &BTreeSet<Bytes>,
+        nodes: &[Node],
+    ) -> Findings {
+        let replay = Replay::new(log);
+        let mut findings = Findings {
+            verdict: Verdict {
+                full: replay.full,
+                upto: replay.upto,
+                ..Verdict::default()
+            },
+            is_complete: nodes.iter().all(|node| applied(node) <= replay.upto),
+            ..Findings::default()
+        };
+        for proposal in &records.asked {
+            findings.check_proposal(proposal, &replay);
+        }
+        findings.check_principals(records, &replay);
+        for access in &records.looked {
+            findings.check_access(access, &replay);
+        }
+        for delivery in &records.heard {
+            findings.check_delivery(delivery, &replay);
+        }
+        for change in &records.tuned {
+            findings.check_settings_change(change, &replay);
+        }
+        for read in &records.read {
+            findings.check_settings_read(read, &replay);
+        }
+        for (value, index, code) in replay.forbidden() {
+            if written.contains(value) {
+                let prefix: String = String::from_utf8_lossy(value).chars().take(12).collect();
+                findings.violation(format!(
+                    "no_rejected_write: {prefix:?} at {index} was written instead of being \
+                     rejected with {code}"
+                ));
+            }
+        }
+        findings.final_states.record(findings.is_complete);
+        if findings.is_complete {
+            findings.check_final_auth(&replay, nodes);
+            findings.check_final_settings(&replay, nodes);
+        }
+        findings
+    }
+
+    /// Returns the counts of the responses and of the final comparison.
+    pub(crate) fn coverage(&self) -> [(&'static str, Count); 2] {
+        let responses = Count::new(self.unchecked, self.unchecked + self.verdict.judged);
+        [
+            ("ledger_responses", responses),
+            ("ledger_final_states", self.final_states),
+        ]
+    }
+
     pub(super) fn violation(&mut self, description: String) {
-        if self.broken.len() < VIOLATIONS_MAX {
-            self.broken.push(description);
+        if self.verdict.broken.len() < VIOLATIONS_MAX {
+            self.verdict.broken.push(description);
         }
     }
 
     fn count(&mut self, result: AuthResult) {
-        self.judged += 1;
-        self.denied += u64::from(result.is_err_and(is_auth_error));
+        self.verdict.judged += 1;
+        self.verdict.denied += u64::from(result.is_err_and(is_auth_error));
     }
 
-    fn check_proposal(&mut self, proposal: &ProposalRecord, replay: &Replay, is_complete: bool) {
+    fn check_proposal(&mut self, proposal: &ProposalRecord, replay: &Replay) {
         let Some(result) = proposal.told else { return };
         let request = proposal.request;
+        if result == Err(ErrorCode::SessionExpired) {
+            // This error reveals nothing about the original decision.
+            return;
+        }
         let Some(decision) = replay.decision(request.client, request.sequence) else {
-            if is_complete && result != Err(ErrorCode::SessionExpired) {
+            if self.is_complete {
                 let is_quota = result == Err(ErrorCode::NoSpace);
                 let invariant = invariant_name(is_quota);
                 self.violation(format!(
                     "{invariant}: request {}/{} returned {result:?} but is not in the log",
                     request.client, request.sequence
                 ));
+            } else {
+                self.unchecked += 1;
             }
             return;
         };
-        // These errors reveal nothing about the original decision.
-        if matches!(
-            result,
-            Err(ErrorCode::SessionExpired | ErrorCode::OutcomeUnknown)
-        ) {
+        if result == Err(ErrorCode::OutcomeUnknown) {
+            return;
+        }
+        if decision.authorized.is_none() && !decision.is_full {
+            self.unchecked += 1;
             return;
         }
         self.count(result);
@@ -156,6 +198,7 @@ impl Verdict {
 
     fn check_access(&mut self, access: &AccessRecord, replay: &Replay) {
         let Some(states) = replay.states(access.from, access.upto) else {
+            self.unchecked += 1;
             return;
         };
         self.count(access.told);
@@ -171,15 +214,17 @@ impl Verdict {
     fn check_delivery(&mut self, delivery: &WatchRecord, replay: &Replay) {
         for value in &delivery.values {
             let Some(index) = replay.index_of(value) else {
+                self.unchecked += 1;
                 continue;
             };
             if index <= delivery.made {
                 continue;
             }
             let Some(mut states) = replay.states(index, delivery.upto) else {
+                self.unchecked += 1;
                 continue;
             };
-            self.judged += 1;
+            self.verdict.judged += 1;
             if !states.any(|users| users.may_read(&delivery.author, &delivery.keys).is_ok()) {
                 self.violation(format!(
                     "watch_authorization: {:?} received the write at {index} but had no \
@@ -231,8 +276,7 @@ fn mismatch(result: AuthResult, decision: &Decision) -> Option<String> {
     let expected = match decision.authorized {
         Some(Err(code)) => Some(Err(code)),
         _ if decision.is_full => Some(Err(ErrorCode::NoSpace)),
-        None => return None,
-        Some(Ok(())) => decision.auth_result,
+        _ => decision.auth_result,
     };
     if let Some(expected) = expected {
         return (result != expected).then(|| format!("{expected:?} was expected"));
@@ -389,6 +433,30 @@ mod tests {
                 "{records:?}"
             );
         }
+    }
+
+    #[test]
+    fn log_that_ends_early_is_counted_as_unchecked() {
+        crate::world::run(1, async |world| {
+            let nodes = [world.bootstrap().await];
+            while applied(&nodes[0]) <= LogIndex(3) {
+                crate::world::write(&nodes[0], "k", "v").await.unwrap();
+            }
+            // The observed log has three entries, and ends before the second request.
+            let mut records = proposal_records(&[(1, Ok(())), (5, Ok(()))]);
+            records.looked.push(AccessRecord {
+                what: "a read",
+                author: Principal::Nobody,
+                keys: KeyRange::all(),
+                from: LogIndex(3),
+                upto: LogIndex(4),
+                told: Ok(()),
+            });
+            let findings = Findings::new(&records, &committed_log(), &BTreeSet::new(), &nodes);
+            assert_eq!(findings.verdict.broken, [""; 0]);
+            let counts = findings.coverage().map(|(_kind, count)| count);
+            assert_eq!(counts, [Count::new(2, 3), Count::new(1, 1)]);
+        });
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! 1. Only actual responses are recorded, never inferred ones.
-//! 2. Records beyond the observed part of the log are neither checked nor counted.
+//! 2. A record that the observed part of the log cannot decide is counted as unchecked.
 
 mod checker;
 mod committed_log;
@@ -23,6 +23,7 @@ use hstore_core::id::LogIndex;
 use hstore_core::key::KeyRange;
 use hstore_node::Node;
 
+pub(crate) use self::checker::Findings;
 pub use self::checker::{Verdict, check};
 pub use self::committed_log::CommittedLog;
 pub use self::settings::{ChangeRecord, ChangeResult, SettingsRead};

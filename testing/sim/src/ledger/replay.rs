@@ -58,7 +58,7 @@ pub(super) struct Replay {
     forbidden: Vec<(Bytes, LogIndex, ErrorCode)>,
     /// The number of requests rejected by the quota.
     pub(super) full: u64,
-    /// The settings by version. Version 0 is empty and need not be present.
+    /// The settings by version. Version 0 is empty.
     settings: BTreeMap<u64, SettingsModel>,
     changes: Vec<LoggedChange>,
 }
@@ -69,6 +69,7 @@ impl Replay {
         let mut users = Users::default();
         let mut alarms: BTreeSet<(AlarmKind, NodeId)> = BTreeSet::new();
         replay.states.insert(LogIndex(0), Rc::new(users.clone()));
+        replay.settings.insert(0, SettingsModel::default());
         for (index, proposals) in log.proposals() {
             let before = users.status();
             for proposal in proposals.into_iter().flatten() {

@@ -16,7 +16,7 @@ use hstore_core::settings::{ChangeSettings, Settings, SettingsVersion};
 use hstore_node::Node;
 
 use super::Ledger;
-use super::checker::Verdict;
+use super::checker::Findings;
 use super::replay::{LoggedChange, Replay};
 
 /// The result of a settings change: the resulting version or an error code.
@@ -72,13 +72,8 @@ impl Ledger {
     }
 }
 
-impl Verdict {
-    pub(super) fn check_settings_change(
-        &mut self,
-        record: &ChangeRecord,
-        replay: &Replay,
-        is_complete: bool,
-    ) {
+impl Findings {
+    pub(super) fn check_settings_change(&mut self, record: &ChangeRecord, replay: &Replay) {
         let id = record.request.map(|id| (id.client, id.sequence));
         let entries: Vec<&LoggedChange> = replay
             .changes()
@@ -97,10 +92,15 @@ impl Verdict {
             Err(code) => entry.result == Err(code),
         };
         let matching = entries.iter().find(matches_result);
-        self.judged += 1;
+        if matching.is_none() && !self.is_complete {
+            // The change may be in the part of the log that was not observed.
+            self.unchecked += 1;
+        } else {
+            self.verdict.judged += 1;
+        }
         match (result, matching) {
-            (Ok(_), Some(_)) => self.settings += 1,
-            (Ok(version), None) if is_complete => self.violation(format!(
+            (Ok(_), Some(_)) => self.verdict.settings += 1,
+            (Ok(version), None) if self.is_complete => self.violation(format!(
                 "settings_atomicity: {:?} was acknowledged with version {version}, but the log \
                  has {entries:?}",
                 record.command
@@ -130,20 +130,21 @@ impl Verdict {
             settings,
         } = read;
         let version = settings.version();
-        self.judged += 1;
         if version < *min_version {
             self.violation(format!(
                 "settings_linearizability: node {node} returned version {version} after \
                  {min_version} was acknowledged"
             ));
         }
-        if replay
-            .settings_at(version.0)
-            .is_some_and(|model| !model.matches(settings))
-        {
+        let expected = replay.settings_at(version.0);
+        if expected.is_none() && !self.is_complete {
+            self.unchecked += 1;
+            return;
+        }
+        self.verdict.judged += 1;
+        if !expected.is_some_and(|model| model.matches(settings)) {
             self.violation(format!(
-                "settings_linearizability: node {node} returned {settings:?}, expected {:?}",
-                replay.settings_at(version.0)
+                "settings_linearizability: node {node} returned {settings:?}, expected {expected:?}"
             ));
         }
     }

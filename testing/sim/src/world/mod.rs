@@ -36,6 +36,7 @@ use self::host::Host;
 pub use self::wait::{
     TIMEOUT, data_dir, put, read_all, soon, until, wait_stopped, within, write, write_by,
 };
+use crate::coverage::Count;
 pub use crate::deprecated::in_world::*;
 use crate::net::Net;
 use crate::trace::Trace;
@@ -552,6 +553,12 @@ impl World {
     pub fn panics(&self) -> Vec<String> {
         let state = self.state();
         panics::unexplained(state.started_at, &state.exits)
+    }
+
+    /// Counts the process exits. One is unchecked if a panic was attributed to its teardown.
+    pub(crate) fn exit_count(&self) -> Count {
+        let exits = &self.state().exits;
+        Count::new(panics::exits_with_panic(exits) as u64, exits.len() as u64)
     }
 
     /// Returns the reason that a host's node stopped, if it has.

@@ -75,6 +75,14 @@ pub(super) fn run_job(is_alive: bool, job: Job) {
     JOB_PROCESS_ALIVE.set(None);
 }
 
+/// Returns the number of `exits` that explain a panic.
+pub(super) fn exits_with_panic(exits: &[Instant]) -> usize {
+    PANICS.with_borrow(|all| {
+        let has_panic = |exit: &&Instant| all.iter().any(|record| record.is_explained_by(**exit));
+        exits.iter().filter(has_panic).count()
+    })
+}
+
 /// Describes the panics that none of the `exits` explains, with their time since the start.
 pub(super) fn unexplained(started_at: Instant, exits: &[Instant]) -> Vec<String> {
     let is_unexplained =

@@ -1,6 +1,7 @@
 //! Failures that the simulator must detect even though the cluster keeps running: panics, a node
 //! that rejects every request, and disk errors without an injected fault.
 
+use hstore_sim::content::difference;
 use hstore_sim::operator::Operator;
 use hstore_sim::workload::{Clients, Mix};
 use hstore_sim::world::DiskLatency;
@@ -84,6 +85,18 @@ fn disk_error_without_injected_fault_is_reported() {
         while write(&node, "k", &"v".repeat(50_000)).await.is_ok() {}
         let failure = until("it is reported", || operator.failures().first().cloned()).await;
         assert!(failure.contains("the disk failed"), "{failure}");
+    });
+}
+
+#[test]
+fn content_check_fails_if_no_node_can_be_read() {
+    run(85, async |world| {
+        let nodes = world.cluster(2).await;
+        let keys = ["k".into()];
+        assert_eq!(difference(&nodes, &keys).await, None);
+        crash_all(&world, 0..2).await;
+        let violation = difference(&nodes, &keys).await.unwrap();
+        assert!(violation.contains("cannot read"), "{violation}");
     });
 }
 
