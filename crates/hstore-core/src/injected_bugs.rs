@@ -213,10 +213,22 @@ bugs! {
 
     /// A built-in change skips the duplicate check: a retried change is applied twice.
     ChangeAppliedTwice = "change-applied-twice";
+    /// An entry whose sync is deferred is reported durable: a follower loses acknowledged entries.
+    DeferredEntryAcknowledged = "deferred-entry-acknowledged";
     /// A user function's write skips the duplicate check: a retried change is applied twice.
     FunctionAppliedTwice = "function-applied-twice";
     /// A user function's write ignores the revision that the leader read: an update is lost.
     FunctionGuardIgnored = "function-guard-ignored";
+    /// A damaged store is rebuilt from files that are damaged too: the node cannot restart.
+    RebuildFromDamagedFiles = "rebuild-from-damaged-files";
+    /// A voter restarts for a repair without its peers' consent: a majority goes out of service.
+    RebuildWithoutConsent = "rebuild-without-consent";
+    /// Renewals recorded while a `LogRenewals` commits are discarded with it: leases expire early.
+    RenewalDroppedWhileLogging = "renewal-dropped-while-logging";
+    /// The scrub verifies only sealed WAL segments: damage stays in a node that is reported intact.
+    ScrubSkipsActiveSegment = "scrub-skips-active-segment";
+    /// A new leader does not extend open leases: their unlogged renewals are lost.
+    TakeoverIgnoresOpenLeases = "takeover-ignores-open-leases";
 }
 
 impl ExtensionBug {

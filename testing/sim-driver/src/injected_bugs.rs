@@ -4,6 +4,7 @@
 //! - A bug counts as detected only if its recorded invariant or checker reports a violation.
 //!   Invalid, hung and crashed runs do not count.
 //! - Control runs without a bug must not report a violation, so that failures are due to the bug.
+//!   A seed is recorded only after such a run of its own.
 //! - `planted.txt` lists every bug exactly once.
 
 use std::fs;
@@ -28,9 +29,10 @@ pub(crate) struct Options {
     /// Number of control seeds to run without a bug.
     #[arg(long, default_value_t = 4)]
     clean: u64,
-    /// Scenario for all seeds other than the recorded ones.
-    #[arg(long, default_value = super::SWARM)]
-    scenario: String,
+    /// Scenario for all seeds other than the recorded ones [default: the bug's recorded scenario,
+    /// or swarm].
+    #[arg(long)]
+    scenario: Option<String>,
     /// Inject only bugs whose name contains this string.
     #[arg(long)]
     only: Option<String>,
@@ -97,9 +99,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 fn check_clean(options: &Options, simulator: &Simulator) -> Result<()> {
+    let scenario = options.scenario.as_deref().unwrap_or(super::SWARM);
     let mut passed = 0;
     for seed in 1..=options.clean {
-        match run_one(simulator, seed, &options.scenario) {
+        match run_one(simulator, seed, scenario) {
             Verdict::Passed => passed += 1,
             Verdict::Inconclusive(reason) => {
                 println!("clean: seed {seed} is inconclusive: {reason}");
@@ -125,15 +128,26 @@ fn detect(
     bug: &'static str,
 ) -> Option<Detection> {
     let start = Instant::now();
-    let simulator = simulator.with_bug(bug);
+    let (control, simulator) = (simulator, simulator.with_bug(bug));
     let known = list.get(bug);
     let is_expected =
         |reasons: &str| options.record || known.is_none_or(|known| known.matches(reasons));
     let recorded = known.map(|detection| (detection.seed, detection.scenario.clone()));
-    let others = (1..=options.seeds).map(|seed| (seed, options.scenario.clone()));
+    let scenario = options
+        .scenario
+        .as_ref()
+        .or(known.map(|known| &known.scenario));
+    let scenario = scenario.map_or(super::SWARM, String::as_str);
+    let others = (1..=options.seeds).map(|seed| (seed, scenario.to_owned()));
     let mut inconclusive = 0;
     for (seed, scenario) in recorded.into_iter().chain(others) {
         match run_one(&simulator, seed, &scenario) {
+            Verdict::Violation(_)
+                if options.record
+                    && matches!(run_one(control, seed, &scenario), Verdict::Violation(_)) =>
+            {
+                println!("{bug}: seed {seed} of {scenario} also fails without the bug");
+            }
             Verdict::Violation(reasons) if is_expected(&reasons) => {
                 println!(
                     "{bug}: seed {seed} of {scenario} in {} ms: {}",

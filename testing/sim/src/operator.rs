@@ -5,7 +5,9 @@
 //! 1. At most one member's disk is lost or damaged at a time, and only with three or more voters. A
 //!    correct cluster is not required to survive more.
 //! 2. No two data directories ever share a node ID.
-//! 3. An exit or failed start that no injected fault explains fails the run.
+//! 3. An exit or failed start that no injected fault explains fails the run. That includes a node
+//!    that replaces itself, because it does so only after losing data.
+//! 4. Restarts for a repair leave a majority running, and succeed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,7 +15,7 @@ use std::time::Duration;
 
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{Incarnation, NodeId};
-use hstore_node::{Node, NodeError, StartError, StopReason};
+use hstore_node::{Halt, Node, NodeError, StartError, StopReason};
 use tokio::time::{Instant, sleep};
 
 use crate::world::World;
@@ -45,6 +47,17 @@ struct HostState {
     starting: bool,
     /// The disk was damaged, so the node may fail to start.
     damaged: bool,
+    repair: Repair,
+}
+
+/// The progress of a host's self-repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Repair {
+    NotNeeded,
+    /// The host was damaged while it ran, and no scrub has found it intact since.
+    Pending,
+    /// Like `Pending`, and the node has stopped in order to rebuild its store.
+    Rebuilding,
 }
 
 #[derive(Default)]
@@ -91,6 +104,7 @@ impl Operator {
             down_until: Instant::now(),
             starting: false,
             damaged: false,
+            repair: Repair::NotNeeded,
         };
         self.state().hosts.insert(index, host);
     }
@@ -176,6 +190,29 @@ impl Operator {
         let mut state = self.state();
         if state.lost_disk == Some(index) {
             state.lost_disk = None;
+        }
+    }
+
+    /// Records that a running host was damaged, so that it may stop or restart itself.
+    pub(crate) fn begin_repair(&self, index: usize) {
+        self.set_repair(index, Repair::Pending);
+    }
+
+    /// Records that a scrub has found the host intact.
+    pub(crate) fn end_repair(&self, index: usize) {
+        self.set_repair(index, Repair::NotNeeded);
+        self.clear_damage(index);
+    }
+
+    fn repair(&self, index: usize) -> Repair {
+        let state = self.state();
+        let host = state.hosts.get(&index);
+        host.map_or(Repair::NotNeeded, |host| host.repair)
+    }
+
+    fn set_repair(&self, index: usize, repair: Repair) {
+        if let Some(host) = self.state().hosts.get_mut(&index) {
+            host.repair = repair;
         }
     }
 
@@ -266,11 +303,16 @@ impl Operator {
         self.trace(&format!("stopped {index}: {reason}"));
         // Killing the process resets the disk's fault count, so read it first.
         let has_faults = self.has_faults(index);
+        let halt = self.world.node(index).and_then(|node| node.halted());
         self.world.kill_now(index);
         let intent = self.intent(index);
         match reason {
-            // The task that requested the stop schedules the restart.
-            StopReason::Requested => {}
+            // Unless the node halted, the task that requested the stop schedules the restart.
+            StopReason::Requested => {
+                if let Some(halt) = halt {
+                    self.handle_halt(index, &halt);
+                }
+            }
             StopReason::DiskFailed(_) | StopReason::DiskFull(_) if has_faults => {
                 self.hold_down(index, RESTART_DELAY);
             }
@@ -278,6 +320,8 @@ impl Operator {
                 self.set_intent(index, Intent::Removed);
             }
             StopReason::DataCorrupt(_) if self.is_damaged(index) => self.replace(index),
+            // A request read the damaged store first. The restart rebuilds it.
+            StopReason::DataCorrupt(_) if self.repair(index) != Repair::NotNeeded => {}
             StopReason::DataCorrupt(_)
             | StopReason::DiskFailed(_)
             | StopReason::DiskFull(_)
@@ -289,6 +333,33 @@ impl Operator {
                 ));
                 self.hold_down(index, RESTART_DELAY);
             }
+        }
+    }
+
+    /// Checks that a node had a reason to stop itself, and that the cluster can spare it.
+    fn handle_halt(&self, index: usize, halt: &Halt) {
+        let id = self.world.id(index);
+        self.trace(&format!("halted {index}: {halt}"));
+        self.hold_down(index, RESTART_DELAY);
+        match halt {
+            Halt::Replaced(_) if self.is_damaged(index) => {}
+            Halt::Replaced(_) => self.record_failure(format!(
+                "follower_durability: node {id} lost acknowledged entries on an undamaged disk"
+            )),
+            Halt::Rebuilding if self.repair(index) == Repair::Pending => {
+                self.set_repair(index, Repair::Rebuilding);
+                let hosts = 0..self.world.host_count();
+                let down = hosts
+                    .clone()
+                    .filter(|it| self.repair(*it) == Repair::Rebuilding);
+                let down: Vec<usize> = down.collect();
+                if hosts.len() - down.len() <= hosts.len() / 2 {
+                    self.record_failure(format!(
+                        "repair_availability: hosts {down:?} are down for a rebuild at once"
+                    ));
+                }
+            }
+            _ => self.record_failure(format!("no_unexpected_exit: node {id} halted: {halt}")),
         }
     }
 
@@ -331,6 +402,14 @@ impl Operator {
         }
         let result = started.as_ref().map(|_node| ());
         self.trace(&format!("start {index}: {result:?}"));
+        if self.repair(index) == Repair::Rebuilding {
+            self.set_repair(index, Repair::Pending);
+            if let Err(error @ StartError::Corrupt(_)) = &started {
+                self.record_failure(format!(
+                    "repair_source: host {index} stopped for a rebuild from damaged files: {error}"
+                ));
+            }
+        }
         match started {
             Ok(_node) => self.handle_started(index),
             Err(StartError::Corrupt(_)) if self.is_damaged(index) => self.replace(index),
@@ -361,14 +440,28 @@ impl Operator {
         true
     }
 
-    /// Clears the damage flag: if the node started, the damage was harmless.
+    /// Adopts the new ID of a node that replaced itself. Unless a scrub is to decide that, the
+    /// damage of a node that started was harmless.
     fn handle_started(&self, index: usize) {
-        if self.is_damaged(index) && self.intent(index) == Some(Intent::Member) {
-            if let Some(host) = self.state().hosts.get_mut(&index) {
-                host.damaged = false;
-            }
-            self.release_disk_loss(index);
+        if self
+            .world
+            .node(index)
+            .is_some_and(|node| node.status().node != self.world.id(index))
+        {
+            self.world.reload_identity(index);
+            self.record_id(index);
         }
+        let is_member = self.intent(index) == Some(Intent::Member);
+        if self.is_damaged(index) && is_member && self.repair(index) == Repair::NotNeeded {
+            self.clear_damage(index);
+        }
+    }
+
+    fn clear_damage(&self, index: usize) {
+        if let Some(host) = self.state().hosts.get_mut(&index) {
+            host.damaged = false;
+        }
+        self.release_disk_loss(index);
     }
 
     /// Picks a running member to send a membership change to.
@@ -429,14 +522,8 @@ impl Operator {
             return Err(NodeError::ShuttingDown);
         }
         self.world.add_member(index, &peer, deadline()).await?;
-        let mut state = self.state();
-        if let Some(host) = state.hosts.get_mut(&index) {
-            host.intent = Intent::Member;
-            host.damaged = false;
-        }
-        if state.lost_disk == Some(index) {
-            state.lost_disk = None;
-        }
+        self.set_intent(index, Intent::Member);
+        self.clear_damage(index);
         Ok(())
     }
 

@@ -11,6 +11,12 @@ use crate::workload::Mix;
 /// The name of the scenario whose clients send atomic changes.
 pub(crate) const CHANGES_SCENARIO: &str = "changes";
 
+/// The name of the scenario whose clients depend on unlogged lease renewals.
+pub(crate) const RENEWALS_SCENARIO: &str = "renewals";
+
+/// The name of the scenario in which nodes are damaged and repair themselves.
+pub(crate) const REPAIR_SCENARIO: &str = "repair";
+
 /// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -161,6 +167,20 @@ impl Plan {
         } else {
             0
         }
+    }
+
+    /// Returns the number of clients that renew and abandon leases.
+    pub(crate) fn renewal_clients(&self) -> usize {
+        if self.scenario == RENEWALS_SCENARIO {
+            40
+        } else {
+            0
+        }
+    }
+
+    /// Returns whether the nodes run self-repair and are damaged while they run.
+    pub(crate) fn has_self_repair(&self) -> bool {
+        self.scenario == REPAIR_SCENARIO
     }
 
     /// Returns the distinct fault kinds in the schedule.

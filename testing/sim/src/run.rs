@@ -7,6 +7,7 @@
 //! 4. Results that a check cannot verify are counted in the report.
 
 use std::collections::BTreeMap;
+use std::panic::resume_unwind;
 use std::time::Duration;
 
 use hstore_check::checker::{Report as HistoryReport, check_with_limits};
@@ -26,6 +27,7 @@ use crate::nemesis::{Nemesis, Tally};
 use crate::observer::Observer;
 use crate::operator::Operator;
 use crate::plan::Plan;
+use crate::repair::{ROUNDS_MIN, RepairTest};
 use crate::report::{FullReport, Report, Verdict};
 use crate::workload::Clients;
 use crate::world::{World, run_with, within};
@@ -102,6 +104,9 @@ impl Run<'_> {
     async fn execute(&self, seed: u64) -> FullReport {
         let knobs = self.plan.knobs;
         self.world.configure(move |config| knobs.apply(config));
+        if self.plan.has_self_repair() {
+            self.world.enable_self_repair();
+        }
         self.world.cluster(self.plan.nodes).await;
         for host in 0..self.plan.nodes {
             self.operator.adopt(host);
@@ -124,8 +129,23 @@ impl Run<'_> {
             let clients = self.clients.clone();
             watchers.spawn(clients.run_watcher(nth, finish_rx.clone()));
         }
-        if !self.fault_phase().await {
+        let (stop_tx, stop) = watch::channel(false);
+        let repairs = self.plan.has_self_repair().then(|| {
+            tokio::spawn(RepairTest::new(self.world.clone(), self.operator.clone(), stop).run())
+        });
+        if !self.fault_phase(&stop_tx).await {
             violations.push("workload_termination: faults or clients did not finish".to_owned());
+        }
+        let mut missed = Vec::new();
+        if let Some(repairs) = repairs {
+            match repairs
+                .await
+                .unwrap_or_else(|error| resume_unwind(error.into_panic()))
+            {
+                Ok(ROUNDS_MIN..) => {}
+                Ok(rounds) => missed.push(format!("{rounds} repairs, {ROUNDS_MIN} are needed")),
+                Err(violation) => violations.push(violation),
+            }
         }
         violations.extend(self.recovery_phase().await);
         // Watchers can only be expected to catch up in a healthy cluster.
@@ -140,13 +160,14 @@ impl Run<'_> {
         let ledger = self.check_ledger();
         violations.extend(ledger.verdict.broken.iter().cloned());
         violations.extend(self.world.panics());
-        self.report(seed, violations, &ledger)
+        missed.extend(self.missed_minimums(&ledger.verdict));
+        self.report(seed, violations, missed, &ledger)
     }
 
     /// Runs the clients and the nemesis, then heals all faults. Returns whether they finished in
     /// time.
-    async fn fault_phase(&self) -> bool {
-        let (stop_tx, stop) = watch::channel(false);
+    async fn fault_phase(&self, stop_tx: &watch::Sender<bool>) -> bool {
+        let stop = stop_tx.subscribe();
         let nemesis = Nemesis {
             world: self.world.clone(),
             steward: self.operator.clone(),
@@ -163,6 +184,9 @@ impl Run<'_> {
         }
         for nth in 0..self.plan.change_clients() {
             tasks.spawn(self.clients.clone().run_changes(nth, stop.clone()));
+        }
+        for _ in 0..self.plan.renewal_clients() {
+            tasks.spawn(self.clients.clone().run_renewals(stop.clone()));
         }
         for _ in 0..self.plan.mix.lockers {
             tasks.spawn(self.clients.clone().run_locks(stop.clone()));
@@ -184,7 +208,7 @@ impl Run<'_> {
         let joined = timeout(DRAIN_TIMEOUT, async {
             while let Some(joined) = tasks.join_next().await {
                 if let Err(error) = joined {
-                    std::panic::resume_unwind(error.into_panic());
+                    resume_unwind(error.into_panic());
                 }
             }
         });
@@ -303,7 +327,7 @@ impl Run<'_> {
             while let Some(joined) = watchers.join_next().await {
                 match joined {
                     Ok(violation) => violations.extend(violation),
-                    Err(error) => std::panic::resume_unwind(error.into_panic()),
+                    Err(error) => resume_unwind(error.into_panic()),
                 }
             }
         });
@@ -366,6 +390,9 @@ impl Run<'_> {
         if plan.change_clients() > 0 {
             missed = self.clients.missing_changes();
         }
+        if plan.renewal_clients() > 0 {
+            missed.extend(self.clients.missing_renewals());
+        }
         let (writes, _reads) = self.clients.counts();
         for (actual, needed, description) in [
             (writes, plan.writes_min, "writes were acknowledged"),
@@ -417,7 +444,13 @@ impl Run<'_> {
             .collect()
     }
 
-    fn report(&self, seed: u64, mut violations: Vec<String>, ledger: &Findings) -> FullReport {
+    fn report(
+        &self,
+        seed: u64,
+        mut violations: Vec<String>,
+        missed: Vec<String>,
+        ledger: &Findings,
+    ) -> FullReport {
         // Lock operations are not in the history; the lock invariants cover them.
         let mut history = match self.plan.mix.lockers {
             0 => self.clients.history(),
@@ -434,7 +467,6 @@ impl Run<'_> {
             violations.push(format!("history: {violation}"));
         }
         let log = &ledger.verdict;
-        let missed = self.missed_minimums(log);
         let (verdict, reasons) = if self.plan.must_fail {
             negative_control_verdict(violations)
         } else if !violations.is_empty() {

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::View;
 use super::writer::Writer;
 use crate::id::LeaseTime;
-use crate::injected_bugs::{self, Bug};
+use crate::injected_bugs::{self, Bug, ExtensionBug};
 use crate::limits::LEASE_TTL_MIN_S;
 use crate::outcome::{LeaseState, Refusal};
 use crate::renewals::{LeaderId, LogRenewals};
@@ -139,6 +139,9 @@ impl Leases {
                 open.push(*id);
             }
             lease.has_window = false;
+        }
+        if ExtensionBug::TakeoverIgnoresOpenLeases.is_enabled() {
+            open.clear();
         }
         for lease in open {
             self.reset(lease, self.now, false);

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use hstore_core::id::LeaseTime;
+use hstore_core::injected_bugs::ExtensionBug;
 use hstore_core::machine::Machine;
 use hstore_core::renewals::{LeaderId, LogRenewals};
 
@@ -87,6 +88,9 @@ impl Unlogged {
     /// Forgets the renewals of the latest command, which was applied.
     pub(super) fn on_logged(&mut self) {
         self.logging.clear();
+        if ExtensionBug::RenewalDroppedWhileLogging.is_enabled() {
+            self.recent.clear();
+        }
     }
 }
 

@@ -19,7 +19,7 @@ use std::sync::{Arc, MutexGuard};
 use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogId, LogIndex};
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::{self, Bug, ExtensionBug};
 use hstore_storage::wal::{LogEntry, Wal, WalError, WalStats};
 use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
@@ -102,6 +102,12 @@ impl LogWriter {
         let is_deferred = queue.deferred.as_ref().is_some_and(|deferred| {
             !entries.is_empty() && entries.iter().all(|entry| deferred.contains(&entry.id))
         });
+        if is_deferred && ExtensionBug::DeferredEntryAcknowledged.is_enabled() {
+            done.io_completed(Ok(()));
+            return queue
+                .waiting
+                .push(Change::Append(entries, IOFlushed::noop()));
+        }
         queue.waiting.push(Change::Append(entries, done));
         if !is_deferred {
             self.schedule(queue);

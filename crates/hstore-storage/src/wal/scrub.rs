@@ -9,6 +9,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use hstore_core::injected_bugs::ExtensionBug;
+
 use super::file_names::segment_name;
 use super::scan::{Scan, Segment};
 use super::shared::Shared;
@@ -41,10 +43,11 @@ impl Wal {
         let sealed = self.sealed.iter().map(|(n, end)| extent(*n, *end, *end));
         let active = &self.active;
         let active = extent(active.tag.sequence(), active.synced, active.len);
+        let active = (!ExtensionBug::ScrubSkipsActiveSegment.is_enabled()).then_some(active);
         WalScrub {
             disk: self.disk.clone(),
             shared: self.shared.clone(),
-            pending: sealed.chain([active]).collect(),
+            pending: sealed.chain(active).collect(),
             current: None,
         }
     }

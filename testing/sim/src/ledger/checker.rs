@@ -440,7 +440,7 @@ mod tests {
         crate::world::run(1, async |world| {
             let nodes = [world.bootstrap().await];
             while applied(&nodes[0]) <= LogIndex(3) {
-                crate::world::write(&nodes[0], "k", "v").await.unwrap();
+                assert!(crate::world::write(&nodes[0], "k", "v").await.is_ok());
             }
             // The observed log has three entries, and ends before the second request.
             let mut records = proposal_records(&[(1, Ok(())), (5, Ok(()))]);

@@ -169,8 +169,7 @@ fn files(disk: &MemoryDisk) -> Vec<(PathBuf, u64)> {
     entries
 }
 
-/// Stops a node and corrupts one of its files. In the WAL, only bytes followed by later records are
-/// corrupted, because a damaged last record is indistinguishable from a torn write.
+/// Stops a node and corrupts one of its files.
 async fn flip_bits(nemesis: &Nemesis, event: &FaultEvent, host: usize, rng: &mut StdRng) -> bool {
     let world = &nemesis.world;
     if !nemesis.steward.try_reserve_disk_loss(host) {
@@ -180,19 +179,7 @@ async fn flip_bits(nemesis: &Nemesis, event: &FaultEvent, host: usize, rng: &mut
     // After a power loss the node starts from its files alone.
     terminate(nemesis, host, downtime, event.strength.is_multiple_of(2));
     let disk = world.disk(host);
-    let targets: Vec<(PathBuf, u64)> = files(&disk)
-        .into_iter()
-        .filter_map(|(path, len)| {
-            if path.extension()? == "snap" {
-                return Some((path, len));
-            }
-            if path.extension()? == "wal" {
-                let durable = durable_len(&disk, &path, len);
-                return (durable > 0).then_some((path, durable));
-            }
-            None
-        })
-        .collect();
+    let targets = damageable_files(&disk);
     let mut had_effect = false;
     if !targets.is_empty() {
         let (path, len) = &targets[rng.random_range(0..targets.len())];
@@ -208,6 +195,24 @@ async fn flip_bits(nemesis: &Nemesis, event: &FaultEvent, host: usize, rng: &mut
     }
     nemesis.wait_out(event).await;
     had_effect
+}
+
+/// Returns the snapshots and WAL segments, each with the length in which damage is detectable. In
+/// the WAL, that excludes the last record, whose damage is indistinguishable from a torn write.
+pub(crate) fn damageable_files(disk: &MemoryDisk) -> Vec<(PathBuf, u64)> {
+    files(disk)
+        .into_iter()
+        .filter_map(|(path, len)| {
+            if path.extension()? == "snap" {
+                return Some((path, len));
+            }
+            if path.extension()? == "wal" {
+                let durable = durable_len(disk, &path, len);
+                return (durable > 0).then_some((path, durable));
+            }
+            None
+        })
+        .collect()
 }
 
 /// Returns the durable length of a WAL segment according to its last intact record.

@@ -17,9 +17,12 @@ macro_rules! scenarios {
 
 mod auth_quota;
 mod changes;
+mod deferred_syncs;
 mod etcd_bugs;
 mod gryadka;
 mod locks;
+mod renewals;
+mod repair;
 mod settings;
 mod split_reads;
 mod swarm;
@@ -50,6 +53,9 @@ pub fn all() -> Vec<Scenario> {
     all.push(settings::scenario());
     all.push(split_reads::scenario());
     all.push(changes::scenario());
+    all.push(renewals::scenario());
+    all.push(repair::scenario());
+    all.push(deferred_syncs::scenario());
     all
 }
 
@@ -68,7 +74,7 @@ mod tests {
     fn scenarios_have_unique_names_and_deterministic_plans() {
         let names: BTreeSet<&str> = all().iter().map(|scenario| scenario.name).collect();
         assert_eq!(names.len(), all().len());
-        assert_eq!(all().len(), 2 + 12 + 19 + 1 + 2 + 1 + 1 + 1);
+        assert_eq!(all().len(), 2 + 12 + 19 + 2 + 7);
         for scenario in all() {
             let (one, two) = ((scenario.plan)(7), (scenario.plan)(7));
             assert_eq!(one.strikes, two.strikes);

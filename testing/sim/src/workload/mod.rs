@@ -12,6 +12,7 @@ mod lock;
 mod lock_invariants;
 mod login;
 mod mix;
+mod renewal;
 mod watcher;
 
 use std::collections::BTreeSet;
@@ -41,6 +42,7 @@ use self::lease::Proposer;
 use self::login::Login;
 pub use self::mix::Mix;
 use self::mix::{key, put, randomize_padding};
+use self::renewal::CheckedRenewals;
 pub use self::watcher::WatchMix;
 use self::watcher::Watcher;
 pub use crate::deprecated::in_workload::*;
@@ -72,6 +74,7 @@ struct Shared {
     has_changes: bool,
     /// The completed changes.
     changes: Mutex<Vec<Change>>,
+    renewals: CheckedRenewals,
 }
 
 /// The state shared by all clients of a run. Clones share it too.
@@ -107,6 +110,7 @@ impl Clients {
                 setting_values: AtomicU64::new(0),
                 has_changes,
                 changes: Mutex::default(),
+                renewals: CheckedRenewals::default(),
             }),
         }
     }

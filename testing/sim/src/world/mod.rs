@@ -52,6 +52,8 @@ struct State {
     started_at: Instant,
     hosts: Vec<Host>,
     config_hook: Settings,
+    /// Whether nodes start self-repair, as they do in the server.
+    has_self_repair: bool,
     /// The times at which processes exited or failed to start.
     exits: Vec<Instant>,
 }
@@ -93,6 +95,7 @@ impl World {
                 started_at: Instant::now(),
                 hosts: Vec::new(),
                 config_hook: Arc::new(|_config| {}),
+                has_self_repair: false,
                 exits: Vec::new(),
             })),
         }
@@ -110,6 +113,11 @@ impl World {
     /// Sets the configuration hook for all nodes started from now on.
     pub fn configure(&self, hook: impl Fn(&mut NodeConfig) + Send + Sync + 'static) {
         self.state().config_hook = Arc::new(hook);
+    }
+
+    /// Makes all nodes started from now on run self-repair.
+    pub(crate) fn enable_self_repair(&self) {
+        self.state().has_self_repair = true;
     }
 
     /// Adds a host with an empty disk and returns its index.
@@ -155,6 +163,11 @@ impl World {
     /// Returns a host's disk.
     pub fn disk(&self, index: usize) -> MemoryDisk {
         self.state().hosts[index].disk.clone()
+    }
+
+    /// Returns the storage engines of the host's current process.
+    pub(crate) fn engines(&self, index: usize) -> Arc<MemorySource> {
+        self.state().hosts[index].engines.clone()
     }
 
     /// Returns the disk latency control of the host's current process.
@@ -256,6 +269,10 @@ impl World {
         }
         self.net.listen(&host.address, node.clone());
         host.node = Some(node.clone());
+        if state.has_self_repair {
+            let node = node.clone();
+            tokio::spawn(async move { node.start_self_repair().await });
+        }
         Ok(node)
     }
 
@@ -330,6 +347,14 @@ impl World {
             (identity.node, identity.incarnation) == (host.id, host.incarnation)
         };
         identity.ok().flatten().is_some_and(joined)
+    }
+
+    /// Adopts the ID in the host's data directory, which changes when a node replaces itself.
+    pub(crate) fn reload_identity(&self, index: usize) {
+        let host = &mut self.state().hosts[index];
+        if let Ok(Some(identity)) = Identity::read(&host.disk, &data_dir()) {
+            (host.id, host.incarnation) = (identity.node, identity.incarnation);
+        }
     }
 
     /// Joins a host through `peer` and waits until it is a voter.

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::future::pending;
 
 use hstore_core::id::NodeId;
+use hstore_core::injected_bugs::ExtensionBug;
 use hstore_storage::scrub::{ScrubError, keep_copy};
 use tokio::time::{Instant, timeout};
 
@@ -120,7 +121,9 @@ async fn begin(shared: &Shared) {
 async fn choose(shared: &Shared, findings: &mut Findings) -> Result<Remedy, Obstacle> {
     let durable = [Component::Wal, Component::Snapshot];
     if findings.is_damaged(Component::Store) {
-        if durable.iter().all(|it| findings.is_intact(*it)) {
+        if durable.iter().all(|it| findings.is_intact(*it))
+            || ExtensionBug::RebuildFromDamagedFiles.is_enabled()
+        {
             return Ok(Remedy::Rebuild);
         }
         if !durable.iter().any(|it| findings.is_damaged(*it)) {
@@ -226,7 +229,10 @@ async fn apply(
         }
         // A learner is never needed. One of two voters can never be spared, and a short outage is
         // better than stopping at the next read of the damaged block.
-        _ if voters.len() <= 2 || !voters.contains(&shared.identity.node) => {
+        _ if voters.len() <= 2
+            || !voters.contains(&shared.identity.node)
+            || ExtensionBug::RebuildWithoutConsent.is_enabled() =>
+        {
             let _elapsed = timeout(TICK, shared.members.transfer_leader(None)).await;
             shared.shutdown.halt(Halt::Rebuilding);
             None
