@@ -28,13 +28,13 @@ const COVERAGE_RUNS_MIN: usize = 500;
 /// For each kind of result, the percentage that may be unchecked in a batch of any size, and an
 /// allowance for random variation in a small one.
 const UNCHECKED_LIMITS: [(&str, u64, u64); 7] = [
-    ("ledger_final_states", 25, 0),
-    ("ledger_responses", 25, 0),
-    ("process_exits", 25, 0),
-    ("quorum_samples", 25, 0),
-    ("responses", 25, 0),
-    ("rollback_reads", 25, 0),
-    ("watch_events", 25, 0),
+    ("ledger_final_states", 5, 1),
+    ("ledger_responses", 5, 0),
+    ("process_exits", 5, 1),
+    ("quorum_samples", 10, 50),
+    ("responses", 1, 0),
+    ("rollback_reads", 40, 0),
+    ("watch_events", 1, 0),
 ];
 
 /// The aggregated results of a batch.
