@@ -17,6 +17,7 @@ mod model;
 mod options;
 mod read;
 mod renewals;
+mod replay;
 mod response_limit;
 mod restore;
 mod sessions;
