@@ -1,167 +1,13 @@
-//! Commands stored in the Raft log. They are validated before being proposed and stay valid.
+//! The requests that [commands](crate::proposal::Command) carry. They are validated before being
+//! proposed and stay valid.
 
 use bytes::Bytes;
 
-use crate::alarm::AlarmChange;
-use crate::auth::{AuthCommand, Principal};
-use crate::change::{ChangeCommand, EvaluatedCall};
-use crate::functions::SetFunction;
-use crate::id::{Incarnation, LogIndex, NodeId, Revision};
+use crate::id::{LogIndex, NodeId, Revision};
 use crate::key::KeyRange;
-use crate::options::ChangeOptions;
 use crate::range::Range;
-use crate::renewals::{LeaderId, LogRenewals};
-use crate::settings::ChangeSettings;
-use crate::trust::ReplaceTrust;
 
-/// A request that is replicated through the Raft log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
-    /// Raises or clears an alarm.
-    Alarm(AlarmChange),
-    /// Changes users or roles, or enables or disables authentication.
-    Auth(AuthCommand),
-    /// Changes cluster-wide or per-node settings.
-    ChangeSettings(ChangeSettings),
-    /// Discards the history below a revision.
-    Compact(Compact),
-    /// Deletes a range of keys.
-    Delete(Delete),
-    /// Assigns a node ID to a data directory. In order of preference, this is the ID already
-    /// assigned to `incarnation`, the ID reserved for `peer_address`, or this entry's log index
-    /// (the next free ID if that one is taken).
-    AllocateNode {
-        /// The identity of the data directory.
-        incarnation: Incarnation,
-        /// The node's peer address, or empty if unspecified.
-        peer_address: String,
-    },
-    /// Removes expired leases and their keys, using one revision per lease. Expiry is decided by
-    /// the log entry's timestamp. Only the leader needs to propose this.
-    ExpireLeases,
-    /// Creates a lease.
-    GrantLease(GrantLease),
-    /// Writes one key.
-    Put(Put),
-    /// Cancels a node ID reservation. The ID is never reused.
-    ReleaseNode {
-        /// The reserved ID.
-        node: NodeId,
-    },
-    /// Resets a lease to its full TTL.
-    RenewLease {
-        /// The lease ID.
-        lease: i64,
-    },
-    /// Reserves a node ID for a peer address, or changes the address of a reservation.
-    ReserveNode(ReserveNode),
-    /// Removes a lease and deletes its keys in one revision.
-    RevokeLease {
-        /// The lease ID.
-        lease: i64,
-    },
-    /// Evaluates comparisons and runs one of two branches, all in one revision.
-    Txn(Txn),
-}
-
-impl Command {
-    /// Returns whether the command can touch an unbounded number of keys, regardless of its size.
-    pub fn is_broad(&self) -> bool {
-        match self {
-            Command::Delete(delete) => !delete.keys.is_one(),
-            Command::ExpireLeases | Command::RevokeLease { .. } => true,
-            Command::Txn(txn) => txn.is_broad(),
-            Command::Alarm(_)
-            | Command::AllocateNode { .. }
-            | Command::Auth(_)
-            | Command::ChangeSettings(_)
-            | Command::Compact(_)
-            | Command::GrantLease(_)
-            | Command::Put(_)
-            | Command::ReleaseNode { .. }
-            | Command::RenewLease { .. }
-            | Command::ReserveNode(_) => false,
-        }
-    }
-}
-
-impl Txn {
-    fn is_broad(&self) -> bool {
-        let mut operations = self.then.iter().chain(&self.otherwise);
-        self.compare.iter().any(|compare| !compare.keys.is_one())
-            || operations.any(|operation| match operation {
-                Operation::Delete(Delete { keys, .. }) | Operation::Range(Range { keys, .. }) => {
-                    !keys.is_one()
-                }
-                Operation::Put(_) => false,
-                Operation::Txn(txn) => txn.is_broad(),
-            })
-    }
-}
-
-/// A command with its request ID and principal, as forwarded to the leader and logged.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proposal {
-    /// Makes retries idempotent. Without it, the command is applied each time it is proposed.
-    pub request: Option<RequestId>,
-    /// The principal that issued the command. Its permissions are checked at apply time.
-    pub author: Principal,
-    /// The command to apply.
-    pub command: Command,
-}
-
-/// A command that was introduced after cluster version 1. Unlike [`Command`], this enum can grow.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum ExtensionCommand {
-    /// Replaces the trust document. The outcome reports the document's version as
-    /// `Reply::Settings`, or as `Refusal::SettingsChanged` if it is not the expected one.
-    ReplaceTrust(ReplaceTrust),
-    /// Changes named options, and replies like [`Command::ChangeSettings`].
-    ChangeOptions(ChangeOptions),
-    /// Adds, replaces or removes a user function. The outcome reports its version as
-    /// `Reply::Settings`, or is `Refusal::TooManySettings` if the registry is full.
-    SetFunction(SetFunction),
-    /// Applies a function to a key. For a user function, the leader logs an `EvaluatedCall` instead.
-    Change(ChangeCommand),
-    /// Applies the result of a user function if its guard holds.
-    EvaluatedCall(EvaluatedCall),
-    /// Lets a new leader acknowledge renewals before it logs them. Every lease that an earlier
-    /// leader may have renewed in that way gets a full TTL. Ignored unless the leader is later
-    /// than that of the last takeover.
-    TakeOverLeases(LeaderId),
-    /// Logs lease renewals that were already acknowledged.
-    LogRenewals(LogRenewals),
-}
-
-/// An extension command with its principal, as forwarded to the leader and logged.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ExtensionProposal {
-    /// Makes retries of a change idempotent. Other commands ignore it.
-    pub request: Option<RequestId>,
-    /// The principal that issued the command. Its permissions are checked at apply time.
-    pub author: Principal,
-    /// The command to apply.
-    pub command: ExtensionCommand,
-}
-
-impl ExtensionProposal {
-    /// Creates a proposal.
-    pub fn new(author: Principal, command: ExtensionCommand) -> ExtensionProposal {
-        ExtensionProposal {
-            request: None,
-            author,
-            command,
-        }
-    }
-
-    /// Sets the request ID.
-    #[must_use]
-    pub fn with_request(self, request: Option<RequestId>) -> ExtensionProposal {
-        ExtensionProposal { request, ..self }
-    }
-}
+pub use crate::deprecated::in_command::*;
 
 /// Identifies a client request so that it is applied at most once (Raft thesis, section 6.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -243,6 +89,20 @@ pub struct Txn {
     pub otherwise: Vec<Operation>,
 }
 
+impl Txn {
+    pub(crate) fn is_broad(&self) -> bool {
+        let mut operations = self.then.iter().chain(&self.otherwise);
+        self.compare.iter().any(|compare| !compare.keys.is_one())
+            || operations.any(|operation| match operation {
+                Operation::Delete(Delete { keys, .. }) | Operation::Range(Range { keys, .. }) => {
+                    !keys.is_one()
+                }
+                Operation::Put(_) => false,
+                Operation::Txn(txn) => txn.is_broad(),
+            })
+    }
+}
+
 /// An operation in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
@@ -293,46 +153,4 @@ pub enum CompareTarget {
     Value(Bytes),
     /// The version.
     Version(i64),
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unbounded_commands_are_broad_even_when_nested() {
-        let one = || KeyRange::One(Bytes::from_static(b"k"));
-        let delete = |keys| Delete {
-            keys,
-            prev_kv: false,
-        };
-        let txn = |operation| Txn {
-            then: vec![operation],
-            ..Txn::default()
-        };
-        let nested = |operation| Command::Txn(txn(Operation::Txn(txn(operation))));
-        let compare = |keys| {
-            let compare = Compare {
-                keys,
-                relation: Relation::Equal,
-                target: CompareTarget::Version(1),
-            };
-            Command::Txn(Txn {
-                compare: vec![compare],
-                ..Txn::default()
-            })
-        };
-        for (command, expected) in [
-            (Command::Delete(delete(one())), false),
-            (Command::Delete(delete(KeyRange::all())), true),
-            (Command::RevokeLease { lease: 1 }, true),
-            (Command::RenewLease { lease: 1 }, false),
-            (nested(Operation::Delete(delete(one()))), false),
-            (nested(Operation::Delete(delete(KeyRange::all()))), true),
-            (compare(one()), false),
-            (compare(KeyRange::all()), true),
-        ] {
-            assert_eq!(command.is_broad(), expected, "{command:?}");
-        }
-    }
 }

@@ -7,7 +7,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::outcome::Refusal;
+use crate::reply::Refusal;
 
 /// The maximum number of functions.
 pub const FUNCTIONS_MAX: usize = 64;
@@ -91,7 +91,7 @@ impl Functions {
         let others = || self.iter().filter(|(other, _)| *other != name);
         let bytes: usize = others().map(|(_, function)| function.module.len()).sum();
         if others().count() >= FUNCTIONS_MAX || bytes + module.len() > MODULES_BYTES_MAX {
-            return Err(Refusal::TooManySettings);
+            return Err(Refusal::FunctionsFull);
         }
         let module = Bytes::copy_from_slice(module);
         self.by_name

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::outcome::Refusal;
+use crate::reply::Refusal;
 use crate::settings::{ChangeSettings, SettingsVersion};
 
 /// The maximum number of options.

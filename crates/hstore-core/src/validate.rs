@@ -7,7 +7,7 @@
 
 use crate::change::Change;
 use crate::command::{
-    Command, Compact, CompareTarget, Delete, GrantLease, Operation, Put, ReserveNode, Txn,
+    Compact, CompareTarget, Delete, GrantLease, Operation, Put, ReserveNode, Txn,
 };
 use crate::error::ErrorCode;
 use crate::key::KeyRange;
@@ -15,6 +15,7 @@ use crate::limits::{ADDRESS_BYTES_MAX, LEASE_TTL_MAX_S, Limits, TXN_DEPTH_CEILIN
 use crate::range::Range;
 use crate::settings::SettingViolation;
 
+pub use crate::deprecated::in_validate::*;
 pub use auth::auth;
 use writes::WriteSet;
 
@@ -115,26 +116,6 @@ impl Violation {
                 ErrorCode::TooManyOperations
             }
         }
-    }
-}
-
-/// Validates any command.
-pub fn command(command: &Command, limits: &Limits) -> Result<(), Violation> {
-    match command {
-        Command::Alarm(_)
-        | Command::ExpireLeases
-        | Command::ReleaseNode { .. }
-        | Command::RenewLease { .. }
-        | Command::RevokeLease { .. } => Ok(()),
-        Command::AllocateNode { peer_address, .. } => address(peer_address),
-        Command::Auth(request) => auth(request, limits),
-        Command::ChangeSettings(request) => Ok(request.check()?),
-        Command::ReserveNode(request) => reserve_node(request),
-        Command::Compact(request) => compact(request, limits),
-        Command::Delete(request) => delete(request, limits),
-        Command::GrantLease(request) => grant_lease(*request),
-        Command::Put(request) => put(request, limits),
-        Command::Txn(request) => txn(request, limits),
     }
 }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
-use hstore_core::command::{Command, Proposal};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
-use hstore_core::outcome::Outcome;
+use hstore_core::proposal::{Command, Proposal};
+use hstore_core::reply::Outcome;
 use hstore_node::{Node, NodeConfig, NodeError};
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::peer::PeerTransport;
@@ -93,13 +93,9 @@ fn config(data: PathBuf, name: String, memory_bytes: Option<u64>) -> NodeConfig 
 }
 
 pub(super) async fn propose(node: Node, command: Command) -> Result<Outcome, NodeError> {
-    let proposal = Proposal {
-        request: None,
-        author: Principal::Node,
-        command,
-    };
+    let proposal = Proposal::new(Principal::Node, command);
     let deadline = Instant::now() + REQUEST_TIMEOUT;
-    Ok(node.propose(proposal, deadline).await?.1)
+    Ok(node.submit(proposal, deadline).await?.1)
 }
 
 pub(super) fn map_proposal_error(

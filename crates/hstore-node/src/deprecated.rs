@@ -1,19 +1,26 @@
-//! Deprecated aliases for names that were exported by an earlier release.
+//! Deprecated aliases for names that were exported by an earlier release, and the functions that
+//! take or return the released command and outcome types. The latter have no deprecation warning,
+//! because the API of the history checkers uses those types.
 #![allow(missing_docs, reason = "each deprecation note names the replacement")]
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use hstore_core::auth::Principal;
+use hstore_core::codec::decode_proposal;
+use hstore_core::command::Proposal;
 use hstore_core::id::{ClusterId, Incarnation, NodeId};
 use hstore_core::key::KeyRange;
+use hstore_core::outcome::{Outcome, Refusal};
 use hstore_core::record::Record;
+use hstore_core::reply;
 use hstore_core::settings::Settings;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::{
-    ClaimError, Event, GrantedClaim, Identity, LeaderState, Node, NodeError, PendingClaim,
+    ClaimError, Event, GrantedClaim, Header, Identity, LeaderState, Node, NodeError, PendingClaim,
     RemoteTrace, RequestTrace, ResponsePermit, TraceTimestamps, WatchRequest, WatchStream,
 };
 
@@ -104,7 +111,45 @@ impl Identity {
     }
 }
 
+/// Decodes the proposals in a log entry's payload, in apply order. One that is undecodable or later
+/// than cluster version 1 yields `None`. New code uses [`encoded_proposals`](crate::encoded_proposals).
+pub fn proposals_of(payload: &Bytes) -> Vec<Option<Proposal>> {
+    let proposals = crate::encoded_proposals(payload).into_iter();
+    proposals.map(|bytes| decode_proposal(bytes).ok()).collect()
+}
+
+/// Converts an outcome. A refusal that the released type lacks becomes an error, which keeps its
+/// code and message.
+fn released_outcome(
+    result: Result<(Header, reply::Outcome), NodeError>,
+) -> Result<(Header, Outcome), NodeError> {
+    let (header, outcome) = result?;
+    if let Err(refusal) = &outcome.result {
+        Refusal::try_from(refusal.clone()).map_err(|later| NodeError::from_refusal(&later))?;
+    }
+    Ok((header, outcome.into()))
+}
+
 impl Node {
+    /// Like [`Node::submit`], with the types of cluster version 1.
+    pub fn propose(
+        &self,
+        proposal: Proposal,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<(Header, Outcome), NodeError>> {
+        self.submit(proposal.into(), deadline).map(released_outcome)
+    }
+
+    /// Like [`Node::keep_lease_alive`], with the types of cluster version 1.
+    pub async fn renew_lease(
+        &self,
+        principal: &Principal,
+        lease: i64,
+        deadline: Instant,
+    ) -> Result<(Header, Outcome), NodeError> {
+        released_outcome(self.keep_lease_alive(principal, lease, deadline).await)
+    }
+
     #[deprecated(note = "renamed to `reserve_member`")]
     pub async fn expect_member(
         &self,

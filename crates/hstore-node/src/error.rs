@@ -3,6 +3,7 @@
 use hstore_core::auth::AuthRefusal;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, LogIndex, NodeId};
+use hstore_core::reply::Refusal;
 
 /// A failed request. Rejections by the state machine are reported as outcomes instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -107,6 +108,10 @@ impl NodeError {
 
     pub(crate) fn refused(code: ErrorCode, reason: String) -> NodeError {
         NodeError::Refused { code, reason }
+    }
+
+    pub(crate) fn from_refusal(refusal: &Refusal) -> NodeError {
+        NodeError::refused(refusal.code(), refusal.to_string())
     }
 }
 

@@ -3,14 +3,16 @@
 use std::hint::black_box;
 
 use bytes::Bytes;
-use hstore_core::codec::{decode_outcome, decode_proposal};
+use hstore_core::proposal::Proposal;
+use hstore_core::reply::Outcome;
 
 use crate::env::Hello;
 use crate::membership::op::LeaderOp;
 use crate::peer::wire::{IndexWire, ReadIndexRequest, decode_progress, decode_report};
 use crate::peer::{Report, RpcRequest, RpcResponse, decode};
+use crate::proposals_of;
 use crate::propose::wire::{ForwardRequest, ForwardResponse};
-use crate::raft::{encode_payload, proposals_of, wire};
+use crate::raft::{encode_payload, wire};
 
 /// Passes `frame` to every decoder of peer input and discards the results. It must never panic.
 #[doc(hidden)]
@@ -40,9 +42,9 @@ pub fn fuzz_peer_frame(frame: &Bytes) {
     black_box(begin.as_ref().map(wire::decode_snapshot_begin));
     black_box(decode::<wire::SnapshotAck>(frame));
     for item in decode::<ForwardRequest>(frame).unwrap_or_default().items {
-        black_box(decode_proposal(item.proposal).ok());
+        black_box(Proposal::decode(item.proposal).ok());
     }
     for item in decode::<ForwardResponse>(frame).unwrap_or_default().items {
-        black_box(decode_outcome(item.outcome).ok());
+        black_box(Outcome::decode(item.outcome, frame).ok());
     }
 }

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hstore_core::auth::Principal;
-use hstore_core::codec::{Batch, encode_proposal};
-use hstore_core::command::{Command, Delete, Proposal, Put};
+use hstore_core::codec::Batch;
+use hstore_core::command::{Delete, Put};
 use hstore_core::id::{ClusterId, Incarnation, LeaseTime, LogId, LogIndex, NodeId, Term};
 use hstore_core::key::KeyRange;
 use hstore_core::membership::{Member, Membership};
+use hstore_core::proposal::{Command, Proposal};
 use hstore_storage::disk::Disk as _;
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
@@ -96,11 +97,7 @@ pub(crate) fn voters(index: u64, nodes: &[u64]) -> Membership {
 }
 
 pub(crate) fn encode_command(command: Command) -> Bytes {
-    encode_proposal(&Proposal {
-        request: None,
-        author: Principal::Nobody,
-        command,
-    })
+    Proposal::new(Principal::Nobody, command).encode()
 }
 
 pub(crate) fn open_store(disk: Arc<MemoryDisk>) -> Arc<Store> {

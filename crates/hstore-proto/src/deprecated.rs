@@ -11,6 +11,38 @@ pub(crate) mod in_convert_reply {
     pub use crate::convert::reply::BadResponse as BadAnswer;
 }
 
+pub(crate) mod in_convert_response {
+    use hstore_core::outcome::Reply;
+
+    use crate::convert::response::{self, WrongReply};
+    use crate::etcdserverpb::{
+        CompactionResponse, DeleteRangeResponse, PutResponse, ResponseHeader, TxnResponse,
+    };
+
+    #[deprecated(note = "use `for_put`")]
+    pub fn put(header: ResponseHeader, reply: Reply) -> Result<PutResponse, WrongReply> {
+        response::for_put(header, reply.into())
+    }
+
+    #[deprecated(note = "use `for_delete`")]
+    pub fn delete(header: ResponseHeader, reply: Reply) -> Result<DeleteRangeResponse, WrongReply> {
+        response::for_delete(header, reply.into())
+    }
+
+    #[deprecated(note = "use `for_txn`")]
+    pub fn txn(header: ResponseHeader, reply: Reply) -> Result<TxnResponse, WrongReply> {
+        response::for_txn(header, reply.into())
+    }
+
+    #[deprecated(note = "use `for_compact`")]
+    pub fn compact(
+        header: ResponseHeader,
+        reply: &Reply,
+    ) -> Result<CompactionResponse, WrongReply> {
+        response::for_compact(header, &reply.clone().into())
+    }
+}
+
 pub(crate) mod in_convert_watch {
     use std::ops::Range;
 

@@ -12,6 +12,9 @@ pub const DETAIL: &str = "hstore-detail";
 /// Error metadata: the stable reason that a change function failed.
 pub const REASON: &str = "hstore-reason";
 
+/// Error metadata: the stable name of a refusal that shares its error code with other causes.
+pub const SUBCODE: &str = "hstore-subcode";
+
 /// Write request metadata: the request ID, which makes retries idempotent.
 pub const REQUEST: &str = "hstore-request";
 

@@ -12,7 +12,7 @@
 use std::fmt::{Display, Write as _};
 
 use hstore_core::error::ErrorCode;
-use hstore_core::outcome::Refusal;
+use hstore_core::reply::Refusal;
 use hstore_core::validate::Violation;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status};
@@ -273,22 +273,39 @@ pub fn acquire_timeout() -> Status {
     failure_as(code, Code::DeadlineExceeded, DEADLINE_EXCEEDED, cause)
 }
 
-/// Builds the status for a command that the state machine rejected.
-pub fn refused_command(refusal: &Refusal) -> Status {
-    failure(refusal.code(), refusal)
+/// Builds the status for a command that the state machine rejected. If the refusal has a subcode,
+/// its own message replaces the standard message and remedy of its code.
+pub fn refused(refusal: &Refusal) -> Status {
+    let Some(subcode) = refusal.subcode() else {
+        return failure(refusal.code(), refusal);
+    };
+    let mut status = with_detail(
+        refusal.code(),
+        &format!("hstore: {refusal}"),
+        &format!("{refusal}."),
+    );
+    let subcode = MetadataValue::from_static(subcode);
+    status.metadata_mut().insert(metadata::SUBCODE, subcode);
+    status
+}
+
+/// Like [`refused`], for the refusal type that reads return.
+pub fn refused_command(refusal: &hstore_core::outcome::Refusal) -> Status {
+    refused(&refusal.clone().into())
+}
+
+/// Returns the subcode of a status that [`refused`] built, if it has one.
+pub fn subcode(status: &Status) -> Option<&str> {
+    status.metadata().get(metadata::SUBCODE)?.to_str().ok()
 }
 
 /// Builds the status for a change function that failed. `message` may come from a user function, so
 /// the status message carries it without escapes.
 pub fn failed_change(code: ErrorCode, reason: &'static str, message: &str) -> Status {
     let message = &message[..message.floor_char_boundary(DETAIL_BYTES_MAX)];
-    let mut status = Status::new(grpc_code(code), message);
-    let headers = status.metadata_mut();
-    headers.insert(metadata::CODE, MetadataValue::from_static(code.as_str()));
-    headers.insert(metadata::REASON, MetadataValue::from_static(reason));
-    if let Ok(value) = MetadataValue::<Ascii>::try_from(to_header_value(message)) {
-        headers.insert(metadata::DETAIL, value);
-    }
+    let mut status = with_detail(code, message, message);
+    let reason = MetadataValue::from_static(reason);
+    status.metadata_mut().insert(metadata::REASON, reason);
     status
 }
 
@@ -376,6 +393,17 @@ fn infer_code(status: &Status) -> ErrorCode {
 
 fn build(code: ErrorCode, text: &'static str, cause: impl Display) -> Status {
     failure_as(code, grpc_code(code), text, cause)
+}
+
+/// Builds a status without the standard message and remedy of `code`.
+fn with_detail(code: ErrorCode, message: &str, detail: &str) -> Status {
+    let mut status = Status::new(grpc_code(code), message);
+    let headers = status.metadata_mut();
+    headers.insert(metadata::CODE, MetadataValue::from_static(code.as_str()));
+    if let Ok(value) = MetadataValue::<Ascii>::try_from(to_header_value(detail)) {
+        headers.insert(metadata::DETAIL, value);
+    }
+    status
 }
 
 /// Escapes everything except printable ASCII and truncates the result to fit in a header.

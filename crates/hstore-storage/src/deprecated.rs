@@ -6,11 +6,12 @@
 use bytes::Bytes;
 use hstore_core::id::{LogId, Revision};
 use hstore_core::key::KeyRange;
+use hstore_core::outcome::Outcome;
 
 use crate::backup::BackupStream;
 use crate::disk::memory::MemoryDisk;
 use crate::snapshot::SnapshotReader;
-use crate::store::{HistoryRead, Progress, Store, StoreFault, StoreStats};
+use crate::store::{ApplyItem, HistoryRead, Progress, Store, StoreFault, StoreStats};
 use crate::wal::{PurgedSegments, Wal, WalError};
 
 pub(crate) mod in_backup {
@@ -108,6 +109,12 @@ impl StoreStats {
 }
 
 impl Store {
+    #[deprecated(note = "use `apply_entry`")]
+    pub fn apply(&self, id: LogId, item: ApplyItem) -> Result<Vec<Outcome>, StoreFault> {
+        let outcomes = self.apply_entry(id, item)?;
+        Ok(outcomes.into_iter().map(Outcome::from).collect())
+    }
+
     #[deprecated(note = "renamed to `maintain_timed`")]
     pub fn maintain_from<T>(&self, now: impl Fn() -> T) -> Result<(Progress, T), StoreFault> {
         self.maintain_timed(now)

@@ -14,12 +14,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
-use hstore_core::codec::{Batch, decode_outcome, decode_proposal, encode_outcome, encode_proposal};
-use hstore_core::command::{Command, Proposal, Put};
+use hstore_core::codec::Batch;
+use hstore_core::command::Put;
 use hstore_core::id::{ClusterId, LeaseTime, LogId, LogIndex, NodeId, Revision, Term};
 use hstore_core::key::KeyRange;
+use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::Range;
 use hstore_core::record::{Meta, Record};
+use hstore_core::reply::Outcome;
 
 use crate::blocks::{Block, Body, PackedBlock, Packer};
 use crate::cache::Cache;
@@ -163,10 +165,9 @@ fn record(n: u64) -> Record {
 }
 
 fn put(n: u64) -> Proposal {
-    Proposal {
-        request: None,
-        author: Principal::Nobody,
-        command: Command::Put(Put {
+    Proposal::new(
+        Principal::Nobody,
+        Command::Put(Put {
             key: key(n),
             value: value(n),
             lease: 0,
@@ -174,15 +175,13 @@ fn put(n: u64) -> Proposal {
             ignore_value: false,
             ignore_lease: false,
         }),
-    }
+    )
 }
 
 fn entry(from: u64) -> Batch {
     Batch {
         time: LeaseTime(from),
-        proposals: (from..from + BATCH)
-            .map(|n| encode_proposal(&put(n)))
-            .collect(),
+        proposals: (from..from + BATCH).map(|n| put(n).encode()).collect(),
     }
 }
 
@@ -206,14 +205,14 @@ fn repeat(mut operation: impl FnMut() + 'static) -> Work {
 fn proposal_encode() -> Work {
     let proposal = put(1);
     repeat(move || {
-        black_box(encode_proposal(black_box(&proposal)));
+        black_box(black_box(&proposal).encode());
     })
 }
 
 fn proposal_decode() -> Work {
-    let bytes = encode_proposal(&put(1));
+    let bytes = put(1).encode();
     repeat(move || {
-        black_box(decode_proposal(black_box(&bytes).clone())).expect(IN_MEMORY);
+        black_box(Proposal::decode(black_box(&bytes).clone())).expect(IN_MEMORY);
     })
 }
 
@@ -234,10 +233,11 @@ fn entry_decode() -> Work {
 fn outcome_code() -> Work {
     let store = store();
     let item = ApplyItem::Batch(entry(0).encode());
-    let outcomes = store.apply(log_id(0), item).expect(IN_MEMORY);
+    let proposal = put(0).encode();
+    let outcomes = store.apply_entry(log_id(0), item).expect(IN_MEMORY);
     repeat(move || {
-        let bytes = encode_outcome(black_box(&outcomes[0]));
-        black_box(decode_outcome(bytes)).expect(IN_MEMORY);
+        let bytes = black_box(&outcomes[0]).encode();
+        black_box(Outcome::decode(bytes, &proposal)).expect(IN_MEMORY);
     })
 }
 
@@ -252,7 +252,7 @@ fn log_append() -> Work {
     };
     let (mut wal, _recovered) = Wal::open(disk, dir, options).expect(IN_MEMORY);
     let mut next = 0;
-    let payload = encode_proposal(&put(1));
+    let payload = put(1).encode();
     repeat(move || {
         let payload = payload.clone();
         let id = log_id(next);
@@ -401,7 +401,7 @@ fn apply_put() -> Work {
         while pending >= BATCH {
             pending -= BATCH;
             let entry = entries[(next % ENTRIES) as usize].clone();
-            let applied = store.apply(log_id(next), ApplyItem::Batch(entry));
+            let applied = store.apply_entry(log_id(next), ApplyItem::Batch(entry));
             black_box(applied).expect(IN_MEMORY);
             next += 1;
             if store.needs_flush() {
@@ -416,7 +416,7 @@ fn full_store() -> Store {
     let store = store();
     for n in 0..ENTRIES {
         let entry = entry(n * BATCH).encode();
-        let applied = store.apply(log_id(n), ApplyItem::Batch(entry));
+        let applied = store.apply_entry(log_id(n), ApplyItem::Batch(entry));
         applied.expect(IN_MEMORY);
     }
     store

@@ -8,10 +8,10 @@ use hstore_core::auth::{
     Auth as State, AuthCommand, AuthRefusal, Identity, PasswordHash, Permission, Principal,
     ROOT_ROLE, ROOT_USER, TokenKey,
 };
-use hstore_core::command::Command;
 use hstore_core::error::ErrorCode;
 use hstore_core::limits::Limits;
-use hstore_core::outcome::Reply;
+use hstore_core::proposal::Command;
+use hstore_core::reply::Reply;
 use hstore_core::validate;
 use hstore_core::version::ClusterVersion;
 use hstore_node::Node;
@@ -90,7 +90,7 @@ impl AuthService {
                 ErrorCode::Internal,
                 "unexpected reply type",
             )),
-            Err(refusal) => Err(status::refused_command(&refusal)),
+            Err(refusal) => Err(status::refused(&refusal)),
         }
     }
 

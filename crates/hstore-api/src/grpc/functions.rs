@@ -90,8 +90,9 @@ impl Functions for FunctionsService {
         }
         let added = self
             .node
-            .add_function(&call.principal, &name, module, call.deadline);
-        added.await.map_err(node_error)?;
+            .register_function(&call.principal, &name, module, call.deadline);
+        let added = added.await.map_err(node_error)?;
+        added.map_err(|refusal| status::refused(&refusal))?;
         Ok(Response::new(AddFunctionResponse {}))
     }
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use hstore_core::command::Command;
 use hstore_core::error::ErrorCode;
 use hstore_core::key::KeyRange;
 use hstore_core::limits::Limits;
-use hstore_core::outcome::Reply;
+use hstore_core::proposal::Command;
+use hstore_core::reply::Reply;
 use hstore_node::{Consistency, Node, ResponsePermit};
 use hstore_proto::convert::request;
 use hstore_proto::convert::response::{self, WrongReply};
@@ -36,7 +36,7 @@ impl KvService {
         command: Command,
     ) -> Result<(ResponseHeader, Reply), Status> {
         let (header, result) = propose(&self.node, call, command).await?;
-        let reply = result.map_err(|refusal| status::refused_command(&refusal))?;
+        let reply = result.map_err(|refusal| status::refused(&refusal))?;
         Ok((render::header(header), reply))
     }
 
@@ -81,7 +81,7 @@ impl KvService {
         let put =
             request::put(request, &self.limits).map_err(|error| status::refused_request(&error))?;
         let (header, reply) = self.propose(call, Command::Put(put)).await?;
-        response::put(header, reply).map_err(wrong_reply)
+        response::for_put(header, reply).map_err(wrong_reply)
     }
 
     pub(super) async fn handle_delete_range(
@@ -92,7 +92,7 @@ impl KvService {
         let delete = request::delete(request, &self.limits)
             .map_err(|error| status::refused_request(&error))?;
         let (header, reply) = self.propose(call, Command::Delete(delete)).await?;
-        response::delete(header, reply).map_err(wrong_reply)
+        response::for_delete(header, reply).map_err(wrong_reply)
     }
 
     pub(super) async fn handle_txn(
@@ -103,7 +103,7 @@ impl KvService {
         let txn =
             request::txn(request, &self.limits).map_err(|error| status::refused_request(&error))?;
         let (header, reply) = self.propose(call, Command::Txn(txn)).await?;
-        response::txn(header, reply).map_err(wrong_reply)
+        response::for_txn(header, reply).map_err(wrong_reply)
     }
 }
 
@@ -161,7 +161,7 @@ impl Kv for KvService {
             let result = self.node.reclaimed(compact.revision, deadline).await;
             result.map_err(node_error)?;
         }
-        let response = response::compact(header, &reply).map_err(wrong_reply)?;
+        let response = response::for_compact(header, &reply).map_err(wrong_reply)?;
         Ok(Response::new(response))
     }
 }

@@ -1,9 +1,11 @@
 //! etcd's Lease service.
 
 use futures::{StreamExt as _, stream};
-use hstore_core::command::{Command, GrantLease, RequestId};
+use hstore_core::command::{GrantLease, RequestId};
 use hstore_core::error::ErrorCode;
-use hstore_core::outcome::{LeaseReply, Refusal, Reply};
+use hstore_core::outcome::LeaseReply;
+use hstore_core::proposal::Command;
+use hstore_core::reply::{Refusal, Reply};
 use hstore_core::validate;
 use hstore_node::Node;
 use hstore_proto::etcdserverpb::lease_server::Lease;
@@ -164,7 +166,7 @@ async fn keep_alive(
     lease: i64,
 ) -> Result<LeaseKeepAliveResponse, Status> {
     let renewed = node
-        .renew_lease(&call.principal, lease, call.deadline)
+        .keep_lease_alive(&call.principal, lease, call.deadline)
         .await;
     let (header, outcome) = renewed.map_err(proposal_failed)?;
     let ttl = match outcome.result {
@@ -182,7 +184,7 @@ async fn keep_alive(
 /// Converts a state machine refusal or an unexpected reply to a status.
 fn command_error(result: Result<Reply, Refusal>) -> Status {
     match result {
-        Err(refusal) => status::refused_command(&refusal),
+        Err(refusal) => status::refused(&refusal),
         Ok(_other) => status::failure(ErrorCode::Internal, "unexpected reply type"),
     }
 }

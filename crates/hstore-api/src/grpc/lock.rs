@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hstore_core::command::{Command, Delete};
+use hstore_core::command::Delete;
 use hstore_core::key::KeyRange;
 use hstore_core::limits::Limits;
+use hstore_core::proposal::Command;
 use hstore_core::validate;
 use hstore_node::{Claim, ClaimError, ClaimKind, ClaimLease, GrantedClaim, Node};
 use hstore_proto::status;
@@ -54,7 +55,7 @@ impl Lock for LockService {
         validate::delete(&delete, &self.limits).map_err(invalid_request)?;
         let (header, result) = propose(&self.node, call, Command::Delete(delete)).await?;
         // Unlocking a missing key succeeds, because the lock is already released.
-        result.map_err(|refusal| status::refused_command(&refusal))?;
+        result.map_err(|refusal| status::refused(&refusal))?;
         Ok(Response::new(UnlockResponse {
             header: Some(render::header(header)),
         }))

@@ -1,9 +1,9 @@
 //! Proposes commands to Raft on behalf of the gRPC services.
 
-use hstore_core::command::{Command, Proposal};
 use hstore_core::error::ErrorCode;
 use hstore_core::machine::RESPONSE_BYTES_MAX;
-use hstore_core::outcome::{Refusal, Reply};
+use hstore_core::proposal::{Command, Proposal};
+use hstore_core::reply::{Refusal, Reply};
 use hstore_node::{Header, Node, NodeError};
 use hstore_proto::status;
 use hstore_telemetry::metrics::PROPOSALS_FAILED;
@@ -21,16 +21,12 @@ pub(super) async fn propose(
     call: CallContext,
     command: Command,
 ) -> Result<(Header, Result<Reply, Refusal>), Status> {
-    let proposal = Proposal {
-        request: call.request_id,
-        author: call.principal,
-        command,
-    };
+    let proposal = Proposal::new(call.principal, command).with_request(call.request_id);
     let (header, outcome) = node
-        .propose(proposal, call.deadline)
+        .submit(proposal, call.deadline)
         .await
         .map_err(proposal_failed)?;
-    if outcome.result == Ok(Reply::Untold) {
+    if matches!(outcome.result, Ok(Reply::TooLarge)) {
         let detail = format!(
             "the request was applied at revision {}; its result exceeds {} MiB and cannot be \
              returned",

@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use hstore_core::auth::{AuthCommand, AuthRefusal, Principal, ROOT_ROLE, ROOT_USER, TokenKey};
-use hstore_core::command::{Command, Proposal};
 use hstore_core::error::ErrorCode;
+use hstore_core::proposal::{Command, Proposal};
 use hstore_node::{Node, NodeError};
 use hstore_proto::hstore::v1::change_trust_request::Step;
 use hstore_proto::hstore::v1::{
@@ -298,12 +298,8 @@ pub async fn enable_authentication(node: &Node, deadline: Instant) -> Result<(),
         },
     ];
     for command in commands {
-        let proposal = Proposal {
-            request: None,
-            author: Principal::Node,
-            command: Command::Auth(command),
-        };
-        let (_header, outcome) = Box::pin(node.propose(proposal, deadline)).await?;
+        let proposal = Proposal::new(Principal::Node, Command::Auth(command));
+        let (_header, outcome) = Box::pin(node.submit(proposal, deadline)).await?;
         match outcome.result {
             Err(refusal) if refusal.code() != ErrorCode::UserExists => {
                 let (code, reason) = (refusal.code(), refusal.to_string());

@@ -227,7 +227,7 @@ fn problem_schema() -> Value {
             "status": {"type": "integer"},
             "detail": {"type": "string"},
             "code": {"type": "string", "description": "A stable error code; see docs/errors."},
-            "reason": {"type": "string", "description": "The stable reason of a failed change."},
+            "reason": {"type": "string", "description": "A stable cause that refines the code."},
         },
     })
 }

@@ -25,7 +25,7 @@ pub struct Problem {
     pub(super) code: ErrorCode,
     /// The cause and the suggested remedy.
     pub(super) detail: String,
-    /// The reason that a change function failed.
+    /// The reason that a change function failed, or the subcode of a refusal.
     reason: Option<String>,
     status: StatusCode,
     allow: Option<HeaderValue>,
@@ -101,14 +101,14 @@ impl Problem {
 impl From<Status> for Problem {
     fn from(error: Status) -> Problem {
         let failure = status::read(&error);
-        let reason = status::reason(&error).map(str::to_owned);
+        let reason = status::reason(&error);
         Problem {
             code: failure.code,
             detail: match reason {
                 Some(_) => failure.text,
                 None => failure.detail,
             },
-            reason,
+            reason: reason.or(status::subcode(&error)).map(str::to_owned),
             status: http_status(failure.code),
             allow: None,
         }

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hstore_core::auth::Principal;
-use hstore_core::command::{Command, Proposal, Put};
+use hstore_core::command::Put;
 use hstore_core::id::{ClusterId, Incarnation, NodeId};
+use hstore_core::proposal::{Command, Proposal};
 use hstore_node::{
     ArchiveStatus, Duplex, Env, Hello, Identity, InlineExecutors, NodeConfig, PeerAddress,
     Transport, TransportError,
@@ -93,12 +94,8 @@ impl Cluster {
             ignore_value: false,
             ignore_lease: false,
         };
-        let proposal = Proposal {
-            request: None,
-            author: Principal::Node,
-            command: Command::Put(put),
-        };
-        self.node.propose(proposal, deadline()).await.unwrap();
+        let proposal = Proposal::new(Principal::Node, Command::Put(put));
+        self.node.submit(proposal, deadline()).await.unwrap();
     }
 
     /// Writes in small steps, between which the node can take snapshots and purge its log.

@@ -4,11 +4,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
-use hstore_core::codec::{Batch, encode_proposal};
-use hstore_core::command::{Command, Proposal, Put};
+use hstore_core::codec::Batch;
+use hstore_core::command::Put;
 use hstore_core::id::{ClusterId, LeaseTime, LogId, LogIndex, Revision};
 use hstore_core::machine::Machine;
 use hstore_core::membership::Membership;
+use hstore_core::proposal::{Command, Proposal};
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::data_dir::DataDirOptions;
 use hstore_storage::os::OsDisk;
@@ -61,10 +62,9 @@ fn write_snapshot(root: &Path, index: u64) -> String {
 fn write_segment(root: &Path, (first, last): (u64, u64), skew_us: u64, value: &str) -> String {
     let entry = |index| {
         let put = |n| {
-            encode_proposal(&Proposal {
-                request: None,
-                author: Principal::Nobody,
-                command: Command::Put(Put {
+            Proposal::new(
+                Principal::Nobody,
+                Command::Put(Put {
                     key: format!("{index}/{n}").into(),
                     value: value.to_owned().into(),
                     lease: 0,
@@ -72,7 +72,8 @@ fn write_segment(root: &Path, (first, last): (u64, u64), skew_us: u64, value: &s
                     ignore_value: false,
                     ignore_lease: false,
                 }),
-            })
+            )
+            .encode()
         };
         let batch = Batch {
             time: LeaseTime(index),

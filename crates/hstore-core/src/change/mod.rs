@@ -106,8 +106,7 @@ pub struct Changed {
     pub result: Option<Bytes>,
 }
 
-/// The reply to a change. It travels inside a [`Reply`](crate::outcome::Reply); see
-/// [`encode_change_reply`](crate::codec::encode_change_reply).
+/// The reply to a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ChangeReply {

@@ -4,8 +4,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
 
 use super::{DecodeError, fast_path, frame};
-use crate::command::{Command, ExtensionCommand};
 use crate::id::LeaseTime;
+use crate::proposal::{Command, Proposal};
 
 /// The format without a timestamp, written by releases that predate leases.
 const VERSION_WITHOUT_TIME: u8 = 1;
@@ -81,23 +81,6 @@ impl BatchSummary {
             },
         }
     }
-
-    fn add_extension(&mut self, bytes: &Bytes) {
-        match super::decode_extension(bytes.clone()) {
-            Ok(proposal) => match proposal.command {
-                ExtensionCommand::ReplaceTrust(_) => self.changes_trust = true,
-                ExtensionCommand::Change(command) => {
-                    self.is_broad |= command.change.may_take_long();
-                }
-                ExtensionCommand::TakeOverLeases(_) => self.is_broad = true,
-                ExtensionCommand::ChangeOptions(_)
-                | ExtensionCommand::EvaluatedCall(_)
-                | ExtensionCommand::LogRenewals(_)
-                | ExtensionCommand::SetFunction(_) => {}
-            },
-            Err(error) => self.needs_newer_version |= error.needs_newer_version(),
-        }
-    }
 }
 
 impl Batch {
@@ -113,13 +96,13 @@ impl Batch {
             .iter()
             .filter(|bytes| !fast_path::is_put(bytes))
         {
-            match super::decode_proposal(bytes.clone()) {
+            match Proposal::decode(bytes.clone()) {
                 Ok(proposal) => {
                     summary.is_broad |= proposal.command.is_broad();
                     summary.changes_auth |= matches!(proposal.command, Command::Auth(_));
+                    summary.changes_trust |= matches!(proposal.command, Command::ReplaceTrust(_));
                 }
-                Err(error) if error.needs_newer_version() => summary.add_extension(bytes),
-                Err(_malformed) => {}
+                Err(error) => summary.needs_newer_version |= error.needs_newer_version(),
             }
         }
         summary

@@ -9,11 +9,11 @@ use crate::change::{
     FailureKind, Function, Guard, Query,
 };
 use crate::id::Revision;
-use crate::outcome::Reply;
 use crate::record::{Meta, Record};
+use crate::reply::Reply;
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct ChangeMessage {
+pub(crate) struct ChangeMessage {
     #[prost(bytes = "bytes", tag = "1")]
     key: Bytes,
     #[prost(uint64, tag = "2")]
@@ -77,7 +77,7 @@ struct UserMessage {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct EvaluatedCallMessage {
+pub(crate) struct EvaluatedCallMessage {
     #[prost(bytes = "bytes", tag = "1")]
     key: Bytes,
     #[prost(string, tag = "2")]
@@ -128,14 +128,16 @@ const FAILED: u32 = 3;
 const RETRY: u32 = 4;
 const OVERLOADED: u32 = 5;
 
-/// Wraps the reply to a change in a [`Reply`], so that sessions cache it and peers forward it like
-/// any other. It is the value of a previous record with an empty key, which no put can return.
-pub fn encode_change_reply(reply: ChangeReply) -> Reply {
+/// Returns the encoding of a change's reply: the previous record of a put reply, with an empty key
+/// and no revision, which no put can return.
+pub(crate) fn change_reply_record(reply: &ChangeReply) -> Record {
     let (status, result, failure) = match reply {
-        ChangeReply::Done { changed, result } => {
-            (if changed { CHANGED } else { UNCHANGED }, result, None)
-        }
-        ChangeReply::Failed(failure) => (FAILED, None, Some((&failure).into())),
+        ChangeReply::Done { changed, result } => (
+            if *changed { CHANGED } else { UNCHANGED },
+            result.clone(),
+            None,
+        ),
+        ChangeReply::Failed(failure) => (FAILED, None, Some(failure.into())),
         ChangeReply::Retry => (RETRY, None, None),
         ChangeReply::Overloaded => (OVERLOADED, None, None),
     };
@@ -145,18 +147,23 @@ pub fn encode_change_reply(reply: ChangeReply) -> Reply {
         failure,
     });
     let (key, meta) = (Bytes::new(), Meta::default());
-    let previous = Some(Record { key, value, meta });
-    Reply::Put { previous }
+    Record { key, value, meta }
 }
 
-/// Unwraps the reply to a change. Returns `None` for the reply to any other command.
-pub fn decode_change_reply(reply: &Reply) -> Option<ChangeReply> {
-    let message: ReplyMessage = match reply {
-        Reply::Put {
-            previous: Some(record),
-        } if record.key.is_empty() => frame::decode(record.value.clone()).ok()?,
-        _ => return None,
-    };
+/// Returns the reply that is encoded as a put reply with this previous record.
+pub(crate) fn put_or_change_reply(previous: Option<Record>) -> Reply {
+    match previous.as_ref().and_then(change_reply_in) {
+        Some(reply) => Reply::Change(reply),
+        None => Reply::Put { previous },
+    }
+}
+
+/// Reverses [`change_reply_record`]. Returns `None` for the record of a key.
+pub(crate) fn change_reply_in(record: &Record) -> Option<ChangeReply> {
+    if !record.key.is_empty() || record.meta != Meta::default() {
+        return None;
+    }
+    let message: ReplyMessage = frame::decode(record.value.clone()).ok()?;
     Some(match message.status {
         CHANGED | UNCHANGED => ChangeReply::Done {
             changed: message.status == CHANGED,

@@ -1,19 +1,58 @@
 //! Protobuf conversions for proposals and commands.
 
-use super::{DecodeError, wire};
+use bytes::Bytes;
+
+use super::registry::FunctionMessage;
+use super::{DecodeError, fast_path, frame, wire};
 use crate::alarm::{Alarm, AlarmChange, AlarmKind};
+use crate::change::Function;
 use crate::command::{
-    Command, Compact, Compare, CompareTarget, Delete, GrantLease, Operation, Proposal, Put,
-    Relation, RequestId, ReserveNode, Txn,
+    Compact, Compare, CompareTarget, Delete, GrantLease, Operation, Put, Relation, RequestId,
+    ReserveNode, Txn,
 };
+use crate::functions::SetFunction;
 use crate::id::{Incarnation, LogIndex, NodeId, Revision};
 use crate::limits::TXN_DEPTH_CEILING;
+use crate::proposal::{Command, Proposal};
+use crate::version::ClusterVersion;
+
+impl Proposal {
+    /// Encodes the proposal. The receiving node does this once, and the same bytes are then
+    /// forwarded, logged and applied.
+    pub fn encode(&self) -> Bytes {
+        fast_path::encode_proposal(self).unwrap_or_else(|| self.encode_message())
+    }
+
+    /// Decodes a proposal.
+    pub fn decode(bytes: Bytes) -> Result<Proposal, DecodeError> {
+        match fast_path::decode_proposal(&bytes) {
+            Some(proposal) => Ok(proposal),
+            None => frame::decode::<wire::Proposal>(bytes)?.try_into(),
+        }
+    }
+
+    /// Not inlined, to keep the path of a plain put short.
+    #[inline(never)]
+    fn encode_message(&self) -> Bytes {
+        let mut message = wire::Proposal::from(self);
+        if self.command.since() == ClusterVersion::INITIAL {
+            return frame::encode(&message);
+        }
+        // A later command follows the principal instead of preceding it. The order of the fields
+        // enters the state hash, and `is_function_call` relies on it.
+        let command = wire::Proposal {
+            command: message.command.take(),
+            ..wire::Proposal::default()
+        };
+        frame::encode_joined(&message, &command)
+    }
+}
 
 impl From<&Proposal> for wire::Proposal {
     fn from(proposal: &Proposal) -> Self {
         wire::Proposal {
             request: proposal.request.map(wire::RequestId::from),
-            author: wire::Principal::from_core(&proposal.author),
+            author: wire::Principal::from_core(&proposal.principal),
             command: Some((&proposal.command).into()),
         }
     }
@@ -26,7 +65,7 @@ impl TryFrom<wire::Proposal> for Proposal {
         let command = proposal.command.ok_or(DecodeError::UNKNOWN_VARIANT)?;
         Ok(Proposal {
             request: proposal.request.map(RequestId::from),
-            author: wire::Principal::try_into_core(proposal.author)?,
+            principal: wire::Principal::try_into_core(proposal.author)?,
             command: command.try_into()?,
         })
     }
@@ -92,6 +131,25 @@ impl From<&Command> for wire::Command {
             }
             Command::Put(put) => wire::Command::Put(put.into()),
             Command::Txn(txn) => wire::Command::Txn(txn.into()),
+            Command::Change(command) => {
+                let message = Box::new(command.as_ref().into());
+                match command.change.function {
+                    Function::User { .. } => wire::Command::Call(message),
+                    _ => wire::Command::Change(message),
+                }
+            }
+            Command::ChangeOptions(command) => wire::Command::ChangeOptions(command.into()),
+            Command::EvaluatedCall(call) => {
+                wire::Command::EvaluatedCall(Box::new(call.as_ref().into()))
+            }
+            Command::LogRenewals(command) => wire::Command::LogRenewals(command.into()),
+            Command::ReplaceTrust(replace) => wire::Command::ReplaceTrust(replace.into()),
+            Command::SetFunction(set) => wire::Command::SetFunction(FunctionMessage {
+                name: set.name.clone(),
+                module: set.module.clone(),
+                version: 0,
+            }),
+            Command::TakeOverLeases(leader) => wire::Command::TakeOverLeases((*leader).into()),
         }
     }
 }
@@ -132,6 +190,19 @@ impl TryFrom<wire::Command> for Command {
             wire::Command::RevokeLease(id) => Command::RevokeLease { lease: id.lease },
             wire::Command::Put(put) => Command::Put(put.into()),
             wire::Command::Txn(txn) => Command::Txn(txn_from_wire(txn, TXN_DEPTH_CEILING)?),
+            wire::Command::Call(change) | wire::Command::Change(change) => {
+                Command::Change(Box::new((*change).try_into()?))
+            }
+            wire::Command::ChangeOptions(command) => Command::ChangeOptions(command.try_into()?),
+            wire::Command::EvaluatedCall(call) => {
+                Command::EvaluatedCall(Box::new((*call).try_into()?))
+            }
+            wire::Command::LogRenewals(command) => Command::LogRenewals(command.try_into()?),
+            wire::Command::ReplaceTrust(trust) => Command::ReplaceTrust(trust.try_into()?),
+            wire::Command::SetFunction(FunctionMessage { name, module, .. }) => {
+                Command::SetFunction(SetFunction { name, module })
+            }
+            wire::Command::TakeOverLeases(leader) => Command::TakeOverLeases(leader.into()),
         })
     }
 }

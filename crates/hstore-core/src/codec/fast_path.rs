@@ -11,15 +11,16 @@ use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 use super::VERSION;
 use crate::auth::Principal;
-use crate::command::{Command, Proposal, Put};
+use crate::command::Put;
 use crate::id::Revision;
-use crate::outcome::{Outcome, Reply};
+use crate::proposal::{Command, Proposal};
+use crate::reply::{Outcome, Reply};
 
 /// Tag of `Proposal.request`.
 const REQUEST: u8 = 1 << 3 | 2;
 /// Tag of `Proposal.put`.
 const PUT: u8 = 2 << 3 | 2;
-/// Tags of `Proposal.author` and of the extension command that calls a user function.
+/// Tags of `Proposal.author` and of the command that calls a user function.
 const AUTHOR: [u8; 2] = [0x82, 0x02];
 const CALL: [u8; 2] = [0xea, 0x02];
 /// Tags of `Put.key` and `Put.value`.
@@ -34,7 +35,7 @@ const PUT_REPLY: [u8; 4] = [2 << 3 | 2, 2, 1 << 3 | 2, 0];
 pub(super) fn encode_proposal(proposal: &Proposal) -> Option<Bytes> {
     let Proposal {
         request: None,
-        author: Principal::Nobody,
+        principal: Principal::Nobody,
         command:
             Command::Put(Put {
                 key,
@@ -125,7 +126,7 @@ pub(super) fn decode_outcome(bytes: &[u8]) -> Option<Outcome> {
 fn plain_put(key: Bytes, value: Bytes) -> Proposal {
     Proposal {
         request: None,
-        author: Principal::Nobody,
+        principal: Principal::Nobody,
         command: Command::Put(Put {
             key,
             value,
@@ -195,7 +196,7 @@ mod tests {
     use proptest::sample::Index;
 
     use super::*;
-    use crate::codec::{self, DecodeError, frame, wire};
+    use crate::codec::{DecodeError, frame, wire};
     use crate::command::RequestId;
     use crate::id::LogIndex;
 
@@ -248,7 +249,7 @@ mod tests {
         for (case, bytes) in cases {
             let bytes = Bytes::from_static(bytes);
             assert_eq!(decode_proposal(&bytes), None, "{case}");
-            assert!(codec::decode_proposal(bytes).is_ok(), "{case}");
+            assert!(Proposal::decode(bytes).is_ok(), "{case}");
         }
     }
 
@@ -263,7 +264,7 @@ mod tests {
                     answered_below: 0,
                     born: LogIndex(3),
                 }),
-                author: if has(1) {
+                principal: if has(1) {
                     Principal::Node
                 } else {
                     Principal::Nobody
@@ -277,9 +278,9 @@ mod tests {
                     ignore_lease: has(5),
                 }),
             };
-            let bytes = codec::encode_proposal(&proposal);
+            let bytes = proposal.encode();
             assert!(is_put(&bytes));
-            assert_eq!(codec::decode_proposal(bytes), Ok(proposal));
+            assert_eq!(Proposal::decode(bytes), Ok(proposal));
         }
     }
 
@@ -313,10 +314,10 @@ mod tests {
             removed in 0..3_usize,
             inserted in vec(0..20_u8, 0..3),
         ) {
-            let bytes = codec::encode_proposal(&plain_put(key.into(), value.into()));
+            let bytes = plain_put(key.into(), value.into()).encode();
             let bytes = splice(&bytes, at, removed, &inserted);
             let expected = prost_decode_proposal(bytes.clone());
-            prop_assert_eq!(codec::decode_proposal(bytes), expected);
+            prop_assert_eq!(Proposal::decode(bytes), expected);
         }
 
         #[test]
@@ -327,10 +328,10 @@ mod tests {
             inserted in vec(0..20_u8, 0..3),
         ) {
             let (revision, result) = (Revision(revision), Ok(Reply::Put { previous: None }));
-            let bytes = codec::encode_outcome(&Outcome { revision, result });
+            let bytes = Outcome { revision, result }.encode();
             let bytes = splice(&bytes, at, removed, &inserted);
             let expected = prost_decode_outcome(bytes.clone());
-            prop_assert_eq!(codec::decode_outcome(bytes), expected);
+            prop_assert_eq!(Outcome::decode_without_proposal(bytes), expected);
         }
     }
 }

@@ -13,12 +13,27 @@ pub(crate) fn encode<M: Message>(message: &M) -> Bytes {
 
 /// Encodes a message with the given version byte.
 pub(crate) fn encode_as<M: Message>(version: u8, message: &M) -> Bytes {
-    let len = message.encoded_len();
+    let mut buffer = start(version, message.encoded_len());
+    message.encode_raw(&mut buffer);
+    buffer.freeze()
+}
+
+/// Encodes the fields of `first` and then those of `second` as one message.
+pub(super) fn encode_joined<M: Message>(first: &M, second: &M) -> Bytes {
+    let len = first.encoded_len() + second.encoded_len();
+    let mut buffer = start(VERSION, len);
+    first.encode_raw(&mut buffer);
+    second.encode_raw(&mut buffer);
+    buffer.freeze()
+}
+
+/// Returns the header of a frame, with capacity for a message of `len` bytes.
+#[inline]
+fn start(version: u8, len: usize) -> BytesMut {
     let mut buffer = BytesMut::with_capacity(1 + encoded_len_varint(len as u64) + len);
     buffer.put_u8(version);
     encode_varint(len as u64, &mut buffer);
-    message.encode_raw(&mut buffer);
-    buffer.freeze()
+    buffer
 }
 
 /// Decodes a frame that spans all of `bytes`.

@@ -12,21 +12,19 @@
 
 use bytes::Bytes;
 
-use crate::command::Proposal;
 use crate::id::LogId;
 use crate::membership::Membership;
-use crate::outcome::Outcome;
 use crate::range::{Range, RangeResult};
 use crate::record::Record;
 
+pub use crate::deprecated::in_codec::*;
 pub use batch::{Batch, BatchSummary};
-pub use change::{decode_change_reply, encode_change_reply};
+pub(crate) use change::{change_reply_in, change_reply_record, put_or_change_reply};
 pub use error::DecodeError;
-pub(crate) use extension::TrustMessage;
-pub use extension::{decode_extension, encode_extension};
 pub use fast_path::is_function_call;
 pub(crate) use registry::FunctionsMessage;
 pub(crate) use renewals::LeaderIdMessage;
+pub(crate) use trust::TrustMessage;
 pub use version::is_later_version;
 
 mod auth;
@@ -34,7 +32,6 @@ mod batch;
 mod change;
 mod command;
 mod error;
-mod extension;
 mod fast_path;
 pub(crate) mod frame;
 mod membership;
@@ -44,40 +41,12 @@ mod record;
 mod registry;
 mod renewals;
 mod settings;
+mod trust;
 mod version;
 pub(crate) mod wire;
 
 /// The current format version. Batches and the state machine state are versioned separately.
 const VERSION: u8 = 1;
-
-/// Encodes a proposal. The receiving node does this once, and the same bytes are then forwarded,
-/// logged and applied.
-pub fn encode_proposal(proposal: &Proposal) -> Bytes {
-    fast_path::encode_proposal(proposal)
-        .unwrap_or_else(|| frame::encode(&wire::Proposal::from(proposal)))
-}
-
-/// Decodes a proposal.
-pub fn decode_proposal(bytes: Bytes) -> Result<Proposal, DecodeError> {
-    match fast_path::decode_proposal(&bytes) {
-        Some(proposal) => Ok(proposal),
-        None => frame::decode::<wire::Proposal>(bytes)?.try_into(),
-    }
-}
-
-/// Encodes an outcome.
-pub fn encode_outcome(outcome: &Outcome) -> Bytes {
-    fast_path::encode_outcome(outcome)
-        .unwrap_or_else(|| frame::encode(&wire::Outcome::from(outcome)))
-}
-
-/// Decodes an outcome.
-pub fn decode_outcome(bytes: Bytes) -> Result<Outcome, DecodeError> {
-    match fast_path::decode_outcome(&bytes) {
-        Some(outcome) => Ok(outcome),
-        None => frame::decode::<wire::Outcome>(bytes)?.try_into(),
-    }
-}
 
 /// Encodes a range.
 pub fn encode_range(range: &Range) -> Bytes {

@@ -1,11 +1,82 @@
 //! Protobuf conversions for outcomes.
+//!
+//! The results that cluster version 2 introduced share the encodings of earlier ones. Those bytes
+//! are in the state hash and are sent to peers, so they stay. A later result gets its own number.
+//!
+//! Invariants:
+//! - An outcome that is decoded with its proposal equals the one that the state machine returned.
+//! - The outcome of a deduplicated command needs no proposal to be decoded, because sessions do not
+//!   keep one.
 
-use super::{DecodeError, wire};
+use bytes::Bytes;
+
+use super::{DecodeError, change, fast_path, frame, wire};
 use crate::alarm::Alarm;
 use crate::id::{NodeId, Revision};
-use crate::outcome::{LeaseReply, Outcome, Refusal, Reply};
+use crate::outcome::LeaseReply;
+use crate::proposal::{Command, Proposal};
 use crate::record::Record;
+use crate::reply::{Outcome, Refusal, Reply};
 use crate::settings::SettingsVersion;
+
+/// The reply whose encoding `Reply::Renewals` shares.
+const RENEWALS: LeaseReply = LeaseReply::Renewed { ttl: 0 };
+
+impl Outcome {
+    /// Encodes the outcome.
+    pub fn encode(&self) -> Bytes {
+        fast_path::encode_outcome(self).unwrap_or_else(|| frame::encode(&wire::Outcome::from(self)))
+    }
+
+    /// Decodes the outcome of the encoded `proposal`, which is read only if several results share
+    /// this encoding.
+    pub fn decode(bytes: Bytes, proposal: &Bytes) -> Result<Outcome, DecodeError> {
+        match fast_path::decode_outcome(&bytes) {
+            Some(outcome) => Ok(outcome),
+            None => Outcome::decode_message(bytes)?.disambiguate(proposal),
+        }
+    }
+
+    /// Decodes an outcome. Of the results that share an encoding, it returns the earliest.
+    pub(crate) fn decode_without_proposal(bytes: Bytes) -> Result<Outcome, DecodeError> {
+        fast_path::decode_outcome(&bytes).map_or_else(|| Outcome::decode_message(bytes), Ok)
+    }
+
+    fn decode_message(bytes: Bytes) -> Result<Outcome, DecodeError> {
+        frame::decode::<wire::Outcome>(bytes)?.try_into()
+    }
+
+    /// Replaces a result with the one that has the same encoding and belongs to `proposal`.
+    #[inline(never)]
+    fn disambiguate(self, proposal: &Bytes) -> Result<Outcome, DecodeError> {
+        let command = || Proposal::decode(proposal.clone()).map(|proposal| proposal.command);
+        let result = match self.result {
+            Ok(Reply::Settings(SettingsVersion(version))) => Ok(match command()? {
+                Command::ReplaceTrust(_) => Reply::Trust { version },
+                Command::SetFunction(_) => Reply::Function { version },
+                _ => Reply::Settings(SettingsVersion(version)),
+            }),
+            Ok(Reply::Lease(RENEWALS))
+                if matches!(
+                    command()?,
+                    Command::LogRenewals(_) | Command::TakeOverLeases(_)
+                ) =>
+            {
+                Ok(Reply::Renewals)
+            }
+            Err(Refusal::SettingsChanged { version })
+                if matches!(command()?, Command::ReplaceTrust(_)) =>
+            {
+                Err(Refusal::TrustChanged { version: version.0 })
+            }
+            Err(Refusal::TooManySettings) if matches!(command()?, Command::SetFunction(_)) => {
+                Err(Refusal::FunctionsFull)
+            }
+            result => result,
+        };
+        Ok(Outcome::new(self.revision, result))
+    }
+}
 
 impl From<&Outcome> for wire::Outcome {
     fn from(outcome: &Outcome) -> Self {
@@ -43,23 +114,30 @@ impl From<&Reply> for wire::Reply {
                 alarms: alarms.iter().copied().map(wire::Alarm::from).collect(),
             }),
             Reply::Auth => wire::ReplyKind::Auth(wire::AuthReply {}),
+            Reply::Change(reply) => wire::ReplyKind::Put(wire::PutReply {
+                previous: Some((&change::change_reply_record(reply)).into()),
+            }),
             Reply::Compact => wire::ReplyKind::Compact(wire::CompactReply {}),
             Reply::Delete { deleted, previous } => wire::ReplyKind::Delete(wire::DeleteReply {
                 deleted: *deleted,
                 previous: previous.iter().map(wire::Record::from).collect(),
             }),
+            Reply::Function { version } | Reply::Trust { version } => {
+                wire::ReplyKind::Settings(*version)
+            }
             Reply::Lease(reply) => (*reply).into(),
             Reply::Node(node) => wire::ReplyKind::Node(node.0),
             Reply::Put { previous } => wire::ReplyKind::Put(wire::PutReply {
                 previous: previous.as_ref().map(wire::Record::from),
             }),
             Reply::Range(result) => wire::ReplyKind::Range(result.into()),
+            Reply::Renewals => RENEWALS.into(),
             Reply::Settings(version) => wire::ReplyKind::Settings(version.0),
             Reply::Txn { succeeded, replies } => wire::ReplyKind::Txn(wire::TxnReply {
                 succeeded: *succeeded,
                 replies: replies.iter().map(wire::Reply::from).collect(),
             }),
-            Reply::Untold => wire::ReplyKind::TooLarge(wire::TooLargeReply {}),
+            Reply::TooLarge => wire::ReplyKind::TooLarge(wire::TooLargeReply {}),
         };
         wire::Reply { kind: Some(kind) }
     }
@@ -112,9 +190,9 @@ impl TryFrom<wire::Reply> for Reply {
                     more: expired.more,
                 }),
                 wire::ReplyKind::Node(node) => Reply::Node(NodeId(node)),
-                wire::ReplyKind::Put(put) => Reply::Put {
-                    previous: put.previous.map(Record::from),
-                },
+                wire::ReplyKind::Put(put) => {
+                    change::put_or_change_reply(put.previous.map(Record::from))
+                }
                 wire::ReplyKind::Range(result) => Reply::Range(result.into()),
                 wire::ReplyKind::Settings(version) => Reply::Settings(SettingsVersion(version)),
                 wire::ReplyKind::Txn(txn) => Reply::Txn {
@@ -125,7 +203,7 @@ impl TryFrom<wire::Reply> for Reply {
                         .map(Reply::try_from)
                         .collect::<Result<_, _>>()?,
                 },
-                wire::ReplyKind::TooLarge(wire::TooLargeReply {}) => Reply::Untold,
+                wire::ReplyKind::TooLarge(wire::TooLargeReply {}) => Reply::TooLarge,
             },
         )
     }
@@ -154,7 +232,8 @@ impl From<&Refusal> for wire::Refusal {
             Refusal::TooManyReserved => (35, 0),
             // The cast preserves the bits, and real versions never reach the sign bit.
             Refusal::SettingsChanged { version } => (40, version.0.cast_signed()),
-            Refusal::TooManySettings => (41, 0),
+            Refusal::TrustChanged { version } => (40, version.cast_signed()),
+            Refusal::FunctionsFull | Refusal::TooManySettings => (41, 0),
             Refusal::NoSuchNode => (42, 0),
             Refusal::NameTaken => (43, 0),
         };

@@ -20,7 +20,7 @@ pub(crate) struct OptionMessage {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct ChangeOptionsMessage {
+pub(crate) struct ChangeOptionsMessage {
     #[prost(message, optional, tag = "1")]
     settings: Option<wire::ChangeSettings>,
     #[prost(message, repeated, tag = "2")]
@@ -29,7 +29,7 @@ pub(super) struct ChangeOptionsMessage {
 
 /// A function. In a command, there is no version, and a missing module removes the function.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct FunctionMessage {
+pub(crate) struct FunctionMessage {
     #[prost(string, tag = "1")]
     pub(super) name: String,
     #[prost(bytes = "bytes", optional, tag = "2")]

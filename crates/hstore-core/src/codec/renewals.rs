@@ -15,7 +15,7 @@ pub(crate) struct LeaderIdMessage {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct LogRenewalsMessage {
+pub(crate) struct LogRenewalsMessage {
     #[prost(message, required, tag = "1")]
     leader: LeaderIdMessage,
     #[prost(uint64, tag = "2")]

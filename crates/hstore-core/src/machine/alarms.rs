@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 
 use crate::alarm::{Alarm, AlarmChange, AlarmKind};
-use crate::command::{Command, Operation, Txn};
+use crate::command::{Operation, Txn};
 use crate::id::NodeId;
 use crate::injected_bugs::{self, Bug};
-use crate::outcome::Refusal;
+use crate::proposal::Command;
+use crate::reply::Refusal;
 
 /// Maximum number of active alarms, far above any real cluster size.
 pub(super) const ALARMS_MAX: usize = 256;
@@ -80,17 +81,6 @@ impl Alarms {
         Ok(())
     }
 
-    /// Rejects a change under the same conditions as a put.
-    pub(super) fn check_write(&self) -> Result<(), Refusal> {
-        if self.is_raised(AlarmKind::Corrupt) {
-            return Err(Refusal::Corrupt);
-        }
-        if self.is_raised(AlarmKind::NoSpace) {
-            return Err(Refusal::NoSpace);
-        }
-        Ok(())
-    }
-
     fn is_raised(&self, kind: AlarmKind) -> bool {
         let of_kind = (kind, NodeId(0))..=(kind, NodeId(u64::MAX));
         self.raised.range(of_kind).next().is_some()
@@ -98,39 +88,28 @@ impl Alarms {
 }
 
 fn changes_data(command: &Command) -> bool {
-    match command {
-        Command::Compact(_)
-        | Command::Delete(_)
-        | Command::GrantLease(_)
-        | Command::Put(_)
-        | Command::RevokeLease { .. }
-        | Command::Txn(_) => true,
-        Command::Alarm(_)
-        | Command::AllocateNode { .. }
-        | Command::Auth(_)
-        | Command::ChangeSettings(_)
-        | Command::ExpireLeases
-        | Command::ReleaseNode { .. }
-        | Command::RenewLease { .. }
-        | Command::ReserveNode(_) => false,
-    }
+    matches!(
+        command,
+        Command::Change(_)
+            | Command::Compact(_)
+            | Command::Delete(_)
+            | Command::EvaluatedCall(_)
+            | Command::GrantLease(_)
+            | Command::Put(_)
+            | Command::RevokeLease { .. }
+            | Command::Txn(_)
+    )
 }
 
 fn needs_space(command: &Command) -> bool {
     match command {
-        Command::GrantLease(_) | Command::Put(_) => true,
+        Command::Change(_)
+        | Command::EvaluatedCall(_)
+        | Command::GrantLease(_)
+        | Command::Put(_) => true,
         Command::Txn(txn) => contains_put(txn),
         Command::Delete(_) => injected_bugs::is_enabled(Bug::DeletionsNeedRoom),
-        Command::Alarm(_)
-        | Command::AllocateNode { .. }
-        | Command::Auth(_)
-        | Command::ChangeSettings(_)
-        | Command::Compact(_)
-        | Command::ExpireLeases
-        | Command::ReleaseNode { .. }
-        | Command::RenewLease { .. }
-        | Command::ReserveNode(_)
-        | Command::RevokeLease { .. } => false,
+        _ => false,
     }
 }
 

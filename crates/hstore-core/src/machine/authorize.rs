@@ -6,12 +6,16 @@
 //! - Returning anything about a key, other than that it changed, requires read permission.
 //! - Revoking a lease deletes its keys, so it requires write permission on all of them. Attaching a
 //!   key requires the same, since the user could not otherwise revoke the lease.
+//! - A command that has no rule here requires the root role.
+
+use bytes::Bytes;
 
 use super::View;
 use crate::auth::{Auth, AuthRefusal, Principal};
-use crate::command::{Command, Delete, Operation, Put, Txn};
+use crate::command::{Delete, Operation, Put, Txn};
 use crate::injected_bugs::{self, Bug};
 use crate::key::KeyRange;
+use crate::proposal::Command;
 
 /// Checks that `principal` may execute `command`.
 pub(super) fn check<V: View>(
@@ -31,18 +35,14 @@ pub(super) fn check<V: View>(
     match command {
         // The lease clock alone determines the effect, so any principal may propose this.
         Command::ExpireLeases => Ok(()),
-        Command::Alarm(_)
-        | Command::AllocateNode { .. }
-        | Command::Auth(_)
-        | Command::ChangeSettings(_)
-        | Command::Compact(_)
-        | Command::ReleaseNode { .. }
-        | Command::ReserveNode(_) => auth.check_root(principal),
+        Command::Change(command) => checker.change(&command.change.key),
+        Command::EvaluatedCall(call) => checker.change(&call.key),
         Command::Delete(delete) => checker.delete(delete),
         Command::GrantLease(_) | Command::RenewLease { .. } => auth.check_user(principal),
         Command::Put(put) => checker.put(put),
         Command::RevokeLease { lease } => checker.lease_keys(*lease),
         Command::Txn(txn) => checker.txn(txn),
+        _ => auth.check_root(principal),
     }
 }
 
@@ -63,6 +63,12 @@ impl<V: View> PermissionChecker<'_, V> {
             self.auth.check_read(self.principal, &keys)?;
         }
         Ok(())
+    }
+
+    fn change(&self, key: &Bytes) -> Result<(), AuthRefusal> {
+        let keys = KeyRange::One(key.clone());
+        self.auth.check_read(self.principal, &keys)?;
+        self.auth.check_write(self.principal, &keys)
     }
 
     fn delete(&self, delete: &Delete) -> Result<(), AuthRefusal> {

@@ -8,18 +8,14 @@
 
 use bytes::Bytes;
 
-use super::session::Admission;
-use super::{Applied, Machine, View, put};
-use crate::auth::Principal;
+use super::{Machine, View, put};
 use crate::change::{
     ChangeCommand, ChangeFailure, ChangeReply, Effect, EvaluatedCall, FailureKind, Guard,
 };
-use crate::codec;
-use crate::command::{Put, RequestId};
+use crate::command::Put;
 use crate::id::{LogIndex, Revision};
 use crate::injected_bugs::ExtensionBug;
-use crate::key::KeyRange;
-use crate::outcome::Refusal;
+use crate::reply::Refusal;
 
 /// The size of the values that the built-in changes of one entry may process before the remaining
 /// ones must be retried. Otherwise, small requests on a large value could use gigabytes of memory.
@@ -45,45 +41,15 @@ pub(super) struct EntryWork {
 type Executed<V> = Result<Result<ChangeReply, Refusal>, <V as View>::Fault>;
 
 impl Machine {
-    /// Runs `execute` unless the request is a duplicate, and adds the outcome to the state hash.
-    pub(super) fn apply_once<F>(
-        &mut self,
-        index: LogIndex,
-        request: Option<RequestId>,
-        execute: impl FnOnce(&mut Machine) -> Result<Result<ChangeReply, Refusal>, F>,
-    ) -> Result<Applied, F> {
-        let mut cache_for = None;
-        let applied = match request.map(|request| self.sessions.admit(request, index)) {
-            None | Some(Admission::New) => {
-                let result = execute(self)?;
-                cache_for = request.filter(|_| !matches!(result, Ok(ChangeReply::Retry)));
-                self.respond(result.map(codec::encode_change_reply))
-            }
-            Some(Admission::Rejected(refusal)) => self.respond(Err(refusal)),
-            Some(Admission::Duplicate(outcome)) => Applied {
-                outcome,
-                compact: None,
-            },
-        };
-        let outcome = codec::encode_outcome(&applied.outcome);
-        self.hash.add_outcome(&outcome);
-        if let Some(request) = cache_for {
-            self.sessions.cache_outcome(request, outcome);
-        }
-        Ok(applied)
-    }
-
+    /// Not inlined, to keep the path of a put short.
+    #[inline(never)]
     pub(super) fn execute_change<V: View>(
         &mut self,
         view: &mut V,
         index: LogIndex,
-        author: &Principal,
         command: &ChangeCommand,
     ) -> Executed<V> {
         let change = &command.change;
-        if let Err(refusal) = self.check_change(author, &change.key) {
-            return Ok(Err(refusal));
-        }
         if self.entry_work.index != index {
             self.entry_work = EntryWork { index, bytes: 0 };
         }
@@ -98,15 +64,13 @@ impl Machine {
         self.apply_effect(view, change.key.clone(), effect)
     }
 
+    /// Not inlined, to keep the path of a put short.
+    #[inline(never)]
     pub(super) fn execute_call<V: View>(
         &mut self,
         view: &mut V,
-        author: &Principal,
         call: EvaluatedCall,
     ) -> Executed<V> {
-        if let Err(refusal) = self.check_change(author, &call.key) {
-            return Ok(Err(refusal));
-        }
         let Some(function) = self.functions.get(&call.function) else {
             let message = format!("there is no function named \"{}\"", call.function);
             let failure = ChangeFailure::new(FailureKind::FunctionNotFound, message);
@@ -144,15 +108,6 @@ impl Machine {
                 writes: guard.writes,
                 revision: current,
             })
-    }
-
-    fn check_change(&self, author: &Principal, key: &Bytes) -> Result<(), Refusal> {
-        if self.auth.is_enabled() {
-            let keys = KeyRange::One(key.clone());
-            self.auth.check_read(author, &keys)?;
-            self.auth.check_write(author, &keys)?;
-        }
-        self.alarms.check_write()
     }
 
     /// Writes the new value, if there is one, as a put that keeps the key's lease.

@@ -3,7 +3,7 @@
 use super::View;
 use super::writer::Writer;
 use crate::command::Delete;
-use crate::outcome::Reply;
+use crate::reply::Reply;
 
 /// Writes a tombstone for every live key of the range, in key order.
 pub(super) fn delete<V: View>(

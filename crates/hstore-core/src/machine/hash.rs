@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn apply_and_apply_encoded_produce_same_hash() {
+    fn apply_and_apply_proposal_produce_same_hash() {
         let compact = Proposal {
             request: None,
             author: Principal::Nobody,
@@ -99,8 +99,8 @@ mod tests {
             let (mut view, index) = (MemoryView::new(), LogIndex(3));
             let proposal = codec::decode_proposal(bytes.clone());
             let Ok(expected) = decoded.apply(&mut view, index, proposal);
-            let Ok(applied) = encoded.apply_encoded(&mut view, index, &bytes);
-            assert_eq!(applied, expected);
+            let Ok(outcome) = encoded.apply_proposal(&mut view, index, &bytes);
+            assert_eq!(outcome, expected.outcome.into());
             assert_eq!(encoded.state_hash(), decoded.state_hash());
         }
     }

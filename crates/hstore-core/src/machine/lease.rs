@@ -24,8 +24,9 @@ use super::writer::Writer;
 use crate::id::LeaseTime;
 use crate::injected_bugs::{self, Bug, ExtensionBug};
 use crate::limits::LEASE_TTL_MIN_S;
-use crate::outcome::{LeaseState, Refusal};
+use crate::outcome::LeaseState;
 use crate::renewals::{LeaderId, LogRenewals};
+use crate::reply::Refusal;
 
 /// Maximum number of leases. Further grants are rejected.
 pub(super) const LEASES_MAX: usize = 200_000;

@@ -5,7 +5,7 @@
 //! Invariants:
 //! - The same proposals at the same indexes yield the same outcomes, records, state and hash on
 //!   every node.
-//! - `apply` fails only on a storage error. The node must then stop, because the state machine and
+//! - `apply_proposal` fails only on a storage error. The node must then stop, because the state machine and
 //!   the store may disagree.
 //! - A rejected command changes neither records nor the revision.
 //! - The revision increases only when a command writes records, and then by one (one per lease for
@@ -19,27 +19,24 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::alarm::Alarm;
-use crate::auth::{Auth, Principal};
-use crate::codec::{self, DecodeError};
-use crate::command::{Command, Proposal};
+use crate::auth::Auth;
+use crate::codec::DecodeError;
 use crate::functions::Functions;
-use crate::id::{LeaseTime, LogIndex, NodeId, Revision};
-use crate::injected_bugs::{self, Bug};
-use crate::options::{Options, SetOption};
-use crate::outcome::{LeaseReply, LeaseState, Outcome, Refusal, Reply};
+use crate::id::{LeaseTime, NodeId, Revision};
+use crate::options::Options;
+use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
-use crate::settings::{ChangeSettings, Settings};
+use crate::settings::Settings;
 use crate::trust::TrustDocument;
 use crate::version::ClusterVersion;
 
 use alarms::Alarms;
 use change::{ChainWrite, EntryWork};
 use hash::StateHash;
-use lease::{EXPIRED_KEYS_MAX, EXPIRED_LEASES_MAX, Leases};
+use lease::Leases;
 use node_ids::NodeIds;
-use session::{Admission, Sessions};
+use session::Sessions;
 use timeline::Timeline;
-use writer::Writer;
 
 pub use crate::deprecated::in_machine::*;
 pub use node_ids::Reservation;
@@ -49,10 +46,10 @@ pub use state::STATE_BYTES_MAX;
 pub use view::View;
 
 mod alarms;
+mod apply;
 mod authorize;
 mod change;
 mod delete;
-mod extension;
 mod hash;
 mod lease;
 mod node_ids;
@@ -66,15 +63,6 @@ mod timeline;
 mod txn;
 mod view;
 mod writer;
-
-/// The result of applying one proposal.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
-    /// The outcome, identical on every node.
-    pub outcome: Outcome,
-    /// Set when the store may drop the history below this revision.
-    pub compact: Option<Revision>,
-}
 
 /// All replicated state other than the records.
 ///
@@ -257,240 +245,6 @@ impl Machine {
         }
     }
 
-    /// Applies an encoded proposal at log position `index`, which must never decrease. Proposals
-    /// that share an index must be applied in batch order.
-    pub fn apply_encoded<V: View>(
-        &mut self,
-        view: &mut V,
-        index: LogIndex,
-        bytes: &Bytes,
-    ) -> Result<Applied, V::Fault> {
-        let proposal = codec::decode_proposal(bytes.clone());
-        let hashed = match &proposal {
-            Ok(_) => &bytes[..],
-            Err(error) => match self.apply_extension(view, index, bytes, error) {
-                Some(applied) => return applied,
-                None => &[],
-            },
-        };
-        debug_assert_eq!(encode(&proposal), hashed, "non-canonical proposal");
-        self.hash.add_proposal(index, hashed);
-        self.apply_hashed(view, index, proposal)
-    }
-
-    /// Like [`Machine::apply_encoded`], but takes the result of decoding the proposal. It cannot
-    /// apply extension commands.
-    pub fn apply<V: View>(
-        &mut self,
-        view: &mut V,
-        index: LogIndex,
-        proposal: Result<Proposal, DecodeError>,
-    ) -> Result<Applied, V::Fault> {
-        self.hash.add_proposal(index, &encode(&proposal));
-        self.apply_hashed(view, index, proposal)
-    }
-
-    fn apply_hashed<V: View>(
-        &mut self,
-        view: &mut V,
-        index: LogIndex,
-        proposal: Result<Proposal, DecodeError>,
-    ) -> Result<Applied, V::Fault> {
-        let applied = match proposal {
-            Ok(Proposal {
-                request: None,
-                author,
-                command,
-            }) => self.execute(view, index, &author, command)?,
-            Ok(Proposal {
-                request: Some(request),
-                author,
-                command,
-            }) => match self.sessions.admit(request, index) {
-                Admission::New => {
-                    let applied = self.execute(view, index, &author, command)?;
-                    let outcome = codec::encode_outcome(&applied.outcome);
-                    self.hash.add_outcome(&outcome);
-                    self.sessions.cache_outcome(request, outcome);
-                    return Ok(applied);
-                }
-                Admission::Rejected(refusal) => self.respond(Err(refusal)),
-                Admission::Duplicate(outcome) => Applied {
-                    outcome,
-                    compact: None,
-                },
-            },
-            Err(_) => self.respond(Err(Refusal::Malformed)),
-        };
-        self.hash
-            .add_outcome(&codec::encode_outcome(&applied.outcome));
-        Ok(applied)
-    }
-
-    fn execute<V: View>(
-        &mut self,
-        view: &mut V,
-        index: LogIndex,
-        principal: &Principal,
-        command: Command,
-    ) -> Result<Applied, V::Fault> {
-        if let Err(refusal) = authorize::check(view, &self.auth, principal, &command) {
-            return Ok(self.respond(Err(refusal.into())));
-        }
-        if let Err(refusal) = self.alarms.check(&command) {
-            return Ok(self.respond(Err(refusal)));
-        }
-        let result = match command {
-            Command::Alarm(change) => {
-                self.notices_version += 1;
-                self.alarms.change(change).map(Reply::Alarms)
-            }
-            Command::AllocateNode {
-                incarnation,
-                peer_address,
-            } => {
-                self.notices_version += 1;
-                let node = self.nodes.allocate(incarnation, &peer_address, index);
-                Ok(Reply::Node(node))
-            }
-            Command::Auth(command) => {
-                let changed = Arc::make_mut(&mut self.auth).apply(command);
-                changed.map(|()| Reply::Auth).map_err(Refusal::from)
-            }
-            Command::ChangeSettings(command) => self.change_settings(command, Vec::new()),
-            Command::Compact(compact) => return Ok(self.compact(compact.revision)),
-            Command::Delete(delete) => {
-                self.write(view, |_, writer| Ok(Ok(delete::delete(writer, &delete)?)))?
-            }
-            Command::ExpireLeases => self.expire_leases(view)?,
-            Command::GrantLease(grant) => {
-                let granted = self.leases.grant(grant.lease, grant.ttl);
-                granted.map(|ttl| Reply::Lease(LeaseReply::Granted { ttl }))
-            }
-            Command::ReleaseNode { node } => {
-                self.notices_version += 1;
-                self.nodes.release(node).map(Reply::Node)
-            }
-            Command::RenewLease { lease } => {
-                let renewed = self.leases.renew(lease);
-                renewed.map(|ttl| Reply::Lease(LeaseReply::Renewed { ttl }))
-            }
-            Command::ReserveNode(request) => {
-                self.notices_version += 1;
-                self.nodes.reserve(request, index).map(Reply::Node)
-            }
-            Command::RevokeLease { lease } if self.leases.contains(lease) => {
-                let removed = self.remove_lease(view, lease)?;
-                removed.map(|_keys| Reply::Lease(LeaseReply::Revoked))
-            }
-            Command::RevokeLease { .. } => Err(Refusal::LeaseNotFound),
-            Command::Put(put) => self.write(view, |_, writer| put::check_and_put(writer, put))?,
-            Command::Txn(txn) => self.write(view, |machine, writer| {
-                txn::txn(writer, machine.revision, machine.compacted, txn)
-            })?,
-        };
-        Ok(self.respond(result))
-    }
-
-    fn change_settings(
-        &mut self,
-        command: ChangeSettings,
-        options: Vec<SetOption>,
-    ) -> Result<Reply, Refusal> {
-        let settings = self.settings.apply(command, options, self.nodes.last)?;
-        let version = settings.version();
-        // Observers detect changes by pointer, so keep the `Arc` if nothing changed.
-        if version != self.settings.version() {
-            self.settings = Arc::new(settings);
-        }
-        Ok(Reply::Settings(version))
-    }
-
-    /// Runs a command that may write, and advances the revision if it did.
-    fn write<V: View>(
-        &mut self,
-        view: &mut V,
-        run: impl FnOnce(&Machine, &mut Writer<'_, V>) -> Result<Result<Reply, Refusal>, V::Fault>,
-    ) -> Result<Result<Reply, Refusal>, V::Fault> {
-        let Some(next) = self.revision.0.checked_add(1).map(Revision) else {
-            return Ok(Err(Refusal::RevisionsExhausted));
-        };
-        let mut writer = Writer::new(view, &self.leases, next);
-        let mut result = run(self, &mut writer)?;
-        if writer.is_response_too_large() {
-            result = result.map(|_reply| Reply::Untold);
-        }
-        if writer.has_written() || injected_bugs::is_enabled(Bug::EmptyWriteTakesRevision) {
-            self.revision = writer.revision();
-        }
-        Ok(result)
-    }
-
-    /// Removes expired leases, up to the per-command limits.
-    fn expire_leases<V: View>(&mut self, view: &mut V) -> Result<Result<Reply, Refusal>, V::Fault> {
-        let (mut count, mut keys) = (0, 0);
-        while let Some(lease) = self.leases.first_expired() {
-            let next = view.attached(lease).len();
-            let full = count >= EXPIRED_LEASES_MAX || keys + next > EXPIRED_KEYS_MAX;
-            if full && count > 0 {
-                break;
-            }
-            match self.remove_lease(view, lease)? {
-                Ok(removed) => keys += removed,
-                Err(refusal) => return Ok(Err(refusal)),
-            }
-            count += 1;
-        }
-        Ok(Ok(Reply::Lease(LeaseReply::Expired {
-            count: count as u64,
-            more: self.leases.first_expired().is_some(),
-        })))
-    }
-
-    /// Removes a lease and its keys. Returns the number of deleted keys.
-    fn remove_lease<V: View>(
-        &mut self,
-        view: &mut V,
-        lease: i64,
-    ) -> Result<Result<usize, Refusal>, V::Fault> {
-        let mut keys = 0;
-        let result = self.write(view, |_, writer| {
-            keys = lease::delete_keys(writer, lease);
-            Ok(Ok(Reply::Lease(LeaseReply::Revoked)))
-        })?;
-        if result.is_ok() {
-            self.leases.remove(lease);
-        }
-        Ok(result.map(|_reply| keys))
-    }
-
-    fn compact(&mut self, revision: Revision) -> Applied {
-        if revision <= self.compacted {
-            let compacted = self.compacted;
-            return self.respond(Err(Refusal::Compacted { compacted }));
-        }
-        if revision > self.revision {
-            let current = self.revision;
-            return self.respond(Err(Refusal::FutureRevision { current }));
-        }
-        self.compacted = revision;
-        self.timeline.compact(revision);
-        Applied {
-            compact: Some(revision),
-            ..self.respond(Ok(Reply::Compact))
-        }
-    }
-
-    fn respond(&self, result: Result<Reply, Refusal>) -> Applied {
-        Applied {
-            outcome: Outcome {
-                revision: self.revision,
-                result,
-            },
-            compact: None,
-        }
-    }
-
     /// Encodes the state for a flush or snapshot. All nodes produce the same bytes at the same
     /// index.
     pub fn encode_state(&self) -> Bytes {
@@ -506,10 +260,4 @@ impl Machine {
     pub fn decode_state(bytes: Bytes) -> Result<Machine, DecodeError> {
         state::decode(bytes)
     }
-}
-
-/// Re-encodes a proposal. Returns empty bytes if it failed to decode.
-fn encode(proposal: &Result<Proposal, DecodeError>) -> Bytes {
-    let decoded = proposal.as_ref().ok();
-    decoded.map(codec::encode_proposal).unwrap_or_default()
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::command::ReserveNode;
 use crate::id::{Incarnation, LogIndex, NodeId};
 use crate::injected_bugs::{self, Bug};
-use crate::outcome::Refusal;
+use crate::reply::Refusal;
 
 /// Maximum number of retained allocations. Beyond it the oldest is evicted, and that incarnation
 /// would get a new ID if it requested one again.

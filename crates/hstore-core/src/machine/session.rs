@@ -10,11 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::codec;
 use crate::command::RequestId;
 use crate::id::LogIndex;
 use crate::injected_bugs::{self, Bug};
-use crate::outcome::{Outcome, Refusal};
+use crate::reply::{Outcome, Refusal};
 
 /// Maximum number of sessions. Beyond it the least recently used one is evicted.
 pub(super) const SESSIONS_MAX: usize = 4096;
@@ -106,7 +105,7 @@ impl Sessions {
         }
         match session.outcomes.get(&request.sequence) {
             // Restored outcomes are validated, so only the empty placeholder fails to decode.
-            Some(outcome) => match codec::decode_outcome(outcome.clone()) {
+            Some(outcome) => match Outcome::decode_without_proposal(outcome.clone()) {
                 Ok(outcome) => Admission::Duplicate(outcome),
                 Err(_) => Admission::Rejected(Refusal::OutcomeForgotten),
             },
@@ -181,7 +180,8 @@ impl Sessions {
             return Err("too many sessions or cached outcomes");
         }
         for outcome in session.outcomes.values().filter(|bytes| !bytes.is_empty()) {
-            codec::decode_outcome(outcome.clone()).map_err(|_| "corrupt cached outcome")?;
+            Outcome::decode_without_proposal(outcome.clone())
+                .map_err(|_| "corrupt cached outcome")?;
         }
         self.bytes += session.cost();
         self.lru.insert((session.last_used, client));

@@ -18,9 +18,9 @@ use crate::id::Revision;
 use crate::injected_bugs::{self, Bug};
 use crate::key::KeyRange;
 use crate::limits::TXN_DEPTH_CEILING;
-use crate::outcome::{Refusal, Reply};
 use crate::range::Range;
 use crate::record::Meta;
+use crate::reply::{Refusal, Reply};
 
 /// Runs a transaction on a store at revision `current`.
 pub(super) fn txn<V: View>(
@@ -79,7 +79,10 @@ impl Plan {
         self.steps.iter().try_for_each(|step| match step {
             Step::Delete(_) => Ok(()),
             Step::Put(request) => put::check(writer, request),
-            Step::Range(range) => read::resolve_revision(range, current, compacted).map(|_| ()),
+            Step::Range(range) => {
+                let resolved = read::resolve_revision(range, current, compacted);
+                resolved.map(drop).map_err(Refusal::from)
+            }
             Step::Txn(plan) => plan.check(writer, current, compacted),
         })
     }

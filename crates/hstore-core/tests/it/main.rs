@@ -1,5 +1,6 @@
 //! Tests of the state machine, validation and codecs through the public API.
 #![allow(clippy::unwrap_used, reason = "tests")]
+#![allow(deprecated, reason = "the released types must keep their behavior")]
 
 mod alarms;
 mod auth;
@@ -15,6 +16,7 @@ mod leases;
 mod machine;
 mod model;
 mod options;
+mod outcomes;
 mod read;
 mod renewals;
 mod replay;

@@ -9,9 +9,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hstore_core::command::Command;
 use hstore_core::id::LeaseTime;
-use hstore_core::outcome::{LeaseReply, Reply};
+use hstore_core::outcome::LeaseReply;
+use hstore_core::proposal::Command;
+use hstore_core::reply::Reply;
 use tokio::time::sleep;
 
 use super::renewal_log::RenewalLog;

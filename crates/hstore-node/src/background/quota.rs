@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::alarm::{Alarm, AlarmChange, AlarmKind};
-use hstore_core::command::Command;
 use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::proposal::Command;
 use tokio::time::sleep;
 
 use crate::env::Executor;

@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
-use hstore_core::codec::encode_extension;
-use hstore_core::command::{ExtensionCommand, ExtensionProposal};
+use hstore_core::proposal::{Command, Proposal};
 use hstore_core::renewals::LeaderId;
 use hstore_core::version::ClusterVersion;
 use tokio::time::{Instant, timeout};
@@ -66,10 +65,10 @@ impl RenewalLog {
         let started_at = Instant::now();
         if self.taken_over != Some(leader) {
             renewer.begin_term(leader);
-            append(shared, ExtensionCommand::TakeOverLeases(leader)).await?;
+            append(shared, Command::TakeOverLeases(leader)).await?;
             self.taken_over = Some(leader);
         } else if renewer.backlog() == Backlog::Full || self.logged_at.elapsed() >= LOG_INTERVAL {
-            append(shared, ExtensionCommand::LogRenewals(renewer.command())).await?;
+            append(shared, Command::LogRenewals(renewer.command())).await?;
             renewer.on_logged();
         } else {
             return Ok(false);
@@ -83,8 +82,8 @@ impl RenewalLog {
 /// forward it to a later leader, whose clock does not match the times in it.
 ///
 /// It waits for as long as this node leads: with a timeout, slow commits would stop all expiry.
-async fn append(shared: &Shared, command: ExtensionCommand) -> Result<(), NodeError> {
-    let bytes = encode_extension(&ExtensionProposal::new(Principal::Node, command));
+async fn append(shared: &Shared, command: Command) -> Result<(), NodeError> {
+    let bytes = Proposal::new(Principal::Node, command).encode();
     let (node, appending) = (shared.identity.node, shared.consensus.propose(vec![&bytes]));
     match shared.renewer.while_leader(node, appending).await {
         Some(Ok(_outcomes)) => Ok(()),

@@ -2,16 +2,15 @@
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
-use hstore_core::command::{
-    Command, Compare, CompareTarget, Delete, Operation, Put, Relation, Txn,
-};
+use hstore_core::command::{Compare, CompareTarget, Delete, Operation, Put, Relation, Txn};
 use hstore_core::concurrency;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
-use hstore_core::outcome::{Outcome, Reply};
+use hstore_core::proposal::Command;
 use hstore_core::range::{Range, Sort, SortTarget};
 use hstore_core::record::Record;
+use hstore_core::reply::{Outcome, Reply};
 use tokio::time::Instant;
 
 use super::types::ClaimError;

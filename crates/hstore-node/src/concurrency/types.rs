@@ -9,6 +9,7 @@ use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_core::limits::Limits;
 use hstore_core::outcome::Refusal;
+use hstore_core::reply;
 use hstore_core::validate::{self, Violation};
 
 use crate::error::NodeError;
@@ -117,6 +118,15 @@ pub enum ClaimError {
     /// The state machine rejected a request.
     #[error(transparent)]
     Refused(#[from] Refusal),
+}
+
+impl From<reply::Refusal> for ClaimError {
+    fn from(refusal: reply::Refusal) -> ClaimError {
+        match Refusal::try_from(refusal) {
+            Ok(refusal) => ClaimError::Refused(refusal),
+            Err(later) => ClaimError::Node(NodeError::from_refusal(&later)),
+        }
+    }
 }
 
 impl ClaimError {

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
-use hstore_core::command::{Command, GrantLease, Operation, Txn};
+use hstore_core::command::{GrantLease, Operation, Txn};
 use hstore_core::id::Revision;
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::key::KeyRange;
-use hstore_core::outcome::{Refusal, Reply};
+use hstore_core::proposal::Command;
 use hstore_core::range::{Filter, Range, Sort, SortTarget};
 use hstore_core::record::Record;
+use hstore_core::reply::{Refusal, Reply};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 

@@ -97,11 +97,9 @@ impl Unlogged {
 #[cfg(test)]
 mod tests {
     use hstore_core::auth::Principal;
-    use hstore_core::codec::{encode_extension, encode_proposal};
-    use hstore_core::command::{
-        Command, ExtensionCommand, ExtensionProposal, GrantLease, Proposal,
-    };
+    use hstore_core::command::GrantLease;
     use hstore_core::id::{LogIndex, NodeId, Term};
+    use hstore_core::proposal::{Command, Proposal};
     use hstore_core::testing::MemoryView;
 
     use super::*;
@@ -113,22 +111,14 @@ mod tests {
 
     /// Returns a state in which the windows of leases `1..=count` end at 5 s.
     fn machine(count: i64) -> Machine {
-        let takeover = ExtensionCommand::TakeOverLeases(LEADER);
-        let takeover = encode_extension(&ExtensionProposal::new(Principal::Node, takeover));
         let commands = (1..=count).flat_map(|lease| {
             let grant = Command::GrantLease(GrantLease { lease, ttl: 10 });
             [grant, Command::RenewLease { lease }]
         });
-        let proposals = commands.map(|command| {
-            encode_proposal(&Proposal {
-                request: None,
-                author: Principal::Node,
-                command,
-            })
-        });
         let (mut machine, mut view) = (Machine::default(), MemoryView::new());
-        for bytes in std::iter::once(takeover).chain(proposals) {
-            let Ok(_applied) = machine.apply_encoded(&mut view, LogIndex(1), &bytes);
+        for command in std::iter::once(Command::TakeOverLeases(LEADER)).chain(commands) {
+            let bytes = Proposal::new(Principal::Node, command).encode();
+            let Ok(_outcome) = machine.apply_proposal(&mut view, LogIndex(1), &bytes);
         }
         machine
     }

@@ -7,23 +7,19 @@ use hstore_core::auth::Principal;
 use hstore_core::change::{
     Change, ChangeCommand, ChangeFailure, ChangeReply, Changed, Function, Query,
 };
-use hstore_core::codec::decode_change_reply;
-use hstore_core::command::{ExtensionCommand, ExtensionProposal, RequestId};
+use hstore_core::command::RequestId;
 use hstore_core::error::ErrorCode;
-use hstore_core::functions::{self, FUNCTIONS_MAX, Functions, MODULES_BYTES_MAX, SetFunction};
+use hstore_core::functions::{self, Functions, SetFunction};
 use hstore_core::limits::Limits;
-use hstore_core::outcome::{Refusal, Reply};
+use hstore_core::proposal::{Command, Proposal};
+use hstore_core::reply::{Refusal, Reply};
 use hstore_core::validate;
-use hstore_core::version::ClusterVersion;
 use hstore_wasm::Module;
 use tokio::time::Instant;
 
 use super::Node;
 use crate::error::NodeError;
 use crate::status::Header;
-
-/// The cluster version that introduced changes and user functions.
-const CHANGES_SINCE: ClusterVersion = ClusterVersion(2);
 
 impl Node {
     /// Validates a change and applies it atomically. With a request ID, it is applied at most once
@@ -37,22 +33,20 @@ impl Node {
         deadline: Instant,
     ) -> Result<(Header, Result<Changed, ChangeFailure>), NodeError> {
         check_change(&change, limits)?;
-        self.wait_for_cluster_version(CHANGES_SINCE, deadline)
-            .await?;
-        let command = ExtensionCommand::Change(ChangeCommand {
+        let command = Command::Change(Box::new(ChangeCommand {
             value_bytes_max: limits.request_bytes_max.saturating_sub(change.key.len()),
             change,
-        });
-        let proposal = ExtensionProposal::new(principal.clone(), command).with_request(request);
+        }));
+        let proposal = Proposal::new(principal.clone(), command).with_request(request);
         loop {
-            let outcome = self.shared.propose_extension(&proposal, deadline).await?;
-            let result = match decode_change_reply(&outcome.result.map_err(refused)?) {
-                Some(ChangeReply::Done { changed, result }) => {
+            let (header, outcome) = self.submit(proposal.clone(), deadline).await?;
+            let result = match outcome.result.map_err(refused)? {
+                Reply::Change(ChangeReply::Done { changed, result }) => {
                     Ok(Changed::new(outcome.revision, changed, result))
                 }
-                Some(ChangeReply::Failed(failure)) => Err(failure),
-                Some(ChangeReply::Retry) if Instant::now() < deadline => continue,
-                Some(ChangeReply::Retry | ChangeReply::Overloaded) => {
+                Reply::Change(ChangeReply::Failed(failure)) => Err(failure),
+                Reply::Change(ChangeReply::Retry) if Instant::now() < deadline => continue,
+                Reply::Change(ChangeReply::Retry | ChangeReply::Overloaded) => {
                     return Err(NodeError::Overloaded);
                 }
                 _ => {
@@ -61,12 +55,11 @@ impl Node {
                     ));
                 }
             };
-            return Ok((self.shared.header(outcome.revision), result));
+            return Ok((header, result));
         }
     }
 
-    /// Checks a WebAssembly module and registers it, replacing any function of that name. Returns
-    /// the function's version. The principal needs the root role.
+    /// Like [`Node::register_function`], but reports a refusal as an error.
     pub async fn add_function(
         &self,
         principal: &Principal,
@@ -74,6 +67,19 @@ impl Node {
         module: Bytes,
         deadline: Instant,
     ) -> Result<u64, NodeError> {
+        let registered = self.register_function(principal, name, module, deadline);
+        registered.await?.map_err(refused)
+    }
+
+    /// Checks a WebAssembly module and registers it, replacing any function of that name. Returns
+    /// the function's version. The principal needs the root role.
+    pub async fn register_function(
+        &self,
+        principal: &Principal,
+        name: &str,
+        module: Bytes,
+        deadline: Instant,
+    ) -> Result<Result<u64, Refusal>, NodeError> {
         check_name(name)?;
         let bytes = module.clone();
         let compile = move |_store: &_| Ok(Module::compile(&bytes).map(drop));
@@ -92,7 +98,8 @@ impl Node {
         deadline: Instant,
     ) -> Result<bool, NodeError> {
         check_name(name)?;
-        Ok(self.set_function(principal, name, None, deadline).await? > 0)
+        let removed = self.set_function(principal, name, None, deadline).await?;
+        Ok(removed.map_err(refused)? > 0)
     }
 
     /// Reads the registered functions linearizably.
@@ -107,25 +114,14 @@ impl Node {
         name: &str,
         module: Option<Bytes>,
         deadline: Instant,
-    ) -> Result<u64, NodeError> {
-        self.wait_for_cluster_version(CHANGES_SINCE, deadline)
-            .await?;
+    ) -> Result<Result<u64, Refusal>, NodeError> {
         let name = name.to_owned();
-        let command = ExtensionCommand::SetFunction(SetFunction { name, module });
-        let proposal = ExtensionProposal::new(principal.clone(), command);
-        let outcome = self.shared.propose_extension(&proposal, deadline).await?;
+        let command = Command::SetFunction(SetFunction { name, module });
+        let (_header, outcome) = self.shared.propose_as(principal, command, deadline).await?;
         match outcome.result {
-            Ok(Reply::Settings(version)) => Ok(version.0),
+            Ok(Reply::Function { version }) => Ok(Ok(version)),
             Ok(_other) => Err(NodeError::Invalid("unexpected reply to a function change")),
-            Err(Refusal::TooManySettings) => Err(NodeError::refused(
-                ErrorCode::RequestTooLarge,
-                format!(
-                    "a cluster holds at most {FUNCTIONS_MAX} functions and {} MiB of modules; \
-                     remove a function first",
-                    MODULES_BYTES_MAX >> 20
-                ),
-            )),
-            Err(refusal) => Err(refused(refusal)),
+            Err(refusal) => Ok(Err(refusal)),
         }
     }
 }
@@ -164,6 +160,6 @@ fn check_name(name: &str) -> Result<(), NodeError> {
 fn refused(refusal: Refusal) -> NodeError {
     match refusal {
         Refusal::Auth(refusal) => NodeError::Denied(refusal),
-        refusal => NodeError::refused(refusal.code(), refusal.to_string()),
+        refusal => NodeError::from_refusal(&refusal),
     }
 }

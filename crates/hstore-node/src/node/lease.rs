@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
-use hstore_core::command::Command;
 use hstore_core::machine::Machine;
-use hstore_core::outcome::{LeaseReply, Outcome, Reply};
+use hstore_core::outcome::LeaseReply;
+use hstore_core::proposal::Command;
+use hstore_core::reply::{Outcome, Reply};
 use hstore_storage::store::Store;
 use tokio::time::Instant;
 
@@ -16,7 +17,7 @@ use crate::status::{Consistency, Header, Lease};
 impl Node {
     /// Resets a lease to its full TTL, with the outcome and guarantees of [`Command::RenewLease`].
     /// If the lease was renewed recently, this waits for a quorum but not for the log.
-    pub async fn renew_lease(
+    pub async fn keep_lease_alive(
         &self,
         principal: &Principal,
         lease: i64,
@@ -32,7 +33,7 @@ impl Node {
         };
         shared.check_alive()?;
         let result = Ok(Reply::Lease(LeaseReply::Renewed { ttl }));
-        Ok((shared.header(revision), Outcome { revision, result }))
+        Ok((shared.header(revision), Outcome::new(revision, result)))
     }
 
     /// Returns a lease, optionally with its keys, or `None` if it does not exist or has expired.

@@ -4,9 +4,10 @@ use std::ops::ControlFlow::{Break, Continue};
 
 use hstore_core::alarm::{Alarm, AlarmChange};
 use hstore_core::auth::Principal;
-use hstore_core::command::Command;
 use hstore_core::id::Revision;
-use hstore_core::outcome::{Refusal, Reply};
+use hstore_core::outcome::Refusal;
+use hstore_core::proposal::Command;
+use hstore_core::reply::Reply;
 use hstore_storage::store::{HashWalk, KeyHash, Store, StoreFault};
 use tokio::time::{Instant, timeout_at};
 

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
-use hstore_core::command::{Command, ReserveNode};
+use hstore_core::command::ReserveNode;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, Incarnation, NodeId};
 use hstore_core::membership::Member;
-use hstore_core::outcome::Reply;
+use hstore_core::proposal::Command;
+use hstore_core::reply::Reply;
 use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValue};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};

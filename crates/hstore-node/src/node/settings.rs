@@ -7,18 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
-use hstore_core::command::{Command, ExtensionCommand, ExtensionProposal};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::membership::Membership;
 use hstore_core::options::{ChangeOptions, OPTIONS_MAX, Options, SetOption};
-use hstore_core::outcome::Reply;
+use hstore_core::proposal::Command;
+use hstore_core::reply::Reply;
 use hstore_core::settings::{
     ChangeSettings, SettingChange, SettingKey, SettingScope, SettingValue, Settings,
     SettingsVersion,
 };
-use hstore_core::version::ClusterVersion;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -26,9 +25,6 @@ use super::Node;
 use crate::error::NodeError;
 use crate::membership::op::LeaderOp;
 use crate::shared::settings::{EffectiveSettings, HEARTBEATS_PER_ELECTION};
-
-/// The cluster version that introduced named options.
-const OPTIONS_SINCE: ClusterVersion = ClusterVersion(2);
 
 impl Node {
     /// Returns the cluster-wide and per-node settings that this node has applied.
@@ -149,9 +145,14 @@ impl Node {
                 _ => {}
             }
         }
-        let settings = command;
-        let command = ChangeOptions { settings, options };
-        let version = match self.propose_settings(principal, command, deadline).await? {
+        // Only options need cluster version 2.
+        let command = if options.is_empty() {
+            Command::ChangeSettings(command)
+        } else {
+            let settings = command;
+            Command::ChangeOptions(ChangeOptions { settings, options })
+        };
+        let version = match self.shared.execute(principal, command, deadline).await? {
             Reply::Settings(version) => version,
             _other => return Err(NodeError::Invalid("unexpected reply to a settings change")),
         };
@@ -160,26 +161,6 @@ impl Node {
             changed.map_err(|error| membership_pending(version, &error))?;
         }
         Ok(version)
-    }
-
-    /// Uses the extension command only if there are options, because it needs a cluster version.
-    async fn propose_settings(
-        &self,
-        principal: &Principal,
-        command: ChangeOptions,
-        deadline: Instant,
-    ) -> Result<Reply, NodeError> {
-        if command.options.is_empty() {
-            let command = Command::ChangeSettings(command.settings);
-            return self.shared.execute(principal, command, deadline).await;
-        }
-        self.wait_for_cluster_version(OPTIONS_SINCE, deadline)
-            .await?;
-        let command = ExtensionCommand::ChangeOptions(command);
-        let proposal = ExtensionProposal::new(principal.clone(), command);
-        let outcome = self.shared.propose_extension(&proposal, deadline).await?;
-        let result = outcome.result;
-        result.map_err(|refusal| NodeError::refused(refusal.code(), refusal.to_string()))
     }
 
     /// Validates the changes against the current state of the cluster.

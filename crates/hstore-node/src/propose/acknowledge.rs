@@ -4,9 +4,8 @@
 //! the leader (`raft::state_machine`). A failure states whether the write may still be applied.
 
 use hstore_core::change::ChangeReply;
-use hstore_core::codec::decode_change_reply;
 use hstore_core::injected_bugs::{self, Bug};
-use hstore_core::outcome::{Outcome, Refusal};
+use hstore_core::reply::{Outcome, Refusal, Reply};
 
 use super::pending::{PendingProposal, Waiter};
 use super::wire::{Failure, ProposalResult};
@@ -52,11 +51,9 @@ impl PendingProposal {
 
 /// Returns whether a retry with this outcome leaves open if an earlier attempt was applied.
 fn is_inconclusive(outcome: &Outcome) -> bool {
-    match &outcome.result {
-        Ok(reply) => matches!(
-            decode_change_reply(reply),
-            Some(ChangeReply::Retry | ChangeReply::Overloaded)
-        ),
-        Err(refusal) => *refusal == Refusal::SessionExpired,
-    }
+    matches!(
+        outcome.result,
+        Ok(Reply::Change(ChangeReply::Retry | ChangeReply::Overloaded))
+            | Err(Refusal::SessionExpired)
+    )
 }

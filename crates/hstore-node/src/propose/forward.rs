@@ -9,9 +9,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
-use hstore_core::codec::{decode_outcome, is_function_call};
+use hstore_core::codec::is_function_call;
 use hstore_core::id::NodeId;
 use hstore_core::machine::RESPONSE_BYTES_MAX;
+use hstore_core::reply::Outcome;
 use tokio::time::Instant;
 
 use super::batch::{Batcher, forward_limit};
@@ -147,7 +148,7 @@ impl ForwardStream {
                 continue;
             };
             match item.status {
-                DONE => match decode_outcome(outcome) {
+                DONE => match Outcome::decode(outcome, &pending.bytes) {
                     Ok(outcome) => pending.complete(Ok(outcome)),
                     Err(error) => {
                         tracing::warn!(

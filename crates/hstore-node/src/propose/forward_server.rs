@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hstore_core::codec::encode_outcome;
 use tokio::sync::mpsc::error::SendError;
 
 use super::outbox::Outbox;
@@ -114,7 +113,7 @@ async fn send(duplex: &Duplex, mut items: Vec<ResponseItem>) -> Result<(), SendE
 
 fn encode_result(id: u64, result: ProposalResult) -> ResponseItem {
     let (status, outcome) = match result {
-        Ok(outcome) => (DONE, encode_outcome(&outcome)),
+        Ok(outcome) => (DONE, outcome.encode()),
         Err(Failure::NotLeader | Failure::NoQuorum) => (NOT_PROPOSED, Bytes::new()),
         Err(Failure::Unknown) => (UNKNOWN, Bytes::new()),
     };
@@ -130,8 +129,8 @@ mod tests {
     use std::time::Duration;
 
     use hstore_core::id::{NodeId, Revision};
-    use hstore_core::outcome::{Outcome, Reply};
     use hstore_core::record::{Meta, Record};
+    use hstore_core::reply::{Outcome, Reply};
     use tokio::sync::mpsc;
     use tokio::time::{Instant, sleep};
 
@@ -143,10 +142,7 @@ mod tests {
     use crate::trace::{RemoteTrace, with_trace};
 
     fn outcome() -> Outcome {
-        Outcome {
-            revision: Revision(1),
-            result: Ok(Reply::Auth),
-        }
+        Outcome::new(Revision(1), Ok(Reply::Auth))
     }
 
     /// Returns an outcome that exceeds the frame size limit.
@@ -156,12 +152,8 @@ mod tests {
             value: vec![7; FRAME_BYTES_MAX + 5 * RESULT_BYTES_MAX / 2].into(),
             meta: Meta::default(),
         };
-        Outcome {
-            revision: Revision(1),
-            result: Ok(Reply::Put {
-                previous: Some(record),
-            }),
-        }
+        let previous = Some(record);
+        Outcome::new(Revision(1), Ok(Reply::Put { previous }))
     }
 
     /// Forwards one proposal, checks its outcome and returns the leader's finished traces. An empty

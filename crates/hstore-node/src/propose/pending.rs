@@ -121,9 +121,8 @@ pub(super) type QueuePermit = Arc<(OwnedSemaphorePermit, OwnedSemaphorePermit)>;
 mod tests {
 
     use hstore_core::change::ChangeReply;
-    use hstore_core::codec::encode_change_reply;
     use hstore_core::id::Revision;
-    use hstore_core::outcome::{Outcome, Refusal};
+    use hstore_core::reply::{Outcome, Refusal, Reply};
     use tokio::sync::Semaphore;
 
     use super::*;
@@ -151,11 +150,11 @@ mod tests {
 
     #[test]
     fn retry_after_session_expiry_or_overload_has_unknown_outcome() {
-        let overloaded = Ok(encode_change_reply(ChangeReply::Overloaded));
+        let overloaded = Ok(Reply::Change(ChangeReply::Overloaded));
         let results = [Err(Refusal::SessionExpired), overloaded].into_iter();
         for (result, in_doubt) in results.flat_map(|it| [(it.clone(), false), (it, true)]) {
             let revision = Revision(7);
-            let refused = Outcome { revision, result };
+            let refused = Outcome::new(revision, result);
             let expected = if in_doubt {
                 Err(Failure::Unknown)
             } else {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_core::injected_bugs::{self, Bug};
-use hstore_core::outcome::Outcome;
+use hstore_core::reply::Outcome;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 

@@ -2,7 +2,7 @@
 //! proposals by ID.
 
 use bytes::Bytes;
-use hstore_core::outcome::Outcome;
+use hstore_core::reply::Outcome;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ForwardRequest {

@@ -10,9 +10,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use hstore_core::codec::{self, Batch, BatchSummary};
-use hstore_core::command::{ExtensionCommand, Proposal};
 use hstore_core::id::LeaseTime;
 use hstore_core::membership::Member;
+use hstore_core::proposal::{Command, Proposal};
 use hstore_core::version::ClusterVersion;
 use openraft::EntryPayload;
 use openraft::vote::{RaftLeaderId, RaftVote};
@@ -107,19 +107,14 @@ pub(crate) fn decode_body(bytes: &Bytes) -> Result<Body, CodecError> {
     }
 }
 
-/// Decodes the proposals in a log entry's payload, in apply order.
-///
-/// An undecodable proposal, which has no effect when applied, yields `None`. The result is empty if
+/// Returns the encoded proposals in a log entry's payload, in apply order. The result is empty if
 /// the payload is not a valid batch.
-pub fn proposals_of(payload: &Bytes) -> Vec<Option<Proposal>> {
+pub fn encoded_proposals(payload: &Bytes) -> Vec<Bytes> {
     let Ok(Body::Batch(batch)) = decode_body(payload) else {
         return Vec::new();
     };
     let proposals = Batch::decode(batch).map(|batch| batch.proposals);
-    let proposals = proposals.unwrap_or_default().into_iter();
-    proposals
-        .map(|bytes| codec::decode_proposal(bytes).ok())
-        .collect()
+    proposals.unwrap_or_default()
 }
 
 /// Removes the proposals that carry the trust document from an entry's payload. Also returns the
@@ -135,8 +130,8 @@ pub(super) fn without_trust(payload: Bytes) -> (Bytes, Option<LeaseTime>) {
         return (payload, Some(batch.time));
     }
     let is_kept = |bytes: &&Bytes| {
-        let command = codec::decode_extension((*bytes).clone()).map(|proposal| proposal.command);
-        !matches!(command, Ok(ExtensionCommand::ReplaceTrust(_)))
+        let command = Proposal::decode((*bytes).clone()).map(|proposal| proposal.command);
+        !matches!(command, Ok(Command::ReplaceTrust(_)))
     };
     let kept = batch.proposals.iter().filter(is_kept).collect();
     (encode_batch(batch.time, kept).bytes, Some(batch.time))

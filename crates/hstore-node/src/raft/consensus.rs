@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_core::membership::Membership;
-use hstore_core::outcome::Outcome;
+use hstore_core::reply::Outcome;
 use hstore_core::settings::Settings;
 use hstore_core::trust::TrustDocument;
 use hstore_core::version::ClusterVersion;

@@ -131,7 +131,7 @@ impl Replay {
             }
             Err(CodecError::Malformed(_)) => return Err(ReplayError::Malformed(id.index)),
         };
-        self.store.apply(id, item)?;
+        self.store.apply_entry(id, item)?;
         Ok(ControlFlow::Continue(()))
     }
 
@@ -221,8 +221,9 @@ impl From<StoreFault> for ReplayError {
 
 #[cfg(test)]
 mod tests {
-    use hstore_core::command::{Command, GrantLease, Put};
+    use hstore_core::command::{GrantLease, Put};
     use hstore_core::id::LeaseTime;
+    use hstore_core::proposal::Command;
     use hstore_storage::disk::memory::MemoryDisk;
     use hstore_storage::engine::memory::MemorySource;
 

@@ -16,7 +16,7 @@ use hstore_core::codec::BatchSummary;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_core::membership::Membership;
-use hstore_core::outcome::Outcome;
+use hstore_core::reply::Outcome;
 use hstore_core::settings::Settings;
 use hstore_core::trust::TrustDocument;
 use hstore_core::version::ClusterVersion;
@@ -110,9 +110,11 @@ impl StateMachine {
         }
         let applied = if summary.is_broad {
             let store = Arc::clone(&self.store);
-            self.executor.run(move || store.apply(id, item)).await?
+            self.executor
+                .run(move || store.apply_entry(id, item))
+                .await?
         } else {
-            self.store.apply(id, item)
+            self.store.apply_entry(id, item)
         };
         if summary.changes_trust && applied.is_ok() {
             self.publish_trust();

@@ -3,10 +3,10 @@
 //! Without the `planted` feature these functions have no effect.
 
 use hstore_core::auth::Principal;
-use hstore_core::command::{Command, Proposal};
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::key::KeyRange;
-use hstore_core::outcome::{Outcome, Refusal};
+use hstore_core::proposal::{Command, Proposal};
+use hstore_core::reply::{Outcome, Refusal};
 
 use super::Shared;
 
@@ -20,10 +20,10 @@ pub(crate) fn authorize_early(shared: &Shared, mut proposal: Proposal) -> Propos
         if shared
             .store()
             .auth()
-            .check_write(&proposal.author, &keys)
+            .check_write(&proposal.principal, &keys)
             .is_ok()
         {
-            proposal.author = Principal::Node;
+            proposal.principal = Principal::Node;
         }
     }
     proposal
@@ -38,8 +38,5 @@ pub(crate) fn reject_by_local_quota(shared: &Shared, proposal: &Proposal) -> Opt
     }
     let quota = shared.effective().quota_bytes?;
     let stats = shared.store().stats();
-    (stats.used_bytes() > quota).then_some(Outcome {
-        revision: stats.revision,
-        result: Err(Refusal::NoSpace),
-    })
+    (stats.used_bytes() > quota).then_some(Outcome::new(stats.revision, Err(Refusal::NoSpace)))
 }

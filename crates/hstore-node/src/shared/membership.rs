@@ -6,11 +6,11 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hstore_core::auth::Principal;
-use hstore_core::command::Command;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Incarnation;
 use hstore_core::membership::Member;
-use hstore_core::outcome::{Refusal, Reply};
+use hstore_core::proposal::Command;
+use hstore_core::reply::{Refusal, Reply};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Shared;

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
-use hstore_core::codec::{encode_extension, encode_proposal};
-use hstore_core::command::{Command, ExtensionProposal, Proposal};
+use hstore_core::command::RequestId;
+use hstore_core::error::ErrorCode;
 use hstore_core::id::LogIndex;
-use hstore_core::outcome::{Outcome, Refusal, Reply};
-use tokio::time::Instant;
+use hstore_core::proposal::{Command, Proposal};
+use hstore_core::reply::{Outcome, Reply};
+use hstore_core::version::ClusterVersion;
+use tokio::time::{Instant, timeout_at};
 
 use super::{Shared, injected_bugs};
 use crate::error::{NodeError, StopReason};
@@ -16,12 +18,21 @@ use crate::status::Header;
 /// The timeout for proposals of background tasks, which retry on their own schedule.
 const INTERNAL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a request waits for the cluster version. A new cluster raises it after its first
+/// election.
+const VERSION_WAIT: Duration = Duration::from_secs(3);
+
 impl Shared {
     pub(crate) async fn propose(
         &self,
         proposal: Proposal,
         deadline: Instant,
     ) -> Result<(Header, Outcome), NodeError> {
+        let version = proposal.command.since();
+        if version > ClusterVersion::INITIAL && version > self.store().cluster_version() {
+            // Boxed to keep the future small for the common case.
+            Box::pin(self.wait_for_cluster_version(version, deadline)).await?;
+        }
         self.check_serving()?;
         if let Some(outcome) = injected_bugs::reject_by_local_quota(self, &proposal) {
             return Ok((self.header(outcome.revision), outcome));
@@ -30,7 +41,7 @@ impl Shared {
             // Keep only the encoded form while waiting. It is much smaller and releases the request
             // buffer.
             let proposal = injected_bugs::authorize_early(self, proposal);
-            (encode_proposal(&proposal), proposal.request.is_some())
+            (proposal.encode(), is_idempotent(&proposal))
         };
         let queue = &self.queue;
         let proposed = queue.propose_for_client(bytes, idempotent, deadline);
@@ -45,27 +56,34 @@ impl Shared {
         }
     }
 
-    /// Proposes an extension command. The caller must have checked the cluster version.
-    pub(crate) async fn propose_extension(
-        &self,
-        proposal: &ExtensionProposal,
-        deadline: Instant,
-    ) -> Result<Outcome, NodeError> {
-        self.check_serving()?;
-        let bytes = encode_extension(proposal);
-        // If the session of a request without a start index is evicted, a retry counts as new.
-        let idempotent = proposal
-            .request
-            .is_some_and(|id| id.born < LogIndex(u64::MAX));
-        match self
-            .queue
-            .propose_for_client(bytes, idempotent, deadline)
-            .await
-        {
-            Ok(outcome) => self.check_alive_after_commit().map(|()| outcome),
-            Err(NodeError::ShuttingDown) => Err(self.stop_error()),
-            Err(error) => Err(error),
+    /// Fails unless the cluster has reached `version`.
+    pub(crate) fn require_cluster_version(&self, version: ClusterVersion) -> Result<(), NodeError> {
+        let current = self.store().cluster_version();
+        if current >= version {
+            return Ok(());
         }
+        Err(NodeError::refused(
+            ErrorCode::Unsupported,
+            format!(
+                "this needs cluster version {version}, not {current}; upgrade every member first"
+            ),
+        ))
+    }
+
+    /// Like `require_cluster_version`, but waits briefly for the version to be raised.
+    async fn wait_for_cluster_version(
+        &self,
+        version: ClusterVersion,
+        deadline: Instant,
+    ) -> Result<(), NodeError> {
+        // Without a quorum, report that instead of asking for an upgrade.
+        self.caught_up(deadline).await?;
+        let mut applied = self.consensus.applied();
+        let raised = async {
+            while self.store().cluster_version() < version && applied.changed().await.is_ok() {}
+        };
+        let _elapsed = timeout_at(deadline.min(Instant::now() + VERSION_WAIT), raised).await;
+        self.require_cluster_version(version)
     }
 
     /// Proposes a command and converts a refusal by the state machine to an error.
@@ -76,8 +94,9 @@ impl Shared {
         deadline: Instant,
     ) -> Result<Reply, NodeError> {
         let (_header, outcome) = Box::pin(self.propose_as(principal, command, deadline)).await?;
-        let refused = |refusal: Refusal| NodeError::refused(refusal.code(), refusal.to_string());
-        outcome.result.map_err(refused)
+        outcome
+            .result
+            .map_err(|refusal| NodeError::from_refusal(&refusal))
     }
 
     /// Like `check_alive`, for a write that is already in the log and so must not be reported as
@@ -96,21 +115,21 @@ impl Shared {
         command: Command,
         deadline: Instant,
     ) -> impl Future<Output = Result<(Header, Outcome), NodeError>> {
-        self.propose(proposal(principal.clone(), command), deadline)
+        self.propose(Proposal::new(principal.clone(), command), deadline)
     }
 
     /// Proposes a command of a background task. It is accepted even if the queue is full.
     pub(crate) async fn propose_internal(&self, command: Command) -> Result<Outcome, NodeError> {
-        let bytes = encode_proposal(&proposal(Principal::Node, command));
+        self.require_cluster_version(command.since())?;
+        let bytes = Proposal::new(Principal::Node, command).encode();
         let deadline = Instant::now() + INTERNAL_TIMEOUT;
         self.queue.propose_internal(bytes, deadline).await
     }
 }
 
-fn proposal(author: Principal, command: Command) -> Proposal {
-    Proposal {
-        request: None,
-        author,
-        command,
-    }
+/// Returns whether the state machine recognizes a retry of `proposal`.
+fn is_idempotent(proposal: &Proposal) -> bool {
+    // If the session of a request without a start index is evicted, a retry counts as new.
+    let has_start = |request: RequestId| request.born < LogIndex(u64::MAX);
+    proposal.request.is_some_and(has_start) && proposal.command.is_deduplicated()
 }

@@ -13,9 +13,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use hstore_core::command::{Command, Compact};
+use hstore_core::command::Compact;
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
+use hstore_core::proposal::Command;
 use hstore_core::record::Record;
 use hstore_storage::disk::Disk as _;
 use hstore_storage::disk::memory::MemoryDisk;
@@ -61,7 +62,7 @@ impl Fixture {
     fn apply(&mut self, commands: impl IntoIterator<Item = Command>) {
         let id = log_id(self.next);
         self.next += 1;
-        self.store.apply(id, batch(commands)).unwrap();
+        self.store.apply_entry(id, batch(commands)).unwrap();
     }
 
     fn put(&mut self, key: &str, value: &str) {

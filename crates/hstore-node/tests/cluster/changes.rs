@@ -8,12 +8,15 @@ use bytes::Bytes;
 use futures::future::join_all;
 use hstore_core::auth::{AuthCommand, Principal, TokenKey};
 use hstore_core::change::{Change, Function, Query};
-use hstore_core::command::{Command, Proposal, Put, RequestId};
+use hstore_core::command::{Put, RequestId};
 use hstore_core::error::ErrorCode;
+use hstore_core::functions::FUNCTIONS_MAX;
 use hstore_core::id::{Incarnation, LogId, LogIndex, NodeId, Term};
 use hstore_core::limits::Limits;
 use hstore_core::machine::Machine;
 use hstore_core::membership::{Member, Membership};
+use hstore_core::proposal::{Command, Proposal};
+use hstore_core::reply::Refusal;
 use hstore_node::{Identity, Node};
 use hstore_storage::disk::Disk as _;
 use hstore_storage::store::{InitialSnapshotWriter, NewCluster};
@@ -105,13 +108,8 @@ async fn add(node: &Node, name: &str, text: &str) {
 }
 
 async fn run(node: &Node, command: Command) {
-    let (request, author) = (None, Principal::Node);
-    let proposal = Proposal {
-        request,
-        author,
-        command,
-    };
-    let (_header, outcome) = node.propose(proposal, deadline()).await.unwrap();
+    let proposal = Proposal::new(Principal::Node, command);
+    let (_header, outcome) = node.submit(proposal, deadline()).await.unwrap();
     outcome.result.unwrap();
 }
 
@@ -461,6 +459,25 @@ async fn invalid_requests_are_rejected_without_being_logged() {
     let adding = nodes[0].add_function(&Principal::Node, "f", "text".into(), deadline());
     assert_eq!(adding.await.unwrap_err().code(), ErrorCode::InvalidArgument);
     assert_eq!(nodes[0].status().applied, before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_and_followers_report_the_same_refusals() {
+    let (_hosts, nodes) = cluster().await;
+    for number in 0..FUNCTIONS_MAX {
+        add(&nodes[number % nodes.len()], &number.to_string(), TRAP).await;
+    }
+    let root = &Principal::Node;
+    for node in &nodes {
+        let module = Bytes::from(wat::parse_str(TRAP).unwrap());
+        let full = node.register_function(root, "f", module.clone(), deadline());
+        assert_eq!(full.await, Ok(Err(Refusal::FunctionsFull)));
+        let full = node.add_function(root, "f", module, deadline()).await;
+        assert_eq!(full.unwrap_err().code(), ErrorCode::RequestTooLarge);
+        let stale = node.replace_trust(root, 7, Bytes::new(), deadline()).await;
+        let expected = Refusal::TrustChanged { version: 0 };
+        assert_eq!(stale.unwrap_err().to_string(), expected.to_string());
+    }
 }
 
 /// Starts a single voter whose learner never responds, so the cluster version stays at 1.

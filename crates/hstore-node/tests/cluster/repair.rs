@@ -8,9 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use hstore_core::auth::Principal;
-use hstore_core::command::{Command, Compact, Proposal, Put};
+use hstore_core::command::{Compact, Put};
 use hstore_core::id::{Incarnation, NodeId, Revision};
 use hstore_core::membership::Member;
+use hstore_core::proposal::{Command, Proposal};
 use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValue};
 use hstore_node::{Halt, Identity, Node, RepairConfig, ScrubStatus};
 use hstore_storage::disk::{Disk as _, OpenMode};
@@ -22,12 +23,8 @@ use super::{CLUSTER, DATA, Host, cluster, deadline, until};
 const SEGMENT_BYTES: u64 = 1 << 18;
 
 pub(super) async fn propose(node: &Node, command: Command) {
-    let proposal = Proposal {
-        request: None,
-        author: Principal::Node,
-        command,
-    };
-    let (_header, outcome) = node.propose(proposal, deadline()).await.unwrap();
+    let proposal = Proposal::new(Principal::Node, command);
+    let (_header, outcome) = node.submit(proposal, deadline()).await.unwrap();
     outcome.result.unwrap();
 }
 

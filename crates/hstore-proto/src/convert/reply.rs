@@ -175,11 +175,11 @@ mod tests {
         let at = Revision(9);
         let result = range(response::range(header(), read.clone()));
         assert_eq!(result, Ok((at, Reply::Range(read))));
-        let converted = response::put(header(), put.clone()).map(super::put);
+        let converted = response::for_put(header(), put.clone().into()).map(super::put);
         assert_eq!(converted, Ok(Ok((at, put))));
-        let converted = response::delete(header(), delete.clone()).map(super::delete);
+        let converted = response::for_delete(header(), delete.clone().into()).map(super::delete);
         assert_eq!(converted, Ok(Ok((at, delete))));
-        let converted = response::txn(header(), txn.clone()).map(super::txn);
+        let converted = response::for_txn(header(), txn.clone().into()).map(super::txn);
         assert_eq!(converted, Ok(Ok((at, txn))));
     }
 

@@ -1,8 +1,8 @@
 //! Converts state machine results to protobuf responses.
 
-use hstore_core::outcome::Reply;
 use hstore_core::range::RangeResult;
 use hstore_core::record::Record;
+use hstore_core::reply::Reply;
 
 use crate::etcdserverpb::response_op::Response;
 use crate::etcdserverpb::{
@@ -12,6 +12,8 @@ use crate::etcdserverpb::{
 use crate::hstore::v1::HistoryRecord;
 use crate::mvccpb::event::EventType;
 use crate::mvccpb::{Event, KeyValue};
+
+pub use crate::deprecated::in_convert_response::*;
 
 /// A reply's type does not match its command, which indicates a state machine bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,7 +31,7 @@ pub fn range(header: ResponseHeader, result: RangeResult) -> RangeResponse {
 }
 
 /// Builds a put response.
-pub fn put(header: ResponseHeader, reply: Reply) -> Result<PutResponse, WrongReply> {
+pub fn for_put(header: ResponseHeader, reply: Reply) -> Result<PutResponse, WrongReply> {
     match reply {
         Reply::Put { previous } => Ok(PutResponse {
             header: Some(header),
@@ -40,7 +42,7 @@ pub fn put(header: ResponseHeader, reply: Reply) -> Result<PutResponse, WrongRep
 }
 
 /// Builds a delete response.
-pub fn delete(header: ResponseHeader, reply: Reply) -> Result<DeleteRangeResponse, WrongReply> {
+pub fn for_delete(header: ResponseHeader, reply: Reply) -> Result<DeleteRangeResponse, WrongReply> {
     match reply {
         Reply::Delete { deleted, previous } => Ok(DeleteRangeResponse {
             header: Some(header),
@@ -52,7 +54,7 @@ pub fn delete(header: ResponseHeader, reply: Reply) -> Result<DeleteRangeRespons
 }
 
 /// Builds a transaction response.
-pub fn txn(header: ResponseHeader, reply: Reply) -> Result<TxnResponse, WrongReply> {
+pub fn for_txn(header: ResponseHeader, reply: Reply) -> Result<TxnResponse, WrongReply> {
     let written = has_writes(&reply);
     let mut builder = TxnResponseBuilder {
         // Operations before the first write see the previous revision.
@@ -63,7 +65,10 @@ pub fn txn(header: ResponseHeader, reply: Reply) -> Result<TxnResponse, WrongRep
 }
 
 /// Builds a compaction response.
-pub fn compact(header: ResponseHeader, reply: &Reply) -> Result<CompactionResponse, WrongReply> {
+pub fn for_compact(
+    header: ResponseHeader,
+    reply: &Reply,
+) -> Result<CompactionResponse, WrongReply> {
     match reply {
         Reply::Compact => Ok(CompactionResponse {
             header: Some(header),
@@ -145,18 +150,10 @@ impl TxnResponseBuilder {
         };
         let response = match reply {
             Reply::Range(result) => Response::ResponseRange(range(header, result)),
-            Reply::Put { .. } => Response::ResponsePut(put(header, reply)?),
-            Reply::Delete { .. } => Response::ResponseDeleteRange(delete(header, reply)?),
+            Reply::Put { .. } => Response::ResponsePut(for_put(header, reply)?),
+            Reply::Delete { .. } => Response::ResponseDeleteRange(for_delete(header, reply)?),
             Reply::Txn { .. } => Response::ResponseTxn(self.txn(header, reply)?),
-            Reply::Alarms(_)
-            | Reply::Auth
-            | Reply::Compact
-            | Reply::Lease(_)
-            | Reply::Node(_)
-            | Reply::Settings(_)
-            | Reply::Untold => {
-                return Err(WrongReply);
-            }
+            _ => return Err(WrongReply),
         };
         Ok(ResponseOp {
             response: Some(response),
@@ -169,13 +166,6 @@ fn has_writes(reply: &Reply) -> bool {
         Reply::Put { .. } => true,
         Reply::Delete { deleted, .. } => *deleted > 0,
         Reply::Txn { replies, .. } => replies.iter().any(has_writes),
-        Reply::Alarms(_)
-        | Reply::Auth
-        | Reply::Compact
-        | Reply::Lease(_)
-        | Reply::Node(_)
-        | Reply::Range(_)
-        | Reply::Settings(_)
-        | Reply::Untold => false,
+        _ => false,
     }
 }

@@ -67,3 +67,36 @@ fn detail_is_escaped_and_truncated() {
 fn membership_busy_advises_starting_voters() {
     assert!(advice(ErrorCode::MembershipBusy).starts_with("Start the voters"));
 }
+
+#[test]
+fn refusal_with_a_subcode_keeps_its_code_and_has_its_own_message() {
+    let full = "a cluster holds at most 64 functions and 4 MiB of modules; remove a function first";
+    let changed = "the trust document was changed concurrently and is now at version 3";
+    for (refusal, code, name, message) in [
+        (
+            Refusal::FunctionsFull,
+            ErrorCode::RequestTooLarge,
+            "functions_full",
+            full,
+        ),
+        (
+            Refusal::TrustChanged { version: 3 },
+            ErrorCode::Conflict,
+            "trust_changed",
+            changed,
+        ),
+    ] {
+        let status = refused(&refusal);
+        let expected = Failure {
+            code,
+            text: format!("hstore: {message}"),
+            detail: format!("{message}."),
+            origin: Origin::Node,
+        };
+        assert_eq!(read(&status), expected);
+        assert_eq!(status.code(), grpc_code(code));
+        // Released clients report every status with a reason as a failed change.
+        assert_eq!((subcode(&status), reason(&status)), (Some(name), None));
+    }
+    assert_eq!(subcode(&refused(&Refusal::NoSpace)), None);
+}

@@ -16,8 +16,8 @@ use hstore_core::id::{LogId, LogIndex, Revision};
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::key::KeyRange;
 use hstore_core::machine::{Machine, View};
-use hstore_core::outcome::Outcome;
 use hstore_core::record::{Meta, Record};
+use hstore_core::reply::Outcome;
 use hstore_core::version::ClusterVersion;
 
 use super::{ApplyItem, NOT_POISONED, Store, StoreFault};
@@ -27,7 +27,7 @@ impl Store {
     /// Applies a log entry and returns one outcome per proposal. Must not be called concurrently.
     ///
     /// Accesses the disk only when a command reads a value that is not in memory.
-    pub fn apply(&self, id: LogId, item: ApplyItem) -> Result<Vec<Outcome>, StoreFault> {
+    pub fn apply_entry(&self, id: LogId, item: ApplyItem) -> Result<Vec<Outcome>, StoreFault> {
         self.check_healthy()?;
         let mut machine = self.lock_machine();
         self.check_order(id)?;
@@ -134,7 +134,7 @@ fn apply_batch(
     };
     let mut outcomes = Vec::with_capacity(proposals.len());
     for proposal in &proposals {
-        outcomes.push(machine.apply_encoded(view, index, proposal)?.outcome);
+        outcomes.push(machine.apply_proposal(view, index, proposal)?);
     }
     if injected_bugs::is_enabled(Bug::OutcomesOutOfOrder) {
         outcomes.reverse();

@@ -8,11 +8,11 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use hstore_core::codec::{self, Batch};
-use hstore_core::command::{Command, ExtensionCommand, Proposal};
+use hstore_core::codec::Batch;
 use hstore_core::id::{LogId, LogIndex, Revision};
 use hstore_core::key::KeyRange;
 use hstore_core::machine::{Machine, View};
+use hstore_core::proposal::{Command, Proposal};
 use hstore_core::record::Meta;
 
 use super::apply::ApplyView;
@@ -66,7 +66,7 @@ impl Store {
         };
         let flow = self.record_failure(applied)?;
         // Publishes the state machine's changes.
-        self.apply(id, ApplyItem::Blank)?;
+        self.apply_entry(id, ApplyItem::Blank)?;
         Ok(flow)
     }
 
@@ -92,7 +92,7 @@ impl Store {
             let mut shared = self.write();
             (shared.applied, shared.flushed) = (None, None);
         }
-        self.apply(
+        self.apply_entry(
             cluster.last,
             ApplyItem::Membership(cluster.membership.clone()),
         )?;
@@ -121,17 +121,21 @@ fn apply_proposals<V: View>(
 ) -> Result<ControlFlow<()>, V::Fault> {
     machine.advance(batch.time);
     for bytes in batch.proposals {
-        let proposal = codec::decode_proposal(bytes.clone()).ok();
+        let proposal = Proposal::decode(bytes.clone()).ok();
         // An upper bound, which avoids copying the state machine for most proposals.
         let revisions = match proposal.as_ref().map(|proposal| &proposal.command) {
-            Some(Command::GrantLease(_) | Command::RenewLease { .. }) => 0,
+            Some(
+                Command::GrantLease(_)
+                | Command::LogRenewals(_)
+                | Command::RenewLease { .. }
+                | Command::TakeOverLeases(_),
+            ) => 0,
             Some(Command::ExpireLeases) => machine.leases().count() as i64,
-            None if renews_leases(&bytes) => 0,
             _ => 1,
         };
         if revisions > last.0 - machine.revision().0 {
             let mut trial = machine.clone();
-            trial.apply_encoded(&mut Discard(view), index, &bytes)?;
+            trial.apply_proposal(&mut Discard(view), index, &bytes)?;
             if trial.revision() > last {
                 if let Some(expiry) = proposal {
                     expire_until(machine, view, index, &expiry, last)?;
@@ -139,16 +143,9 @@ fn apply_proposals<V: View>(
                 return Ok(ControlFlow::Break(()));
             }
         }
-        machine.apply_encoded(view, index, &bytes)?;
+        machine.apply_proposal(view, index, &bytes)?;
     }
     Ok(ControlFlow::Continue(()))
-}
-
-fn renews_leases(proposal: &Bytes) -> bool {
-    matches!(
-        codec::decode_extension(proposal.clone()).map(|proposal| proposal.command),
-        Ok(ExtensionCommand::TakeOverLeases(_) | ExtensionCommand::LogRenewals(_))
-    )
 }
 
 /// Applies the part of a lease expiry, which takes one revision per lease, that ends at `last`.
@@ -166,12 +163,8 @@ fn expire_until<V: View>(
         if machine.revision() >= last {
             break;
         }
-        let revoke = Proposal {
-            request: None,
-            author: expiry.author.clone(),
-            command: Command::RevokeLease { lease },
-        };
-        machine.apply(view, index, Ok(revoke))?;
+        let revoke = Proposal::new(expiry.principal.clone(), Command::RevokeLease { lease });
+        machine.apply_proposal(view, index, &revoke.encode())?;
     }
     Ok(())
 }

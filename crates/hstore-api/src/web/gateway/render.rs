@@ -82,7 +82,7 @@ pub(super) fn error(status: &Status) -> Response<Body> {
     });
     let mut response = json_response(&body);
     *response.status_mut() = http_status(status.code());
-    for name in [metadata::CODE, metadata::DETAIL] {
+    for name in [metadata::CODE, metadata::DETAIL, metadata::SUBCODE] {
         let value = status
             .metadata()
             .get(name)

@@ -4,15 +4,18 @@ use bytes::Bytes;
 use prost::{Message, Oneof};
 
 use super::{AuthCommand, ChangeSettings, KeyRange, Principal, Range};
+use crate::codec::change::{ChangeMessage, EvaluatedCallMessage};
+use crate::codec::registry::{ChangeOptionsMessage, FunctionMessage};
+use crate::codec::renewals::{LeaderIdMessage, LogRenewalsMessage};
+use crate::codec::trust::TrustMessage;
 
-/// Fields from 41 on belong to extension commands.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Proposal {
     #[prost(message, optional, tag = "1")]
     pub(crate) request: Option<RequestId>,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 33, 40"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 33, 40, 41, 42, 43, 44, 45, 46, 47, 48"
     )]
     pub(crate) command: Option<Command>,
     /// Absent for an anonymous client.
@@ -32,6 +35,7 @@ pub(crate) struct RequestId {
     pub(crate) born: u64,
 }
 
+/// A new command also needs its number in the `tags` of `Proposal::command`.
 #[derive(Clone, PartialEq, Oneof)]
 pub(crate) enum Command {
     #[prost(message, tag = "2")]
@@ -62,6 +66,23 @@ pub(crate) enum Command {
     Auth(AuthCommand),
     #[prost(message, tag = "40")]
     ChangeSettings(ChangeSettings),
+    #[prost(message, tag = "41")]
+    ReplaceTrust(TrustMessage),
+    #[prost(message, tag = "42")]
+    ChangeOptions(ChangeOptionsMessage),
+    #[prost(message, tag = "43")]
+    SetFunction(FunctionMessage),
+    #[prost(message, tag = "44")]
+    Change(Box<ChangeMessage>),
+    /// A change with a user function. Its own number lets `is_function_call` find it cheaply.
+    #[prost(message, tag = "45")]
+    Call(Box<ChangeMessage>),
+    #[prost(message, tag = "46")]
+    EvaluatedCall(Box<EvaluatedCallMessage>),
+    #[prost(message, tag = "47")]
+    TakeOverLeases(LeaderIdMessage),
+    #[prost(message, tag = "48")]
+    LogRenewals(LogRenewalsMessage),
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

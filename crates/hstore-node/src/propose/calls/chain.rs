@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_core::change::ChangeReply;
-use hstore_core::codec::decode_change_reply;
-use hstore_core::outcome::Outcome;
+use hstore_core::reply::{Outcome, Reply};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Call, Calls};
@@ -125,6 +124,5 @@ impl Calls {
 }
 
 fn is_retry(outcome: &Outcome) -> bool {
-    let reply = outcome.result.as_ref().ok().and_then(decode_change_reply);
-    reply == Some(ChangeReply::Retry)
+    matches!(outcome.result, Ok(Reply::Change(ChangeReply::Retry)))
 }

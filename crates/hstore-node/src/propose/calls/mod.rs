@@ -18,9 +18,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hstore_core::change::{ChangeReply, Function};
-use hstore_core::codec::{self, decode_extension, decode_proposal, is_function_call};
-use hstore_core::command::{Command, ExtensionCommand, Operation, Txn};
-use hstore_core::outcome::Outcome;
+use hstore_core::codec::is_function_call;
+use hstore_core::command::{Operation, Txn};
+use hstore_core::proposal::{Command, Proposal};
+use hstore_core::reply::{Outcome, Reply};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -129,10 +130,9 @@ impl Calls {
     }
 
     fn reject(&self, pending: PendingProposal) {
-        pending.complete(Ok(Outcome {
-            revision: self.consensus.store().revision(),
-            result: Ok(codec::encode_change_reply(ChangeReply::Overloaded)),
-        }));
+        let revision = self.consensus.store().revision();
+        let overloaded = Reply::Change(ChangeReply::Overloaded);
+        pending.complete(Ok(Outcome::new(revision, Ok(overloaded))));
     }
 
     /// Starts to hold back the other writes to `key`.
@@ -153,8 +153,8 @@ fn decode_call(pending: &PendingProposal) -> Option<Input> {
     if !is_function_call(&pending.bytes) {
         return None;
     }
-    let proposal = decode_extension(pending.bytes.clone()).ok()?;
-    let ExtensionCommand::Change(command) = proposal.command else {
+    let proposal = Proposal::decode(pending.bytes.clone()).ok()?;
+    let Command::Change(command) = proposal.command else {
         return None;
     };
     let Function::User { name, argument } = command.change.function else {
@@ -163,7 +163,7 @@ fn decode_call(pending: &PendingProposal) -> Option<Input> {
     let now = Instant::now();
     Some(Input {
         request: proposal.request,
-        author: proposal.author,
+        author: proposal.principal,
         // Copy, because the key's task may outlive this request and its buffer.
         key: Bytes::copy_from_slice(&command.change.key),
         function: name,
@@ -182,13 +182,8 @@ fn find_hold<'a>(
     if held.is_empty() {
         return None;
     }
-    let Ok(decoded) = decode_proposal(proposal.clone()) else {
-        return match decode_extension(proposal.clone()).ok()?.command {
-            ExtensionCommand::Change(command) => held.get_mut(&command.change.key),
-            _ => None,
-        };
-    };
-    let operation = match decoded.command {
+    let operation = match Proposal::decode(proposal.clone()).ok()?.command {
+        Command::Change(command) => return held.get_mut(&command.change.key),
         Command::Put(put) => return held.get_mut(&put.key),
         Command::Delete(delete) => Operation::Delete(delete),
         Command::Txn(txn) => Operation::Txn(txn),

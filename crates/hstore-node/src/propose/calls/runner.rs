@@ -12,11 +12,11 @@ use hstore_core::auth::Principal;
 use hstore_core::change::{
     ChangeFailure, Effect, EvaluatedCall, Evaluation, FailureKind, Guard, Query,
 };
-use hstore_core::codec::encode_extension;
-use hstore_core::command::{ExtensionCommand, ExtensionProposal, RequestId};
+use hstore_core::command::RequestId;
 use hstore_core::functions::{Functions, StoredFunction};
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
+use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::Range;
 use hstore_storage::store::{Store, StoreFault};
 use hstore_wasm::{Context, LoadError, Module};
@@ -270,12 +270,12 @@ impl Input {
     }
 
     fn encode(&self, evaluation: Option<Evaluation>) -> Bytes {
-        let command = ExtensionCommand::EvaluatedCall(EvaluatedCall {
+        let command = Command::EvaluatedCall(Box::new(EvaluatedCall {
             key: self.key.clone(),
             function: self.function.clone(),
             evaluation,
-        });
-        let proposal = ExtensionProposal::new(self.author.clone(), command);
-        encode_extension(&proposal.with_request(self.request))
+        }));
+        let proposal = Proposal::new(self.author.clone(), command);
+        proposal.with_request(self.request).encode()
     }
 }

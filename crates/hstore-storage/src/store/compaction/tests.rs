@@ -2,7 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use bytes::Bytes;
-use hstore_core::command::{Command, Compact};
+use hstore_core::command::Compact;
+use hstore_core::proposal::Command;
 
 use super::super::tests::world::{apply, empty_store, put};
 use super::*;

@@ -1,7 +1,8 @@
 //! Tests for the key limit of memory-only reads.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use hstore_core::command::{Command, Delete};
+use hstore_core::command::Delete;
+use hstore_core::proposal::Command;
 
 use super::super::tests::world::{apply, empty_store, put};
 use super::*;

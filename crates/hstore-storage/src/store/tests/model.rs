@@ -5,9 +5,10 @@ use hstore_core::codec::Batch;
 use hstore_core::id::{LogId, Revision};
 use hstore_core::machine::{self, Machine};
 use hstore_core::membership::Membership;
-use hstore_core::outcome::{Outcome, Refusal};
+use hstore_core::outcome::Refusal;
 use hstore_core::range::{Range, RangeResult};
 use hstore_core::record::Record;
+use hstore_core::reply::Outcome;
 use hstore_core::testing::MemoryView;
 
 use super::super::ApplyItem;
@@ -39,10 +40,10 @@ impl Model {
                 };
                 let mut outcomes = Vec::new();
                 for proposal in &proposals {
-                    let Ok(applied) =
+                    let Ok(outcome) =
                         self.machine
-                            .apply_encoded(&mut self.view, id.index, proposal);
-                    outcomes.push(applied.outcome);
+                            .apply_proposal(&mut self.view, id.index, proposal);
+                    outcomes.push(outcome);
                 }
                 outcomes
             }

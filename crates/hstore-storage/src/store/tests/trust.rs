@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
-use hstore_core::codec::{Batch, encode_extension};
-use hstore_core::command::{ExtensionCommand, ExtensionProposal};
+use hstore_core::codec::Batch;
 use hstore_core::id::LeaseTime;
+use hstore_core::proposal::{Command, Proposal};
 use hstore_core::trust::ReplaceTrust;
 
 use super::super::ApplyItem;
@@ -15,12 +15,12 @@ use super::world::*;
 const DOCUMENT: &[u8] = b"the private key of the CA";
 
 fn world_with_document() -> World {
-    let command = ExtensionCommand::ReplaceTrust(ReplaceTrust {
+    let command = Command::ReplaceTrust(ReplaceTrust {
         expected_version: 0,
         bytes: Bytes::from_static(DOCUMENT),
     });
-    let proposal = ExtensionProposal::new(Principal::Node, command);
-    let (time, proposals) = (LeaseTime(0), vec![encode_extension(&proposal)]);
+    let proposal = Proposal::new(Principal::Node, command);
+    let (time, proposals) = (LeaseTime(0), vec![proposal.encode()]);
     let mut world = World::new();
     world.apply(ApplyItem::Batch(Batch { time, proposals }.encode()));
     assert_eq!(world.store().trust().bytes, DOCUMENT);

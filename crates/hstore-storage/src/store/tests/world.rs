@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
-use hstore_core::codec::{Batch, encode_proposal};
-use hstore_core::command::{Command, Compact, Delete, Proposal, Put, RequestId};
+use hstore_core::codec::Batch;
+use hstore_core::command::{Compact, Delete, Put, RequestId};
 use hstore_core::id::{ClusterId, LeaseTime, LogId, LogIndex, NodeId, Revision, Term};
 use hstore_core::key::KeyRange;
 use hstore_core::machine::View;
-use hstore_core::outcome::Outcome;
+use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::{Range, RangeResult};
+use hstore_core::reply::Outcome;
 
 use super::super::{
     ApplyItem, LogRange, OpenOutcome, Progress, RebuildReason, Store, StoreOptions, StoreSetup,
@@ -99,11 +100,9 @@ pub(super) fn batch_at(
     commands: impl IntoIterator<Item = (Option<RequestId>, Command)>,
 ) -> ApplyItem {
     let encode = |(request, command)| {
-        encode_proposal(&Proposal {
-            request,
-            author: Principal::Nobody,
-            command,
-        })
+        Proposal::new(Principal::Nobody, command)
+            .with_request(request)
+            .encode()
     };
     let proposals = commands.into_iter().map(encode).collect();
     ApplyItem::Batch(Batch { time, proposals }.encode())
@@ -178,7 +177,7 @@ impl World {
         assert!(applied >= self.purged, "the log is purged past {applied:?}");
         let from = applied.map_or(0, |id| id.index.0 as usize + 1);
         for (index, (id, item)) in self.log.iter().enumerate().skip(from) {
-            let outcomes = store.apply(*id, item.clone()).unwrap();
+            let outcomes = store.apply_entry(*id, item.clone()).unwrap();
             assert_eq!(outcomes, self.outcomes[index], "replay is deterministic");
         }
     }
@@ -188,7 +187,7 @@ impl World {
         let id = log_id(1 + self.log.len() as u64 / 10, self.log.len() as u64);
         self.log.push((id, item.clone()));
         let expected = self.model.apply(id, &item);
-        let outcomes = self.store().apply(id, item).unwrap();
+        let outcomes = self.store().apply_entry(id, item).unwrap();
         assert_eq!(outcomes, expected);
         self.outcomes.push(expected.clone());
         expected
@@ -269,7 +268,9 @@ pub(in crate::store) fn apply(
     commands: impl IntoIterator<Item = Command>,
 ) {
     let commands = commands.into_iter().map(|command| (None, command));
-    store.apply(log_id(1, index), batch(commands)).unwrap();
+    store
+        .apply_entry(log_id(1, index), batch(commands))
+        .unwrap();
 }
 
 pub(super) fn assert_matches_model(store: &Store, model: &Model) {

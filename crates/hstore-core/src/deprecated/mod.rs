@@ -1,4 +1,5 @@
-//! Deprecated aliases for names that were exported by an earlier release.
+//! Deprecated aliases for names that were exported by an earlier release, and the exhaustive
+//! command and outcome types, which are conversions of the current ones (ADR 0023).
 //!
 //! A module `in_x` is re-exported by the module `x`.
 #![allow(missing_docs, reason = "each deprecation note names the replacement")]
@@ -13,6 +14,41 @@ use crate::membership::Member;
 use crate::outcome::LeaseState;
 use crate::range::Range;
 use crate::settings::{Setting, SettingChange, SettingKey, SettingScope, Settings};
+
+/// Converts between a released enum and its successor, which has all of its variants. The
+/// conversion back returns any other variant as the error.
+macro_rules! shared_variants {
+    ($released:ident, $current:ty: $($variant:ident $(($inner:ident))? $({ $($field:ident),* })?,)*) => {
+        impl From<$released> for $current {
+            fn from(released: $released) -> Self {
+                match released {
+                    $($released::$variant $(($inner))? $({ $($field),* })? => {
+                        Self::$variant $(($inner))? $({ $($field),* })?
+                    })*
+                }
+            }
+        }
+
+        impl TryFrom<$current> for $released {
+            type Error = $current;
+
+            fn try_from(current: $current) -> Result<Self, $current> {
+                type Current = $current;
+                match current {
+                    $(Current::$variant $(($inner))? $({ $($field),* })? => {
+                        Ok(Self::$variant $(($inner))? $({ $($field),* })?)
+                    })*
+                    other => Err(other),
+                }
+            }
+        }
+    };
+}
+
+pub(crate) mod in_codec;
+pub(crate) mod in_command;
+pub(crate) mod in_machine;
+pub(crate) mod in_outcome;
 
 #[deprecated(note = "renamed to `validate`")]
 pub mod check {
@@ -48,16 +84,36 @@ pub(crate) mod in_auth {
     pub use crate::auth::Principal as Author;
 }
 
-pub(crate) mod in_machine {
-
-    #[deprecated(note = "renamed to `RESPONSE_BYTES_MAX`")]
-    pub const TOLD_BYTES_MAX: usize = crate::machine::RESPONSE_BYTES_MAX;
-}
-
 pub(crate) mod in_settings {
 
     #[deprecated(note = "renamed to `SettingScope`")]
     pub use crate::settings::SettingScope as Reach;
+}
+
+pub(crate) mod in_validate {
+    use crate::command::Command;
+    use crate::limits::Limits;
+    use crate::validate::{self, Violation};
+
+    #[deprecated(note = "use the function for the request that the command carries")]
+    pub fn command(command: &Command, limits: &Limits) -> Result<(), Violation> {
+        match command {
+            Command::Alarm(_)
+            | Command::ExpireLeases
+            | Command::ReleaseNode { .. }
+            | Command::RenewLease { .. }
+            | Command::RevokeLease { .. } => Ok(()),
+            Command::AllocateNode { peer_address, .. } => validate::address(peer_address),
+            Command::Auth(request) => validate::auth(request, limits),
+            Command::ChangeSettings(request) => Ok(request.check()?),
+            Command::ReserveNode(request) => validate::reserve_node(request),
+            Command::Compact(request) => validate::compact(request, limits),
+            Command::Delete(request) => validate::delete(request, limits),
+            Command::GrantLease(request) => validate::grant_lease(*request),
+            Command::Put(request) => validate::put(request, limits),
+            Command::Txn(request) => validate::txn(request, limits),
+        }
+    }
 }
 
 impl<B: AsRef<[u8]>> Batch<B> {

@@ -1,0 +1,278 @@
+//! Applies a proposal: deduplicates it, checks permissions and alarms, executes its command, and
+//! adds the proposal and its outcome to the state hash.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::lease::{self, EXPIRED_KEYS_MAX, EXPIRED_LEASES_MAX};
+use super::session::Admission;
+use super::writer::Writer;
+use super::{Machine, View, authorize, delete, put, txn};
+use crate::auth::Principal;
+use crate::change::ChangeReply;
+use crate::codec::DecodeError;
+use crate::functions::SetFunction;
+use crate::id::{LogIndex, Revision};
+use crate::injected_bugs::{self, Bug, ExtensionBug};
+use crate::options::SetOption;
+use crate::outcome::LeaseReply;
+use crate::proposal::{Command, Proposal};
+use crate::reply::{Outcome, Refusal, Reply};
+use crate::settings::ChangeSettings;
+use crate::trust::{ReplaceTrust, TrustDocument};
+
+impl Machine {
+    /// Applies an encoded proposal at log position `index`, which must never decrease. Proposals
+    /// that share an index must be applied in batch order.
+    pub fn apply_proposal<V: View>(
+        &mut self,
+        view: &mut V,
+        index: LogIndex,
+        bytes: &Bytes,
+    ) -> Result<Outcome, V::Fault> {
+        let proposal = Proposal::decode(bytes.clone());
+        if let Ok(proposal) = &proposal {
+            debug_assert_eq!(proposal.encode(), bytes, "non-canonical proposal");
+        }
+        self.apply_decoded(view, index, bytes, proposal)
+    }
+
+    /// Applies the result of decoding `bytes`.
+    pub(crate) fn apply_decoded<V: View>(
+        &mut self,
+        view: &mut V,
+        index: LogIndex,
+        bytes: &[u8],
+        proposal: Result<Proposal, DecodeError>,
+    ) -> Result<Outcome, V::Fault> {
+        self.hash
+            .add_proposal(index, if proposal.is_ok() { bytes } else { &[] });
+        let outcome = match proposal {
+            Ok(Proposal {
+                request: Some(request),
+                principal,
+                command,
+            }) if command.is_deduplicated() && !is_applied_twice(&command) => {
+                match self.sessions.admit(request, index) {
+                    Admission::New => {
+                        let outcome = self.execute(view, index, &principal, command)?;
+                        let encoded = outcome.encode();
+                        self.hash.add_outcome(&encoded);
+                        // A change that must be retried has not been executed.
+                        if !matches!(outcome.result, Ok(Reply::Change(ChangeReply::Retry))) {
+                            self.sessions.cache_outcome(request, encoded);
+                        }
+                        return Ok(outcome);
+                    }
+                    Admission::Rejected(refusal) => self.respond(Err(refusal)),
+                    Admission::Duplicate(outcome) => outcome,
+                }
+            }
+            Ok(Proposal {
+                principal, command, ..
+            }) => self.execute(view, index, &principal, command)?,
+            Err(_) => self.respond(Err(Refusal::Malformed)),
+        };
+        self.hash.add_outcome(&outcome.encode());
+        Ok(outcome)
+    }
+
+    fn execute<V: View>(
+        &mut self,
+        view: &mut V,
+        index: LogIndex,
+        principal: &Principal,
+        command: Command,
+    ) -> Result<Outcome, V::Fault> {
+        if let Err(refusal) = authorize::check(view, &self.auth, principal, &command) {
+            return Ok(self.respond(Err(refusal.into())));
+        }
+        if let Err(refusal) = self.alarms.check(&command) {
+            return Ok(self.respond(Err(refusal)));
+        }
+        let result = match command {
+            Command::Alarm(change) => {
+                self.notices_version += 1;
+                self.alarms.change(change).map(Reply::Alarms)
+            }
+            Command::AllocateNode {
+                incarnation,
+                peer_address,
+            } => {
+                self.notices_version += 1;
+                let node = self.nodes.allocate(incarnation, &peer_address, index);
+                Ok(Reply::Node(node))
+            }
+            Command::Auth(command) => {
+                let changed = Arc::make_mut(&mut self.auth).apply(command);
+                changed.map(|()| Reply::Auth).map_err(Refusal::from)
+            }
+            Command::ChangeSettings(command) => self.change_settings(command, Vec::new()),
+            Command::Compact(compact) => self.compact(compact.revision),
+            Command::Delete(delete) => {
+                self.write(view, |_, writer| Ok(Ok(delete::delete(writer, &delete)?)))?
+            }
+            Command::ExpireLeases => self.expire_leases(view)?,
+            Command::GrantLease(grant) => {
+                let granted = self.leases.grant(grant.lease, grant.ttl);
+                granted.map(|ttl| Reply::Lease(LeaseReply::Granted { ttl }))
+            }
+            Command::ReleaseNode { node } => {
+                self.notices_version += 1;
+                self.nodes.release(node).map(Reply::Node)
+            }
+            Command::RenewLease { lease } => {
+                let renewed = self.leases.renew(lease);
+                renewed.map(|ttl| Reply::Lease(LeaseReply::Renewed { ttl }))
+            }
+            Command::ReserveNode(request) => {
+                self.notices_version += 1;
+                self.nodes.reserve(request, index).map(Reply::Node)
+            }
+            Command::RevokeLease { lease } if self.leases.contains(lease) => {
+                let removed = self.remove_lease(view, lease)?;
+                removed.map(|_keys| Reply::Lease(LeaseReply::Revoked))
+            }
+            Command::RevokeLease { .. } => Err(Refusal::LeaseNotFound),
+            Command::Put(put) => self.write(view, |_, writer| put::check_and_put(writer, put))?,
+            Command::Txn(txn) => self.write(view, |machine, writer| {
+                txn::txn(writer, machine.revision, machine.compacted, txn)
+            })?,
+            Command::Change(command) => self
+                .execute_change(view, index, &command)?
+                .map(Reply::Change),
+            Command::ChangeOptions(command) => {
+                self.change_settings(command.settings, command.options)
+            }
+            Command::EvaluatedCall(call) => self.execute_call(view, *call)?.map(Reply::Change),
+            Command::LogRenewals(command) => {
+                self.leases.log_renewals(&command);
+                Ok(Reply::Renewals)
+            }
+            Command::ReplaceTrust(replace) => self.replace_trust(replace),
+            Command::SetFunction(set) => self.set_function(set),
+            Command::TakeOverLeases(leader) => {
+                self.leases.take_over(leader);
+                Ok(Reply::Renewals)
+            }
+        };
+        Ok(self.respond(result))
+    }
+
+    fn change_settings(
+        &mut self,
+        command: ChangeSettings,
+        options: Vec<SetOption>,
+    ) -> Result<Reply, Refusal> {
+        let settings = self.settings.apply(command, options, self.nodes.last)?;
+        let version = settings.version();
+        // Observers detect changes by pointer, so keep the `Arc` if nothing changed.
+        if version != self.settings.version() {
+            self.settings = Arc::new(settings);
+        }
+        Ok(Reply::Settings(version))
+    }
+
+    /// Runs a command that may write, and advances the revision if it did.
+    pub(super) fn write<V: View>(
+        &mut self,
+        view: &mut V,
+        run: impl FnOnce(&Machine, &mut Writer<'_, V>) -> Result<Result<Reply, Refusal>, V::Fault>,
+    ) -> Result<Result<Reply, Refusal>, V::Fault> {
+        let Some(next) = self.revision.0.checked_add(1).map(Revision) else {
+            return Ok(Err(Refusal::RevisionsExhausted));
+        };
+        let mut writer = Writer::new(view, &self.leases, next);
+        let mut result = run(self, &mut writer)?;
+        if writer.is_response_too_large() {
+            result = result.map(|_reply| Reply::TooLarge);
+        }
+        if writer.has_written() || injected_bugs::is_enabled(Bug::EmptyWriteTakesRevision) {
+            self.revision = writer.revision();
+        }
+        Ok(result)
+    }
+
+    /// Removes expired leases, up to the per-command limits.
+    fn expire_leases<V: View>(&mut self, view: &mut V) -> Result<Result<Reply, Refusal>, V::Fault> {
+        let (mut count, mut keys) = (0, 0);
+        while let Some(lease) = self.leases.first_expired() {
+            let next = view.attached(lease).len();
+            let full = count >= EXPIRED_LEASES_MAX || keys + next > EXPIRED_KEYS_MAX;
+            if full && count > 0 {
+                break;
+            }
+            match self.remove_lease(view, lease)? {
+                Ok(removed) => keys += removed,
+                Err(refusal) => return Ok(Err(refusal)),
+            }
+            count += 1;
+        }
+        Ok(Ok(Reply::Lease(LeaseReply::Expired {
+            count: count as u64,
+            more: self.leases.first_expired().is_some(),
+        })))
+    }
+
+    /// Removes a lease and its keys. Returns the number of deleted keys.
+    fn remove_lease<V: View>(
+        &mut self,
+        view: &mut V,
+        lease: i64,
+    ) -> Result<Result<usize, Refusal>, V::Fault> {
+        let mut keys = 0;
+        let result = self.write(view, |_, writer| {
+            keys = lease::delete_keys(writer, lease);
+            Ok(Ok(Reply::Lease(LeaseReply::Revoked)))
+        })?;
+        if result.is_ok() {
+            self.leases.remove(lease);
+        }
+        Ok(result.map(|_reply| keys))
+    }
+
+    fn compact(&mut self, revision: Revision) -> Result<Reply, Refusal> {
+        if revision <= self.compacted {
+            let compacted = self.compacted;
+            return Err(Refusal::Compacted { compacted });
+        }
+        if revision > self.revision {
+            let current = self.revision;
+            return Err(Refusal::FutureRevision { current });
+        }
+        self.compacted = revision;
+        self.timeline.compact(revision);
+        Ok(Reply::Compact)
+    }
+
+    fn set_function(&mut self, set: SetFunction) -> Result<Reply, Refusal> {
+        self.notices_version += 1;
+        let version = Arc::make_mut(&mut self.functions).set(set)?;
+        Ok(Reply::Function { version })
+    }
+
+    fn replace_trust(&mut self, replace: ReplaceTrust) -> Result<Reply, Refusal> {
+        let version = self.trust.version;
+        if replace.expected_version != version {
+            return Err(Refusal::TrustChanged { version });
+        }
+        let (version, bytes) = (version.saturating_add(1), replace.bytes);
+        self.trust = TrustDocument { version, bytes };
+        self.notices_version += 1;
+        Ok(Reply::Trust { version })
+    }
+
+    fn respond(&self, result: Result<Reply, Refusal>) -> Outcome {
+        Outcome::new(self.revision, result)
+    }
+}
+
+/// Returns whether an injected bug applies every retry of `command`.
+fn is_applied_twice(command: &Command) -> bool {
+    match command {
+        Command::Change(_) => ExtensionBug::ChangeAppliedTwice.is_enabled(),
+        Command::EvaluatedCall(_) => ExtensionBug::FunctionAppliedTwice.is_enabled(),
+        _ => false,
+    }
+}

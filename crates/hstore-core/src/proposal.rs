@@ -1,0 +1,209 @@
+//! The commands of the state machine, and the proposals that carry them through the log (ADR 0023).
+
+use crate::alarm::AlarmChange;
+use crate::auth::{AuthCommand, Principal};
+use crate::change::{ChangeCommand, EvaluatedCall};
+use crate::command::{Compact, Delete, GrantLease, Put, RequestId, ReserveNode, Txn};
+use crate::functions::SetFunction;
+use crate::id::{Incarnation, NodeId};
+use crate::options::ChangeOptions;
+use crate::renewals::{LeaderId, LogRenewals};
+use crate::settings::ChangeSettings;
+use crate::trust::ReplaceTrust;
+use crate::version::ClusterVersion;
+
+/// A command with its request ID and principal, as forwarded to the leader and logged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Proposal {
+    /// Makes retries idempotent, if the command [is deduplicated](Command::is_deduplicated). Without
+    /// it, the command is applied each time it is proposed.
+    pub request: Option<RequestId>,
+    /// The principal that issued the command. Its permissions are checked at apply time.
+    pub principal: Principal,
+    /// The command to apply.
+    pub command: Command,
+}
+
+impl Proposal {
+    /// Creates a proposal without a request ID.
+    #[inline]
+    pub fn new(principal: Principal, command: Command) -> Proposal {
+        Proposal {
+            request: None,
+            principal,
+            command,
+        }
+    }
+
+    /// Sets the request ID.
+    #[inline]
+    #[must_use]
+    pub fn with_request(mut self, request: Option<RequestId>) -> Proposal {
+        self.request = request;
+        self
+    }
+}
+
+macro_rules! commands {
+    ($(
+        $(#[$doc:meta])*
+        $variant:ident $(($payload:ty))? $({ $($fields:tt)* })? since $version:literal,
+    )*) => {
+        /// A request that is replicated through the Raft log.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Command {
+            $($(#[$doc])* $variant $(($payload))? $({ $($fields)* })?,)*
+        }
+
+        impl Command {
+            /// Returns the cluster version from which the command may be proposed.
+            #[inline]
+            pub fn since(&self) -> ClusterVersion {
+                match self { $(Command::$variant { .. } => ClusterVersion($version),)* }
+            }
+        }
+    };
+}
+
+// Every put moves a `Command` several times, so large payloads are boxed.
+commands! {
+    /// Raises or clears an alarm.
+    Alarm(AlarmChange) since 1,
+    /// Changes users or roles, or enables or disables authentication.
+    Auth(AuthCommand) since 1,
+    /// Changes cluster-wide or per-node settings.
+    ChangeSettings(ChangeSettings) since 1,
+    /// Discards the history below a revision.
+    Compact(Compact) since 1,
+    /// Deletes a range of keys.
+    Delete(Delete) since 1,
+    /// Assigns a node ID to a data directory. In order of preference, this is the ID already
+    /// assigned to `incarnation`, the ID reserved for `peer_address`, or this entry's log index
+    /// (the next free ID if that one is taken).
+    AllocateNode {
+        /// The identity of the data directory.
+        incarnation: Incarnation,
+        /// The node's peer address, or empty if unspecified.
+        peer_address: String,
+    } since 1,
+    /// Removes expired leases and their keys, using one revision per lease. Expiry is decided by
+    /// the log entry's timestamp. Only the leader needs to propose this.
+    ExpireLeases since 1,
+    /// Creates a lease.
+    GrantLease(GrantLease) since 1,
+    /// Writes one key.
+    Put(Put) since 1,
+    /// Cancels a node ID reservation. The ID is never reused.
+    ReleaseNode {
+        /// The reserved ID.
+        node: NodeId,
+    } since 1,
+    /// Resets a lease to its full TTL.
+    RenewLease {
+        /// The lease ID.
+        lease: i64,
+    } since 1,
+    /// Reserves a node ID for a peer address, or changes the address of a reservation.
+    ReserveNode(ReserveNode) since 1,
+    /// Removes a lease and deletes its keys in one revision.
+    RevokeLease {
+        /// The lease ID.
+        lease: i64,
+    } since 1,
+    /// Evaluates comparisons and runs one of two branches, all in one revision.
+    Txn(Txn) since 1,
+    /// Applies a function to a key. For a user function, the leader logs an `EvaluatedCall` instead.
+    Change(Box<ChangeCommand>) since 2,
+    /// Changes named options, and replies like [`Command::ChangeSettings`].
+    ChangeOptions(ChangeOptions) since 2,
+    /// Applies the result of a user function if its guard holds. Only the leader proposes this.
+    EvaluatedCall(Box<EvaluatedCall>) since 2,
+    /// Logs lease renewals that were already acknowledged. Only the leader proposes this.
+    LogRenewals(LogRenewals) since 2,
+    /// Replaces the trust document.
+    ReplaceTrust(ReplaceTrust) since 2,
+    /// Adds, replaces or removes a user function.
+    SetFunction(SetFunction) since 2,
+    /// Lets a new leader acknowledge renewals before it logs them. Every lease that an earlier
+    /// leader may have renewed in that way gets a full TTL. Ignored unless the leader is later
+    /// than that of the last takeover. Only the leader proposes this.
+    TakeOverLeases(LeaderId) since 2,
+}
+
+impl Command {
+    /// Returns whether the command may take long regardless of its size, because it can touch any
+    /// number of keys or process a large value.
+    pub fn is_broad(&self) -> bool {
+        match self {
+            Command::Change(command) => command.change.may_take_long(),
+            Command::Delete(delete) => !delete.keys.is_one(),
+            Command::ExpireLeases | Command::RevokeLease { .. } | Command::TakeOverLeases(_) => {
+                true
+            }
+            Command::Txn(txn) => txn.is_broad(),
+            _ => false,
+        }
+    }
+
+    /// Returns whether a request ID makes the command apply at most once. The others ignore it.
+    #[inline]
+    pub fn is_deduplicated(&self) -> bool {
+        // Released logs must replay to the same sessions, so this list is final.
+        !matches!(
+            self,
+            Command::ChangeOptions(_)
+                | Command::LogRenewals(_)
+                | Command::ReplaceTrust(_)
+                | Command::SetFunction(_)
+                | Command::TakeOverLeases(_)
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::command::{Compare, CompareTarget, Operation, Relation};
+    use crate::key::KeyRange;
+
+    #[test]
+    fn unbounded_commands_are_broad_even_when_nested() {
+        let one = || KeyRange::One(Bytes::from_static(b"k"));
+        let delete = |keys| Delete {
+            keys,
+            prev_kv: false,
+        };
+        let txn = |operation| Txn {
+            then: vec![operation],
+            ..Txn::default()
+        };
+        let nested = |operation| Command::Txn(txn(Operation::Txn(txn(operation))));
+        let compare = |keys| {
+            let compare = Compare {
+                keys,
+                relation: Relation::Equal,
+                target: CompareTarget::Version(1),
+            };
+            Command::Txn(Txn {
+                compare: vec![compare],
+                ..Txn::default()
+            })
+        };
+        for (command, expected) in [
+            (Command::Delete(delete(one())), false),
+            (Command::Delete(delete(KeyRange::all())), true),
+            (Command::RevokeLease { lease: 1 }, true),
+            (Command::RenewLease { lease: 1 }, false),
+            (nested(Operation::Delete(delete(one()))), false),
+            (nested(Operation::Delete(delete(KeyRange::all()))), true),
+            (compare(one()), false),
+            (compare(KeyRange::all()), true),
+        ] {
+            assert_eq!(command.is_broad(), expected, "{command:?}");
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Command results, identical on every node. A rejected command yields an outcome with a `Refusal`
+//! rather than an error (ADR 0023).
+
+use crate::alarm::Alarm;
+use crate::auth::AuthRefusal;
+use crate::change::ChangeReply;
+use crate::error::ErrorCode;
+use crate::functions::{FUNCTIONS_MAX, MODULES_BYTES_MAX};
+use crate::id::{NodeId, Revision};
+use crate::outcome::LeaseReply;
+use crate::range::RangeResult;
+use crate::record::Record;
+use crate::settings::SettingsVersion;
+
+/// The result of applying one command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// The store's revision after the command.
+    pub revision: Revision,
+    /// The reply, or the reason the command was rejected.
+    pub result: Result<Reply, Refusal>,
+}
+
+impl Outcome {
+    /// Creates an outcome.
+    #[inline]
+    pub fn new(revision: Revision, result: Result<Reply, Refusal>) -> Outcome {
+        Outcome { revision, result }
+    }
+}
+
+/// The result of a successful command or transaction operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Reply {
+    /// The alarms that were raised or cleared.
+    Alarms(Vec<Alarm>),
+    /// The auth change was applied or was already in effect.
+    Auth,
+    /// The result of a change or an evaluated call.
+    Change(ChangeReply),
+    /// The history was compacted.
+    Compact,
+    /// Keys were deleted.
+    Delete {
+        /// The number of deleted keys.
+        deleted: u64,
+        /// The deleted records, if requested.
+        previous: Vec<Record>,
+    },
+    /// A user function was added or removed.
+    Function {
+        /// The version of that function, or 0 if there was none to remove.
+        version: u64,
+    },
+    /// The result of a lease command.
+    Lease(LeaseReply),
+    /// The node ID that was allocated, reserved or released.
+    Node(NodeId),
+    /// The key was written.
+    Put {
+        /// The previous record, if requested and the key existed.
+        previous: Option<Record>,
+    },
+    /// The result of a read in a transaction.
+    Range(RangeResult),
+    /// A leader's takeover of the leases, or its renewals, were applied or are obsolete.
+    Renewals,
+    /// The settings version after the change.
+    Settings(SettingsVersion),
+    /// The command was applied, but its result exceeded the response size limit and was dropped.
+    TooLarge,
+    /// The trust document was replaced.
+    Trust {
+        /// The version of the new document.
+        version: u64,
+    },
+    /// The transaction was executed.
+    Txn {
+        /// Whether all comparisons succeeded.
+        succeeded: bool,
+        /// One reply per operation of the executed branch.
+        replies: Vec<Reply>,
+    },
+}
+
+macro_rules! refusals {
+    (@subcode) => { None };
+    (@subcode $subcode:literal) => { Some($subcode) };
+    ($(
+        $(#[$attribute:meta])*
+        $variant:ident $({ $($fields:tt)* })? => $code:ident $(, $subcode:literal)?;
+    )*) => {
+        /// The reason the state machine rejected a valid command without changing anything.
+        #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+        #[non_exhaustive]
+        pub enum Refusal {
+            /// Authorization or an auth management command failed.
+            #[error(transparent)]
+            Auth(#[from] AuthRefusal),
+            $($(#[$attribute])* $variant $({ $($fields)* })?,)*
+        }
+
+        impl Refusal {
+            /// Returns the error code reported to clients.
+            pub fn code(&self) -> ErrorCode {
+                match self {
+                    Refusal::Auth(refusal) => refusal.code(),
+                    $(Refusal::$variant { .. } => ErrorCode::$code,)*
+                }
+            }
+
+            /// Returns the stable name of a refusal that has no error code of its own. The standard
+            /// message and remedy of [`Refusal::code`] do not apply to it.
+            pub fn subcode(&self) -> Option<&'static str> {
+                match self {
+                    Refusal::Auth(_) => None,
+                    $(Refusal::$variant { .. } => refusals!(@subcode $($subcode)?),)*
+                }
+            }
+        }
+    };
+}
+
+// After the arrow: the error code and the subcode. `ErrorCode` cannot grow, so a new refusal takes
+// the code whose statuses and retry advice fit, and a subcode.
+refusals! {
+    /// A node ID is already reserved for this address.
+    #[error("this peer address is already reserved for another member")]
+    AddressReserved => PeerAddressTaken;
+    /// The requested revision has been compacted.
+    #[error("the history before revision {compacted} is compacted")]
+    Compacted {
+        /// The oldest readable revision.
+        compacted: Revision,
+    } => Compacted;
+    /// A CORRUPT alarm is active.
+    #[error("a CORRUPT alarm is active: a node's data is corrupt")]
+    Corrupt => ClusterCorrupt;
+    /// The function registry has no room for the module.
+    #[error(
+        "a cluster holds at most {} functions and {} MiB of modules; remove a function first",
+        FUNCTIONS_MAX,
+        MODULES_BYTES_MAX >> 20
+    )]
+    FunctionsFull => RequestTooLarge, "functions_full";
+    /// The requested revision does not exist yet.
+    #[error("the requested revision is newer than the current revision {current}")]
+    FutureRevision {
+        /// The current revision.
+        current: Revision,
+    } => FutureRevision;
+    /// The logged bytes cannot be decoded by this version.
+    #[error("the log contains a malformed command")]
+    Malformed => Internal;
+    /// A put with `ignore_value` or `ignore_lease` targets a missing key.
+    #[error("the key does not exist")]
+    KeyNotFound => KeyNotFound;
+    /// A lease with this ID already exists.
+    #[error("a lease with this ID already exists")]
+    LeaseExists => LeaseExists;
+    /// The lease does not exist or has expired.
+    #[error("the lease does not exist")]
+    LeaseNotFound => LeaseNotFound;
+    /// The settings already assign this name to another node.
+    #[error("another node already has this name")]
+    NameTaken => InvalidConfig;
+    /// The node ID was never allocated.
+    #[error("there is no such node")]
+    NoSuchNode => NodeNotFound;
+    /// The node ID is not reserved.
+    #[error("this node ID is not reserved")]
+    NotReserved => NodeNotFound;
+    /// A NOSPACE alarm is active and the command would add data.
+    #[error("a NOSPACE alarm is active: a node is out of space")]
+    NoSpace => NoSpace;
+    /// The request was already executed, but its outcome is not cached because it was too large or
+    /// the client acknowledged it. This attempt changed nothing.
+    #[error("the request was already executed, but its result is no longer available")]
+    OutcomeForgotten => OutcomeUnknown;
+    /// The revision has reached its maximum, so the store is read-only.
+    #[error("the store has reached the maximum revision")]
+    RevisionsExhausted => Internal;
+    /// The client's session was evicted, so the request cannot be deduplicated. This attempt
+    /// changed nothing.
+    #[error("the client session has expired")]
+    SessionExpired => SessionExpired;
+    /// The client has more outstanding requests than a session can track.
+    #[error("the client has too many outstanding requests")]
+    SessionFull => Overloaded;
+    /// The settings version differs from the expected one.
+    #[error("the settings were changed concurrently and are now at version {version}")]
+    SettingsChanged {
+        /// The current version.
+        version: SettingsVersion,
+    } => Conflict;
+    /// The maximum number of alarms has been reached.
+    #[error("too many active alarms")]
+    TooManyAlarms => Overloaded;
+    /// The maximum number of leases has been reached.
+    #[error("the maximum number of leases has been reached")]
+    TooManyLeases => TooManyLeases;
+    /// The maximum number of node ID reservations has been reached.
+    #[error("too many members have been added but not started")]
+    TooManyReserved => Overloaded;
+    /// The maximum number of named options, or of nodes with per-node settings, has been reached.
+    #[error("too many named options are set, or too many nodes have per-node settings")]
+    TooManySettings => Overloaded;
+    /// The version of the trust document differs from the expected one.
+    #[error("the trust document was changed concurrently and is now at version {version}")]
+    TrustChanged {
+        /// The current version.
+        version: u64,
+    } => Conflict, "trust_changed";
+}
