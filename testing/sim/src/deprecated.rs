@@ -85,6 +85,9 @@ pub(crate) mod in_ledger {
 
     use crate::ledger::{CommittedLog, LedgerRecords, Verdict};
 
+    #[deprecated(note = "renamed to `AuthResult`")]
+    pub type Told = crate::ledger::AuthResult;
+
     #[deprecated(note = "renamed to `check`")]
     pub fn judge(
         records: &LedgerRecords,
