@@ -14,10 +14,13 @@
 )]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a failing test may panic"))]
 
+mod api;
 pub mod baseline;
 mod code_size;
 mod dist;
 mod metadata;
+mod release_check;
+pub mod releases;
 pub mod shell;
 pub mod soak;
 mod tidy;
@@ -57,17 +60,15 @@ const TOOLS: &[(&str, &str, &str)] = &[
     ),
     ("sim", "hstore-sim-driver", "Run simulator seeds"),
     ("tls-cost", "hstore-bench", "Measure the CPU cost of TLS"),
-    (
-        "upgrade",
-        "hstore-chaos",
-        "Upgrade from the previous release",
-    ),
+    ("upgrade", "hstore-chaos", "Upgrade from a release"),
 ];
 
 /// Development and CI tasks for hstore.
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", version)]
 enum Task {
+    /// Compile programs that use every item of each release's public API.
+    ApiCheck(api::Options),
     /// Check how much machine code each crate generates, which determines the build time.
     CodeSize(code_size::Options),
     /// Build the tarball and the Debian package.
@@ -76,6 +77,8 @@ enum Task {
     Fix,
     /// Build the packaged client crate, and run a cluster installed by `cargo install --git`.
     InstallCheck,
+    /// Run the checks that a release needs in addition to CI. Takes hours.
+    ReleaseCheck(release_check::Options),
     /// Run the long versions of the simulator and fault tests. Takes hours.
     Soak,
     /// Build everything and run every test.
@@ -106,10 +109,12 @@ pub fn run() -> Result<()> {
         .iter()
         .map(|(task, _, summary)| Command::new(task).about(summary));
     match Task::from_arg_matches(&Task::command().subcommands(tools).get_matches())? {
+        Task::ApiCheck(options) => api::run(&options),
         Task::CodeSize(options) => code_size::run(&options),
         Task::Dist(options) => dist::run(&options),
         Task::Fix => verify::fix(),
         Task::InstallCheck => dist::installation(),
+        Task::ReleaseCheck(options) => release_check::run(&options),
         Task::Soak => soak::run(),
         Task::Test(options) => verify::test(&options),
         Task::Tidy => tidy::run(),

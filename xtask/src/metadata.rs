@@ -1,14 +1,25 @@
 //! The output of `cargo metadata`.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use crate::shell::{cargo, read};
+use crate::shell::{cargo, read, root};
 
 /// Returns the workspace metadata, without resolving dependencies.
 pub(crate) fn metadata() -> Result<Metadata> {
-    let text = read(cargo().args(["metadata", "--no-deps", "--format-version", "1"]))?;
+    metadata_of(&root())
+}
+
+/// Like `metadata`, for the workspace in `dir`.
+pub(crate) fn metadata_of(dir: &Path) -> Result<Metadata> {
+    let text = read(
+        cargo()
+            .args(["metadata", "--no-deps", "--format-version", "1"])
+            .arg("--manifest-path")
+            .arg(dir.join("Cargo.toml")),
+    )?;
     serde_json::from_str(&text).context("cannot parse the output of `cargo metadata`")
 }
 
@@ -28,6 +39,22 @@ pub(crate) struct Package {
     /// Maps each feature to the features that it enables.
     #[serde(default)]
     pub(crate) features: BTreeMap<String, Vec<String>>,
+    #[serde(default)]
+    pub(crate) targets: Vec<Target>,
+}
+
+/// A library, binary or test of a package.
+#[derive(serde::Deserialize)]
+pub(crate) struct Target {
+    pub(crate) name: String,
+    pub(crate) kind: Vec<String>,
+    pub(crate) src_path: PathBuf,
+}
+
+impl Target {
+    pub(crate) fn is_library(&self) -> bool {
+        self.kind.iter().any(|kind| kind == "lib")
+    }
 }
 
 #[derive(serde::Deserialize)]

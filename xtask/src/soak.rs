@@ -1,4 +1,4 @@
-//! `cargo xtask soak`: the long versions of the fault tests and package checks that CI runs briefly.
+//! `cargo xtask soak`: the long versions of the fault tests that CI runs briefly.
 
 use std::time::Instant;
 
@@ -20,9 +20,7 @@ pub const RUNS: [&str; 9] = [
 ];
 
 /// The runs that the runner executes itself.
-const OWN_RUNS: [&str; 4] = [
-    "dist --check",
-    "install-check",
+const OWN_RUNS: [&str; 2] = [
     "test --profile ci simultaneous_starts_found_exactly_one_cluster",
     "test --profile ci random_points_under_load",
 ];

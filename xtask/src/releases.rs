@@ -1,0 +1,129 @@
+//! The list of releases, and access to their sources.
+//!
+//! The API check, the upgrade test, the release check and the tests of released data all read
+//! [`RELEASES`].
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::shell;
+
+/// Every release, oldest first.
+pub const RELEASES: &[Release] = &[
+    Release {
+        name: "7bff71c",
+        commit: "7bff71cc3b90dd2cac798ffc1e26537285dde5ef",
+        version: "0.1.0",
+        cluster_version: 1,
+        has_tls: false,
+    },
+    Release {
+        name: "cae7361a",
+        commit: "cae7361ac7ccc18ceb2fc4c293f4efd13852747b",
+        version: "0.1.0",
+        cluster_version: 2,
+        has_tls: true,
+    },
+];
+
+/// Where [`Release::export`] puts the protobuf code of a release that generates it in a build
+/// script. It comes from `xtask/released/NAME-protobuf.tar.xz`, which holds that script's output.
+pub const PROTOBUF_DIR: &str = "crates/hstore-proto/generated";
+
+/// A released version of hstore.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Release {
+    /// The tag, or the abbreviated commit of a release without one.
+    pub name: &'static str,
+    /// The full hash of the commit.
+    pub commit: &'static str,
+    /// The version that its programs report.
+    pub version: &'static str,
+    /// The highest cluster version that it supports.
+    pub cluster_version: u64,
+    /// Whether its server supports TLS.
+    pub has_tls: bool,
+}
+
+impl Release {
+    /// Returns the release with the given name.
+    pub fn find(name: &str) -> Result<&'static Release> {
+        let found = RELEASES.iter().find(|release| release.name == name);
+        found.with_context(|| {
+            let names: Vec<_> = RELEASES.iter().map(|release| release.name).collect();
+            format!("the releases are {}", names.join(", "))
+        })
+    }
+
+    /// Returns the newest release.
+    pub fn latest() -> &'static Release {
+        RELEASES.last().expect("the list is not empty")
+    }
+
+    /// Extracts the sources from the git history into the existing directory `dir`.
+    pub fn export(&self, dir: &Path) -> Result<()> {
+        self.require_in(&shell::root())?;
+        let archive = tempfile::NamedTempFile::new()?;
+        let mut git = Command::new("git");
+        git.current_dir(shell::root());
+        git.args(["archive", self.commit, "--output"]);
+        shell::run(git.arg(archive.path()))?;
+        extract(archive.path(), dir)?;
+        let protobuf = shell::root().join(format!("xtask/released/{}-protobuf.tar.xz", self.name));
+        if protobuf.exists() {
+            fs::create_dir(dir.join(PROTOBUF_DIR))?;
+            extract(&protobuf, &dir.join(PROTOBUF_DIR))?;
+        }
+        Ok(())
+    }
+
+    /// Fails with a remedy unless the repository in `root` has the release's commit.
+    fn require_in(&self, root: &Path) -> Result<()> {
+        let name = self.name;
+        ensure!(
+            root.join(".git").exists(),
+            "the sources of release {name} come from the git history, which a source archive \
+             lacks; run this task in a full clone"
+        );
+        let mut git = Command::new("git");
+        git.current_dir(root).args(["cat-file", "-e", self.commit]);
+        shell::read(&mut git).map(drop).with_context(|| {
+            format!(
+                "this clone lacks the commit of release {name}; if it is shallow, run \
+                 `git fetch --unshallow`"
+            )
+        })
+    }
+}
+
+fn extract(archive: &Path, dir: &Path) -> Result<()> {
+    let mut tar = Command::new("tar");
+    tar.current_dir(dir).args(["--no-same-owner", "-xf"]);
+    shell::run(tar.arg(archive))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise `doctor` could not recognize a cluster that is being upgraded.
+    #[test]
+    fn this_tree_has_an_unreleased_version() {
+        for release in RELEASES {
+            assert_ne!(release.version, env!("CARGO_PKG_VERSION"));
+        }
+    }
+
+    #[test]
+    fn missing_history_is_reported_with_a_remedy() {
+        let dir = tempfile::tempdir().unwrap();
+        let error = || Release::latest().require_in(dir.path()).unwrap_err();
+        assert!(error().to_string().contains("in a full clone"));
+        shell::read(Command::new("git").arg("init").arg(dir.path())).unwrap();
+        assert!(error().to_string().contains("git fetch --unshallow"));
+    }
+}
