@@ -31,7 +31,7 @@ enum Task {
     Failover(failover::Options),
     /// Run kube-apiserver on three nodes through crashes, a partition and slow links.
     Kubernetes(kubernetes::Options),
-    /// Upgrade three nodes from the previous release, one at a time and under load.
+    /// Upgrade three nodes from a release, one at a time and under load.
     Upgrade(chaos::upgrade::Options),
 }
 

@@ -245,13 +245,7 @@ async fn run_under_load(
     summary: &mut Summary,
 ) {
     let (stop, stopped) = watch::channel(false);
-    let hosts = world
-        .fleet
-        .endpoints
-        .iter()
-        .map(ToString::to_string)
-        .collect();
-    let connector = Connector::new(hosts, !options.open);
+    let connector = Connector::new(&world.fleet, !options.open);
     if connector.auth_enabled() {
         let result = connector.set_up_auth(&world.fleet, &world.recorder).await;
         if summary.check(result).is_none() {

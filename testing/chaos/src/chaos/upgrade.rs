@@ -1,33 +1,37 @@
-//! `cargo xtask upgrade`: a rolling upgrade from the previous release under the chaos workload.
+//! `cargo xtask upgrade`: a rolling upgrade from a release under the chaos workload, with mutual
+//! TLS on both ports if the release supports it.
 //!
 //! The history checker verifies that no acknowledged write is lost. This module checks that both
-//! versions serve and replicate the same data in either role, that the cluster version rises only
-//! after the last upgrade, and that the old server is locked out from then on.
+//! versions serve and replicate the same data in either role, that `doctor` reports the mix, and
+//! that the cluster version rises only after the last upgrade. If it rises, the old server must be
+//! locked out from then on. Otherwise it must still be able to run.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use hstore_client::Dial as _;
+use hstore_core::version::ClusterVersion;
 use hstore_harness::fleet::{
     Fleet, FleetConfig, Node, NodeConnection, POLL_INTERVAL, StartMode, eventually,
 };
-use hstore_harness::{http, interrupt, shell};
+use hstore_harness::{http, interrupt, launch, shell};
 use hstore_proto::etcdserverpb::cluster_client::ClusterClient;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
 use hstore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use hstore_proto::etcdserverpb::{HashKvRequest, MemberListRequest, RangeRequest};
 use hstore_term::units::duration_arg;
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
+use xtask::releases::Release;
 
 use super::nemesis::{self, World};
 use super::{LoadOptions, load, recovery};
 use crate::released;
 
 const NODES: usize = 3;
-/// The cluster versions that the previous release and this tree support.
-const OLD_VERSION: u64 = 1;
-const NEW_VERSION: u64 = 2;
+const NEW_VERSION: u64 = ClusterVersion::SUPPORTED.0 as u64;
 /// Writes that must be acknowledged in each stage.
 const WRITES_MIN: u64 = 100;
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -38,10 +42,14 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Options of `upgrade`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// The server to upgrade from [default: the previous release, built from git history].
+    /// The release to upgrade from.
+    #[arg(long, value_name = "RELEASE", default_value = Release::latest().name,
+          value_parser = Release::find)]
+    from: &'static Release,
+    /// The server of that release [default: built from the git history].
     #[arg(long, value_name = "PATH")]
     old_server: Option<PathBuf>,
-    /// The server to upgrade to [default: a debug build of this tree].
+    /// The server to upgrade to, with `hstore-cli` beside it [default: a debug build of this tree].
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
     /// How long each mix of versions runs.
@@ -54,40 +62,65 @@ pub(crate) struct Options {
 /// Runs the upgrade and checks the recorded history.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let new = shell::server_or_debug_build(options.server.as_deref())?;
-    let old = options
-        .old_server
-        .clone()
-        .map_or_else(released::server, Ok)?;
+    let old = match &options.old_server {
+        Some(server) => server.clone(),
+        None => released::server(options.from)?,
+    };
     hstore_harness::runtime()?.block_on(interrupt::cancel_on_signal(async {
         let config = FleetConfig {
             credentials: options.load.credentials(),
             ..FleetConfig::new(old.clone(), NODES as u32)
         };
-        let world = Arc::new(World::new(Fleet::start(&config).await?));
-        let mut summary = options.load.summary(config.nodes)?;
-        let upgrade = Upgrade {
-            world: &world,
+        let fleet = start(&config, options.from).await?;
+        let mut upgrade = Upgrade {
+            world: Arc::new(World::new(fleet)),
             old: &old,
             new: &new,
+            old_version: options.from.cluster_version,
+            credentials: options.load.credentials(),
             hold: options.hold,
         };
-        super::run_under_load(&options.load, &world, upgrade.roll(), &mut summary).await;
+        let mut summary = options.load.summary(config.nodes)?;
+        super::run_under_load(&options.load, &upgrade.world, upgrade.roll(), &mut summary).await;
         println!("\n{summary}");
         ensure!(
             summary.passed(),
             "the upgrade failed; see the findings above"
         );
-        upgrade.check_restart_lockout().await?;
-        upgrade.check_join_lockout(&config).await?;
+        if upgrade.old_version == NEW_VERSION {
+            upgrade.check_rollback().await?;
+        } else {
+            upgrade.check_restart_lockout().await?;
+            upgrade.check_join_lockout().await?;
+        }
         println!("upgrade: passed");
         Ok(())
     }))
 }
 
+/// Starts a cluster of the release.
+async fn start(config: &FleetConfig, release: &Release) -> Result<Fleet> {
+    let transport = if release.has_tls { "TLS" } else { "plaintext" };
+    println!(
+        "upgrade: starting release {} over {transport}",
+        release.name
+    );
+    let fleet = Fleet::prepare_with_tls(config, release.has_tls)?;
+    for index in 0..NODES {
+        fleet.start_node(index)?;
+        fleet.wait_until_healthy(index + 1).await?;
+        fleet.node(index).joined = true;
+    }
+    Ok(fleet)
+}
+
 struct Upgrade<'a> {
-    world: &'a World,
+    world: Arc<World>,
     old: &'a Path,
     new: &'a Path,
+    /// The cluster version that the old server supports.
+    old_version: u64,
+    credentials: Option<(String, String)>,
     hold: Duration,
 }
 
@@ -113,13 +146,14 @@ impl Upgrade<'_> {
         let mut last = self.world.fleet.nodes[2].lock().await;
         last.stop().await?;
         self.run_load().await?;
-        self.check_version(&[0, 1], OLD_VERSION).await?;
+        self.check_version(&[0, 1], self.old_version).await?;
         last.server = self.new.to_path_buf();
         last.start(&StartMode::Start)?;
         drop(last);
 
         println!("upgrade: all members are new");
         eventually(DEADLINE, || self.check_version(&[0, 1, 2], NEW_VERSION)).await?;
+        eventually(DEADLINE, || self.check_doctor(false)).await?;
         self.run_load().await
     }
 
@@ -131,20 +165,21 @@ impl Upgrade<'_> {
         self.wait_until_serving(&node).await
     }
 
-    /// Runs the load under the given leader. Only `upgraded` nodes export the cluster version.
+    /// Runs the load under the given leader. The `upgraded` nodes report the cluster version.
     async fn mixed_stage(&self, name: &str, leader: usize, upgraded: &[usize]) -> Result<()> {
         println!("upgrade: {name}");
         eventually(DEADLINE, || self.elect(leader)).await?;
         self.run_load().await?;
         eventually(DEADLINE, || self.check_hashes()).await?;
-        self.check_version(upgraded, OLD_VERSION).await
+        eventually(DEADLINE, || self.check_doctor(true)).await?;
+        self.check_version(upgraded, self.old_version).await
     }
 
     async fn elect(&self, index: usize) -> Result<()> {
         let fleet = &self.world.fleet;
         let leader = fleet.leader().await.context("there is no leader")?;
         if leader != index {
-            let id = super::inject::node_id(self.world, index).await;
+            let id = super::inject::node_id(&self.world, index).await;
             fleet.connections[leader]
                 .transfer(id.context("the next leader is unreachable")?)
                 .await?;
@@ -158,7 +193,7 @@ impl Upgrade<'_> {
     }
 
     async fn run_load(&self) -> Result<()> {
-        let writes = nemesis::wait_for_writes(self.world, WRITES_MIN, DEADLINE);
+        let writes = nemesis::wait_for_writes(&self.world, WRITES_MIN, DEADLINE);
         let (progressed, ()) = tokio::join!(writes, sleep(self.hold));
         ensure!(
             progressed?,
@@ -189,11 +224,8 @@ impl Upgrade<'_> {
 
     async fn check_version(&self, nodes: &[usize], expected: u64) -> Result<()> {
         for &index in nodes {
-            let address = self.world.fleet.endpoints[index].to_string();
-            let metrics =
-                timeout(DEADLINE, http::fetch(&address, "GET /metrics", &[], "")).await??;
-            let version: u64 = metrics
-                .body()
+            let version: u64 = timeout(DEADLINE, self.metrics(index))
+                .await??
                 .lines()
                 .find_map(|line| line.strip_prefix("hstore_cluster_version "))
                 .with_context(|| format!("n{} does not export hstore_cluster_version", index + 1))?
@@ -207,6 +239,57 @@ impl Upgrade<'_> {
         Ok(())
     }
 
+    async fn metrics(&self, index: usize) -> Result<String> {
+        let address = self.world.fleet.endpoints[index].to_string();
+        let request = hyper::Request::get("/metrics").header("host", &address);
+        let request = request.body(String::new())?;
+        let body = match self.world.fleet.tls() {
+            Some(tls) => http::send(tls.dial(&address).await?, request).await?,
+            None => http::send(TcpStream::connect(&address).await?, request).await?,
+        };
+        Ok(String::from_utf8(http::read(body).await?.into())?)
+    }
+
+    /// Checks that `doctor` examines every node, and whether it reports `versions_mixed`.
+    async fn check_doctor(&self, is_mixed: bool) -> Result<()> {
+        let fleet = &self.world.fleet;
+        // The fleet keeps its logs and certificates in one directory.
+        let dir = fleet.nodes[0].lock().await.log().with_file_name("");
+        let cli = std::path::absolute(self.new.with_file_name("hstore-cli"))?;
+        let mut doctor = tokio::process::Command::from(launch::isolated(cli, &dir));
+        let hosts: Vec<_> = fleet.endpoints.iter().map(ToString::to_string).collect();
+        doctor.args(["doctor", "--json", "-h", &hosts.join(",")]);
+        if fleet.tls().is_some() {
+            doctor.args(["--cacert=ca.pem", "--cert=cert.pem", "--key=key.pem"]);
+        } else if let Some((name, password)) = &self.credentials {
+            doctor
+                .env("HSTORE_USER", name)
+                .env("HSTORE_PASSWORD", password);
+        }
+        // The exit code also reflects findings about the host.
+        let output = timeout(DEADLINE, doctor.kill_on_drop(true).output()).await??;
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout)
+            .with_context(|| format!("doctor printed no report: {output:?}"))?;
+        let nodes = report["nodes"].as_array().into_iter().flatten();
+        let examined = nodes.filter(|node| node["version"].is_string()).count();
+        let mut findings = report["findings"].as_array().into_iter().flatten();
+        let reports_mix = findings.any(|finding| finding["code"] == "versions_mixed");
+        ensure!(
+            examined == NODES && reports_mix == is_mixed,
+            "doctor must examine all nodes and {} report `versions_mixed`: {report}",
+            if is_mixed { "must" } else { "must not" }
+        );
+        Ok(())
+    }
+
+    /// The old server must serve from a member's directory after the whole cluster was upgraded.
+    async fn check_rollback(&self) -> Result<()> {
+        println!("upgrade: rolling back a member of the upgraded cluster");
+        self.restart(0, self.old).await?;
+        eventually(DEADLINE, || self.check_hashes()).await?;
+        recovery::converge(&self.world).await
+    }
+
     /// The old server must not serve from a member's directory, and must leave it usable.
     async fn check_restart_lockout(&self) -> Result<()> {
         let mut node = self.world.fleet.nodes[0].lock().await;
@@ -215,15 +298,17 @@ impl Upgrade<'_> {
         node.server = self.new.to_path_buf();
         node.start(&StartMode::Start)?;
         self.wait_until_serving(&node).await?;
-        recovery::converge(self.world).await
+        recovery::converge(&self.world).await
     }
 
     /// The old server must not join with an empty directory, although the new one can.
-    async fn check_join_lockout(&self, config: &FleetConfig) -> Result<()> {
+    async fn check_join_lockout(&mut self) -> Result<()> {
+        let world = Arc::get_mut(&mut self.world).context("the load is still running")?;
+        let (old, new) = (world.fleet.add_node()?, world.fleet.add_node()?);
         let fleet = &self.world.fleet;
-        let join = StartMode::Join(fleet.endpoints[1]);
-        let mut old = fleet.extra_node(config.nodes + 1, config)?;
-        self.check_lockout(&mut old, &join).await?;
+        let seed = fleet.node(1).addresses;
+        let join = StartMode::Join(fleet.tls().map_or(seed.client, |_| seed.peer));
+        self.check_lockout(&mut fleet.node(old), &join).await?;
 
         let connection = &fleet.connections[1];
         let request = connection.request(MemberListRequest { linearizable: true });
@@ -238,7 +323,7 @@ impl Upgrade<'_> {
             "the old server changed the voters: {members:?}"
         );
 
-        let mut new = fleet.extra_node(config.nodes + 2, config)?;
+        let mut new = fleet.node(new);
         new.server = self.new.to_path_buf();
         new.start(&join)?;
         self.wait_until_serving(&new).await?;
@@ -248,7 +333,7 @@ impl Upgrade<'_> {
     async fn check_lockout(&self, node: &mut Node, mode: &StartMode) -> Result<()> {
         node.server = self.old.to_path_buf();
         node.start(mode)?;
-        let connection = NodeConnection::new(node.addresses.client);
+        let connection = NodeConnection::with_tls(node.addresses.client, self.world.fleet.tls());
         let start = Instant::now();
         while node.is_running() && start.elapsed() < LOCKOUT_PERIOD {
             ensure!(
@@ -268,7 +353,7 @@ impl Upgrade<'_> {
     }
 
     async fn wait_until_serving(&self, node: &Node) -> Result<()> {
-        let connection = NodeConnection::new(node.addresses.client);
+        let connection = NodeConnection::with_tls(node.addresses.client, self.world.fleet.tls());
         eventually(DEADLINE, || self.read(&connection))
             .await
             .with_context(|| format!("{} does not serve reads\n{}", node.name(), node.log_tail()))

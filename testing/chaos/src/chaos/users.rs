@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use hstore_check::permissions::{AuthHistory, AuthOutcome, Change};
-use hstore_client::{Client, Credentials, Error, ErrorCode};
+use hstore_client::{Address, Client, Credentials, Error, ErrorCode, Tls};
 use hstore_core::auth::{AuthCommand, PasswordHash};
 use hstore_core::key::KeyRange;
 use hstore_harness::fleet::{Fleet, NodeConnection};
@@ -38,15 +38,17 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Clone, Debug)]
 pub(super) struct Connector {
     hosts: Vec<String>,
+    tls: Option<Tls>,
     auth_enabled: bool,
     passwords: Arc<Mutex<BTreeMap<Arc<str>, String>>>,
     history: Arc<Mutex<AuthHistory>>,
 }
 
 impl Connector {
-    pub(super) fn new(hosts: Vec<String>, auth_enabled: bool) -> Connector {
+    pub(super) fn new(fleet: &Fleet, auth_enabled: bool) -> Connector {
         Connector {
-            hosts,
+            hosts: fleet.endpoints.iter().map(ToString::to_string).collect(),
+            tls: fleet.tls().cloned(),
             auth_enabled,
             passwords: Arc::default(),
             history: Arc::new(Mutex::new(AuthHistory {
@@ -68,8 +70,16 @@ impl Connector {
         self.client(ROOT)
     }
 
+    fn anonymous_client(&self) -> Result<Client> {
+        let Some(tls) = &self.tls else {
+            return Ok(Client::connect(&self.hosts)?);
+        };
+        let addresses = Address::parse_list(&self.hosts.join(","))?;
+        Ok(Client::with_tls(addresses, tls.clone())?)
+    }
+
     fn client(&self, (name, password): (&str, &str)) -> Result<Client> {
-        let client = Client::connect(&self.hosts)?;
+        let client = self.anonymous_client()?;
         Ok(if self.auth_enabled {
             client.as_user(Credentials::new(name, password))
         } else {
@@ -109,7 +119,8 @@ impl Connector {
 
     /// Creates all users and roles, then enables authentication.
     pub(super) async fn set_up_auth(&self, fleet: &Fleet, recorder: &SharedRecorder) -> Result<()> {
-        let client = Client::connect(&self.hosts)?
+        let client = self
+            .anonymous_client()?
             .wait_for_ready()
             .with_timeout(SETUP_TIMEOUT);
         let (user, password) = WORKLOAD_USER;

@@ -1,104 +1,242 @@
 //! Data written by released versions opens with nothing missing.
 //!
-//! `tests/released/7bff71c.tar.xz` was written by that commit and must not be regenerated. It holds
-//! a one-node cluster as a `stopped` and a `killed` data directory and as `backup.snap`, and the
-//! expected `export.jsonl`. Its recorded addresses are on loopback, and the harness overrides them.
+//! `tests/released/NAME.tar.xz` was written by that release and must not be regenerated. It holds
+//! a one-node cluster as a `stopped` and a `killed` data directory, as `backup.snap` and, if the
+//! release has continuous backup, as `archive`, together with the expected `export.jsonl`.
+//!
+//! A sample records addresses, the backup location `/mnt/backup`, and certificates that expire.
+//! The programs therefore run in their own network, over an empty `/mnt`, and with the clock set
+//! to the time at which the sample was written.
 
+use std::ffi::OsStr;
+use std::fs;
+use std::process::Command;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use hstore_harness::clock::compile_shim;
 use serde_json::{Value, json};
+use xtask::releases::{RELEASES, Release};
 
-use crate::harness::{World, probe, require, server_binary};
+use crate::harness::{CommandOutput, Host, Node, cli_binary, require, server_binary};
 
-const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/7bff71c.tar.xz");
+/// The properties that differ between samples.
+struct Contents {
+    release: &'static str,
+    user: &'static str,
+    revision: i64,
+    /// The revision of the first value of `versioned`.
+    versioned_at: i64,
+    /// The revisions at which `app/é7` was created and deleted.
+    deleted_key: (i64, i64),
+    lease: &'static str,
+    /// Whether the sample has a cluster CA, the function `counter` and an archive.
+    is_extended: bool,
+}
+
+const SAMPLES: [Contents; 2] = [
+    Contents {
+        release: "7bff71c",
+        user: "root",
+        revision: 23,
+        versioned_at: 19,
+        deleted_key: (3, 21),
+        lease: "3617deb42fd5dea6",
+        is_extended: false,
+    },
+    Contents {
+        release: "cae7361a",
+        user: "ops",
+        revision: 26,
+        versioned_at: 18,
+        deleted_key: (2, 20),
+        lease: "573f4b01156af06d",
+        is_extended: true,
+    },
+];
+
+#[test]
+fn every_release_has_a_sample() {
+    let releases: Vec<_> = RELEASES.iter().map(|release| release.name).collect();
+    assert_eq!(releases, SAMPLES.map(|sample| sample.release));
+}
 
 #[test]
 fn a_cleanly_stopped_data_directory_opens() {
-    assert_complete(&require!(unpack()), "stopped");
+    for contents in &SAMPLES {
+        require!(Sample::unpack(contents, "stopped")).assert_complete("stopped");
+    }
 }
 
 #[test]
 fn the_data_directory_of_a_killed_node_opens() {
-    assert_complete(&require!(unpack()), "killed");
+    for contents in &SAMPLES {
+        require!(Sample::unpack(contents, "killed")).assert_complete("killed");
+    }
 }
 
 #[test]
 fn a_backup_restores() {
-    let world = require!(unpack());
-    world
-        .server("restore backup.snap --data restored --name n0")
-        .ok();
-    assert_complete(&world, "restored");
+    for contents in &SAMPLES {
+        let sample = require!(Sample::unpack(contents, "backup.snap"));
+        sample.server("restore backup.snap --data restored --name n0");
+        sample.assert_complete("restored");
+    }
+}
+
+#[test]
+fn a_continuous_backup_restores_its_latest_and_an_earlier_state() {
+    for contents in SAMPLES.iter().filter(|contents| contents.is_extended) {
+        let sample = require!(Sample::unpack(contents, "archive"));
+        sample.server("backup verify archive");
+        sample.server("restore archive --data latest --name n0");
+        sample.assert_complete("latest");
+
+        let point = format!("--to-revision {}", contents.versioned_at);
+        sample.server(&format!("restore archive --data earlier --name n0 {point}"));
+        let node = sample.start("earlier");
+        let value = sample.cli(&node, "--output raw get versioned").ok();
+        assert_eq!(value.trim_end(), "first");
+    }
 }
 
 #[test]
 fn the_data_directory_of_a_killed_node_is_recovered() {
-    // The namespace keeps `recover` from probing the recorded peer address on this host.
-    require!(probe("unshare -rn true"));
-    let world = require!(unpack());
-    let mut recover = world.command("unshare", "-rn");
-    recover.arg(server_binary());
-    world
-        .run(recover.args(["recover", "--data", "killed", "--yes"]))
-        .ok();
-    let node = world
-        .launch_in("n0", &world.path("killed"), "start")
-        .ready();
-    let expected = std::fs::read_to_string(world.path("export.jsonl")).unwrap();
-    let export = node.cli("--user root:pw export").ok();
-    assert!(export.lines().eq(expected.lines()), "the export differs");
-    let written = node.cli("--user root:pw --json set after recovery").json();
-    assert_eq!(written["revision"], 1_000_000_024);
+    for contents in &SAMPLES {
+        let sample = require!(Sample::unpack(contents, "killed"));
+        sample.server("recover --data killed --yes");
+        let node = sample.start("killed");
+        sample.assert_export(&node);
+        let written = sample.query(&node, "set after recovery");
+        assert_eq!(written["revision"], 1_000_000_001 + contents.revision);
+    }
 }
 
-fn unpack() -> anyhow::Result<World> {
-    probe("tar --version").and(probe("xz --version"))?;
-    let world = World::new();
-    world
-        .run(&mut world.command("tar", &["--no-same-owner", "-xf", ARCHIVE]))
-        .ok();
-    for directory in ["stopped", "killed"] {
-        let path = world.path(directory).join("settings.toml");
-        let record: toml::Table = std::fs::read_to_string(path).unwrap().parse().unwrap();
-        for key in ["client_address", "peer_address"] {
-            assert!(record[key].as_str().unwrap().starts_with("127.0.0.1:"));
+/// An unpacked sample on an isolated host.
+struct Sample {
+    contents: &'static Contents,
+    host: Host,
+}
+
+impl Sample {
+    /// Unpacks one part of a sample. Fails if this machine cannot isolate it.
+    fn unpack(contents: &'static Contents, part: &str) -> anyhow::Result<Sample> {
+        let host = Host::isolated()?;
+        let world = &host.world;
+        compile_shim(world.dir())?;
+        let (dir, release) = (env!("CARGO_MANIFEST_DIR"), contents.release);
+        let archive = format!("{dir}/tests/released/{release}.tar.xz");
+        let mut tar = world.command("tar", &["--no-same-owner", "-xf", &archive]);
+        world.run(tar.args([part, "export.jsonl"])).ok();
+        host.shell("mount -t tmpfs tmpfs /mnt");
+
+        let written = fs::metadata(world.path("export.jsonl")).unwrap().modified();
+        let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap().as_secs() as i64;
+        let shift =
+            seconds(written.unwrap() + Duration::from_mins(10)) - seconds(SystemTime::now());
+        world.file("clock-shift", &shift.to_ne_bytes());
+        Ok(Sample { contents, host })
+    }
+
+    fn command(&self, program: impl AsRef<OsStr>, args: &str) -> Command {
+        let mut command = self.host.command(program, args);
+        command.env("LD_PRELOAD", self.host.world.path("clock.so"));
+        command.env("CLOCK_SHIFT_FILE", self.host.world.path("clock-shift"));
+        command
+    }
+
+    /// Runs a command of `hstore-server`, which must succeed.
+    #[track_caller]
+    fn server(&self, args: &str) {
+        let mut command = self.command(server_binary(), args);
+        self.host.world.run(&mut command).ok();
+    }
+
+    fn has_tls(&self) -> bool {
+        Release::find(self.contents.release).unwrap().has_tls
+    }
+
+    #[track_caller]
+    fn start(&self, directory: &str) -> Node {
+        let world = &self.host.world;
+        let mut command = self.command(server_binary(), "start");
+        command.args(self.has_tls().then_some("--tls"));
+        Node::start(world, "n0", &mut command, &world.path(directory)).ready()
+    }
+
+    /// Runs `hstore-cli` without the local administrator's certificate.
+    fn cli(&self, node: &Node, args: &str) -> CommandOutput {
+        let mut command = self.command(cli_binary(), &format!("-h {} {args}", node.address()));
+        if self.has_tls() {
+            command.arg("--cacert").arg(node.data.join("tls/ca.pem"));
+        }
+        self.host.world.run(&mut command)
+    }
+
+    /// Runs a command as the sample's user.
+    #[track_caller]
+    fn query(&self, node: &Node, args: &str) -> Value {
+        let user = self.contents.user;
+        self.cli(node, &format!("--user {user}:pw --json {args}"))
+            .json()
+    }
+
+    #[track_caller]
+    fn assert_export(&self, node: &Node) {
+        let expected = fs::read_to_string(self.host.world.path("export.jsonl")).unwrap();
+        let (user, release) = (self.contents.user, self.contents.release);
+        let export = self.cli(node, &format!("--user {user}:pw export")).ok();
+        assert!(export.lines().eq(expected.lines()), "{release} differs");
+    }
+
+    fn assert_complete(&self, directory: &str) {
+        let contents = self.contents;
+        let node = self.start(directory);
+        let query = |args: &str| self.query(&node, args);
+
+        let user = contents.user;
+        self.cli(&node, "get leased").failed(6, "user_empty");
+        self.cli(&node, &format!("--user {user}:wrong get leased"))
+            .failed(6, "auth_failed");
+        assert_eq!(
+            query(&format!("user show {user}"))["roles"],
+            json!(["root"])
+        );
+
+        self.assert_export(&node);
+        let binary = r#"{"key_b64":"//4=","value_b64":"AP8="}"#;
+        let expected = fs::read_to_string(self.host.world.path("export.jsonl")).unwrap();
+        assert_eq!(expected.lines().last(), Some(binary));
+
+        let history = |key: &str, field: &str| -> Value {
+            let response = query(&format!("history {key}"));
+            let records = response["records"].as_array().unwrap().iter();
+            records
+                .map(|record| json!([record["mod_revision"], record[field]]))
+                .collect()
+        };
+        let first = contents.versioned_at;
+        assert_eq!(
+            history("versioned", "value"),
+            json!([[first + 1, "second"], [first, "first"]])
+        );
+        let (created, deleted) = contents.deleted_key;
+        assert_eq!(
+            history("app/é7", "deleted"),
+            json!([[deleted, true], [created, false]])
+        );
+
+        let lease = query(&format!("lease show {}", contents.lease));
+        assert_eq!(lease["keys"], json!([{"key": "leased"}]));
+        assert_eq!(lease["ttl"], 32_400_000);
+
+        let setting = json!({"key": "cache-bytes", "origin": "cluster", "value": "32MiB"});
+        assert_eq!(query("config get cache-bytes"), setting);
+        assert_eq!(
+            query("set after upgrade")["revision"],
+            contents.revision + 1
+        );
+        if contents.is_extended {
+            assert_eq!(query("change hits counter")["result"], "43");
         }
     }
-    Ok(world)
-}
-
-fn assert_complete(world: &World, directory: &str) {
-    let node = world
-        .launch_in("n0", &world.path(directory), "start")
-        .ready();
-    let query = |line: &str| node.cli(format!("--user root:pw --json {line}")).json();
-
-    node.cli("get k").failed(6, "user_empty");
-    assert_eq!(query("user show root")["roles"], json!(["root"]));
-
-    let expected = std::fs::read_to_string(world.path("export.jsonl")).unwrap();
-    let export = node.cli("--user root:pw export").ok();
-    assert!(export.lines().eq(expected.lines()), "the export differs");
-
-    let history = |key: &str, field: &str| -> Value {
-        let response = query(&format!("history {key}"));
-        let records = response["records"].as_array().unwrap().iter();
-        records
-            .map(|record| json!([record["mod_revision"], record[field]]))
-            .collect()
-    };
-    assert_eq!(
-        history("versioned", "value"),
-        json!([[20, "second"], [19, "first"]])
-    );
-    assert_eq!(
-        history("app/é7", "deleted"),
-        json!([[21, true], [3, false]])
-    );
-
-    let lease = query("lease show 3617deb42fd5dea6");
-    assert_eq!(lease["keys"], json!([{"key": "leased"}]));
-    assert_eq!(lease["ttl"], 32_400_000);
-
-    let setting = json!({"key": "cache-bytes", "origin": "cluster", "value": "32MiB"});
-    assert_eq!(query("config get cache-bytes"), setting);
-    assert_eq!(query("set after upgrade")["revision"], 24);
 }

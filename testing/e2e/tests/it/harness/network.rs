@@ -101,6 +101,12 @@ impl Capture<'_> {
 }
 
 impl Host {
+    /// Creates a host that has only a loopback interface. Fails without root or the required tools.
+    pub(crate) fn isolated() -> anyhow::Result<Host> {
+        probe("unshare --net --mount --uts ip link set lo up")?;
+        Ok(Host::new("isolated", Ipv4Addr::LOCALHOST))
+    }
+
     fn new(name: &str, ip: Ipv4Addr) -> Host {
         let world = World::new();
         world.file(
