@@ -66,7 +66,7 @@ impl Editor {
             Ok(mut printer) => Box::new(move |line| {
                 let _ignored = printer.print(line).is_err();
             }),
-            Err(_) => Box::new(|line| eprint_text(line)),
+            Err(_) => Box::new(eprint_text),
         };
         let (prompts, prompt_rx) = sync_channel(1);
         let (event_tx, events) = mpsc::channel(1);

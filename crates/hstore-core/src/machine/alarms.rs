@@ -87,18 +87,31 @@ impl Alarms {
     }
 }
 
+/// The match is exhaustive, so that a new command cannot bypass the alarms by omission.
 fn changes_data(command: &Command) -> bool {
-    matches!(
-        command,
+    match command {
         Command::Change(_)
-            | Command::Compact(_)
-            | Command::Delete(_)
-            | Command::EvaluatedCall(_)
-            | Command::GrantLease(_)
-            | Command::Put(_)
-            | Command::RevokeLease { .. }
-            | Command::Txn(_)
-    )
+        | Command::Compact(_)
+        | Command::Delete(_)
+        | Command::EvaluatedCall(_)
+        | Command::GrantLease(_)
+        | Command::Put(_)
+        | Command::RevokeLease { .. }
+        | Command::Txn(_) => true,
+        Command::Alarm(_)
+        | Command::AllocateNode { .. }
+        | Command::Auth(_)
+        | Command::ChangeOptions(_)
+        | Command::ChangeSettings(_)
+        | Command::ExpireLeases
+        | Command::LogRenewals(_)
+        | Command::ReleaseNode { .. }
+        | Command::RenewLease { .. }
+        | Command::ReplaceTrust(_)
+        | Command::ReserveNode(_)
+        | Command::SetFunction(_)
+        | Command::TakeOverLeases(_) => false,
+    }
 }
 
 fn needs_space(command: &Command) -> bool {
