@@ -11,7 +11,7 @@ use crate::shell;
 
 const RELEASED: &str = r#"
     pub use inner::*;
-    pub use inner::Pair as Couple;
+    pub use inner::Pair as Twin;
     macro_rules! codes {
         ($($(#[$doc:meta])* $name:ident = $text:literal),*) => {
             #[derive(Clone, Debug)]
@@ -97,8 +97,8 @@ fn compatible_changes_pass() {
 fn each_incompatible_change_is_reported() {
     let not_send = "{ let local = std::rc::Rc::new(0); async {}.await; *local }";
     for (from, to, item) in [
-        ("pub use inner::Pair as Couple;", "", "Couple"),
-        ("inner::Pair as Couple", "inner::Open as Couple", "Couple"),
+        ("pub use inner::Pair as Twin;", "", "Twin"),
+        ("inner::Pair as Twin", "inner::Open as Twin", "Twin"),
         ("key: &str", "key: u64", "Client::get"),
         ("Option<&Pair>", "Option<Pair>", "Client::get"),
         ("pub fn get", "fn get", "Client::get"),
