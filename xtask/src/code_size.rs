@@ -64,7 +64,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if options.update {
         return BASELINE.update(&measurements);
     }
-    let remedy = "the code has grown; `cargo xtask code-size --largest NAME` shows where";
+    let remedy = "`cargo xtask code-size --largest NAME` lists the largest functions of a crate";
     BASELINE.check(&measurements).context(remedy)
 }
 

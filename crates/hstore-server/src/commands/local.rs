@@ -12,24 +12,29 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use hstore_client::CLIENT_PORT;
 use hstore_client::local::RunningNode;
 use hstore_runtime::{Signals, StartRecord, data_dir};
-use hstore_term::{CommandError, Exit, IoContext as _, command_error, output};
+use hstore_term::{CommandError, ErrorCode, Exit, IoContext as _, command_error, output};
 use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
+use tokio::runtime::Handle;
+use tokio::task::{block_in_place, spawn_blocking};
 
 use super::{batch, list, stop};
 use crate::args::{List, Local, Output};
 use crate::serve::{self, Progress};
-use crate::target;
+use crate::{discover, target};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(args: &Local, output: Output) -> Result<Exit, CommandError> {
     let dir = std::path::absolute(&args.data).io_context(args.data.display())?;
     let mut cluster = LocalCluster::open(dir)?;
-    // A signal takes effect after the start, when every node is registered and can be stopped.
     let mut signals = Signals::listen(false)?;
-    let errors = tokio::task::block_in_place(|| cluster.start(args.nodes));
+    let Some(errors) = cluster.start(args.nodes, &mut signals).await else {
+        stop::local_nodes(running_in(&cluster.started), STOP_TIMEOUT, output).await?;
+        return Ok(Exit::Interrupted);
+    };
     let hosts = running_in(&cluster.nodes).into_iter();
     let hosts: Vec<String> = hosts.map(|node| node.client_address).collect();
     let result = batch::finish(errors, !hosts.is_empty(), output);
@@ -49,11 +54,8 @@ pub(super) async fn run(args: &Local, output: Output) -> Result<Exit, CommandErr
     for error in [result, listed].into_iter().filter_map(Result::err) {
         error.print(output.is_json());
     }
-    Progress::from(output).report(&cluster.banner(&hosts[0]));
-    let exit = match signals.next().now_or_never() {
-        Some(_signal) => Exit::Interrupted,
-        None => shell(hosts, &mut signals).await,
-    };
+    Progress::from(output).report(&cluster.banner(&hosts));
+    let exit = shell(hosts, &mut signals).await;
     stop::local_nodes(running_in(&cluster.started), STOP_TIMEOUT, output).await?;
     Ok(exit)
 }
@@ -63,8 +65,10 @@ async fn shell(hosts: Vec<String>, signals: &mut Signals) -> Exit {
     let terminal = tcgetattr(std::io::stdin());
     // In the shell, Ctrl-C interrupts the current command.
     let terminated = async { while signals.next().await == "SIGINT" {} };
+    // The shell has a thread of its own, because a script blocks while it waits for input.
+    let run = move || Handle::current().block_on(hstore_cli::shell::start(hosts));
     tokio::select! {
-        exit = hstore_cli::shell::start(hosts) => exit,
+        exit = spawn_blocking(run) => exit.unwrap_or(Exit::Failure),
         () = terminated => {
             // The shell is waiting for input, and cannot restore the terminal itself.
             if let Ok(state) = terminal {
@@ -102,6 +106,23 @@ impl LocalCluster {
             }
         }
         nodes.sort();
+        let mut orphans = target::running(None);
+        orphans.retain(|node| {
+            let is_inside = node
+                .data
+                .parent()
+                .is_some_and(|it| data_dir::same_dir(it, &dir));
+            is_inside && !nodes.iter().any(|it| data_dir::same_dir(it, &node.data))
+        });
+        if let Some(node) = orphans.first() {
+            let (name, data) = (&node.name, node.data.display());
+            let hint = format!("hstore-server stop --all --cluster {}", node.cluster_id);
+            return Err(command_error!(
+                Conflict,
+                "node {name} is still running, but {data} was deleted"
+            )
+            .hint(hint));
+        }
         Ok(LocalCluster {
             dir,
             nodes,
@@ -110,12 +131,21 @@ impl LocalCluster {
     }
 
     /// Resumes the stopped nodes, adds nodes until there are `count`, and returns the failures.
-    fn start(&mut self, count: u8) -> Vec<CommandError> {
-        let mut errors = self.resume();
-        while errors.is_empty() && self.nodes.len() < usize::from(count) {
-            errors.extend(self.add_node().err());
+    ///
+    /// Returns `None` after a signal. That takes effect between two steps, when every node is
+    /// registered and can be stopped.
+    async fn start(&mut self, count: u8, signals: &mut Signals) -> Option<Vec<CommandError>> {
+        let mut errors = block_in_place(|| self.resume());
+        // The directory of a removed member stays, but does not count.
+        let is_removed = |error: &&CommandError| error.code == ErrorCode::NodeRemoved;
+        let removed = errors.iter().filter(is_removed).count();
+        while signals.next().now_or_never().is_none() {
+            if errors.len() > removed || self.nodes.len() >= usize::from(count) + removed {
+                return Some(errors);
+            }
+            errors.extend(self.add_node().await.err());
         }
-        errors
+        None
     }
 
     /// Starts the stopped nodes together, because each of them waits for a quorum.
@@ -138,26 +168,42 @@ impl LocalCluster {
         })
     }
 
-    fn add_node(&mut self) -> Result<(), CommandError> {
+    async fn add_node(&mut self) -> Result<(), CommandError> {
         let name = data_dir::first_free(|name| self.nodes.contains(&self.dir.join(name)));
         let data = self.dir.join(&name);
-        let mut arguments: Vec<OsString> = match running_in(&self.nodes).first() {
-            Some(member) => vec!["join".into(), member.client_address.as_str().into()],
-            None if self.nodes.is_empty() => vec!["start".into()],
-            None => {
-                let dir = self.dir.display();
-                return Err(command_error!(Unreachable, "no node in {dir} is ready")
-                    .hint("see server.log in each node's directory"));
-            }
+        let mut arguments: Vec<OsString> = if self.nodes.is_empty() {
+            vec!["start".into()]
+        } else {
+            vec!["join".into(), self.join_host().await?.into()]
         };
         arguments.extend(["--name".into(), name.into(), "--data".into()]);
         arguments.push(data.clone().into());
         self.nodes.push(data.clone());
         self.started.push(data);
-        spawn(&arguments)
+        block_in_place(|| spawn(&arguments))
     }
 
-    fn banner(&self, host: &str) -> String {
+    /// Returns the address of a member that has a leader. A join would wait a minute for one.
+    async fn join_host(&self) -> Result<String, CommandError> {
+        for node in running_in(&self.nodes) {
+            let view = discover::via_hosts(&node.client_address).await?;
+            if view.description.leader != 0 {
+                return Ok(node.client_address);
+            }
+        }
+        let dir = output::path(&self.dir);
+        Err(command_error!(
+            NoQuorum,
+            "cannot add a node: the nodes in {dir} have no quorum"
+        )
+        .hint(
+            "restore the missing directories, run hstore-server recover on a stopped survivor, or \
+             delete all of them to start over",
+        ))
+    }
+
+    fn banner(&self, hosts: &[String]) -> String {
+        let host = &hosts[0];
         let is_tls = running_in(&self.nodes)
             .iter()
             .any(|node| node.tls().is_some());
@@ -167,10 +213,19 @@ impl LocalCluster {
         } else {
             "Leaving the shell stops the nodes that it started. Run this command again to resume."
         };
-        format!(
-            "\n  data       {}\n  dashboard  {scheme}://{host}/\n  try        set foo bar\n\n{on_exit}",
+        let mut text = format!(
+            "\n  data       {}\n  dashboard  {scheme}://{host}/\n  try        set foo bar\n\n",
             output::path(&self.dir)
-        )
+        );
+        if !hosts
+            .iter()
+            .any(|host| host.ends_with(&format!(":{CLIENT_PORT}")))
+        {
+            text = format!(
+                "{text}No node has port {CLIENT_PORT}; point etcdctl and curl to {host}.\n"
+            );
+        }
+        text + on_exit
     }
 }
 

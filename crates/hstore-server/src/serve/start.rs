@@ -148,7 +148,7 @@ pub(super) async fn start(
 
 /// Returns the other local nodes, running or stopped.
 fn other_local_nodes(registry: &Registry, data: &Path) -> Vec<RunningNode> {
-    let mut others = registry.known();
+    let mut others = crate::target::registered_nodes(registry);
     others.retain(|node| !data_dir::same_dir(&node.data, data));
     others
 }

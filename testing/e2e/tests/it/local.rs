@@ -4,6 +4,8 @@ use std::fs;
 use std::io::Write as _;
 use std::process::Command;
 
+use hstore_client::local::Registry;
+
 use crate::harness::{CommandOutput, Signal, World, assert_contains, server_binary};
 use crate::lifecycle::DetachedGuard;
 
@@ -88,6 +90,42 @@ fn deleted_cluster_is_forgotten_when_a_new_one_takes_its_directory() {
 }
 
 #[test]
+fn deleted_node_reserves_no_port() {
+    let world = World::new();
+    let _guard = DetachedGuard { world: &world };
+    script(&world, "--nodes 1 --data old", "").ok();
+    fs::remove_dir_all(world.path("old")).unwrap();
+    let output = script(&world, "--nodes 1", "");
+    output.stderr_has("point etcdctl and curl to 127.0.0.1:");
+    // Every record of a stopped node reserves its ports.
+    assert_eq!(Registry::at(world.path("runtime")).known().len(), 1);
+}
+
+#[test]
+fn running_node_without_its_directory_is_reported_and_left_alone() {
+    let world = World::new();
+    let _guard = DetachedGuard { world: &world };
+    world.run(&mut local(&world, "--nodes 1 --detach")).ok();
+    fs::rename(world.path("hstore-data"), world.path("trash")).unwrap();
+    let output = script(&world, "", "");
+    output.failed(4, "conflict").stderr_has("stop --all");
+    assert!(!world.path("hstore-data").exists());
+    assert_eq!(running_names(&world), ["n1"]);
+}
+
+#[test]
+fn no_node_is_added_without_a_quorum() {
+    let world = World::new();
+    let _guard = DetachedGuard { world: &world };
+    script(&world, "--nodes 2", "").ok();
+    let data = world.path("hstore-data/local/n1");
+    fs::remove_dir_all(&data).unwrap();
+    script(&world, "--nodes 2", "").stderr_has("have no quorum");
+    assert!(!data.exists());
+    assert_eq!(running_names(&world), [""; 0]);
+}
+
+#[test]
 fn damaged_node_is_reported_and_never_replaced_by_a_new_cluster() {
     let world = World::new();
     let _guard = DetachedGuard { world: &world };
@@ -99,6 +137,6 @@ fn damaged_node_is_reported_and_never_replaced_by_a_new_cluster() {
     fs::write(data.join("identity"), "damaged").unwrap();
     let output = script(&world, "", "get a\n");
     assert_ne!(output.code, 0, "{output:?}");
-    output.stderr_has("identity");
+    output.stderr_has("local/n1");
     assert!(!world.path("hstore-data/local/n2").exists());
 }

@@ -94,7 +94,10 @@ fn a_continuous_backup_restores_its_latest_and_an_earlier_state() {
         let point = format!("--to-revision {}", contents.versioned_at);
         sample.server(&format!("restore archive --data earlier --name n0 {point}"));
         let node = sample.start("earlier");
-        let value = sample.cli(&node, "--output raw get versioned").ok();
+        // The sample's user did not exist yet, so this uses the local administrator's certificate.
+        let get = format!("-h {} --output raw get versioned", node.address());
+        let mut command = sample.command(cli_binary(), &get);
+        let value = sample.host.world.run(&mut command).ok();
         assert_eq!(value.trim_end(), "first");
     }
 }
