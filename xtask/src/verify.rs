@@ -137,9 +137,9 @@ pub(crate) fn test(options: &TestOptions) -> Result<()> {
             .args(&options.rest);
     } else {
         println!("cargo-nextest is not installed; falling back to `cargo test`");
-        // End-to-end tests time out if they all compete for two cores.
+        // End-to-end tests time out if they all compete for two cores, and metrics are per process.
         command
-            .args(["test", "--workspace", "--locked", "--"])
+            .args(["test", "--workspace", "--locked", "--no-fail-fast", "--"])
             .arg("--test-threads=1")
             .args(&options.rest);
     }

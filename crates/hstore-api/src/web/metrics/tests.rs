@@ -46,6 +46,15 @@ struct Scrape {
     samples: BTreeMap<(String, Labels), f64>,
 }
 
+fn series(name: &str, labels: &[(&str, &str)]) -> (String, Labels) {
+    let mut labels: Labels = labels
+        .iter()
+        .map(|(a, b)| ((*a).to_owned(), (*b).to_owned()))
+        .collect();
+    labels.sort();
+    (name.to_owned(), labels)
+}
+
 impl Scrape {
     /// Parses the output, panicking on any format violation.
     fn parse(text: &str) -> Scrape {
@@ -103,15 +112,15 @@ impl Scrape {
     }
 
     fn value(&self, name: &str, labels: &[(&str, &str)]) -> f64 {
-        let mut labels: Labels = labels
-            .iter()
-            .map(|(a, b)| ((*a).to_owned(), (*b).to_owned()))
-            .collect();
-        labels.sort();
-        *self
-            .samples
-            .get(&(name.to_owned(), labels))
-            .unwrap_or_else(|| panic!("no {name}"))
+        let value = self.samples.get(&series(name, labels));
+        *value.unwrap_or_else(|| panic!("no {name}"))
+    }
+
+    /// Returns by how much a counter grew since `earlier`. Some counters belong to the process,
+    /// which earlier tests may have shared.
+    fn increase(&self, earlier: &Scrape, name: &str, labels: &[(&str, &str)]) -> f64 {
+        let before = earlier.samples.get(&series(name, labels));
+        self.value(name, labels) - before.unwrap_or(&0.0)
     }
 
     fn has(&self, name: &str) -> bool {
@@ -160,6 +169,7 @@ fn sample(line: &str) -> (String, Labels, f64) {
 
 #[tokio::test]
 async fn metrics_are_well_formed_and_count_requests() {
+    let earlier = Scrape::parse(&get(world().await.address, "/metrics").await.body);
     let world = world().await;
     let put = put_request("k", "v");
     world.kv().put(put.clone()).await.unwrap();
@@ -186,30 +196,38 @@ async fn metrics_are_well_formed_and_count_requests() {
         ]
     };
     assert_eq!(
-        scrape.value("grpc_server_started_total", &method("Put")),
+        scrape.increase(&earlier, "grpc_server_started_total", &method("Put")),
         3.0
     );
     let handled = |name, code| {
         let mut labels = method(name).to_vec();
         labels.push(("grpc_code", code));
-        scrape.value("grpc_server_handled_total", &labels)
+        scrape.increase(&earlier, "grpc_server_handled_total", &labels)
     };
     assert_eq!(handled("Put", "OK"), 2.0);
     assert_eq!(handled("Put", "InvalidArgument"), 1.0);
     assert_eq!(handled("Range", "OK"), 1.0);
-    let count = scrape.value("grpc_server_handling_seconds_count", &method("Put"));
+    let count = scrape.increase(
+        &earlier,
+        "grpc_server_handling_seconds_count",
+        &method("Put"),
+    );
     assert_eq!(count, 3.0);
     for (name, value) in [
         ("etcd_server_has_leader", 1.0),
         ("etcd_server_is_leader", 1.0),
         ("etcd_server_is_learner", 0.0),
-        ("etcd_server_leader_changes_seen_total", 1.0),
-        ("etcd_mvcc_put_total", 2.0),
-        ("etcd_mvcc_range_total", 1.0),
         ("etcd_debugging_mvcc_keys_total", 1.0),
         ("etcd_debugging_mvcc_current_revision", 3.0),
     ] {
         assert_eq!(scrape.value(name, &[]), value, "{name}");
+    }
+    for (name, increase) in [
+        ("etcd_server_leader_changes_seen_total", 1.0),
+        ("etcd_mvcc_put_total", 2.0),
+        ("etcd_mvcc_range_total", 1.0),
+    ] {
+        assert_eq!(scrape.increase(&earlier, name, &[]), increase, "{name}");
     }
     assert!(scrape.value("etcd_network_client_grpc_received_bytes_total", &[]) > 10.0);
     assert!(scrape.value("etcd_network_client_grpc_sent_bytes_total", &[]) > 10.0);
