@@ -296,11 +296,14 @@ impl<'a> Window<'a> {
                 words if offset >= self.start && words > 0 => words * ALIGN_BYTES,
                 _ => (self.len - offset).min(WINDOW_BYTES),
             };
-            let words = self
-                .get(offset, bytes)?
-                .unwrap_or_default()
-                .chunks_exact(ALIGN_BYTES as usize);
-            match words.into_iter().position(|word| word[..4] == needle) {
+            let searched = self.get(offset, bytes)?.unwrap_or_default();
+            // Searching for one byte passes over zeros many times faster.
+            let may_match = searched.contains(&needle.into_iter().max().unwrap_or(0));
+            let mut words = searched.chunks_exact(ALIGN_BYTES as usize);
+            match may_match
+                .then(|| words.position(|word| word[..4] == needle))
+                .flatten()
+            {
                 Some(word) => return Ok(Some(offset + word as u32 * ALIGN_BYTES - TAG_OFFSET)),
                 None => offset = offset.saturating_add(bytes),
             }
