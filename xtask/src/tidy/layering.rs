@@ -27,7 +27,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     // The CLI reads backup files (docs/adr/0010).
     (
         "hstore-cli",
-        &["hstore-client", "hstore-etcd-snapshot", "hstore-term"],
+        &["hstore-client", "hstore-encryption", "hstore-etcd-snapshot"],
     ),
     ("hstore-term", &["hstore-net", "hstore-proto"]),
     (
@@ -37,7 +37,11 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("hstore-tls", &["hstore-net", "hstore-proto"]),
     ("hstore-discovery", &["hstore-proto"]),
     ("hstore-etcd-flags", &["hstore-term"]),
-    ("hstore-runtime", &["hstore-telemetry", "hstore-tls"]),
+    ("hstore-encryption", &["hstore-storage", "hstore-term"]),
+    (
+        "hstore-runtime",
+        &["hstore-encryption", "hstore-telemetry", "hstore-tls"],
+    ),
     ("hstore-backup", &["hstore-runtime"]),
     (
         "hstore-api",
@@ -81,7 +85,10 @@ const LAYERS: &[(&str, &[&str])] = &[
         "hstore-chaos",
         &["hstore-harness", "hstore-workload", "hstore-term"],
     ),
-    ("hstore-fuzz", &["hstore-runtime", "hstore-http2"]),
+    (
+        "hstore-fuzz",
+        &["hstore-etcd-snapshot", "hstore-http2", "hstore-runtime"],
+    ),
     ("hstore-interop", &["hstore-harness"]),
     ("hstore-sim-driver", &["hstore-harness"]),
     (
