@@ -1,9 +1,9 @@
 //! The commands of the state machine, and the proposals that carry them through the log (ADR 0023).
 
 use crate::alarm::AlarmChange;
-use crate::auth::{AuthCommand, Principal};
+use crate::auth::{AuthCommand, CredentialsCommand, Principal};
 use crate::change::{ChangeCommand, EvaluatedCall};
-use crate::command::{Compact, Delete, GrantLease, Put, RequestId, ReserveNode, Txn};
+use crate::command::{Compact, Delete, GrantLease, Operation, Put, RequestId, ReserveNode, Txn};
 use crate::functions::SetFunction;
 use crate::id::{Incarnation, NodeId};
 use crate::options::ChangeOptions;
@@ -130,6 +130,8 @@ commands! {
     /// leader may have renewed in that way gets a full TTL. Ignored unless the leader is later
     /// than that of the last takeover. Only the leader proposes this.
     TakeOverLeases(LeaderId) since 2,
+    /// Issues or revokes credentials, or replaces the signing key. Replies like [`Command::Auth`].
+    Credentials(Box<CredentialsCommand>) since 3,
 }
 
 impl Command {
@@ -147,6 +149,17 @@ impl Command {
         }
     }
 
+    /// Returns whether the command may return stored records, or write their values again.
+    #[inline]
+    pub fn loads_records(&self) -> bool {
+        match self {
+            Command::Delete(delete) => delete.prev_kv,
+            Command::Put(put) => put.prev_kv || put.ignore_value,
+            Command::Txn(txn) => loads_records(txn),
+            _ => false,
+        }
+    }
+
     /// Returns whether a request ID makes the command apply at most once. The others ignore it.
     #[inline]
     pub fn is_deduplicated(&self) -> bool {
@@ -160,6 +173,17 @@ impl Command {
                 | Command::TakeOverLeases(_)
         )
     }
+}
+
+/// The codec bounds the recursion depth.
+fn loads_records(txn: &Txn) -> bool {
+    let mut operations = txn.then.iter().chain(&txn.otherwise);
+    operations.any(|operation| match operation {
+        Operation::Delete(delete) => delete.prev_kv,
+        Operation::Put(put) => put.prev_kv || put.ignore_value,
+        Operation::Range(_) => true,
+        Operation::Txn(txn) => loads_records(txn),
+    })
 }
 
 #[cfg(test)]

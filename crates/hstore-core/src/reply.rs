@@ -138,6 +138,13 @@ refusals! {
     /// A CORRUPT alarm is active.
     #[error("a CORRUPT alarm is active: a node's data is corrupt")]
     Corrupt => ClusterCorrupt;
+    /// No credential has this ID.
+    #[error("no credential has this serial number; it may have expired or been revoked")]
+    CredentialNotFound => InvalidArgument, "credential_not_found";
+    /// The earlier commands of the log entry return too much data. Sessions do not cache this
+    /// refusal, and the node proposes the command again.
+    #[error("concurrent requests return too much data; retry, or ask for fewer records")]
+    EntryFull => Overloaded, "entry_full";
     /// The function registry has no room for the module.
     #[error(
         "a cluster holds at most {} functions and {} MiB of modules; remove a function first",

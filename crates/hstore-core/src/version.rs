@@ -13,9 +13,12 @@ impl ClusterVersion {
     /// The version of a cluster, or of a peer, that does not state one.
     pub const INITIAL: ClusterVersion = ClusterVersion(1);
 
+    /// Ties sessions and lease renewals to users, and adds credentials and key rotation (ADR 0025).
+    pub const CREDENTIALS: ClusterVersion = ClusterVersion(3);
+
     /// The highest version that this build supports. From version 2 on, every member stops at a
     /// committed command that it does not know.
-    pub const SUPPORTED: ClusterVersion = ClusterVersion(2);
+    pub const SUPPORTED: ClusterVersion = ClusterVersion(3);
 }
 
 impl fmt::Display for ClusterVersion {

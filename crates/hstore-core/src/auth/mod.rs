@@ -4,6 +4,7 @@
 //! This module stores password hashes and the token signing key, both generated elsewhere. It must
 //! never handle plaintext passwords, tokens or clocks.
 
+mod credentials;
 mod permissions;
 mod state;
 
@@ -15,6 +16,7 @@ use crate::id::AuthRevision;
 use crate::key::KeyRange;
 
 pub use crate::deprecated::in_auth::*;
+pub use credentials::{CREDENTIAL_ID_MAX, Credential, CredentialsCommand, PasswordDigest, Proof};
 pub use state::{AUTH_BYTES_MAX, Auth, Role, User};
 
 /// The user that must exist before authentication can be enabled.
@@ -22,6 +24,9 @@ pub const ROOT_USER: &str = "root";
 
 /// The role that has all permissions. It can be granted without being created first.
 pub const ROOT_ROLE: &str = "root";
+
+/// The role that may download snapshots. From cluster version 3 on, granting it creates it.
+pub const BACKUP_ROLE: &str = "hstore:backup";
 
 /// Maximum length of a user or role name.
 pub const NAME_BYTES_MAX: usize = 256;
@@ -46,6 +51,7 @@ pub struct Identity {
     /// The user name.
     pub name: Arc<str>,
     /// The auth revision at authentication time. A later password change invalidates the identity.
+    /// For other kinds of [`Proof`], see [`Identity::proof`].
     pub revision: AuthRevision,
 }
 
@@ -173,7 +179,8 @@ pub enum AuthCommand {
         /// The user name.
         name: Arc<str>,
     },
-    /// Changes a user's password. A user without a password remains without one.
+    /// Changes a user's password, and ends the passwords of its credentials. Before cluster version
+    /// 3, a user without a password remains without one.
     UserPassword {
         /// The user name.
         name: Arc<str>,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: they are derived only from the roles, so a cached copy can be dropped at any time.
 
-use super::{Permission, ROOT_ROLE};
+use super::{BACKUP_ROLE, Permission, ROOT_ROLE};
 use crate::key::KeyRange;
 use crate::range_set::RangeSet;
 
@@ -10,19 +10,21 @@ use crate::range_set::RangeSet;
 #[derive(Clone, Debug, Default)]
 pub(super) struct PermissionSet {
     is_root: bool,
+    is_backup: bool,
     read: RangeSet,
     write: RangeSet,
 }
 
 impl PermissionSet {
     pub(super) fn new<'r>(
-        mut roles: impl Iterator<Item = &'r str>,
+        roles: impl Iterator<Item = &'r str>,
         permissions: impl Iterator<Item = &'r Permission>,
     ) -> PermissionSet {
-        let mut set = PermissionSet {
-            is_root: roles.any(|name| name == ROOT_ROLE),
-            ..PermissionSet::default()
-        };
+        let mut set = PermissionSet::default();
+        for name in roles {
+            set.is_root |= name == ROOT_ROLE;
+            set.is_backup |= name == BACKUP_ROLE;
+        }
         for Permission { keys, access } in permissions {
             if access.reads() {
                 set.read.add(keys);
@@ -36,6 +38,10 @@ impl PermissionSet {
 
     pub(super) fn is_root(&self) -> bool {
         self.is_root
+    }
+
+    pub(super) fn may_back_up(&self) -> bool {
+        self.is_root || self.is_backup
     }
 
     pub(super) fn may_read(&self, keys: &KeyRange) -> bool {

@@ -14,14 +14,16 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use super::credentials::{CREDENTIAL_BYTES, Credential};
 use super::permissions::PermissionSet;
 use super::{
-    AuthCommand, AuthRefusal, Identity, PasswordHash, Permission, Principal, ROOT_ROLE, ROOT_USER,
-    TokenKey,
+    AuthCommand, AuthRefusal, BACKUP_ROLE, PasswordHash, Permission, Principal, ROOT_ROLE,
+    ROOT_USER, TokenKey,
 };
 use crate::id::AuthRevision;
 use crate::injected_bugs::{self, Bug};
 use crate::key::KeyRange;
+use crate::version::ClusterVersion;
 
 /// Maximum encoded size of all users, roles and permissions.
 pub const AUTH_BYTES_MAX: usize = 1024 * 1024;
@@ -34,10 +36,13 @@ const ENTRY_BYTES: usize = 64;
 #[derive(Clone, Debug)]
 pub struct Auth {
     pub(crate) enabled: bool,
-    /// The revision at which authentication was last enabled. Older identities are rejected.
+    /// The revision at which the signing key was last set. Older identities are rejected.
     pub(crate) enabled_since: AuthRevision,
     pub(crate) revision: AuthRevision,
+    /// The key that enabling authentication set.
     pub(crate) key: Option<TokenKey>,
+    /// The key that signs tokens in place of `key`.
+    pub(crate) rotated_key: Option<TokenKey>,
     pub(crate) users: BTreeMap<Arc<str>, Arc<User>>,
     pub(crate) roles: BTreeMap<Arc<str>, Arc<Role>>,
 }
@@ -48,6 +53,9 @@ pub struct User {
     pub(crate) password: Option<PasswordHash>,
     pub(crate) roles: BTreeSet<Arc<str>>,
     pub(crate) since: AuthRevision,
+    pub(crate) credentials: Vec<Credential>,
+    /// Whether every valid certificate that the cluster issued for this name is listed.
+    pub(crate) refuses_unlisted: bool,
     /// Computed on first use and reset when the user's roles change.
     permissions: OnceLock<PermissionSet>,
 }
@@ -69,6 +77,8 @@ impl User {
             password,
             roles,
             since,
+            credentials: Vec::new(),
+            refuses_unlisted: false,
             permissions: OnceLock::new(),
         }
     }
@@ -86,7 +96,8 @@ impl User {
     fn bytes(&self, name: &str) -> usize {
         let password = self.password.as_ref().map_or(0, |hash| hash.as_str().len());
         let roles = self.roles.iter().map(|role| ENTRY_BYTES + role.len());
-        ENTRY_BYTES + name.len() + password + roles.sum::<usize>()
+        let credentials = CREDENTIAL_BYTES * self.credentials.len();
+        ENTRY_BYTES + name.len() + password + roles.sum::<usize>() + credentials
     }
 }
 
@@ -114,6 +125,7 @@ impl Default for Auth {
             enabled_since: AuthRevision(0),
             revision: AuthRevision::FIRST,
             key: None,
+            rotated_key: None,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
         }
@@ -133,6 +145,12 @@ impl Auth {
 
     /// Returns the token signing key, or `None` if authentication is disabled.
     pub fn token_key(&self) -> Option<TokenKey> {
+        self.rotated_key.or(self.key).filter(|_| self.enabled)
+    }
+
+    /// Returns a secret that a rotation of the signing key does not change, or `None` if
+    /// authentication is disabled.
+    pub fn stable_key(&self) -> Option<TokenKey> {
         self.key.filter(|_| self.enabled)
     }
 
@@ -166,6 +184,11 @@ impl Auth {
         self.check(principal, PermissionSet::is_root)
     }
 
+    /// Requires the root role or the backup role, if authentication is enabled.
+    pub fn check_backup(&self, principal: &Principal) -> Result<(), AuthRefusal> {
+        self.check(principal, PermissionSet::may_back_up)
+    }
+
     /// Requires read permission on `keys`, if authentication is enabled.
     pub fn check_read(&self, principal: &Principal, keys: &KeyRange) -> Result<(), AuthRefusal> {
         self.check(principal, |granted| granted.may_read(keys))
@@ -197,18 +220,22 @@ impl Auth {
         if !self.enabled {
             return Ok(None);
         }
-        let Identity { name, revision } = match principal {
+        let identity = match principal {
             Principal::Node => return Ok(None),
             Principal::Nobody => return Err(AuthRefusal::UserEmpty),
             Principal::User(identity) => identity,
         };
         let allow_stale = injected_bugs::is_enabled(Bug::FormerUserTrusted);
-        if *revision < self.enabled_since && !allow_stale {
+        if identity.revision < self.enabled_since && !allow_stale {
             return Err(AuthRefusal::OldRevision);
         }
-        let user = self.users.get(name).ok_or(AuthRefusal::PermissionDenied)?;
-        if *revision < user.since && !allow_stale {
+        let user = self.users.get(&identity.name);
+        let user = user.ok_or(AuthRefusal::PermissionDenied)?;
+        if identity.revision < user.since && !allow_stale {
             return Err(AuthRefusal::OldRevision);
+        }
+        if user.has_revoked(identity.proof()) {
+            return Err(AuthRefusal::PermissionDenied);
         }
         Ok(Some(user.permissions.get_or_init(|| {
             let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
@@ -218,21 +245,33 @@ impl Auth {
     }
 
     /// Applies a command. The caller must have authorized it.
-    pub(crate) fn apply(&mut self, command: AuthCommand) -> Result<(), AuthRefusal> {
+    pub(crate) fn apply(
+        &mut self,
+        command: AuthCommand,
+        version: ClusterVersion,
+    ) -> Result<(), AuthRefusal> {
+        let has_credentials = version >= ClusterVersion::CREDENTIALS;
         match command {
             AuthCommand::Disable => self.disable(),
             AuthCommand::Enable { key } => return self.enable(key),
             AuthCommand::GrantPermission { role, permission } => {
                 self.grant_permission(&role, &permission)?;
             }
+            AuthCommand::GrantRole { user, role } if has_credentials && &*role == BACKUP_ROLE => {
+                return self.grant_backup_role(&user);
+            }
             AuthCommand::GrantRole { user, role } => return self.grant_role(&user, &role),
             AuthCommand::RevokePermission { role, keys } => self.revoke_permission(&role, &keys)?,
             AuthCommand::RevokeRole { user, role } => self.revoke_role(&user, &role)?,
             AuthCommand::RoleAdd { name } => self.role_add(name)?,
             AuthCommand::RoleDelete { name } => self.role_delete(&name)?,
-            AuthCommand::UserAdd { name, password } => self.user_add(name, password)?,
+            AuthCommand::UserAdd { name, password } => {
+                self.user_add(name, password, has_credentials)?;
+            }
             AuthCommand::UserDelete { name } => self.user_delete(&name)?,
-            AuthCommand::UserPassword { name, password } => self.user_password(&name, password)?,
+            AuthCommand::UserPassword { name, password } => {
+                self.user_password(&name, password, has_credentials)?;
+            }
         }
         Ok(())
     }
@@ -260,7 +299,7 @@ impl Auth {
     fn disable(&mut self) {
         if self.enabled {
             self.enabled = false;
-            self.key = None;
+            (self.key, self.rotated_key) = (None, None);
             self.bump_revision();
         }
     }
@@ -269,6 +308,7 @@ impl Auth {
         &mut self,
         name: Arc<str>,
         password: Option<PasswordHash>,
+        has_credentials: bool,
     ) -> Result<(), AuthRefusal> {
         if name.is_empty() {
             return Err(AuthRefusal::UserEmpty);
@@ -276,7 +316,9 @@ impl Auth {
         if self.users.contains_key(&name) {
             return Err(AuthRefusal::UserExists);
         }
-        let user = User::new(password, BTreeSet::new(), self.revision.next());
+        let mut user = User::new(password, BTreeSet::new(), self.revision.next());
+        // An unlisted certificate with this name was issued to an earlier user.
+        user.refuses_unlisted = has_credentials && &*name != ROOT_USER;
         self.check_capacity(user.bytes(&name))?;
         self.users.insert(name, Arc::new(user));
         self.bump_revision();
@@ -292,15 +334,24 @@ impl Auth {
         Ok(())
     }
 
-    fn user_password(&mut self, name: &str, password: PasswordHash) -> Result<(), AuthRefusal> {
+    fn user_password(
+        &mut self,
+        name: &str,
+        password: PasswordHash,
+        has_credentials: bool,
+    ) -> Result<(), AuthRefusal> {
         let since = self.revision.next();
         let user = self.users.get(name).ok_or(AuthRefusal::UserNotFound)?;
-        if user.password.is_some() {
+        let sets_password = has_credentials || user.password.is_some();
+        if sets_password {
             self.check_capacity(password.as_str().len())?;
         }
         if let Some(user) = self.users.get_mut(name) {
             let user = Arc::make_mut(user);
-            user.password = user.password.take().map(|_old| password);
+            user.password = sets_password.then_some(password);
+            for credential in &mut user.credentials {
+                credential.password = None;
+            }
             user.since = since;
         }
         self.bump_revision();
@@ -319,6 +370,14 @@ impl Auth {
         self.update_user(name, |user| user.roles.insert(role.into()));
         self.bump_revision();
         Ok(())
+    }
+
+    fn grant_backup_role(&mut self, name: &str) -> Result<(), AuthRefusal> {
+        if self.users.contains_key(name) && !self.roles.contains_key(BACKUP_ROLE) {
+            self.check_capacity(2 * (ENTRY_BYTES + BACKUP_ROLE.len()))?;
+            self.role_add(BACKUP_ROLE.into())?;
+        }
+        self.grant_role(name, BACKUP_ROLE)
     }
 
     fn revoke_role(&mut self, name: &str, role: &str) -> Result<(), AuthRefusal> {
@@ -417,7 +476,7 @@ impl Auth {
         holders.map(|(name, _)| name.clone()).collect()
     }
 
-    fn check_capacity(&self, bytes: usize) -> Result<(), AuthRefusal> {
+    pub(super) fn check_capacity(&self, bytes: usize) -> Result<(), AuthRefusal> {
         if self.bytes() + bytes > AUTH_BYTES_MAX {
             return Err(AuthRefusal::Full);
         }

@@ -12,6 +12,7 @@ mod call;
 mod failure;
 mod json;
 mod patch;
+mod pointer;
 
 use bytes::Bytes;
 

@@ -2,14 +2,9 @@
 //! the work and the growth that a small patch can cause.
 
 use bytes::Bytes;
-use json_patch::jsonptr::{Pointer, PointerBuf};
-use json_patch::{
-    AddOperation, CopyOperation, MoveOperation, PatchOperation, RemoveOperation, ReplaceOperation,
-    TestOperation,
-};
-use serde_json::Value;
 
-use super::json::{DEPTH_MAX, Json, depth};
+use super::json::{DEPTH_MAX, Json, Value};
+use super::pointer::{Pointer, PointerBuf};
 use super::{ChangeFailure, FailureKind};
 
 /// The maximum number of operations in a JSON Patch.
@@ -38,13 +33,23 @@ impl PatchWork {
     }
 }
 
+/// An operation of a JSON Patch, without its path.
+enum Action {
+    Add(Value),
+    Copy(PointerBuf),
+    Move(PointerBuf),
+    Remove,
+    Replace(Value),
+    Test(Value),
+}
+
 /// Applies a JSON Merge Patch.
 pub(super) fn merge(old: Option<&[u8]>, patch: &[u8]) -> Result<Bytes, ChangeFailure> {
     let mut json = Json::default();
     let patch = parse(&mut json, patch, FailureKind::InvalidPatch, "patch")?;
-    let mut document = parse_value(&mut json, old)?;
-    json_patch::merge(&mut document, &patch);
-    Ok(json.encode(&document))
+    let document = parse_value(&mut json, old)?;
+    let merged = json.merge(Some(document), patch, &mut Vec::new());
+    Ok(json.encode(merged))
 }
 
 /// Applies a JSON Patch. Its operations may copy at most `limit` bytes.
@@ -56,17 +61,18 @@ pub(super) fn apply(
 ) -> Result<Bytes, ChangeFailure> {
     let mut json = Json::default();
     let patch = parse(&mut json, patch, FailureKind::InvalidPatch, "patch")?;
-    let operations = parse_operations(patch)?;
+    let operations = parse_operations(&json, patch)?;
     let mut document = parse_value(&mut json, old)?;
-    for (position, operation) in operations.iter().enumerate() {
+    for (position, (path, action)) in operations.iter().enumerate() {
+        let path = path.as_pointer();
         let failed = |cause: &str| {
-            let path = operation.path();
+            let path = path.as_str();
             let hint = old.map_or(" (the key does not exist)", |_| "");
             let message = format!("patch operation {position} failed at \"{path}\": {cause}{hint}");
             ChangeFailure::new(FailureKind::PatchFailed, message)
         };
-        let source = |from: &Pointer| {
-            let source = document.pointer(from.as_str());
+        let source = |from: &PointerBuf| {
+            let source = json.get(document, from.as_pointer());
             source.ok_or_else(|| failed("\"from\" does not exist"))
         };
         let mut copy = |from| {
@@ -78,76 +84,86 @@ pub(super) fn apply(
             }
             Ok(source)
         };
-        let inserted = match operation {
-            PatchOperation::Test(TestOperation { path, value }) => {
-                match document.pointer(path.as_str()) {
-                    Some(actual) if json.equal(actual, value) => {
-                        work.add_steps(json.encode(actual).len())?;
-                        continue;
-                    }
-                    Some(_) => return Err(failed("the value differs")),
-                    None => return Err(failed("the path does not exist")),
+        let inserted = match action {
+            Action::Test(value) => match json.get(document, path) {
+                Some(actual) if json.equal(actual, *value) => {
+                    work.add_steps(json.encode(actual).len())?;
+                    continue;
                 }
-            }
-            PatchOperation::Add(AddOperation { value, .. })
-            | PatchOperation::Replace(ReplaceOperation { value, .. }) => Some(value),
-            PatchOperation::Copy(CopyOperation { from, .. }) => Some(copy(from)?),
+                Some(_) => return Err(failed("the value differs")),
+                None => return Err(failed("the path does not exist")),
+            },
+            Action::Add(value) | Action::Replace(value) => Some(*value),
+            Action::Copy(from) => Some(copy(from)?),
             // Measuring the depth takes as long as copying, so it counts against the same limit.
-            PatchOperation::Move(MoveOperation { from, path }) if path.count() > from.count() => {
-                Some(copy(from)?)
-            }
-            PatchOperation::Move(MoveOperation { from, .. }) => source(from).map(|_| None)?,
-            PatchOperation::Remove(_) => None,
+            Action::Move(from) if path.depth() > from.as_pointer().depth() => Some(copy(from)?),
+            Action::Move(from) => source(from).map(|_| None)?,
+            Action::Remove => None,
         };
-        if inserted.is_some_and(|value| operation.path().count() + depth(value) > DEPTH_MAX) {
+        if inserted.is_some_and(|value| path.depth() + json.depth(value) > DEPTH_MAX) {
             return Err(failed("the result would be nested too deeply"));
         }
-        if let PatchOperation::Move(MoveOperation { from, .. }) = operation {
-            work.add_steps(shifted(&document, from))?;
+        if let Action::Move(from) = action {
+            work.add_steps(shifted(&json, document, from.as_pointer()))?;
         }
         // A failure discards the document, so it needs no rollback.
-        json_patch::patch_unsafe(&mut document, std::slice::from_ref(operation))
-            .map_err(|_| failed("the path does not exist or is not a valid target"))?;
+        edit(&mut json, &mut document, path, action)
+            .ok_or_else(|| failed("the path does not exist or is not a valid target"))?;
         // Count afterward, because the first half of a move can change what its path refers to.
-        if !matches!(operation, PatchOperation::Replace(_)) {
-            work.add_steps(shifted(&document, operation.path()))?;
+        if !matches!(action, Action::Replace(_)) {
+            work.add_steps(shifted(&json, document, path))?;
         }
     }
-    Ok(json.encode(&document))
+    Ok(json.encode(document))
+}
+
+fn edit(json: &mut Json, document: &mut Value, path: Pointer<'_>, action: &Action) -> Option<()> {
+    let value = match action {
+        Action::Add(value) => *value,
+        Action::Copy(from) => json.copy(json.get(*document, from.as_pointer())?),
+        Action::Move(from) if path.is_inside(from.as_pointer()) => return None,
+        Action::Move(from) if path != from.as_pointer() => {
+            json.remove(document, from.as_pointer())?
+        }
+        Action::Move(_) | Action::Test(_) => return Some(()),
+        Action::Remove => return json.remove(document, path).map(drop),
+        Action::Replace(value) => return json.replace(document, path, *value),
+    };
+    json.add(document, path, value)
 }
 
 /// Returns the number of elements from `path` to the end of its array, or 0 if it is not in one.
-fn shifted(document: &Value, path: &Pointer) -> usize {
+fn shifted(json: &Json, document: Value, path: Pointer<'_>) -> usize {
     let count = || {
-        let (parent, last) = path.split_back()?;
-        let array = document.pointer(parent.as_str())?.as_array()?;
-        array.len().checked_sub(last.encoded().parse().ok()?)
+        let (parent, last) = path.split_last()?;
+        let array = json.as_array(json.get(document, parent)?)?;
+        array.len().checked_sub(last.parse().ok()?)
     };
     count().unwrap_or(0)
 }
 
 /// Returns the JSON text that `pointer` refers to, if any.
 pub(super) fn select(value: Option<&[u8]>, pointer: &str) -> Result<Option<Bytes>, ChangeFailure> {
-    if Pointer::parse(pointer).is_err() {
+    let Some(pointer) = Pointer::parse(pointer) else {
         let message = "a JSON Pointer must be empty or start with \"/\", and write \"~\" as \"~0\"";
         return Err(ChangeFailure::new(FailureKind::InvalidQuery, message));
-    }
+    };
     if value.is_none() {
         return Ok(None);
     }
     let mut json = Json::default();
     let document = parse_value(&mut json, value)?;
-    Ok(document.pointer(pointer).map(|part| json.encode(part)))
+    Ok(json.get(document, pointer).map(|part| json.encode(part)))
 }
 
-fn parse_value<'a>(json: &mut Json<'a>, value: Option<&'a [u8]>) -> Result<Value, ChangeFailure> {
+fn parse_value(json: &mut Json, value: Option<&[u8]>) -> Result<Value, ChangeFailure> {
     let text = value.unwrap_or(b"null");
     parse(json, text, FailureKind::WrongType, "value")
 }
 
-fn parse<'a>(
-    json: &mut Json<'a>,
-    text: &'a [u8],
+fn parse(
+    json: &mut Json,
+    text: &[u8],
     kind: FailureKind,
     subject: &str,
 ) -> Result<Value, ChangeFailure> {
@@ -157,40 +173,36 @@ fn parse<'a>(
     })
 }
 
-fn parse_operations(patch: Value) -> Result<Vec<PatchOperation>, ChangeFailure> {
+fn parse_operations(json: &Json, patch: Value) -> Result<Vec<(PointerBuf, Action)>, ChangeFailure> {
     let invalid = |message: String| ChangeFailure::new(FailureKind::InvalidPatch, message);
-    let operations = match patch {
-        Value::Array(operations) if operations.len() <= OPERATIONS_MAX => operations,
-        _ => {
-            return Err(invalid(format!(
-                "a JSON Patch must be an array of at most {OPERATIONS_MAX} operations"
-            )));
-        }
+    let operations = json.as_array(patch);
+    let Some(operations) = operations.filter(|all| all.len() <= OPERATIONS_MAX) else {
+        return Err(invalid(format!(
+            "a JSON Patch must be an array of at most {OPERATIONS_MAX} operations"
+        )));
     };
     let parse = |(position, operation)| {
-        parse_operation(operation)
+        parse_operation(json, operation)
             .map_err(|member| invalid(format!("patch operation {position} needs a valid {member}")))
     };
-    operations.into_iter().enumerate().map(parse).collect()
+    operations.iter().copied().enumerate().map(parse).collect()
 }
 
-/// Returns the missing or invalid member on failure. Deserializing the operation instead would let
-/// `serde_json` interpret members that have one of its reserved names.
-fn parse_operation(mut operation: Value) -> Result<PatchOperation, &'static str> {
-    let value = operation.get_mut("value").map(Value::take);
-    let value = value.ok_or("\"value\"");
-    let pointer = |member: &str| PointerBuf::parse(operation[member].as_str()?).ok();
+/// Returns the path and the action, or else the missing or invalid member.
+fn parse_operation(json: &Json, operation: Value) -> Result<(PointerBuf, Action), &'static str> {
+    let string = |name: &str| json.as_str(json.member(operation, name)?);
+    let pointer = |name: &str| Pointer::parse(string(name)?).map(Pointer::to_buf);
     let path = pointer("path").ok_or("\"path\"")?;
     let from = pointer("from").ok_or("\"from\"");
-    match operation["op"].as_str() {
-        Some("add") => value.map(|value| PatchOperation::Add(AddOperation { path, value })),
-        Some("copy") => from.map(|from| PatchOperation::Copy(CopyOperation { from, path })),
-        Some("move") => from.map(|from| PatchOperation::Move(MoveOperation { from, path })),
-        Some("remove") => Ok(PatchOperation::Remove(RemoveOperation { path })),
-        Some("replace") => {
-            value.map(|value| PatchOperation::Replace(ReplaceOperation { path, value }))
-        }
-        Some("test") => value.map(|value| PatchOperation::Test(TestOperation { path, value })),
-        _ => Err("\"op\""),
-    }
+    let value = json.member(operation, "value").ok_or("\"value\"");
+    let action = match string("op") {
+        Some("add") => Action::Add(value?),
+        Some("copy") => Action::Copy(from?),
+        Some("move") => Action::Move(from?),
+        Some("remove") => Action::Remove,
+        Some("replace") => Action::Replace(value?),
+        Some("test") => Action::Test(value?),
+        _ => return Err("\"op\""),
+    };
+    Ok((path, action))
 }

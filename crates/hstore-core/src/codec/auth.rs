@@ -150,7 +150,7 @@ impl TryFrom<wire::AuthCommand> for AuthCommand {
     }
 }
 
-fn token_key(bytes: &[u8]) -> Result<TokenKey, DecodeError> {
+pub(super) fn token_key(bytes: &[u8]) -> Result<TokenKey, DecodeError> {
     let key = bytes.try_into();
     key.map(TokenKey)
         .map_err(|_length| DecodeError::Malformed("invalid token key length"))
@@ -223,6 +223,8 @@ impl wire::Auth {
             password: user.password.as_ref().map(|hash| hash.as_str().to_owned()),
             roles: user.roles.iter().map(ToString::to_string).collect(),
             since: user.since.0,
+            credentials: user.credentials.iter().map(Into::into).collect(),
+            refuses_unlisted: user.refuses_unlisted,
         });
         let roles = auth.roles.iter().map(|(name, role)| wire::AuthRole {
             name: name.to_string(),
@@ -232,11 +234,13 @@ impl wire::Auth {
                 .map(wire::Permission::from)
                 .collect(),
         });
+        let key_bytes = |key: Option<TokenKey>| key.map(|key| key.0.to_vec()).unwrap_or_default();
         Some(wire::Auth {
             enabled: auth.enabled,
             enabled_since: auth.enabled_since.0,
             revision: auth.revision.0,
-            key: auth.key.map(|key| key.0.to_vec()).unwrap_or_default(),
+            key: key_bytes(auth.key),
+            rotated_key: key_bytes(auth.rotated_key),
             users: users.collect(),
             roles: roles.collect(),
         })
@@ -246,23 +250,28 @@ impl wire::Auth {
         let Some(wire) = auth else {
             return Ok(Auth::default());
         };
+        let key = |bytes: &[u8]| (!bytes.is_empty()).then(|| token_key(bytes)).transpose();
         let mut auth = Auth {
             enabled: wire.enabled,
             enabled_since: AuthRevision(wire.enabled_since),
             revision: AuthRevision(wire.revision),
-            key: if wire.key.is_empty() {
-                None
-            } else {
-                Some(token_key(&wire.key)?)
-            },
+            key: key(&wire.key)?,
+            rotated_key: key(&wire.rotated_key)?,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
         };
         for user in wire.users {
             let password = user.password.map(|hash| PasswordHash::new(&hash));
             let roles: BTreeSet<Arc<str>> = user.roles.into_iter().map(Arc::from).collect();
-            let decoded = Arc::new(User::new(password, roles, AuthRevision(user.since)));
-            if auth.users.insert(user.name.into(), decoded).is_some() {
+            let mut decoded = User::new(password, roles, AuthRevision(user.since));
+            let credentials = user.credentials.into_iter().map(TryInto::try_into);
+            decoded.credentials = credentials.collect::<Result<_, _>>()?;
+            decoded.refuses_unlisted = user.refuses_unlisted;
+            if auth
+                .users
+                .insert(user.name.into(), Arc::new(decoded))
+                .is_some()
+            {
                 return Err(DecodeError::Malformed("duplicate user"));
             }
         }

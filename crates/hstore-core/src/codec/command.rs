@@ -139,6 +139,9 @@ impl From<&Command> for wire::Command {
                 }
             }
             Command::ChangeOptions(command) => wire::Command::ChangeOptions(command.into()),
+            Command::Credentials(command) => {
+                wire::Command::Credentials(Box::new(command.as_ref().into()))
+            }
             Command::EvaluatedCall(call) => {
                 wire::Command::EvaluatedCall(Box::new(call.as_ref().into()))
             }
@@ -194,6 +197,9 @@ impl TryFrom<wire::Command> for Command {
                 Command::Change(Box::new((*change).try_into()?))
             }
             wire::Command::ChangeOptions(command) => Command::ChangeOptions(command.try_into()?),
+            wire::Command::Credentials(command) => {
+                Command::Credentials(Box::new((*command).try_into()?))
+            }
             wire::Command::EvaluatedCall(call) => {
                 Command::EvaluatedCall(Box::new((*call).try_into()?))
             }

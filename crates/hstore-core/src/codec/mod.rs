@@ -31,6 +31,7 @@ mod auth;
 mod batch;
 mod change;
 mod command;
+mod credentials;
 mod error;
 mod fast_path;
 pub(crate) mod frame;

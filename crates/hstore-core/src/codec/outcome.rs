@@ -236,6 +236,8 @@ impl From<&Refusal> for wire::Refusal {
             Refusal::FunctionsFull | Refusal::TooManySettings => (41, 0),
             Refusal::NoSuchNode => (42, 0),
             Refusal::NameTaken => (43, 0),
+            Refusal::CredentialNotFound => (44, 0),
+            Refusal::EntryFull => (45, 0),
         };
         wire::Refusal { kind, revision }
     }
@@ -273,6 +275,8 @@ impl TryFrom<wire::Refusal> for Refusal {
             41 => Refusal::TooManySettings,
             42 => Refusal::NoSuchNode,
             43 => Refusal::NameTaken,
+            44 => Refusal::CredentialNotFound,
+            45 => Refusal::EntryFull,
             number => Refusal::Auth(
                 super::auth::refusal_from_number(number)
                     .ok_or(DecodeError::Malformed("unknown refusal"))?,

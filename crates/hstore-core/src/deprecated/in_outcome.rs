@@ -156,6 +156,7 @@ impl Refusal {
 
     fn closest(current: reply::Refusal) -> Refusal {
         Refusal::try_from(current).unwrap_or_else(|later| match later {
+            reply::Refusal::EntryFull => Refusal::SessionFull,
             reply::Refusal::FunctionsFull => Refusal::TooManySettings,
             reply::Refusal::TrustChanged { version } => Refusal::SettingsChanged {
                 version: SettingsVersion(version),

@@ -103,6 +103,7 @@ fn changes_data(command: &Command) -> bool {
         | Command::Auth(_)
         | Command::ChangeOptions(_)
         | Command::ChangeSettings(_)
+        | Command::Credentials(_)
         | Command::ExpireLeases
         | Command::LogRenewals(_)
         | Command::ReleaseNode { .. }

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::lease::{self, EXPIRED_KEYS_MAX, EXPIRED_LEASES_MAX};
-use super::session::Admission;
+use super::session::{Admission, SessionKey};
 use super::writer::Writer;
 use super::{Machine, View, authorize, delete, put, txn};
-use crate::auth::Principal;
+use crate::auth::{AuthCommand, NAME_BYTES_MAX, Principal};
 use crate::change::ChangeReply;
 use crate::codec::DecodeError;
+use crate::command::RequestId;
 use crate::functions::SetFunction;
 use crate::id::{LogIndex, Revision};
 use crate::injected_bugs::{self, Bug, ExtensionBug};
@@ -21,6 +22,7 @@ use crate::proposal::{Command, Proposal};
 use crate::reply::{Outcome, Refusal, Reply};
 use crate::settings::ChangeSettings;
 use crate::trust::{ReplaceTrust, TrustDocument};
+use crate::version::ClusterVersion;
 
 impl Machine {
     /// Applies an encoded proposal at log position `index`, which must never decrease. Proposals
@@ -54,14 +56,18 @@ impl Machine {
                 principal,
                 command,
             }) if command.is_deduplicated() && !is_applied_twice(&command) => {
-                match self.sessions.admit(request, index) {
+                let key = self.session_key(request, &principal);
+                match self.admit(&key, &principal, request, index) {
                     Admission::New => {
                         let outcome = self.execute(view, index, &principal, command)?;
                         let encoded = outcome.encode();
                         self.hash.add_outcome(&encoded);
-                        // A change that must be retried has not been executed.
-                        if !matches!(outcome.result, Ok(Reply::Change(ChangeReply::Retry))) {
-                            self.sessions.cache_outcome(request, encoded);
+                        // A command that must be proposed again has not been executed.
+                        if !matches!(
+                            outcome.result,
+                            Ok(Reply::Change(ChangeReply::Retry)) | Err(Refusal::EntryFull)
+                        ) {
+                            self.sessions.cache_outcome(&key, request, encoded);
                         }
                         return Ok(outcome);
                     }
@@ -78,6 +84,48 @@ impl Machine {
         Ok(outcome)
     }
 
+    fn session_key(&self, request: RequestId, principal: &Principal) -> SessionKey {
+        let owner = match principal {
+            // No user has a longer name.
+            Principal::User(user)
+                if self.cluster_version >= ClusterVersion::CREDENTIALS
+                    && user.name.len() <= NAME_BYTES_MAX =>
+            {
+                Some(user.name.clone())
+            }
+            _ => None,
+        };
+        let client = request.client;
+        SessionKey { client, owner }
+    }
+
+    fn admit(
+        &mut self,
+        key: &SessionKey,
+        principal: &Principal,
+        request: RequestId,
+        index: LogIndex,
+    ) -> Admission {
+        if self.cluster_version < ClusterVersion::CREDENTIALS {
+            return self.sessions.admit(key, request, index);
+        }
+        let is_unknown =
+            key.owner.is_none() && self.auth.is_enabled() && *principal != Principal::Node;
+        let ran_elsewhere = if key.owner.is_some() || is_unknown {
+            self.sessions.ran_without_owner(request)
+        } else {
+            self.sessions.ran_with_owner(request)
+        };
+        if ran_elsewhere {
+            return Admission::Rejected(Refusal::OutcomeForgotten);
+        }
+        // Such a caller must not touch the sessions without an owner, which those of users consult.
+        if is_unknown && let Err(refusal) = self.auth.check_user(principal) {
+            return Admission::Rejected(refusal.into());
+        }
+        self.sessions.admit(key, request, index)
+    }
+
     fn execute<V: View>(
         &mut self,
         view: &mut V,
@@ -85,11 +133,17 @@ impl Machine {
         principal: &Principal,
         command: Command,
     ) -> Result<Outcome, V::Fault> {
-        if let Err(refusal) = authorize::check(view, &self.auth, principal, &command) {
+        if let Err(refusal) = authorize::check(view, self, principal, &command) {
             return Ok(self.respond(Err(refusal.into())));
         }
         if let Err(refusal) = self.alarms.check(&command) {
             return Ok(self.respond(Err(refusal)));
+        }
+        self.entry_work.enter(index);
+        if !self.entry_work.has_room_for(&command)
+            && self.cluster_version >= ClusterVersion::CREDENTIALS
+        {
+            return Ok(self.respond(Err(Refusal::EntryFull)));
         }
         let result = match command {
             Command::Alarm(change) => {
@@ -104,10 +158,7 @@ impl Machine {
                 let node = self.nodes.allocate(incarnation, &peer_address, index);
                 Ok(Reply::Node(node))
             }
-            Command::Auth(command) => {
-                let changed = Arc::make_mut(&mut self.auth).apply(command);
-                changed.map(|()| Reply::Auth).map_err(Refusal::from)
-            }
+            Command::Auth(command) => self.change_auth(command),
             Command::ChangeSettings(command) => self.change_settings(command, Vec::new()),
             Command::Compact(compact) => self.compact(compact.revision),
             Command::Delete(delete) => {
@@ -139,11 +190,13 @@ impl Machine {
             Command::Txn(txn) => self.write(view, |machine, writer| {
                 txn::txn(writer, machine.revision, machine.compacted, txn)
             })?,
-            Command::Change(command) => self
-                .execute_change(view, index, &command)?
-                .map(Reply::Change),
+            Command::Change(command) => self.execute_change(view, &command)?.map(Reply::Change),
             Command::ChangeOptions(command) => {
                 self.change_settings(command.settings, command.options)
+            }
+            Command::Credentials(command) => {
+                let changed = Arc::make_mut(&mut self.auth).apply_credentials(*command);
+                changed.map(|()| Reply::Auth)
             }
             Command::EvaluatedCall(call) => self.execute_call(view, *call)?.map(Reply::Change),
             Command::LogRenewals(command) => {
@@ -158,6 +211,18 @@ impl Machine {
             }
         };
         Ok(self.respond(result))
+    }
+
+    fn change_auth(&mut self, command: AuthCommand) -> Result<Reply, Refusal> {
+        let deleted = match &command {
+            AuthCommand::UserDelete { name } => Some(name.clone()),
+            _ => None,
+        };
+        Arc::make_mut(&mut self.auth).apply(command, self.cluster_version)?;
+        if let Some(name) = deleted {
+            self.sessions.clear_owner(&name);
+        }
+        Ok(Reply::Auth)
     }
 
     fn change_settings(
@@ -188,6 +253,7 @@ impl Machine {
         if writer.is_response_too_large() {
             result = result.map(|_reply| Reply::TooLarge);
         }
+        self.entry_work.response_bytes += writer.loaded_bytes();
         if writer.has_written() || injected_bugs::is_enabled(Bug::EmptyWriteTakesRevision) {
             self.revision = writer.revision();
         }

@@ -5,25 +5,28 @@
 //!   comparisons, because their result reveals information about keys.
 //! - Returning anything about a key, other than that it changed, requires read permission.
 //! - Revoking a lease deletes its keys, so it requires write permission on all of them. Attaching a
-//!   key requires the same, since the user could not otherwise revoke the lease.
+//!   key requires the same, since the user could not otherwise revoke the lease. From cluster
+//!   version 3 on, so does renewing it.
 //! - A command that has no rule here requires the root role.
 
 use bytes::Bytes;
 
-use super::View;
+use super::{Machine, View};
 use crate::auth::{Auth, AuthRefusal, Principal};
 use crate::command::{Delete, Operation, Put, Txn};
 use crate::injected_bugs::{self, Bug};
 use crate::key::KeyRange;
 use crate::proposal::Command;
+use crate::version::ClusterVersion;
 
 /// Checks that `principal` may execute `command`.
 pub(super) fn check<V: View>(
     view: &V,
-    auth: &Auth,
+    machine: &Machine,
     principal: &Principal,
     command: &Command,
 ) -> Result<(), AuthRefusal> {
+    let auth = &*machine.auth;
     if !auth.is_enabled() {
         return Ok(());
     }
@@ -38,6 +41,9 @@ pub(super) fn check<V: View>(
         Command::Change(command) => checker.change(&command.change.key),
         Command::EvaluatedCall(call) => checker.change(&call.key),
         Command::Delete(delete) => checker.delete(delete),
+        Command::RenewLease { lease } if machine.cluster_version >= ClusterVersion::CREDENTIALS => {
+            checker.lease_keys(*lease)
+        }
         Command::GrantLease(_) | Command::RenewLease { .. } => auth.check_user(principal),
         Command::Put(put) => checker.put(put),
         Command::RevokeLease { lease } => checker.lease_keys(*lease),

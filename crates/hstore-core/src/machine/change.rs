@@ -13,13 +13,9 @@ use crate::change::{
     ChangeCommand, ChangeFailure, ChangeReply, Effect, EvaluatedCall, FailureKind, Guard,
 };
 use crate::command::Put;
-use crate::id::{LogIndex, Revision};
+use crate::id::Revision;
 use crate::injected_bugs::ExtensionBug;
 use crate::reply::Refusal;
-
-/// The size of the values that the built-in changes of one entry may process before the remaining
-/// ones must be retried. Otherwise, small requests on a large value could use gigabytes of memory.
-const ENTRY_WORK_MAX: usize = 32 * 1024 * 1024;
 
 /// The latest write of an evaluated call, which the next call of its chain depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,13 +24,6 @@ pub(super) struct ChainWrite {
     /// The number of writes in the chain, including this one.
     pub(super) writes: u32,
     pub(super) revision: Revision,
-}
-
-/// The work done for one entry. It is not stored, because the state is only saved between entries.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct EntryWork {
-    index: LogIndex,
-    bytes: usize,
 }
 
 /// The reply or refusal of a change, unless the store fails.
@@ -46,21 +35,17 @@ impl Machine {
     pub(super) fn execute_change<V: View>(
         &mut self,
         view: &mut V,
-        index: LogIndex,
         command: &ChangeCommand,
     ) -> Executed<V> {
         let change = &command.change;
-        if self.entry_work.index != index {
-            self.entry_work = EntryWork { index, bytes: 0 };
-        }
-        if self.entry_work.bytes >= ENTRY_WORK_MAX {
+        if !self.entry_work.has_room_for_change() {
             return Ok(Ok(ChangeReply::Retry));
         }
         let meta = view.get(&change.key, self.revision);
         let old = meta.map(|meta| view.value(&change.key, &meta));
         let old = old.transpose()?;
         let (effect, work) = command.evaluate(old.as_ref());
-        self.entry_work.bytes += work;
+        self.entry_work.change_bytes += work;
         self.apply_effect(view, change.key.clone(), effect)
     }
 

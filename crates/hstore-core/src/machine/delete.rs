@@ -10,19 +10,16 @@ pub(super) fn delete<V: View>(
     writer: &mut Writer<'_, V>,
     request: &Delete,
 ) -> Result<Reply, V::Fault> {
-    let live = writer.list(&request.keys);
-    let deleted = live.len() as u64;
-    let mut previous = Vec::new();
-    if request.prev_kv {
-        for (key, meta) in &live {
-            match writer.load_for_response(key.clone(), *meta)? {
-                Some(record) => previous.push(record),
-                None => break,
+    let (mut deleted, mut previous) = (0, Vec::new());
+    let mut rest = Some(request.keys.clone());
+    while let Some(page) = writer.next_page(&mut rest) {
+        for (key, meta) in page {
+            if request.prev_kv {
+                previous.extend(writer.load_for_response(key.clone(), meta)?);
             }
+            writer.delete(key);
+            deleted += 1;
         }
-    }
-    for (key, _) in live {
-        writer.delete(key);
     }
     Ok(Reply::Delete { deleted, previous })
 }

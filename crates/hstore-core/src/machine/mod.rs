@@ -22,7 +22,7 @@ use crate::alarm::Alarm;
 use crate::auth::Auth;
 use crate::codec::DecodeError;
 use crate::functions::Functions;
-use crate::id::{LeaseTime, NodeId, Revision};
+use crate::id::{LeaseTime, LogIndex, NodeId, Revision};
 use crate::options::Options;
 use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
@@ -31,7 +31,8 @@ use crate::trust::TrustDocument;
 use crate::version::ClusterVersion;
 
 use alarms::Alarms;
-use change::{ChainWrite, EntryWork};
+use change::ChainWrite;
+use entry_work::EntryWork;
 use hash::StateHash;
 use lease::Leases;
 use node_ids::NodeIds;
@@ -50,6 +51,7 @@ mod apply;
 mod authorize;
 mod change;
 mod delete;
+mod entry_work;
 mod hash;
 mod lease;
 mod node_ids;
@@ -236,6 +238,11 @@ impl Machine {
         self.timeline.as_of(time)
     }
 
+    /// Returns the size of the stored values that the latest entry, at `index`, has loaded.
+    pub fn loaded_bytes(&self, index: LogIndex) -> usize {
+        self.entry_work.bytes(index)
+    }
+
     /// Advances the lease clock to an entry's timestamp. Call this before applying the entry's
     /// proposals. Has no effect unless `now` is later than the clock.
     pub fn advance(&mut self, now: LeaseTime) {
@@ -248,12 +255,12 @@ impl Machine {
     /// Encodes the state for a flush or snapshot. All nodes produce the same bytes at the same
     /// index.
     pub fn encode_state(&self) -> Bytes {
-        state::encode(self, &self.trust)
+        state::encode(self, &self.auth, &self.trust)
     }
 
-    /// Encodes the state for a backup, which omits the trust document and thus the CA's keys.
+    /// Encodes the state for a backup, which has neither the CA's keys nor the signing key.
     pub fn encode_backup_state(&self) -> Bytes {
-        state::encode(self, &TrustDocument::default())
+        state::encode(self, &self.auth.for_backup(), &TrustDocument::default())
     }
 
     /// Decodes a state produced by [`Machine::encode_state`].

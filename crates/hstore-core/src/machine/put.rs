@@ -53,7 +53,9 @@ pub(super) fn put<V: View>(writer: &mut Writer<'_, V>, request: Put) -> Result<R
     }
     let value = if request.ignore_value {
         let old_value = loaded.as_ref().map(|record| record.value.clone());
-        old_value.unwrap_or_else(Bytes::new)
+        let old_value = old_value.unwrap_or_else(Bytes::new);
+        writer.count_copy(&old_value);
+        old_value
     } else {
         request.value
     };

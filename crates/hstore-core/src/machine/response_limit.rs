@@ -47,6 +47,10 @@ impl ResponseLimit {
         left.is_some()
     }
 
+    pub(super) fn used(&self) -> usize {
+        RESPONSE_BYTES_MAX - self.remaining.get().unwrap_or(0)
+    }
+
     pub(super) fn is_exceeded(&self) -> bool {
         self.remaining.get().is_none()
     }

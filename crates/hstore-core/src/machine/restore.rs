@@ -4,7 +4,8 @@
 //! - The revision never decreases.
 //! - Per-node state is dropped but client state is kept, so a request completed before the backup
 //!   is not applied again after the restore.
-//! - The trust document is dropped, so the old cluster's certificates and tokens are not accepted.
+//! - The trust document and the credentials are dropped, so the old cluster's certificates and join
+//!   tokens are not accepted.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use super::Machine;
 use super::alarms::Alarms;
 use super::lease::{LEASES_MAX, Lease};
 use super::node_ids::NodeIds;
-use crate::auth::{AuthCommand, AuthRefusal};
+use crate::auth::{AuthCommand, AuthRefusal, TokenKey};
 use crate::id::{LeaseTime, NodeId, Revision};
 use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
@@ -41,6 +42,7 @@ impl Machine {
         self.leases.leader = LeaderId::default();
         self.settings = Arc::new(self.settings.cluster_wide());
         self.trust = TrustDocument::default();
+        Arc::make_mut(&mut self.auth).remove_credentials(|_all| true);
         self.notices_version += 1;
         Some(self)
     }
@@ -55,16 +57,26 @@ impl Machine {
 
     /// Applies an auth command to an imported state, outside the log and without authorization.
     pub fn import_auth(&mut self, command: AuthCommand) -> Result<(), AuthRefusal> {
-        Arc::make_mut(&mut self.auth).apply(command)
+        Arc::make_mut(&mut self.auth).apply(command, self.cluster_version)
     }
 
     /// Like [`Machine::into_new_cluster`], for the successor of a cluster that lost its quorum. It
     /// compacts the history and keeps the trust document, so that client credentials stay valid.
     #[must_use]
     pub fn into_recovered_cluster(self, bump: u64) -> Option<Machine> {
-        let trust = self.trust.clone();
+        let (auth, trust) = (self.auth.clone(), self.trust.clone());
         let machine = self.into_new_cluster(bump, true)?;
-        Some(Machine { trust, ..machine })
+        Some(Machine {
+            auth,
+            trust,
+            ..machine
+        })
+    }
+
+    /// Replaces the signing key of a restored state, which any reader of the backup knows.
+    pub fn replace_token_key(&mut self, key: TokenKey) {
+        let auth = Arc::make_mut(&mut self.auth);
+        (auth.key, auth.rotated_key) = (auth.key.and(Some(key)), None);
     }
 
     /// Removes a named option from the initial state of a new cluster.

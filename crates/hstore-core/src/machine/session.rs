@@ -4,9 +4,13 @@
 //! - Every node classifies a request the same way: new, duplicate or rejected.
 //! - A request whose state was evicted is rejected, never treated as new.
 //! - `lru` contains each session once, keyed by the log index of its last use.
+//! - A user's requests neither read nor change the session of another user.
+//! - A request runs at most once even if its retry gains or loses the owner, which happens when
+//!   authentication is enabled or disabled, or the cluster version rises.
 //! - `bytes` is the total cost of the cached outcomes and does not exceed `CACHE_BYTES_MAX`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -28,6 +32,14 @@ pub(super) const OUTCOME_BYTES_MAX: usize = 256 * 1024;
 /// Overhead charged per cached outcome, in bytes.
 const OUTCOME_COST: usize = 64;
 
+/// Identifies a session. The client chooses its ID, so the ID alone proves nothing.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SessionKey {
+    pub(super) client: u64,
+    /// The user. `None` for nodes and anonymous clients, and before cluster version 3.
+    pub(super) owner: Option<Arc<str>>,
+}
+
 /// The result of deduplicating a request.
 pub(super) enum Admission {
     /// A first attempt. Execute it, then call `cache_outcome`.
@@ -40,8 +52,8 @@ pub(super) enum Admission {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sessions {
-    pub(super) by_client: BTreeMap<u64, Session>,
-    lru: BTreeSet<(LogIndex, u64)>,
+    pub(super) by_key: BTreeMap<SessionKey, Session>,
+    lru: BTreeSet<(LogIndex, SessionKey)>,
     /// The highest `last_used` of any evicted session.
     pub(super) evicted_up_to: Option<LogIndex>,
     bytes: usize,
@@ -60,6 +72,18 @@ impl Session {
     fn cost(&self) -> usize {
         self.outcomes.values().map(cost).sum()
     }
+
+    fn may_have_executed(&self, sequence: u64) -> bool {
+        sequence < self.answered_below || self.outcomes.contains_key(&sequence)
+    }
+
+    /// Replaces the outcomes with empty placeholders, which still mark the requests as executed.
+    /// Returns the bytes freed.
+    fn clear_outcomes(&mut self) -> usize {
+        let outcomes = self.outcomes.values_mut();
+        // `Bytes::clear` would keep the allocation.
+        outcomes.map(|outcome| std::mem::take(outcome).len()).sum()
+    }
 }
 
 fn cost(outcome: &Bytes) -> usize {
@@ -68,26 +92,31 @@ fn cost(outcome: &Bytes) -> usize {
 
 impl Sessions {
     /// Classifies the request at log position `index` and updates its session.
-    pub(super) fn admit(&mut self, request: RequestId, index: LogIndex) -> Admission {
+    pub(super) fn admit(
+        &mut self,
+        key: &SessionKey,
+        request: RequestId,
+        index: LogIndex,
+    ) -> Admission {
         if injected_bugs::is_enabled(Bug::RequestIdIgnored) {
             return Admission::New;
         }
-        if !self.by_client.contains_key(&request.client) {
+        if !self.by_key.contains_key(key) {
             if self
                 .evicted_up_to
                 .is_some_and(|evicted| request.born <= evicted)
             {
                 return Admission::Rejected(Refusal::SessionExpired);
             }
-            self.create(request.client, index);
+            self.create(key, index);
         }
-        let Some(session) = self.by_client.get_mut(&request.client) else {
+        let Some(session) = self.by_key.get_mut(key) else {
             // Unreachable, since the session was just created. Rejecting is always safe.
             return Admission::Rejected(Refusal::SessionExpired);
         };
         if session.last_used < index {
-            self.lru.remove(&(session.last_used, request.client));
-            self.lru.insert((index, request.client));
+            self.lru.remove(&(session.last_used, key.clone()));
+            self.lru.insert((index, key.clone()));
             session.last_used = index;
         }
         // A request cannot acknowledge its own response.
@@ -116,67 +145,100 @@ impl Sessions {
         }
     }
 
-    fn create(&mut self, client: u64, index: LogIndex) {
-        if self.by_client.len() >= SESSIONS_MAX {
-            self.evict_other_than(client);
+    /// Returns whether the request may have run in the client's session without an owner.
+    pub(super) fn ran_without_owner(&self, request: RequestId) -> bool {
+        let (client, owner) = (request.client, None);
+        let session = self.by_key.get(&SessionKey { client, owner });
+        session.is_some_and(|session| session.may_have_executed(request.sequence))
+    }
+
+    /// Returns whether the request may have run in a session of the client that has an owner.
+    pub(super) fn ran_with_owner(&self, request: RequestId) -> bool {
+        let (client, owner) = (request.client, None);
+        let sessions = self.by_key.range(SessionKey { client, owner }..);
+        let mut sessions = sessions.take_while(|(key, _)| key.client == client);
+        sessions.any(|(key, session)| {
+            key.owner.is_some() && session.may_have_executed(request.sequence)
+        })
+    }
+
+    /// Drops the cached results of a deleted user, which a later user of that name must not see.
+    pub(super) fn clear_owner(&mut self, name: &str) {
+        for (key, session) in &mut self.by_key {
+            if key.owner.as_deref() == Some(name) {
+                self.bytes -= session.clear_outcomes();
+            }
         }
+    }
+
+    fn create(&mut self, key: &SessionKey, index: LogIndex) {
         let session = Session {
             last_used: index,
             ..Session::default()
         };
-        self.by_client.insert(client, session);
-        self.lru.insert((index, client));
+        self.by_key.insert(key.clone(), session);
+        self.lru.insert((index, key.clone()));
+        if self.by_key.len() > SESSIONS_MAX {
+            self.evict_other_than(key);
+        }
     }
 
     /// Caches the outcome of a request that was admitted as new.
-    pub(super) fn cache_outcome(&mut self, request: RequestId, outcome: Bytes) {
+    pub(super) fn cache_outcome(&mut self, key: &SessionKey, request: RequestId, outcome: Bytes) {
         let outcome = if outcome.len() > OUTCOME_BYTES_MAX {
             Bytes::new()
         } else {
             outcome
         };
-        let Some(session) = self.by_client.get_mut(&request.client) else {
+        let Some(session) = self.by_key.get_mut(key) else {
             return;
         };
         self.bytes += cost(&outcome);
         session.outcomes.insert(request.sequence, outcome);
         while self.bytes > CACHE_BYTES_MAX {
-            if !self.evict_other_than(request.client) {
-                self.clear_outcomes(request.client);
+            // The placeholders of a client that fills the cache alone cost at most
+            // `OUTCOMES_MAX * OUTCOME_COST`.
+            if !self.evict_other_than(key) {
+                self.bytes -= self.by_key.get_mut(key).map_or(0, Session::clear_outcomes);
             }
         }
     }
 
-    /// Evicts the least recently used session other than `client`. Returns whether there was one.
-    fn evict_other_than(&mut self, client: u64) -> bool {
-        let Some(oldest) = self.lru.iter().find(|(_, other)| *other != client).copied() else {
+    /// Evicts the least recently used session other than `key`. Returns whether there was one.
+    fn evict_other_than(&mut self, key: &SessionKey) -> bool {
+        let Some(oldest) = self.lru.iter().find(|(_, other)| other != key).cloned() else {
             return false;
         };
         self.lru.remove(&oldest);
-        if let Some(session) = self.by_client.remove(&oldest.1) {
+        if let Some(session) = self.by_key.remove(&oldest.1) {
             self.bytes -= session.cost();
+            self.pass_on(&oldest.1, &session);
         }
         self.evicted_up_to = self.evicted_up_to.max(Some(oldest.0));
         true
     }
 
-    /// Replaces the outcomes of a client that fills the cache alone with empty placeholders, which
-    /// still mark the requests as executed. They cost at most `OUTCOMES_MAX * OUTCOME_COST`.
-    fn clear_outcomes(&mut self, client: u64) {
-        if let Some(session) = self.by_client.get_mut(&client) {
-            self.bytes -= session.cost();
-            for outcome in session.outcomes.values_mut() {
-                // `Bytes::clear` would keep the allocation.
-                *outcome = Bytes::new();
+    /// Makes the sessions that could receive a retry from an evicted one reject its requests.
+    fn pass_on(&mut self, evicted: &SessionKey, session: &Session) {
+        let last = session.outcomes.keys().next_back();
+        let end = last.map_or(session.answered_below, |last| last.saturating_add(1));
+        let (client, owner) = (evicted.client, None);
+        let others = self.by_key.range_mut(SessionKey { client, owner }..);
+        for (key, other) in others.take_while(|(key, _)| key.client == client) {
+            if key.owner.is_none() || evicted.owner.is_none() {
+                other.answered_below = other.answered_below.max(end);
             }
-            self.bytes += session.cost();
         }
     }
 
     /// Restores a persisted session. Rejects a state that `admit` and `cache_outcome` could not
     /// have produced.
-    pub(super) fn restore(&mut self, client: u64, session: Session) -> Result<(), &'static str> {
-        if session.outcomes.len() > OUTCOMES_MAX || self.by_client.len() >= SESSIONS_MAX {
+    pub(super) fn restore(
+        &mut self,
+        key: SessionKey,
+        session: Session,
+    ) -> Result<(), &'static str> {
+        if session.outcomes.len() > OUTCOMES_MAX || self.by_key.len() >= SESSIONS_MAX {
             return Err("too many sessions or cached outcomes");
         }
         for outcome in session.outcomes.values().filter(|bytes| !bytes.is_empty()) {
@@ -184,11 +246,11 @@ impl Sessions {
                 .map_err(|_| "corrupt cached outcome")?;
         }
         self.bytes += session.cost();
-        self.lru.insert((session.last_used, client));
+        self.lru.insert((session.last_used, key.clone()));
         if self.bytes > CACHE_BYTES_MAX {
             return Err("cached outcomes exceed the size limit");
         }
-        match self.by_client.insert(client, session) {
+        match self.by_key.insert(key, session) {
             None => Ok(()),
             Some(_) => Err("duplicate session"),
         }
@@ -202,7 +264,11 @@ mod tests {
     #[test]
     fn cleared_outcomes_release_their_memory() {
         let mut sessions = Sessions::default();
-        sessions.create(7, LogIndex(1));
+        let key = SessionKey {
+            client: 7,
+            owner: None,
+        };
+        sessions.create(&key, LogIndex(1));
         let outcome = Bytes::from(vec![0; OUTCOME_BYTES_MAX]);
         for sequence in 0..(CACHE_BYTES_MAX / OUTCOME_BYTES_MAX) as u64 {
             let request = RequestId {
@@ -211,7 +277,7 @@ mod tests {
                 answered_below: 0,
                 born: LogIndex(0),
             };
-            sessions.cache_outcome(request, outcome.clone());
+            sessions.cache_outcome(&key, request, outcome.clone());
         }
         assert!(outcome.is_unique());
     }

@@ -7,11 +7,12 @@ use bytes::Bytes;
 
 use super::Machine;
 use super::alarms::Alarms;
-use super::change::{ChainWrite, EntryWork};
+use super::change::ChainWrite;
+use super::entry_work::EntryWork;
 use super::hash::StateHash;
 use super::lease::{LEASES_MAX, Lease, Leases};
 use super::node_ids::{LEARNERS_MAX, NODES_MAX, NodeIds, RESERVED_MAX, Reservation};
-use super::session::{Session, Sessions};
+use super::session::{Session, SessionKey, Sessions};
 use super::timeline::{SAMPLES_MAX, Sample, Timeline};
 use crate::alarm::Alarm;
 use crate::auth::Auth;
@@ -27,9 +28,9 @@ use crate::version::ClusterVersion;
 /// roles, settings, user functions and the trust document.
 pub const STATE_BYTES_MAX: usize = 24 * 1024 * 1024;
 
-pub(super) fn encode(machine: &Machine, trust: &TrustDocument) -> Bytes {
+pub(super) fn encode(machine: &Machine, auth: &Auth, trust: &TrustDocument) -> Bytes {
     let nodes = machine.nodes.by_incarnation.iter();
-    let sessions = machine.sessions.by_client.iter();
+    let sessions = machine.sessions.by_key.iter();
     let leases = machine.leases.by_id.iter();
     let lease_leader = machine.leases.leader;
     // The format version is the cluster version, so a release that would ignore newer fields
@@ -50,7 +51,7 @@ pub(super) fn encode(machine: &Machine, trust: &TrustDocument) -> Bytes {
             evicted_up_to: machine.sessions.evicted_up_to.map(|index| index.0),
             sessions: sessions
                 .filter(|_| !injected_bugs::is_enabled(Bug::SessionsLostInSnapshot))
-                .map(|(client, session)| session_to_wire(*client, session))
+                .map(|(key, session)| session_to_wire(key, session))
                 .collect(),
             lease_clock: machine.leases.now.0,
             leases: leases
@@ -84,7 +85,7 @@ pub(super) fn encode(machine: &Machine, trust: &TrustDocument) -> Bytes {
             auth: if injected_bugs::is_enabled(Bug::UsersLostInSnapshot) {
                 wire::Auth::from_core(&Auth::default())
             } else {
-                wire::Auth::from_core(&machine.auth)
+                wire::Auth::from_core(auth)
             },
             settings: if injected_bugs::is_enabled(Bug::SettingsLostInSnapshot) {
                 None
@@ -127,9 +128,10 @@ fn reserved_to_wire((node, reservation): (&NodeId, &Reservation)) -> wire::Reser
     }
 }
 
-fn session_to_wire(client: u64, session: &Session) -> wire::Session {
+fn session_to_wire(key: &SessionKey, session: &Session) -> wire::Session {
     wire::Session {
-        client,
+        client: key.client,
+        owner: key.owner.as_deref().map(str::to_owned),
         last_used: session.last_used.0,
         answered_below: session.answered_below,
         outcomes: session
@@ -153,10 +155,10 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
     let mut sessions = Sessions::default();
     sessions.evicted_up_to = state.evicted_up_to.map(LogIndex);
     for session in state.sessions {
-        let client = session.client;
+        let (client, owner) = (session.client, session.owner.as_deref().map(Arc::from));
         let session = session_from_wire(session)?;
         sessions
-            .restore(client, session)
+            .restore(SessionKey { client, owner }, session)
             .map_err(DecodeError::Malformed)?;
     }
     let nodes = nodes_from_wire(NodeId(state.last_node), state.nodes)?;

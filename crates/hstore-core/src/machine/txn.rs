@@ -184,14 +184,17 @@ fn compare_value<V: View>(
     compare: &Compare,
     value: &Bytes,
 ) -> Result<bool, V::Fault> {
-    let live = writer.list(&compare.keys);
-    for (key, meta) in &live {
-        let actual = writer.view().value(key, meta)?;
-        if !satisfies(actual.cmp(value), compare.relation) {
-            return Ok(false);
+    let (mut any, mut rest) = (false, Some(compare.keys.clone()));
+    while let Some(page) = writer.next_page(&mut rest) {
+        for (key, meta) in &page {
+            let actual = writer.view().value(key, meta)?;
+            if !satisfies(actual.cmp(value), compare.relation) {
+                return Ok(false);
+            }
+            any = true;
         }
     }
-    Ok(!live.is_empty())
+    Ok(any)
 }
 
 fn satisfies(ordering: Ordering, relation: Relation) -> bool {

@@ -13,6 +13,9 @@ use crate::key::KeyRange;
 use crate::range::{Range, RangeResult};
 use crate::record::{Meta, Record};
 
+/// The number of keys that a command lists at a time.
+const PAGE_KEYS: usize = 1024;
+
 /// Writes the records of one revision, with read-your-writes semantics.
 pub(super) struct Writer<'v, V> {
     view: &'v mut V,
@@ -22,6 +25,8 @@ pub(super) struct Writer<'v, V> {
     /// The number of records written so far, which is also the next `sub`.
     written: u32,
     limit: ResponseLimit,
+    /// The size of the stored values that the command has written again.
+    copied: usize,
 }
 
 impl<'v, V: View> Writer<'v, V> {
@@ -32,6 +37,7 @@ impl<'v, V: View> Writer<'v, V> {
             revision,
             written: 0,
             limit: ResponseLimit::new(),
+            copied: 0,
         }
     }
 
@@ -56,18 +62,30 @@ impl<'v, V: View> Writer<'v, V> {
         self.view.get(key, self.revision)
     }
 
-    /// Returns the live keys in `keys` with their current metadata.
-    pub(super) fn list(&self, keys: &KeyRange) -> Vec<(Bytes, Meta)> {
+    /// Returns the first live keys in `rest` with their current metadata, and removes their range
+    /// from `rest`. It becomes `None` after the last page.
+    pub(super) fn next_page(&self, rest: &mut Option<KeyRange>) -> Option<Vec<(Bytes, Meta)>> {
+        let keys = rest.take()?;
         if let KeyRange::One(key) = keys {
-            let meta = self.get(key);
-            return meta.map(|meta| (key.clone(), meta)).into_iter().collect();
+            return self.get(&key).map(|meta| vec![(key, meta)]);
         }
-        let mut live = Vec::new();
-        self.view.scan(keys, self.revision, &mut |key, meta| {
-            live.push((key.clone(), *meta));
-            ControlFlow::Continue(())
+        let mut page = Vec::new();
+        self.view.scan(&keys, self.revision, &mut |key, meta| {
+            if page.len() < PAGE_KEYS {
+                page.push((key.clone(), *meta));
+                return ControlFlow::Continue(());
+            }
+            let start = key.clone();
+            *rest = Some(match &keys {
+                KeyRange::Span { end, .. } => KeyRange::Span {
+                    start,
+                    end: end.clone(),
+                },
+                _ => KeyRange::From(start),
+            });
+            ControlFlow::Break(())
         });
-        live
+        Some(page)
     }
 
     pub(super) fn load(&self, key: Bytes, meta: Meta) -> Result<Record, V::Fault> {
@@ -113,6 +131,15 @@ impl<'v, V: View> Writer<'v, V> {
     /// Returns whether the response limit was exceeded, in which case the whole reply is dropped.
     pub(super) fn is_response_too_large(&self) -> bool {
         self.limit.is_exceeded()
+    }
+
+    pub(super) fn count_copy(&mut self, value: &Bytes) {
+        self.copied += value.len();
+    }
+
+    /// Returns the size of the stored records that the command has returned or written again.
+    pub(super) fn loaded_bytes(&self) -> usize {
+        self.limit.used() + self.copied
     }
 
     /// Writes a tombstone for an existing key.

@@ -252,9 +252,14 @@ fn state_encoding_and_hash_are_stable() {
     assert_eq!(decoded.compacted(), machine.compacted());
     let decode = |bytes| Machine::decode_state(bytes).map(|machine| machine.encode_state());
     let mut upgraded = machine.clone();
-    upgraded.raise_cluster_version(ClusterVersion(2));
-    assert_eq!(upgraded.encode_state(), [&[2], &encoded[1..]].concat());
-    assert_eq!(decode(upgraded.encode_state()), Ok(upgraded.encode_state()));
+    for version in [2, 3] {
+        upgraded.raise_cluster_version(ClusterVersion(version.into()));
+        assert_eq!(
+            upgraded.encode_state(),
+            [&[version], &encoded[1..]].concat()
+        );
+        assert_eq!(decode(upgraded.encode_state()), Ok(upgraded.encode_state()));
+    }
     golden::assert_rejects_bad_frames(&upgraded.encode_state(), decode);
     let hash = golden::line("hash", &machine.state_hash().to_be_bytes());
     golden::check("state.txt", [golden::line("state", &encoded), hash]);

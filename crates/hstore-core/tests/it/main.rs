@@ -10,6 +10,7 @@ mod change_json;
 mod changes;
 mod codec;
 mod common;
+mod credentials;
 mod functions;
 mod golden;
 mod leases;

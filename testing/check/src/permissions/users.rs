@@ -265,10 +265,8 @@ fn requirements(command: &Command) -> Vec<Requirement> {
         | Command::Compact(_)
         | Command::ReleaseNode { .. }
         | Command::ReserveNode(_) => required.push(Requirement::Root),
-        Command::GrantLease(_) | Command::RenewLease { .. } => {
-            required.push(Requirement::Authenticated);
-        }
-        Command::RevokeLease { .. } => {
+        Command::GrantLease(_) => required.push(Requirement::Authenticated),
+        Command::RenewLease { .. } | Command::RevokeLease { .. } => {
             required.extend([Requirement::Authenticated, Requirement::Unknown]);
         }
         Command::Delete(delete) => require(Part::Delete(delete), &mut required),

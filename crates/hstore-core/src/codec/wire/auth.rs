@@ -3,6 +3,7 @@
 use prost::{Message, Oneof};
 
 use super::KeyRange;
+use crate::codec::credentials::CredentialMessage;
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Principal {
@@ -117,6 +118,8 @@ pub(crate) struct Auth {
     pub(crate) users: Vec<AuthUser>,
     #[prost(message, repeated, tag = "6")]
     pub(crate) roles: Vec<AuthRole>,
+    #[prost(bytes = "vec", tag = "7")]
+    pub(crate) rotated_key: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -129,6 +132,10 @@ pub(crate) struct AuthUser {
     pub(crate) roles: Vec<String>,
     #[prost(uint64, tag = "4")]
     pub(crate) since: u64,
+    #[prost(message, repeated, tag = "5")]
+    pub(crate) credentials: Vec<CredentialMessage>,
+    #[prost(bool, tag = "6")]
+    pub(crate) refuses_unlisted: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -5,6 +5,7 @@ use prost::{Message, Oneof};
 
 use super::{AuthCommand, ChangeSettings, KeyRange, Principal, Range};
 use crate::codec::change::{ChangeMessage, EvaluatedCallMessage};
+use crate::codec::credentials::CredentialsMessage;
 use crate::codec::registry::{ChangeOptionsMessage, FunctionMessage};
 use crate::codec::renewals::{LeaderIdMessage, LogRenewalsMessage};
 use crate::codec::trust::TrustMessage;
@@ -15,7 +16,7 @@ pub(crate) struct Proposal {
     pub(crate) request: Option<RequestId>,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 33, 40, 41, 42, 43, 44, 45, 46, 47, 48"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 33, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49"
     )]
     pub(crate) command: Option<Command>,
     /// Absent for an anonymous client.
@@ -83,6 +84,8 @@ pub(crate) enum Command {
     TakeOverLeases(LeaderIdMessage),
     #[prost(message, tag = "48")]
     LogRenewals(LogRenewalsMessage),
+    #[prost(message, tag = "49")]
+    Credentials(Box<CredentialsMessage>),
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

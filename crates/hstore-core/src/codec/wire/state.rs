@@ -114,6 +114,8 @@ pub(crate) struct Session {
     pub(crate) answered_below: u64,
     #[prost(message, repeated, tag = "4")]
     pub(crate) outcomes: Vec<CachedOutcome>,
+    #[prost(string, optional, tag = "5")]
+    pub(crate) owner: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -1,0 +1,181 @@
+//! Tests for what cluster version 3 adds, and that earlier versions still replay as they did.
+
+use hstore_core::auth::AuthRefusal::{OldRevision, PermissionDenied};
+use hstore_core::auth::{Credential, CredentialsCommand, Identity, Principal, Proof, TokenKey};
+use hstore_core::command::Command;
+use hstore_core::id::LogIndex;
+use hstore_core::outcome::{Refusal, Reply};
+use hstore_core::proposal;
+use hstore_core::range::Range;
+use hstore_core::version::ClusterVersion;
+
+use crate::common::*;
+
+const DENIED: Result<Reply, Refusal> = Err(Refusal::Auth(PermissionDenied));
+
+fn store_at(version: u32) -> Store {
+    let mut store = Store::default();
+    store.machine.raise_cluster_version(ClusterVersion(version));
+    store.enable_users();
+    store
+}
+
+impl Store {
+    /// Applies a command that must succeed, and returns its encoding.
+    fn credentials(&mut self, command: CredentialsCommand) -> bytes::Bytes {
+        let command = proposal::Command::Credentials(Box::new(command));
+        let encoded = proposal::Proposal::new(Principal::Node, command).encode();
+        self.index += 1;
+        let Ok(applied) =
+            self.machine
+                .apply_encoded(&mut self.view, LogIndex(self.index), &encoded);
+        applied.outcome.result.unwrap();
+        encoded
+    }
+
+    fn put_with(&mut self, proof: Proof) -> Result<Reply, Refusal> {
+        let principal = Principal::User(Identity::new("both".into(), proof));
+        self.run_as(&principal, Command::Put(put("k", "v")))
+    }
+}
+
+#[test]
+fn request_id_belongs_to_its_user() {
+    for version in [2, 3] {
+        let mut store = store_at(version);
+        let submit = |store: &mut Store, user: &str, command: Command| {
+            let author = store.user(user);
+            store.propose(with_id(request(7, 1), command).with(|it| it.author = author))
+        };
+        let overwrite = || Command::Put(put("k", "v").with(|put| put.prev_kv = true));
+        // Another user takes the ID first, with a command that it may run.
+        submit(&mut store, "read", grant_lease(1, 60))
+            .result
+            .unwrap();
+        let first = submit(&mut store, "both", overwrite());
+        store.restart();
+        assert_eq!(submit(&mut store, "both", overwrite()), first);
+        assert_eq!(
+            store.revision() == 2,
+            version == 3,
+            "the write is applied once"
+        );
+        assert_ne!(
+            submit(&mut store, "write", overwrite()).result == DENIED,
+            version == 2
+        );
+    }
+}
+
+#[test]
+fn renewal_needs_write_permission_on_the_keys_of_the_lease() {
+    for version in [2, 3] {
+        let mut store = store_at(version);
+        let (owner, reader) = (store.user("both"), store.user("read"));
+        store.run_as(&owner, grant_lease(1, 60)).unwrap();
+        store
+            .run_as(&owner, Command::Put(leased_put("k", 1)))
+            .unwrap();
+        let renew = || Command::RenewLease { lease: 1 };
+        store.run_as(&owner, renew()).unwrap();
+        assert_eq!(store.run_as(&reader, renew()) == DENIED, version == 3);
+    }
+}
+
+#[test]
+fn only_listed_credentials_are_accepted() {
+    let mut store = store_at(3);
+    for id in [1, 2] {
+        let (user, credential) = ("both".into(), Credential::new(id, 0, 100, id));
+        store.credentials(CredentialsCommand::Add { user, credential });
+    }
+    store.restart();
+    store.put_with(Proof::CredentialCertificate(1)).unwrap();
+    store.put_with(Proof::OtherCertificate).unwrap();
+    assert_eq!(store.put_with(Proof::UnlistedCertificate), DENIED);
+    store.credentials(CredentialsCommand::Revoke { id: 1 });
+    assert_eq!(store.put_with(Proof::CredentialCertificate(1)), DENIED);
+    store.put_with(Proof::CredentialCertificate(2)).unwrap();
+    store.credentials(CredentialsCommand::RevokeOtherAuthorities { authority: 3 });
+    assert_eq!(store.put_with(Proof::CredentialCertificate(2)), DENIED);
+}
+
+#[test]
+fn certificate_from_before_the_upgrade_works_until_it_is_revoked() {
+    let mut store = store_at(2);
+    store
+        .machine
+        .raise_cluster_version(ClusterVersion::CREDENTIALS);
+    store.put_with(Proof::UnlistedCertificate).unwrap();
+    store.credentials(CredentialsCommand::RevokeUser {
+        user: "both".into(),
+    });
+    store.restart();
+    assert_eq!(store.put_with(Proof::UnlistedCertificate), DENIED);
+}
+
+#[test]
+fn rotation_refuses_proposals_of_earlier_logins() {
+    let mut store = store_at(3);
+    let (before, key) = (store.user("both"), TokenKey([9; 32]));
+    store.credentials(CredentialsCommand::RotateKey { key });
+    store.restart();
+    assert_eq!(store.machine.auth().token_key(), Some(key));
+    let write = || Command::Put(put("k", "v"));
+    assert_eq!(
+        store.run_as(&before, write()),
+        Err(Refusal::Auth(OldRevision))
+    );
+    store.run_as(&store.user("both"), write()).unwrap();
+}
+
+#[test]
+fn one_entry_loads_a_bounded_size_of_records() {
+    for version in [2, 3] {
+        let mut store = Store::default();
+        store.machine.raise_cluster_version(ClusterVersion(version));
+        store.put("k", &"v".repeat(1 << 20));
+        let read = || {
+            proposal(Command::Txn(then([
+                hstore_core::command::Operation::Range(Range::new(one("k"))),
+            ])))
+        };
+        let served = (0..20)
+            .filter(|_| store.apply_at(2, read()).outcome.result.is_ok())
+            .count();
+        assert_eq!(served, if version == 3 { 8 } else { 20 });
+        store.apply_at(3, read()).outcome.result.unwrap();
+    }
+}
+
+#[test]
+fn commands_and_state_match_golden_file() {
+    let mut store = store_at(3);
+    let mut credential = Credential::new(1, 2, 3, 4);
+    credential.password = Some(hstore_core::auth::PasswordDigest::new([5; 32]));
+    let mut lines = Vec::new();
+    for command in [
+        CredentialsCommand::Add {
+            user: "read".into(),
+            credential: Credential::new(7, 2, 3, 4),
+        },
+        CredentialsCommand::Revoke { id: 7 },
+        CredentialsCommand::Add {
+            user: "both".into(),
+            credential,
+        },
+        CredentialsCommand::RevokeUser {
+            user: "read".into(),
+        },
+        CredentialsCommand::RevokeOtherAuthorities { authority: 4 },
+        CredentialsCommand::RotateKey {
+            key: TokenKey([6; 32]),
+        },
+    ] {
+        lines.push(crate::golden::line("command", &store.credentials(command)));
+    }
+    let author = store.user("both");
+    store.propose(with_id(request(7, 1), grant_lease(1, 60)).with(|it| it.author = author));
+    lines.push(crate::golden::line("state", &store.restart()));
+    crate::golden::check("credentials.txt", lines);
+}
