@@ -74,6 +74,11 @@ impl Connection {
         self.shared.lock().is_full()
     }
 
+    /// Returns the size of the request data that has been received but not read.
+    pub fn unread_bytes(&self) -> usize {
+        self.shared.lock().unread_bytes()
+    }
+
     /// Sends a keepalive `PING`.
     pub fn send_keepalive(&mut self) {
         self.shared.lock().send_keepalive();

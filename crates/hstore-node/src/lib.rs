@@ -53,7 +53,7 @@ pub use identity::{Identity, IdentityError, Stage};
 pub use node::{Backup, Node, PendingClaim};
 pub use peer::RoundTrips;
 pub use raft::CommittedEntry;
-pub use raft::{Replay, ReplayError, ReplayTarget, encoded_proposals};
+pub use raft::{Replay, ReplayError, ReplayTarget, encoded_proposals, without_signing_keys};
 pub use read::response_budget::ResponsePermit;
 pub use shared::archive::ArchiveStatus;
 pub use shared::repair::{Damage, RepairConfig, ScrubStatus};

@@ -191,6 +191,14 @@ impl Core {
         }
     }
 
+    pub(crate) fn unread_bytes(&self) -> usize {
+        let window = self
+            .limits
+            .connection_window_bytes
+            .max(settings::WINDOW_BYTES);
+        (i64::from(window) - self.recv_window - i64::from(self.consumed)).max(0) as usize
+    }
+
     /// Returns consumed bytes to the connection's receive window.
     pub(crate) fn release_capacity(&mut self, bytes: u32) {
         self.consumed += bytes;

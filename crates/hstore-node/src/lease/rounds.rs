@@ -105,20 +105,23 @@ async fn round(renewer: &Renewer, mut batch: Vec<Renewal>) -> Option<Instant> {
     let now = consensus.lease_clock().now();
     // The local state predicts which leases the leader would decline, and saves them a round trip.
     // Below cluster version 2, that is all of them.
-    let auth = consensus.store().try_with_machine(|machine| {
-        batch.retain(|renewal| {
-            machine.auth().check_user(&renewal.principal).is_ok()
-                && machine.lease_in_window(renewal.lease, now).is_some()
-        });
-        AuthVersion::of(machine.auth())
+    let store = consensus.store();
+    let auth = store.try_with_machine(|machine| {
+        batch.retain(|renewal| machine.lease_in_window(renewal.lease, now).is_some());
+        Arc::clone(machine.auth())
     })?;
+    batch.retain(|renewal| {
+        store
+            .check_renewal(&auth, &renewal.principal, renewal.lease)
+            .is_ok()
+    });
     if batch.is_empty() {
         return None;
     }
     let leases = batch.iter().map(|renewal| renewal.lease).collect();
     let request = RenewRequest {
         term: 0,
-        auth,
+        auth: AuthVersion::of(&auth),
         leases,
     };
     let response = renewer.renew(request).await?;

@@ -7,6 +7,7 @@ use hstore_core::machine::Machine;
 use hstore_core::outcome::LeaseReply;
 use hstore_core::proposal::Command;
 use hstore_core::reply::{Outcome, Reply};
+use hstore_core::version::ClusterVersion;
 use hstore_storage::store::Store;
 use tokio::time::Instant;
 
@@ -27,13 +28,33 @@ impl Node {
         shared.check_serving()?;
         let renewed = shared.renewals.renew(principal.clone(), lease, deadline);
         let Some((revision, ttl)) = renewed.await else {
-            let command = Command::RenewLease { lease };
             // Boxed to keep the future small for the common case.
-            return Box::pin(shared.propose_as(principal, command, deadline)).await;
+            return Box::pin(self.log_renewal(principal, lease, deadline)).await;
         };
         shared.check_alive()?;
         let result = Ok(Reply::Lease(LeaseReply::Renewed { ttl }));
         Ok((shared.header(revision), Outcome::new(revision, result)))
+    }
+
+    async fn log_renewal(
+        &self,
+        principal: &Principal,
+        lease: i64,
+        deadline: Instant,
+    ) -> Result<(Header, Outcome), NodeError> {
+        let store = self.shared.store();
+        let check = || store.check_renewal(&store.auth(), principal, lease);
+        // The state machine checks the keys only from this version on.
+        if store.cluster_version() < ClusterVersion::CREDENTIALS && check().is_err() {
+            self.caught_up(deadline).await?;
+            if let Err(refusal) = check() {
+                let revision = store.revision();
+                let outcome = Outcome::new(revision, Err(refusal.into()));
+                return Ok((self.shared.header(revision), outcome));
+            }
+        }
+        let command = Command::RenewLease { lease };
+        self.shared.propose_as(principal, command, deadline).await
     }
 
     /// Returns a lease, optionally with its keys, or `None` if it does not exist or has expired.
@@ -75,7 +96,7 @@ impl Node {
         Ok((header, (!lease.remaining.is_zero()).then_some(lease)))
     }
 
-    /// Returns all lease IDs in ascending order.
+    /// Returns all lease IDs in ascending order. `principal` needs read permission for their keys.
     pub async fn leases(
         &self,
         principal: &Principal,

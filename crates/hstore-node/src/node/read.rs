@@ -10,6 +10,7 @@ use hstore_core::outcome::Refusal;
 use hstore_core::range::{Range, RangeResult};
 use hstore_core::record::Record;
 use hstore_storage::store::{HistoryRefusal, Page, PageRequest, Store};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Node;
@@ -96,6 +97,11 @@ impl Node {
     /// Returns the users, roles and permissions that this node has applied.
     pub fn auth(&self) -> Arc<Auth> {
         self.shared.store().auth()
+    }
+
+    /// Subscribes to the changes of [`Node::auth`].
+    pub fn subscribe_auth(&self) -> watch::Receiver<Arc<Auth>> {
+        self.shared.consensus.auth()
     }
 
     /// Opens a watch stream. It reflects this node's applied state, which may lag behind the

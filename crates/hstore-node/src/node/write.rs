@@ -26,6 +26,20 @@ impl Node {
         self.shared.store().cluster_version()
     }
 
+    /// Like [`Node::require_cluster_version`], but waits briefly for a new cluster to reach it.
+    pub async fn await_cluster_version(
+        &self,
+        version: ClusterVersion,
+        deadline: Instant,
+    ) -> Result<(), NodeError> {
+        if self.cluster_version() >= version {
+            return Ok(());
+        }
+        self.shared
+            .wait_for_cluster_version(version, deadline)
+            .await
+    }
+
     /// Fails unless the cluster has reached `version`.
     pub fn require_cluster_version(&self, version: ClusterVersion) -> Result<(), NodeError> {
         self.shared.require_cluster_version(version)

@@ -2,13 +2,15 @@
 //!
 //! Invariants:
 //! - Nothing is recorded or held unless an archiver has set a hold.
-//! - Only applied entries are handed out, and never with the trust document.
+//! - Only applied entries are handed out, and never with the trust document. From cluster version 3
+//!   on, they have no signing key either. An earlier release would take that for another history.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use hstore_core::id::{LeaseTime, LogIndex};
+use hstore_core::version::ClusterVersion;
 use hstore_storage::wal::LogEntry;
 use tokio::time::Instant;
 
@@ -105,8 +107,12 @@ impl Consensus {
         }
         let count = applied.index.0 - from.0 + 1;
         let entries = self.log.read_if_present(from.0, count).await?;
+        let hides_keys = self.store.cluster_version() >= ClusterVersion::CREDENTIALS;
         let convert = |LogEntry { id, payload }| {
-            let (payload, lease_time) = codec::without_trust(payload);
+            let (mut payload, lease_time) = codec::without_trust(payload);
+            if hides_keys {
+                payload = codec::without_signing_keys(payload);
+            }
             CommittedEntry {
                 entry: LogEntry { id, payload },
                 appended_at: self.log.backlog().appended_at(id.index),

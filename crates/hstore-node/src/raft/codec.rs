@@ -9,6 +9,7 @@
 //! - Decoders never panic and never trust a length field.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use hstore_core::auth::{AuthCommand, CredentialsCommand};
 use hstore_core::codec::{self, Batch, BatchSummary};
 use hstore_core::id::LeaseTime;
 use hstore_core::membership::Member;
@@ -135,6 +136,35 @@ pub(super) fn without_trust(payload: Bytes) -> (Bytes, Option<LeaseTime>) {
     };
     let kept = batch.proposals.iter().filter(is_kept).collect();
     (encode_batch(batch.time, kept).bytes, Some(batch.time))
+}
+
+/// Replaces the signing keys in an entry's payload with those that a backup may hold.
+pub fn without_signing_keys(payload: Bytes) -> Bytes {
+    let batch = match decode_body(&payload) {
+        Ok(Body::Batch(body)) if BatchSummary::from_encoded(body.clone()).changes_auth => {
+            Batch::decode(body)
+        }
+        _ => return payload,
+    };
+    let Ok(mut batch) = batch else {
+        return payload;
+    };
+    for bytes in &mut batch.proposals {
+        let Ok(mut proposal) = Proposal::decode(bytes.clone()) else {
+            continue;
+        };
+        let key = match &mut proposal.command {
+            Command::Auth(AuthCommand::Enable { key }) => key,
+            Command::Credentials(command) => match &mut **command {
+                CredentialsCommand::RotateKey { key } => key,
+                _ => continue,
+            },
+            _ => continue,
+        };
+        *key = key.for_backup();
+        *bytes = proposal.encode();
+    }
+    encode_batch(batch.time, batch.proposals.iter().collect()).bytes
 }
 
 pub(crate) fn decode_entry(id: RaftLogId, bytes: Bytes) -> Result<Entry, CodecError> {

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hstore_core::auth::Auth;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_core::membership::Membership;
 use hstore_core::reply::Outcome;
@@ -54,6 +55,7 @@ pub(crate) struct Consensus {
     pub(super) applied: watch::Receiver<AppliedState>,
     pub(super) settings: watch::Receiver<Arc<Settings>>,
     pub(super) trust: watch::Receiver<TrustDocument>,
+    pub(super) auth: watch::Receiver<Arc<Auth>>,
     pub(super) timeline: Timeline,
     pub(super) clock: LeaseClock,
     pub(super) contact: Arc<Mutex<Contact>>,
@@ -94,6 +96,11 @@ impl Consensus {
     /// Subscribes to the cluster settings.
     pub(crate) fn settings(&self) -> watch::Receiver<Arc<Settings>> {
         self.settings.clone()
+    }
+
+    /// Subscribes to the users, roles and credentials.
+    pub(crate) fn auth(&self) -> watch::Receiver<Arc<Auth>> {
+        self.auth.clone()
     }
 
     /// Subscribes to the trust document.

@@ -36,7 +36,7 @@ pub(crate) mod wire;
 pub use archive::CommittedEntry;
 pub(crate) use archive::Hold;
 pub(crate) use codec::encode_payload;
-pub use codec::encoded_proposals;
+pub use codec::{encoded_proposals, without_signing_keys};
 pub(crate) use consensus::{Consensus, ProposeError, StateChanges};
 pub(crate) use fast_failover::FastFailover;
 pub(crate) use lease_clock::{LeaseClock, STAMP_INTERVAL};

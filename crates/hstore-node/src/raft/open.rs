@@ -63,6 +63,7 @@ impl ConsensusBuilder<'_> {
         let (log, machine) = self.open_storage().await?;
         let (applied, settings) = (machine.applied.subscribe(), machine.settings.subscribe());
         let trust = machine.trust.subscribe();
+        let auth = machine.auth.subscribe();
         let (store, snapshots) = (machine.store.clone(), machine.snapshots.clone());
         let (clock, timeline) = (machine.clock.clone(), machine.timeline.clone());
         let timing = Timing::from_config(self.config);
@@ -100,6 +101,7 @@ impl ConsensusBuilder<'_> {
             applied,
             settings,
             trust,
+            auth,
             timeline,
             clock,
             contact: Arc::default(),
@@ -150,6 +152,7 @@ impl ConsensusBuilder<'_> {
             }),
             settings: watch::Sender::new(store.settings()),
             trust: watch::Sender::new(store.trust()),
+            auth: watch::Sender::new(store.auth()),
             clock: LeaseClock::new(time, next_expiry, self.config.lease_clock_runs),
             store,
             shutdown: shutdown(),

@@ -8,10 +8,11 @@
 //! - Potentially slow entries are applied on an executor, so they cannot stall heartbeats.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::Arc;
+use std::{io, vec};
 
 use futures::{Stream, StreamExt};
+use hstore_core::auth::Auth;
 use hstore_core::codec::BatchSummary;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
@@ -41,6 +42,9 @@ use crate::trace::Timeline;
 /// The maximum number of entries applied before responses are sent and other tasks can run.
 const CHUNK_ENTRIES_MAX: usize = 64;
 
+/// A chunk also ends once its commands have loaded this much, which their outcomes and writes hold.
+const CHUNK_LOADED_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
 /// The progress of the state machine, published to waiting tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AppliedState {
@@ -69,6 +73,7 @@ pub(crate) struct StateMachine {
     pub(super) applied: watch::Sender<AppliedState>,
     pub(super) settings: watch::Sender<Arc<Settings>>,
     pub(super) trust: watch::Sender<TrustDocument>,
+    pub(super) auth: watch::Sender<Arc<Auth>>,
     pub(super) clock: LeaseClock,
     pub(super) node: NodeId,
     pub(super) shutdown: Shutdown,
@@ -76,6 +81,43 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
+    /// Applies at least one entry of `chunk`, and sends the responses.
+    async fn apply_chunk(
+        &self,
+        chunk: &mut vec::IntoIter<io::Result<EntryResponder<TypeConfig>>>,
+    ) -> io::Result<()> {
+        self.flush_if_full().await?;
+        let mut responses = Vec::with_capacity(chunk.len());
+        let mut last = None;
+        let mut own = true;
+        let loaded_before = self.store.loaded_bytes();
+        for item in chunk {
+            let (entry, responder) = item?;
+            let id = core_log_id(&entry.log_id);
+            let is_own = id.leader == self.node && id.term > self.start_term;
+            own &= is_own || !matches!(entry.payload, EntryPayload::Normal(_));
+            self.timeline.committed(id.index);
+            last = Some(id.index);
+            let outcomes = self.apply_one(entry).await?;
+            if let Some(responder) = responder {
+                responses.push((responder, outcomes));
+            }
+            if self.store.loaded_bytes() - loaded_before > CHUNK_LOADED_BYTES_MAX {
+                break;
+            }
+        }
+        let current = self.applied.borrow().membership.log_id;
+        let (applied, membership) = self.store.applied_since(current);
+        self.publish(applied, membership, own);
+        if let Some(last) = last {
+            self.timeline.applied(last);
+        }
+        for (responder, outcomes) in responses {
+            responder.send(outcomes);
+        }
+        Ok(())
+    }
+
     async fn apply_one(&self, entry: Entry) -> io::Result<Vec<Outcome>> {
         let id = core_log_id(&entry.log_id);
         let item = match entry.payload {
@@ -118,6 +160,9 @@ impl StateMachine {
         };
         if summary.changes_trust && applied.is_ok() {
             self.publish_trust();
+        }
+        if summary.changes_auth && applied.is_ok() {
+            self.auth.send_replace(self.store.auth());
         }
         applied.map_err(|fault| self.shutdown.store_failed(&self.store, &fault))
     }
@@ -209,30 +254,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut chunks = entries.ready_chunks(CHUNK_ENTRIES_MAX);
         while let Some(chunk) = chunks.next().await {
-            self.flush_if_full().await?;
-            let mut responses = Vec::with_capacity(chunk.len());
-            let mut last = None;
-            let mut own = true;
-            for item in chunk {
-                let (entry, responder) = item?;
-                let id = core_log_id(&entry.log_id);
-                let is_own = id.leader == self.node && id.term > self.start_term;
-                own &= is_own || !matches!(entry.payload, EntryPayload::Normal(_));
-                self.timeline.committed(id.index);
-                last = Some(id.index);
-                let outcomes = self.apply_one(entry).await?;
-                if let Some(responder) = responder {
-                    responses.push((responder, outcomes));
-                }
-            }
-            let current = self.applied.borrow().membership.log_id;
-            let (applied, membership) = self.store.applied_since(current);
-            self.publish(applied, membership, own);
-            if let Some(last) = last {
-                self.timeline.applied(last);
-            }
-            for (responder, outcomes) in responses {
-                responder.send(outcomes);
+            let mut rest = chunk.into_iter();
+            self.apply_chunk(&mut rest).await?;
+            while rest.len() > 0 {
+                // Let the callers take their outcomes.
+                tokio::task::yield_now().await;
+                self.apply_chunk(&mut rest).await?;
             }
         }
         Ok(())
@@ -266,6 +293,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             return Err(self.shutdown.fail(ErrorCode::DataCorrupt, &message));
         }
         self.publish_trust();
+        self.auth.send_replace(self.store.auth());
         self.publish(last, Some(membership), false);
         Ok(())
     }

@@ -7,7 +7,7 @@ use hstore_core::command::RequestId;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::LogIndex;
 use hstore_core::proposal::{Command, Proposal};
-use hstore_core::reply::{Outcome, Reply};
+use hstore_core::reply::{Outcome, Refusal, Reply};
 use hstore_core::version::ClusterVersion;
 use tokio::time::{Instant, timeout_at};
 
@@ -37,15 +37,31 @@ impl Shared {
         if let Some(outcome) = injected_bugs::reject_by_local_quota(self, &proposal) {
             return Ok((self.header(outcome.revision), outcome));
         }
-        let (bytes, idempotent) = {
+        let loads_records = proposal.command.loads_records();
+        let (mut bytes, idempotent) = {
             // Keep only the encoded form while waiting. It is much smaller and releases the request
             // buffer.
             let proposal = injected_bugs::authorize_early(self, proposal);
             (proposal.encode(), is_idempotent(&proposal))
         };
-        let queue = &self.queue;
-        let proposed = queue.propose_for_client(bytes, idempotent, deadline);
-        match proposed.await {
+        let proposed = loop {
+            let kept = loads_records.then(|| bytes.clone());
+            let proposed = self
+                .queue
+                .propose_for_client(bytes, idempotent, deadline)
+                .await;
+            let is_postponed =
+                |outcome: &Outcome| matches!(outcome.result, Err(Refusal::EntryFull));
+            match kept {
+                Some(kept)
+                    if proposed.as_ref().is_ok_and(is_postponed) && Instant::now() < deadline =>
+                {
+                    bytes = kept;
+                }
+                _ => break proposed,
+            }
+        };
+        match proposed {
             Ok(outcome) => {
                 self.check_alive_after_commit()?;
                 Ok((self.header(outcome.revision), outcome))
@@ -71,7 +87,7 @@ impl Shared {
     }
 
     /// Like `require_cluster_version`, but waits briefly for the version to be raised.
-    async fn wait_for_cluster_version(
+    pub(crate) async fn wait_for_cluster_version(
         &self,
         version: ClusterVersion,
         deadline: Instant,

@@ -8,6 +8,7 @@
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
@@ -33,6 +34,12 @@ impl Store {
         self.check_order(id)?;
         let result = self.apply_next(&mut machine, id, item);
         self.record_failure(result)
+    }
+
+    /// Returns the total size of the stored values that applied commands have loaded. It shows how
+    /// much memory their outcomes and writes take beyond the size of the entries.
+    pub fn loaded_bytes(&self) -> u64 {
+        self.loaded_bytes.load(Ordering::Relaxed)
     }
 
     /// Applies a log entry that raises the cluster version.
@@ -90,6 +97,11 @@ impl Store {
                     slab: &mut slab,
                 };
                 outcomes = apply_batch(machine, &mut view, id.index, bytes)?;
+                let loaded = machine.loaded_bytes(id.index);
+                if loaded > 0 {
+                    self.loaded_bytes
+                        .fetch_add(loaded as u64, Ordering::Relaxed);
+                }
             }
         }
         let mut shared = self.write();

@@ -119,6 +119,7 @@ pub struct Store {
     was_closed_cleanly: bool,
     /// The last result of `lease_count`.
     lease_count: AtomicU64,
+    loaded_bytes: AtomicU64,
     /// Requests that dead records be reclaimed even below the usual threshold.
     force_reclaim: AtomicBool,
     /// The first failure that interrupted an operation. After it, memory may not match the log.
@@ -298,11 +299,33 @@ impl Store {
         self.lock_machine().leases().collect()
     }
 
-    /// Like [`Store::leases`], but `principal` must be a valid user.
+    /// Like [`Store::leases`], but `principal` needs read permission for the keys of all leases, as
+    /// in etcd.
     pub fn leases_for(&self, principal: &Principal) -> Result<Vec<i64>, AuthRefusal> {
-        let machine = self.lock_machine();
-        machine.auth().check_user(principal)?;
-        Ok(machine.leases().collect())
+        let (auth, leases): (_, Vec<i64>) =
+            self.with_machine(|machine| (Arc::clone(machine.auth()), machine.leases().collect()));
+        auth.check_user(principal)?;
+        if !auth.is_unlimited(principal) {
+            let keys = leases.iter().flat_map(|lease| self.attached_keys(*lease));
+            keys.map(KeyRange::One)
+                .try_for_each(|key| auth.check_read(principal, &key))?;
+        }
+        Ok(leases)
+    }
+
+    /// Checks that `principal` may renew `lease`, which takes write permission for its keys.
+    pub fn check_renewal(
+        &self,
+        auth: &Auth,
+        principal: &Principal,
+        lease: i64,
+    ) -> Result<(), AuthRefusal> {
+        auth.check_user(principal)?;
+        if auth.is_unlimited(principal) {
+            return Ok(());
+        }
+        let mut keys = self.attached_keys(lease).into_iter().map(KeyRange::One);
+        keys.try_for_each(|key| auth.check_write(principal, &key))
     }
 
     /// Returns the number of leases without blocking. While an entry is being applied, returns the

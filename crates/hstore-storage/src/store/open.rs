@@ -74,6 +74,7 @@ impl Store {
             write_buffer_hits: AtomicU64::new(0),
             was_closed_cleanly: loaded.was_closed_cleanly,
             lease_count: AtomicU64::new(machine.leases().count() as u64),
+            loaded_bytes: AtomicU64::new(0),
             force_reclaim: AtomicBool::new(false),
             capture_hook: None,
             failure: OnceLock::new(),
