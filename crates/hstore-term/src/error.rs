@@ -8,7 +8,7 @@ use hstore_core::error::ErrorCode;
 use hstore_net::error::AdminError;
 
 use crate::exit::Exit;
-use crate::output;
+use crate::{escape, output};
 
 /// An error with a stable code, an exit code, a message and an optional hint.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,10 +90,8 @@ impl CommandError {
         } else {
             ("", "")
         };
-        output::eprint_line(format_args!(
-            "{on}error[{}]{off}: {}",
-            self.code, self.message
-        ));
+        let (code, message) = (self.code, escape::lines(&self.message));
+        output::eprint_styled(&format!("{on}error[{code}]{off}: {message}"));
         if let Some(hint) = &self.hint {
             for (index, line) in hint.lines().enumerate() {
                 let prefix = if index == 0 { "hint:" } else { "     " };

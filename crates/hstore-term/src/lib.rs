@@ -10,6 +10,7 @@
 pub mod decode;
 mod deprecated;
 mod error;
+pub mod escape;
 mod exit;
 pub mod output;
 pub mod progress;

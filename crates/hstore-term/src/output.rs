@@ -3,25 +3,33 @@
 //! Invariants:
 //! - A closed pipe, as with `| head`, is not an error.
 //! - Color is only used on terminals and never carries meaning on its own.
+//! - Only `print_raw` and `eprint_styled` pass control characters other than line breaks and tabs.
 
 use std::fmt;
 use std::io::{self, Write as _};
 
 use hstore_proto::hstore::v1::Role;
 
+use crate::escape;
+
 /// Prints a line to stdout.
 pub fn print_line(line: impl fmt::Display) {
-    let _closed = writeln!(io::stdout().lock(), "{line}");
+    let _closed = writeln!(io::stdout().lock(), "{}", escape::lines(&line.to_string()));
 }
 
 /// Prints a line to stderr.
 pub fn eprint_line(line: impl fmt::Display) {
+    eprint_styled(&escape::lines(&line.to_string()));
+}
+
+/// Prints a line with colors to stderr. The caller escapes the text in it.
+pub fn eprint_styled(line: &str) {
     let _closed = writeln!(io::stderr().lock(), "{line}");
 }
 
 /// Prints text to stderr, without a line break.
 pub fn eprint_text(text: impl fmt::Display) {
-    let _closed = write!(io::stderr().lock(), "{text}");
+    let _closed = write!(io::stderr().lock(), "{}", escape::lines(&text.to_string()));
 }
 
 /// Writes bytes to stdout and flushes it.

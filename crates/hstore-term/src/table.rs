@@ -2,6 +2,8 @@
 
 use comfy_table::CellAlignment;
 
+use crate::escape;
+
 /// A table with two spaces between columns, which are left-aligned by default.
 #[derive(Clone, Debug)]
 pub struct Table(comfy_table::Table);
@@ -28,9 +30,13 @@ impl Table {
         }
     }
 
-    /// Adds a row.
+    /// Adds a row. Control characters in its cells are escaped.
     pub fn row(&mut self, cells: Vec<String>) {
-        self.0.add_row(cells);
+        self.0.add_row(
+            cells
+                .into_iter()
+                .map(|cell| escape::line(&cell).into_owned()),
+        );
     }
 
     /// Renders the table without trailing spaces or a final newline.

@@ -4,6 +4,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use super::FILE;
@@ -29,6 +30,7 @@ impl LogFile {
         let file = File::options()
             .create(true)
             .append(true)
+            .mode(0o600)
             .open(directory.join(FILE))?;
         if captures_stderr {
             rustix::stdio::dup2_stderr(&file)?;

@@ -1,0 +1,58 @@
+//! Keeps text from other users from acting on a terminal. It could otherwise move the cursor to
+//! hide or forge lines, change the title or the clipboard, or reorder what is shown.
+//!
+//! The escapes are those of JSON, so escaping a JSON document does not change its meaning.
+
+use std::borrow::Cow;
+use std::fmt::Write as _;
+
+/// Matches control characters, Unicode line separators, bidirectional controls and the BOM.
+pub fn is_unprintable(character: char) -> bool {
+    character.is_control()
+        || matches!(
+            character,
+            '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}'
+        )
+}
+
+/// Escapes text that must stay on one line, such as a name.
+pub fn line(text: &str) -> Cow<'_, str> {
+    replace(text, &[])
+}
+
+/// Escapes text, but keeps its line breaks and tabs.
+pub fn lines(text: &str) -> Cow<'_, str> {
+    replace(text, &['\n', '\t'])
+}
+
+fn replace<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
+    let is_replaced = |character: char| is_unprintable(character) && !kept.contains(&character);
+    if !text.contains(is_replaced) {
+        return text.into();
+    }
+    let mut out = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_replaced(character) {
+            write!(out, "\\u{:04x}", u32::from(character)).expect("a string can grow");
+        } else {
+            out.push(character);
+        }
+    }
+    out.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_become_visible() {
+        let text = "é\x1b[2J\r\u{9b}\u{202e}\n\t\\";
+        assert_eq!(line(text), r"é\u001b[2J\u000d\u009b\u202e\u000a\u0009\");
+        assert_eq!(lines(text), "é\\u001b[2J\\u000d\\u009b\\u202e\n\t\\");
+        let encoded = serde_json::to_string(text).unwrap();
+        let escaped = lines(&encoded);
+        assert!(!escaped.contains(is_unprintable));
+        assert_eq!(serde_json::from_str::<String>(&escaped).unwrap(), text);
+    }
+}
