@@ -6,6 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use hstore_core::auth::CREDENTIAL_ID_MAX;
 use hstore_net::pem;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::certificate::{hex, random, sha256};
+use crate::certificate::{Fields, hex, random, sha256};
 use crate::error::TrustError;
 
 pub(crate) const CA_LIFETIME: Duration = Duration::from_hours(10 * 365 * 24);
@@ -66,15 +67,18 @@ impl Authority {
     }
 
     /// Issues a certificate with a new key. It can authenticate a server only if it has `hosts`.
+    /// The serial number is the ID of the `credential`, or else twice as long.
     pub(crate) fn issue(
         &self,
         common_name: &str,
         hosts: Vec<String>,
         lifetime: Duration,
+        credential: Option<u64>,
     ) -> Result<Issued, TrustError> {
         let mut usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         usages.extend((!hosts.is_empty()).then_some(ExtendedKeyUsagePurpose::ServerAuth));
         let mut params = with_subject(CertificateParams::new(hosts)?, common_name, lifetime);
+        params.serial_number = credential.map(Into::into).or(params.serial_number);
         params.extended_key_usages = usages;
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -98,6 +102,17 @@ impl Issued {
         let key = key.map_err(|_invalid| TrustError::Damaged)?;
         Ok((parse_certificates(&self.certificate_pem)?, key))
     }
+}
+
+/// Returns a random ID for a credential. It has no leading zero, so it always takes eight bytes.
+pub(crate) fn new_credential_id() -> u64 {
+    (u64::from_be_bytes(random()) | 1 << 60) & CREDENTIAL_ID_MAX
+}
+
+/// Returns the credential that a certificate of the cluster's CA belongs to, if any.
+pub(crate) fn credential_id(certificate: &CertificateDer<'_>) -> Option<u64> {
+    let serial = Fields::parse(certificate)?.serial.try_into().ok()?;
+    Some(u64::from_be_bytes(serial) & CREDENTIAL_ID_MAX)
 }
 
 pub(crate) fn parse_certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, TrustError> {

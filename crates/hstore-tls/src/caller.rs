@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use hstore_core::auth::Proof;
 use hstore_core::id::{ClusterId, NodeId};
 use hstore_net::tls::NODE_NAME;
 use tokio::net::lookup_host;
+use tokio::task::spawn_blocking;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
@@ -55,12 +57,35 @@ pub(crate) struct Handshake {
     pub(crate) time: UnixTime,
     /// Whether the cluster's CA was in use, whose node certificates name a member.
     pub(crate) is_managed: bool,
+    /// The ID of the credential, if the certificate is one that the cluster lists.
+    pub(crate) credential: Option<u64>,
+    /// The reason that the certificate could not be checked against the revocation list.
+    pub(crate) revocation_error: Option<Arc<str>>,
 }
 
 impl Caller {
     /// Returns whether the connection is encrypted.
     pub fn is_tls(&self) -> bool {
         self.handshake.is_some()
+    }
+
+    /// Returns the kind of the certificate behind [`Access::User`].
+    pub fn proof(&self) -> Proof {
+        let managed = self
+            .handshake
+            .as_ref()
+            .filter(|handshake| handshake.is_managed);
+        match managed.map(|handshake| handshake.credential) {
+            Some(Some(id)) => Proof::CredentialCertificate(id),
+            Some(None) => Proof::UnlistedCertificate,
+            None => Proof::OtherCertificate,
+        }
+    }
+
+    /// Returns why the revocation list was unusable when the caller connected. Its certificate may
+    /// have been revoked, so it may only be told about that problem.
+    pub fn revocation_error(&self) -> Option<&str> {
+        self.handshake.as_ref()?.revocation_error.as_deref()
     }
 
     /// Returns whether the caller may speak as this member. Only certificates of the cluster's own
@@ -142,7 +167,7 @@ impl CertificateRule {
     }
 
     /// Checks that the certificate names `remote`, directly or through DNS. A certificate without
-    /// names passes, as in etcd. So does one with a wildcard, which cannot be resolved.
+    /// names passes, as in etcd. A wildcard must cover the name that `remote` resolves to.
     pub(crate) async fn check_address(
         &self,
         leaf: &CertificateDer<'_>,
@@ -153,19 +178,34 @@ impl CertificateRule {
         if !self.checks_address
             || fields.addresses.contains(&remote)
             || fields.addresses.is_empty() && names.is_empty()
-            || names.iter().any(|name| name.starts_with("*."))
         {
             return Ok(());
         }
-        let lookups = names.iter().take(LOOKUPS_MAX).cloned();
+        let (wildcards, names): (Vec<_>, Vec<_>) =
+            names.iter().partition(|name| name.starts_with("*."));
+        let lookups = names.into_iter().take(LOOKUPS_MAX).cloned();
         let mut lookups: FuturesUnordered<_> = lookups.map(|name| lookup_host((name, 0))).collect();
         while let Some(addresses) = lookups.next().await {
             if addresses.is_ok_and(|mut all| all.any(|address| address.ip() == remote)) {
                 return Ok(());
             }
         }
+        if !wildcards.is_empty()
+            && let Ok(Ok(host)) = spawn_blocking(move || dns_lookup::lookup_addr(&remote)).await
+            && wildcards.iter().any(|wildcard| covers(wildcard, &host))
+        {
+            return Ok(());
+        }
         Err(NotAllowed::Address(remote))
     }
+}
+
+/// Returns whether `host` is below the domain of `wildcard`, at any depth, as in etcd.
+pub(crate) fn covers(wildcard: &str, host: &str) -> bool {
+    let suffix = wildcard.trim_start_matches('*').to_ascii_lowercase();
+    host.trim_end_matches('.')
+        .to_ascii_lowercase()
+        .ends_with(&suffix)
 }
 
 fn has_name(leaf: &CertificateDer<'_>, host: &str) -> bool {

@@ -14,6 +14,8 @@ use x509_parser::parse_x509_certificate;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fields {
     pub(crate) common_name: Option<String>,
+    /// The serial number, without leading zeros.
+    pub(crate) serial: Vec<u8>,
     pub(crate) dns_names: Vec<String>,
     pub(crate) addresses: Vec<IpAddr>,
     /// The SHA-256 hash of the public key.
@@ -25,9 +27,11 @@ pub(crate) struct Fields {
 impl Fields {
     pub(crate) fn parse(der: &[u8]) -> Option<Fields> {
         let (_rest, certificate) = parse_x509_certificate(der).ok()?;
-        let common_name = certificate.subject().iter_common_name().next();
+        // As in etcd, the last one counts. Earlier ones are typically the containers of a directory.
+        let common_name = certificate.subject().iter_common_name().last();
         let mut fields = Fields {
             common_name: common_name.and_then(|name| Some(name.as_str().ok()?.to_owned())),
+            serial: without_leading_zeros(certificate.raw_serial()),
             pin: sha256(certificate.public_key().raw),
             valid_from_s: certificate.validity().not_before.timestamp(),
             expires_s: certificate.validity().not_after.timestamp(),
@@ -47,6 +51,14 @@ impl Fields {
         }
         Some(fields)
     }
+}
+
+pub(crate) fn without_leading_zeros(number: &[u8]) -> Vec<u8> {
+    number
+        .iter()
+        .copied()
+        .skip_while(|byte| *byte == 0)
+        .collect()
 }
 
 /// Describes a certificate for `doctor` and the metrics.

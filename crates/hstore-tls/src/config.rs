@@ -6,7 +6,7 @@ use hstore_proto::hstore::v1::CertificateInfo;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
@@ -19,8 +19,6 @@ use crate::authority::KeyedChain;
 use crate::caller::{Access, CertificateRule};
 use crate::error::SecurityError;
 use crate::trust::Trust;
-
-pub(crate) type Crls = Vec<CertificateRevocationListDer<'static>>;
 
 /// Everything that decides how a node accepts and opens connections. The default is plaintext.
 #[derive(Debug, Default)]
@@ -97,12 +95,9 @@ impl Protocol {
     pub(crate) fn client_verifier(
         &self,
         roots: &[CertificateDer<'static>],
-        crls: Crls,
         is_required: bool,
     ) -> Result<Arc<dyn ClientCertVerifier>, SecurityError> {
-        let builder = WebPkiClientVerifier::builder_with_provider(store(roots), self.provider()?)
-            .with_crls(crls)
-            .allow_unknown_revocation_status();
+        let builder = WebPkiClientVerifier::builder_with_provider(store(roots), self.provider()?);
         let built = if is_required {
             builder.build()
         } else {
@@ -114,12 +109,9 @@ impl Protocol {
     pub(crate) fn server_verifier(
         &self,
         roots: &[CertificateDer<'static>],
-        crls: Crls,
     ) -> Result<Arc<dyn ServerCertVerifier>, SecurityError> {
-        let built = WebPkiServerVerifier::builder_with_provider(store(roots), self.provider()?)
-            .with_crls(crls)
-            .allow_unknown_revocation_status()
-            .build();
+        let built =
+            WebPkiServerVerifier::builder_with_provider(store(roots), self.provider()?).build();
         Ok(built.map_err(|error| Error::General(error.to_string()))?)
     }
 

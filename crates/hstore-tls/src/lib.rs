@@ -18,6 +18,7 @@ mod certificate;
 mod config;
 mod error;
 mod managed;
+mod revocation;
 mod secret;
 mod security;
 mod stream;

@@ -46,9 +46,9 @@ pub(crate) fn config(
     let issued = trust.issue_node(NODE_NAME, hosts, names.lifetime)?;
     let roots = parse_certificates(&trust.ca_pem())?;
     // Clients with a password and joining nodes have no certificate.
-    let verifier = protocol.client_verifier(&roots, Vec::new(), false)?;
+    let verifier = protocol.client_verifier(&roots, false)?;
     let server = protocol.server(Arc::clone(&verifier), issued.parse()?)?;
-    let servers = protocol.server_verifier(&roots, Vec::new())?;
+    let servers = protocol.server_verifier(&roots)?;
     let dialer = protocol.client(servers, Some(issued.parse()?))?;
     let mode = trust.mode();
     let port = |grant, without_certificate, required_from| PortConfig {

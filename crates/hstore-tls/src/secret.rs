@@ -33,6 +33,11 @@ pub struct SharedSecret {
 impl SharedSecret {
     /// Derives the configuration. Ignores surrounding whitespace and a byte order mark.
     pub fn new(secret: &str) -> Result<SharedSecret, SecurityError> {
+        SharedSecret::with_protocol(secret, &Protocol::default())
+    }
+
+    /// Like [`SharedSecret::new`], with only the versions and cipher suites of `protocol`.
+    pub fn with_protocol(secret: &str, protocol: &Protocol) -> Result<SharedSecret, SecurityError> {
         let secret = secret.trim_start_matches('\u{feff}').trim();
         if secret.chars().count() < CHARS_MIN {
             return Err(SecurityError::SecretTooShort(secret.chars().count()));
@@ -41,11 +46,11 @@ impl SharedSecret {
         let pkcs8 = [PKCS8_PREFIX, hmac::sign(&label, secret.as_bytes()).as_ref()].concat();
         let key = KeyPair::from_pkcs8_der_and_sign_algo(&pkcs8.into(), &PKCS_ED25519);
         let authority = Authority::with_key(&key.map_err(TrustError::from)?)?;
-        let issued = authority.issue(SERVER_NAME, vec![SERVER_NAME.to_owned()], CA_LIFETIME)?;
+        let issued =
+            authority.issue(SERVER_NAME, vec![SERVER_NAME.to_owned()], CA_LIFETIME, None)?;
         let roots = parse_certificates(&authority.certificate)?;
-        let protocol = Protocol::default();
-        let clients = protocol.client_verifier(&roots, Vec::new(), true)?;
-        let servers = protocol.server_verifier(&roots, Vec::new())?;
+        let clients = protocol.client_verifier(&roots, true)?;
+        let servers = protocol.server_verifier(&roots)?;
         let client = protocol.client(servers, Some(issued.parse()?))?;
         Ok(SharedSecret {
             server: protocol.server(clients, issued.parse()?)?,

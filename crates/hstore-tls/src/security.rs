@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - A configuration replaces the previous one atomically, and only if it is usable.
+//! - While a port's revocation list is unusable, no new connection with a certificate is trusted.
 //! - A connection keeps its [`Access`] only while the current configuration would grant the same.
 
 use std::io;
@@ -20,10 +21,12 @@ use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 use tokio_rustls::rustls::server::Acceptor;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
+use crate::authority::credential_id;
 use crate::caller::{Access, Caller, Handshake, member_name};
 use crate::config::{Config, PortConfig, Protocol};
 use crate::error::SecurityError;
 use crate::managed::{self, NodeNames};
+use crate::revocation::RevocationList;
 use crate::secret::{self, SharedSecret};
 use crate::stream::Stream;
 use crate::supplied::Supplied;
@@ -52,6 +55,8 @@ pub struct Security {
     config: watch::Sender<Arc<Config>>,
     protocol: Arc<Protocol>,
     secret: Option<SharedSecret>,
+    /// Those of the client port and of the peer port.
+    revocation_lists: [Arc<RevocationList>; 2],
 }
 
 impl Security {
@@ -65,6 +70,7 @@ impl Security {
             config: watch::Sender::new(Arc::new(config)),
             protocol: Arc::new(protocol),
             secret,
+            revocation_lists: Default::default(),
         }
     }
 
@@ -82,9 +88,46 @@ impl Security {
 
     /// Reads the operator's files and puts them into effect.
     pub fn set_supplied(&self, supplied: &Supplied) -> Result<(), SecurityError> {
-        let config = supplied.load(&self.protocol)?;
+        let [client, peer] = supplied.read_revoked();
+        let revoked = [client?, peer?];
+        let config = supplied.load(&self.protocol, &self.revocation_lists)?;
+        for (list, serials) in self.revocation_lists.iter().zip(revoked) {
+            list.set(Ok(serials));
+        }
         self.config.send_replace(Arc::new(config));
         Ok(())
+    }
+
+    /// Puts into effect what is usable of the operator's files. An error concerns the certificates,
+    /// which then stay as they are. See [`Security::revocation_errors`] for the lists.
+    pub fn reload_supplied(&self, supplied: &Supplied) -> Result<(), SecurityError> {
+        for (list, serials) in self.revocation_lists.iter().zip(supplied.read_revoked()) {
+            list.set(serials.map_err(|error| error.to_string()));
+        }
+        let loaded = supplied.load(&self.protocol, &self.revocation_lists);
+        // Either way, the open connections are checked again.
+        let (config, result) = match loaded {
+            Ok(config) => (Arc::new(config), Ok(())),
+            Err(error) => (self.current(), Err(error)),
+        };
+        self.config.send_replace(config);
+        result
+    }
+
+    /// Returns the reason for each revocation list that is unusable.
+    pub fn revocation_errors(&self) -> Vec<String> {
+        let errors = self.revocation_lists.iter().filter_map(|list| list.error());
+        errors.map(|error| error.to_string()).collect()
+    }
+
+    /// Returns the reason that the revocation list of `port` is unusable.
+    pub fn revocation_error(&self, port: Port) -> Option<Arc<str>> {
+        self.revocation_lists[usize::from(port == Port::Peer)].error()
+    }
+
+    /// Returns the allowed TLS versions and cipher suites.
+    pub fn protocol(&self) -> &Protocol {
+        &self.protocol
     }
 
     /// Returns the trust document in effect and its version.
@@ -185,7 +228,15 @@ impl Security {
             chain: chain.to_vec(),
             time: UnixTime::now(),
             is_managed: config.trust.is_some(),
+            credential: chain.first().and_then(credential_id),
+            revocation_error: self.revocation_error(port),
         };
+        if let (Port::Peer, Some(error)) = (port, &handshake.revocation_error) {
+            return Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                error.to_string(),
+            ));
+        }
         let access = match (secret, server, chain.first()) {
             (None, Some(server), Some(leaf)) => {
                 let rule = &server.with_certificate;
@@ -203,7 +254,8 @@ impl Security {
     }
 
     /// Resolves when the configuration no longer grants the caller its access: plaintext is now
-    /// rejected, or its certificate or CA was revoked. Expiry does not end a connection.
+    /// rejected, its certificate or CA was revoked, or its certificate can be checked at last. Expiry
+    /// does not end a connection.
     ///
     /// Cancel safe.
     pub async fn revoked(&self, port: Port, caller: &Caller) {
@@ -213,6 +265,7 @@ impl Security {
         let mut configs = self.config.subscribe();
         let differs = |config: &Arc<Config>| {
             config.access(port, caller.handshake.as_deref()).as_ref() != Some(&caller.access)
+                || caller.revocation_error().is_some() && self.revocation_error(port).is_none()
         };
         // `self` keeps the channel open.
         drop(configs.wait_for(differs).await);

@@ -8,16 +8,17 @@ use std::sync::Arc;
 
 use hstore_net::pem;
 use hstore_proto::hstore::v1::CertificateInfo;
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::{Error, InconsistentKeys};
 
 use crate::authority::KeyedChain;
 use crate::caller::{Access, CertificateRule, Grant};
 use crate::certificate::{describe, sha256};
-use crate::config::{Config, Crls, PortConfig, Protocol, Server};
+use crate::config::{Config, PortConfig, Protocol, Server};
 use crate::error::SecurityError;
+use crate::revocation::{self, Checked, RevocationList, Serials};
 
 /// A larger file is rejected.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -67,7 +68,23 @@ impl Supplied {
         sha256(&hashes.collect::<Vec<u8>>())
     }
 
-    pub(crate) fn load(&self, protocol: &Protocol) -> Result<Config, SecurityError> {
+    /// Reads the revocation lists of the client port and of the peer port.
+    pub(crate) fn read_revoked(&self) -> [Result<Serials, SecurityError>; 2] {
+        [&self.client, &self.peer].map(|files| {
+            let Some(path) = files.as_ref().and_then(|files| files.crl.as_deref()) else {
+                return Ok(Serials::new());
+            };
+            let reason = "it is not a certificate revocation list in PEM or DER format";
+            revocation::parse(&read(path)?).ok_or_else(|| unusable(path, reason))
+        })
+    }
+
+    /// Loads everything but the revocation lists, which are in the order of `read_revoked`.
+    pub(crate) fn load(
+        &self,
+        protocol: &Protocol,
+        [client_list, peer_list]: &[Arc<RevocationList>; 2],
+    ) -> Result<Config, SecurityError> {
         let mut config = Config::default();
         let found = &mut config.certificates;
         if let Some(files) = &self.client {
@@ -81,10 +98,24 @@ impl Supplied {
             } else {
                 Access::Anonymous
             };
-            config.client = files.load("client-port", grant, anonymous, protocol, found)?;
+            config.client = files.load(
+                "client-port",
+                grant,
+                anonymous,
+                protocol,
+                client_list,
+                found,
+            )?;
         }
         if let Some(files) = &self.peer {
-            config.peer = files.load("peer-port", Grant::Peer, Access::Peer, protocol, found)?;
+            config.peer = files.load(
+                "peer-port",
+                Grant::Peer,
+                Access::Peer,
+                protocol,
+                peer_list,
+                found,
+            )?;
         }
         Ok(config)
     }
@@ -98,6 +129,7 @@ impl PortFiles {
         grant: Grant,
         without_certificate: Access,
         protocol: &Protocol,
+        list: &Arc<RevocationList>,
         found: &mut Vec<CertificateInfo>,
     ) -> Result<PortConfig, SecurityError> {
         let mut note = |role: &str, path: &Path, certificates: &[CertificateDer<'_>]| {
@@ -106,13 +138,16 @@ impl PortFiles {
                 found.extend((!found.contains(&info)).then_some(info));
             }
         };
-        let crls = self.crl.as_deref().map_or(Ok(Vec::new()), read_crls)?;
         let (verifier, roots) = if let Some(path) = &self.trusted_ca {
             let roots = read_certificates(path)?;
             note("ca", path, &roots);
-            let verifier = protocol.client_verifier(&roots, crls.clone(), true);
-            let culprit = self.crl.as_ref().unwrap_or(path);
-            (verifier.map_err(|error| unusable(culprit, error))?, roots)
+            let inner = protocol.client_verifier(&roots, true);
+            let verifier: Arc<dyn ClientCertVerifier> = Arc::new(Checked {
+                inner: inner.map_err(|error| unusable(path, error))?,
+                list: Arc::clone(list),
+                peer_rule: None,
+            });
+            (verifier, roots)
         } else {
             // The node's own chain is included, because a host may have no system roots.
             let mut roots = rustls_native_certs::load_native_certs().certs;
@@ -126,17 +161,23 @@ impl PortFiles {
         let outgoing = self.client_identity.as_ref().unwrap_or(&self.identity);
         let identity = read_identity(outgoing)?;
         note(role, &outgoing.0, &identity.0[..1]);
-        let dialer = protocol.client(protocol.server_verifier(&roots, crls)?, Some(identity));
+        let rule = CertificateRule {
+            grant,
+            common_names: self.allowed_common_names.clone(),
+            hosts: self.allowed_hosts.clone(),
+            checks_address: self.checks_address,
+        };
+        let servers = Checked {
+            inner: protocol.server_verifier(&roots)?,
+            list: Arc::clone(list),
+            peer_rule: matches!(grant, Grant::Peer).then(|| rule.clone()),
+        };
+        let dialer = protocol.client(Arc::new(servers), Some(identity));
         Ok(PortConfig {
             server: Some(Server {
                 config,
                 verifier,
-                with_certificate: CertificateRule {
-                    grant,
-                    common_names: self.allowed_common_names.clone(),
-                    hosts: self.allowed_hosts.clone(),
-                    checks_address: self.checks_address,
-                },
+                with_certificate: rule,
                 without_certificate,
             }),
             dialer: Some(dialer.map_err(|error| key_error(outgoing, error))?),
@@ -156,15 +197,6 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Securi
     match pem::certificates(&read(path)?) {
         Ok(all) if all.is_empty() => Err(unusable(path, "it contains no PEM certificate")),
         result => result.map_err(|error| unusable(path, error)),
-    }
-}
-
-fn read_crls(path: &Path) -> Result<Crls, SecurityError> {
-    let bytes = read(path)?;
-    let lists: Result<Crls, _> = CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
-    match lists {
-        Ok(lists) if lists.is_empty() => Ok(vec![bytes.into()]),
-        lists => lists.map_err(|error| unusable(path, error)),
     }
 }
 

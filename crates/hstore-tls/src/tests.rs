@@ -336,6 +336,94 @@ async fn supplied_peer_certificates_are_checked_by_name_address_and_revocation()
     assert!(dial_peer(&b, 1, &server).await.is_err());
 }
 
+#[tokio::test]
+async fn revocation_lists_fail_closed() {
+    let (own, foreign) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = own.path();
+    for dir in [dir, foreign.path()] {
+        write_files(dir, &[("a", "localhost"), ("b", "localhost")]);
+    }
+    let files = |name: &str| PortFiles {
+        identity: (dir.join(name), dir.join(name)),
+        trusted_ca: Some(dir.join("ca.pem")),
+        ..PortFiles::default()
+    };
+    let (a, b, list) = (
+        supplied(files("a")),
+        supplied(files("b")),
+        foreign.path().join("crl.pem"),
+    );
+    // As in etcd, the serial numbers of any issuer's list count.
+    let listing = PortFiles {
+        crl: Some(list.clone()),
+        ..files("a")
+    };
+    let server = supplied(listing.clone());
+    let caller = dial_peer(&a, 1, &server).await.unwrap();
+    assert!(dial_peer(&b, 1, &server).await.is_err());
+
+    let valid = std::fs::read(&list).unwrap();
+    std::fs::write(&list, "not a list").unwrap();
+    server.reload_supplied(&peer_only(listing.clone())).unwrap();
+    assert_eq!(server.revocation_errors().len(), 1);
+    assert!(dial_peer(&a, 1, &server).await.is_err());
+    assert!(
+        !is_revoked(&server, Port::Peer, &caller),
+        "an open connection keeps the quorum"
+    );
+    std::fs::write(&list, valid).unwrap();
+    server.reload_supplied(&peer_only(listing)).unwrap();
+    assert!(server.revocation_errors().is_empty() && dial_peer(&a, 1, &server).await.is_ok());
+}
+
+#[tokio::test]
+async fn peer_names_are_checked_in_both_directions_and_wildcards_match_no_address() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    write_files(
+        dir,
+        &[
+            ("a", "localhost"),
+            ("b", "localhost"),
+            ("wild", "*.invalid"),
+        ],
+    );
+    let files = |name: &str| PortFiles {
+        identity: (dir.join(name), dir.join(name)),
+        trusted_ca: Some(dir.join("ca.pem")),
+        ..PortFiles::default()
+    };
+    let allowed_common_names = vec!["a".to_owned()];
+    let strict = supplied(PortFiles {
+        allowed_common_names,
+        ..files("a")
+    });
+    dial_peer(&strict, 1, &supplied(files("a"))).await.unwrap();
+    assert!(dial_peer(&strict, 1, &supplied(files("b"))).await.is_err());
+    let checking = supplied(PortFiles {
+        checks_address: true,
+        ..files("a")
+    });
+    assert!(
+        dial_peer(&supplied(files("wild")), 1, &checking)
+            .await
+            .is_err()
+    );
+}
+
+#[test]
+fn last_common_name_identifies_a_certificate() {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, "root");
+    // The same attribute again, which the builder would otherwise replace.
+    params
+        .distinguished_name
+        .push(DnType::CustomDnType(vec![2, 5, 4, 3]), "alice");
+    let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+    let fields = certificate::Fields::parse(certificate.der()).unwrap();
+    assert_eq!(fields.common_name.as_deref(), Some("alice"));
+}
+
 #[test]
 fn token_is_attributed_to_its_cluster_after_a_rotation() {
     let mut trust = required();

@@ -6,14 +6,17 @@
 //! - During a rotation, every new certificate verifies under the previous CA as well as the current
 //!   one. Nodes and clients can therefore switch in any order.
 //! - Only the hash of a token's secret is stored.
+//! - A field that an earlier release lacks is omitted while it has its default value.
 
+use std::ops::Not;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hstore_core::auth::Credential;
 use hstore_proto::hstore::v1::{TlsMode, TokenInfo};
 use serde::{Deserialize, Serialize};
 
-use crate::authority::{Authority, CA_LIFETIME, Issued, parse_certificates};
+use crate::authority::{Authority, CA_LIFETIME, Issued, new_credential_id, parse_certificates};
 use crate::certificate::{Fields, hex, now_s, random, sha256};
 use crate::error::TrustError;
 use crate::token::JoinToken;
@@ -37,6 +40,9 @@ pub struct Trust {
     authority: Authority,
     rotation: Option<Rotation>,
     tokens: Vec<StoredToken>,
+    /// Whether a removed member had the key of the current CA.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    is_exposed: bool,
 }
 
 /// The previous CA. Its key is not needed again, and is dropped.
@@ -45,6 +51,9 @@ struct Rotation {
     previous: String,
     /// The current CA's certificate, signed by the previous one.
     cross_signed: String,
+    /// Whether a removed member had the key of the previous CA.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    is_exposed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +62,11 @@ struct StoredToken {
     expires_s: i64,
     /// Whether the token pins the previous CA.
     is_superseded: bool,
+    #[serde(default, skip_serializing_if = "Not::not")]
+    is_single_use: bool,
+    /// The hash of the nonce of the node that used a single-use token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    used_by: Option<String>,
 }
 
 impl Trust {
@@ -65,6 +79,7 @@ impl Trust {
             authority: Authority::generate()?,
             rotation: None,
             tokens: Vec::new(),
+            is_exposed: false,
         })
     }
 
@@ -115,6 +130,7 @@ impl Trust {
         self.rotation = Some(Rotation {
             cross_signed: self.authority.cross_sign(&next)?,
             previous: std::mem::replace(&mut self.authority, next).certificate,
+            is_exposed: std::mem::take(&mut self.is_exposed),
         });
         for token in &mut self.tokens {
             token.is_superseded = true;
@@ -128,16 +144,62 @@ impl Trust {
         self.tokens.retain(|token| !token.is_superseded);
     }
 
+    /// Records that a member was removed, whose disk holds the key of the CA.
+    pub fn record_removal(&mut self) {
+        self.is_exposed = true;
+    }
+
+    /// Returns whether a removed member had the key of a CA that is still trusted.
+    pub fn is_exposed(&self) -> bool {
+        self.is_exposed
+            || self
+                .rotation
+                .as_ref()
+                .is_some_and(|previous| previous.is_exposed)
+    }
+
+    /// Returns a number that identifies the current CA.
+    pub fn authority_id(&self) -> u64 {
+        let digest = sha256(self.authority.certificate.as_bytes());
+        u64::from_be_bytes(std::array::from_fn(|index| digest[index]))
+    }
+
     /// Returns the trusted CA certificates in PEM format, the current one first.
     pub fn ca_pem(&self) -> String {
         let previous = self.rotation.as_ref().map(|rotation| &*rotation.previous);
         [&self.authority.certificate, previous.unwrap_or_default()].concat()
     }
 
-    /// Issues a client certificate for `user`.
+    /// Issues a client certificate for `user` that is not listed, and so cannot be revoked alone.
     pub fn issue_client(&self, user: &str, lifetime: Duration) -> Result<Issued, TrustError> {
+        self.issue_for_user(user, lifetime, None)
+    }
+
+    /// Issues a client certificate for `user` that is valid while the credential is listed.
+    pub fn issue_credential(
+        &self,
+        user: &str,
+        lifetime: Duration,
+    ) -> Result<(Issued, Credential), TrustError> {
+        let id = new_credential_id();
+        let issued = self.issue_for_user(user, lifetime, Some(id))?;
+        let (now_s, expires_s) = (now_s().unsigned_abs(), issued.expires_s.unsigned_abs());
+        Ok((
+            issued,
+            Credential::new(id, now_s, expires_s, self.authority_id()),
+        ))
+    }
+
+    fn issue_for_user(
+        &self,
+        user: &str,
+        lifetime: Duration,
+        credential: Option<u64>,
+    ) -> Result<Issued, TrustError> {
         check_lifetime(lifetime, CA_LIFETIME)?;
-        let mut issued = self.authority.issue(user, Vec::new(), lifetime)?;
+        let mut issued = self
+            .authority
+            .issue(user, Vec::new(), lifetime, credential)?;
         let cross_signed = self.rotation.iter().map(|rotation| &*rotation.cross_signed);
         issued.certificate_pem.extend(cross_signed);
         Ok(issued)
@@ -151,7 +213,7 @@ impl Trust {
         hosts: Vec<String>,
         lifetime: Duration,
     ) -> Result<Issued, TrustError> {
-        let mut issued = self.authority.issue(name, hosts, lifetime)?;
+        let mut issued = self.authority.issue(name, hosts, lifetime, None)?;
         match &self.rotation {
             None => issued.certificate_pem += &self.authority.certificate,
             Some(rotation) => {
@@ -171,7 +233,8 @@ impl Trust {
         check_lifetime(lifetime, TOKEN_LIFETIME_MAX)?;
         let now_s = now_s();
         if self.tokens.len() >= TOKENS_MAX {
-            self.tokens.retain(|token| token.expires_s > now_s);
+            self.tokens
+                .retain(|token| token.expires_s > now_s && token.used_by.is_none());
         }
         if self.tokens.len() >= TOKENS_MAX {
             return Err(TrustError::TooManyTokens);
@@ -183,10 +246,46 @@ impl Trust {
             hash: hex(&sha256(&token.secret())),
             expires_s: now_s + lifetime.as_secs() as i64,
             is_superseded: false,
+            is_single_use: false,
+            used_by: None,
         };
         let info = stored.info();
         self.tokens.push(stored);
         Ok((token, info))
+    }
+
+    /// Like [`Trust::create_token`], for a token that admits only one node.
+    pub fn create_single_use_token(
+        &mut self,
+        lifetime: Duration,
+        hosts: Vec<String>,
+    ) -> Result<(JoinToken, TokenInfo), TrustError> {
+        let created = self.create_token(lifetime, hosts)?;
+        if let Some(stored) = self.tokens.last_mut() {
+            stored.is_single_use = true;
+        }
+        Ok(created)
+    }
+
+    /// Returns the ID under which the token with this secret is listed.
+    pub fn token_id(secret: &[u8]) -> String {
+        id_of(&hex(&sha256(secret)))
+    }
+
+    /// Uses up a single-use token. Returns `false` if a node with another `nonce` already has. An
+    /// empty nonce matches no other.
+    pub fn use_token(&mut self, secret: &[u8], nonce: &[u8]) -> bool {
+        let hash = hex(&sha256(secret));
+        let mut tokens = self.tokens.iter_mut();
+        let Some(token) = tokens.find(|token| token.hash == hash && token.is_single_use) else {
+            return true;
+        };
+        let user = hex(&if nonce.is_empty() {
+            random()
+        } else {
+            sha256(nonce)
+        });
+        *token.used_by.get_or_insert_with(|| user.clone()) == user
     }
 
     /// Returns whether the token was created for this cluster, even if it is no longer valid. This
@@ -195,9 +294,13 @@ impl Trust {
         token.issuer == self.id
     }
 
-    /// Returns the tokens that have not expired.
+    /// Returns the tokens that have neither expired nor been used up.
     pub fn tokens(&self) -> Vec<TokenInfo> {
-        let all = self.tokens.iter().map(StoredToken::info);
+        let all = self
+            .tokens
+            .iter()
+            .filter(|token| token.used_by.is_none())
+            .map(StoredToken::info);
         all.filter(|token| token.expires_s > now_s()).collect()
     }
 
@@ -226,10 +329,14 @@ impl Trust {
 impl StoredToken {
     fn info(&self) -> TokenInfo {
         TokenInfo {
-            id: self.hash.chars().take(8).collect(),
+            id: id_of(&self.hash),
             expires_s: self.expires_s,
         }
     }
+}
+
+fn id_of(hash: &str) -> String {
+    hash.chars().take(8).collect()
 }
 
 fn check_lifetime(lifetime: Duration, max: Duration) -> Result<(), TrustError> {
