@@ -24,6 +24,13 @@ pub const CLUSTER: &str = "hstore-cluster";
 /// Snapshot request metadata: `hstore` or `etcd`, which overrides the node's `snapshot-format`.
 pub const SNAPSHOT_FORMAT: &str = "hstore-snapshot-format";
 
+/// Snapshot request metadata with the value `age`, from a client that can save an encrypted
+/// snapshot. The response has the same metadata if the snapshot is encrypted.
+pub const SNAPSHOT_ENCRYPTION: &str = "hstore-snapshot-encryption";
+
+/// Enroll request metadata: a random value that lets a node repeat its use of a single-use token.
+pub const ENROLL_NONCE: &str = "hstore-enroll-nonce";
+
 /// Request metadata from etcd clients: fail immediately if there is no leader.
 pub const HAS_LEADER: &str = "hasleader";
 

@@ -7,6 +7,7 @@ use crate::etcdserverpb::{
 };
 use crate::hstore::v1::{
     CreateTokenResponse, EnrollRequest, EnrollResponse, IssueCertificateResponse,
+    IssueCredentialsResponse,
 };
 
 /// Implements a `Debug` that shows no fields.
@@ -24,7 +25,8 @@ opaque!(
     CreateTokenResponse,
     EnrollRequest,
     EnrollResponse,
-    IssueCertificateResponse
+    IssueCertificateResponse,
+    IssueCredentialsResponse
 );
 
 impl fmt::Debug for AuthUserAddRequest {

@@ -27,6 +27,7 @@ const FILES: &[&str] = &[
     "hstore/v1/backup.proto",
     "hstore/v1/change.proto",
     "hstore/v1/cluster.proto",
+    "hstore/v1/credentials.proto",
     "hstore/v1/discovery.proto",
     "hstore/v1/kv.proto",
     "hstore/v1/node.proto",
@@ -36,7 +37,7 @@ const FILES: &[&str] = &[
 ];
 
 /// Messages that contain secrets. `src/secret.rs` implements a redacted `Debug` for them.
-const SECRET: [&str; 8] = [
+const SECRET: [&str; 9] = [
     "etcdserverpb.AuthUserAddRequest",
     "etcdserverpb.AuthUserChangePasswordRequest",
     "etcdserverpb.AuthenticateRequest",
@@ -45,6 +46,7 @@ const SECRET: [&str; 8] = [
     "hstore.v1.EnrollRequest",
     "hstore.v1.EnrollResponse",
     "hstore.v1.IssueCertificateResponse",
+    "hstore.v1.IssueCredentialsResponse",
 ];
 
 fn generate(out_dir: &Path) {
