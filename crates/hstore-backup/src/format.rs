@@ -17,6 +17,9 @@ const SEGMENT_MAGIC: &[u8; 7] = b"hstrseg";
 const HEAD_MAGIC: &[u8; 7] = b"hstrhed";
 const VERSION: u8 = 1;
 
+/// The version of an encrypted segment.
+const ENCRYPTED: u8 = 2;
+
 /// The largest segment that is read. It fits the largest entry that the WAL accepts.
 pub const SEGMENT_BYTES_MAX: u64 = 320 << 20;
 
@@ -154,11 +157,14 @@ pub enum FormatError {
     #[error("is not an hstore backup object")]
     Foreign,
     /// The object was written by a newer release.
-    #[error("has format {0}, but this release supports up to {VERSION}")]
+    #[error("has format {0}, but this release supports up to {ENCRYPTED}")]
     TooNew(u8),
     /// The object is corrupt or truncated.
     #[error("is damaged or truncated")]
     Damaged,
+    /// The object is intact, but cannot be read without a key.
+    #[error("is encrypted")]
+    Encrypted,
     /// The object is intact, but was written by another cluster.
     #[error("belongs to another cluster ({0})")]
     OtherCluster(ClusterId),
@@ -198,7 +204,7 @@ pub fn encode_segment(
         },
     };
     let capacity = entries.iter().map(|entry| 29 + entry.payload.len()).sum();
-    let mut bytes = start_object(*SEGMENT_MAGIC, cluster, name.last, capacity);
+    let mut bytes = start_object(*SEGMENT_MAGIC, VERSION, cluster, name.last, capacity);
     bytes.put_u64_le(name.first.0);
     for (index, entry) in (name.first.0..).zip(entries) {
         if entry.id.index.0 != index {
@@ -216,7 +222,10 @@ pub fn encode_segment(
 
 /// Verifies a segment against its checksum and its name, and returns its entries.
 pub fn decode_segment(name: &SegmentName, bytes: Bytes) -> Result<Vec<Entry>, FormatError> {
-    let (last, mut body) = open_object(*SEGMENT_MAGIC, name.cluster, bytes)?;
+    let (version, last, mut body) = open_object(*SEGMENT_MAGIC, name.cluster, bytes)?;
+    if version == ENCRYPTED {
+        return Err(FormatError::Encrypted);
+    }
     if last != name.last || body.try_get_u64_le().ok() != Some(name.first.0) {
         return Err(FormatError::Renamed);
     }
@@ -226,6 +235,44 @@ pub fn decode_segment(name: &SegmentName, bytes: Bytes) -> Result<Vec<Entry>, Fo
     entries
         .filter(|_entries| body.is_empty())
         .ok_or(FormatError::Damaged)
+}
+
+/// A segment whose payloads need a key.
+#[derive(Debug)]
+pub(crate) struct EncryptedSegment {
+    /// A plain segment whose payloads are replaced by values that reveal nothing of them. It lets
+    /// a new leader, which has no key, compare the archive with its log.
+    pub(crate) outline: Bytes,
+    /// The plain segment as an age file.
+    pub(crate) file: Bytes,
+}
+
+impl EncryptedSegment {
+    pub(crate) fn encode(&self, name: &SegmentName) -> Bytes {
+        let capacity = self.outline.len() + self.file.len();
+        let mut bytes = start_object(*SEGMENT_MAGIC, ENCRYPTED, name.cluster, name.last, capacity);
+        bytes.put_u64_le(self.outline.len() as u64);
+        bytes.put_slice(&self.outline);
+        bytes.put_slice(&self.file);
+        finish_object(bytes)
+    }
+
+    /// Verifies a segment's checksum. Returns `None` if it is not encrypted.
+    pub(crate) fn decode(name: &SegmentName, bytes: &Bytes) -> Result<Option<Self>, FormatError> {
+        if bytes.get(SEGMENT_MAGIC.len()) != Some(&ENCRYPTED) {
+            return Ok(None);
+        }
+        let (_version, last, mut file) = open_object(*SEGMENT_MAGIC, name.cluster, bytes.clone())?;
+        if last != name.last {
+            return Err(FormatError::Renamed);
+        }
+        let len = file
+            .try_get_u64_le()
+            .ok()
+            .filter(|len| *len <= file.len() as u64);
+        let outline = file.split_to(len.ok_or(FormatError::Damaged)? as usize);
+        Ok(Some(EncryptedSegment { outline, file }))
+    }
 }
 
 fn read_entry(body: &mut Bytes, index: LogIndex) -> Option<Entry> {
@@ -265,13 +312,19 @@ impl Head {
 
     /// Encodes the head.
     pub fn encode(&self) -> Bytes {
-        finish_object(start_object(*HEAD_MAGIC, self.cluster, self.point, 0))
+        finish_object(start_object(
+            *HEAD_MAGIC,
+            VERSION,
+            self.cluster,
+            self.point,
+            0,
+        ))
     }
 
     /// Verifies and decodes the head of `cluster`.
     pub fn decode(cluster: ClusterId, bytes: Bytes) -> Result<Head, FormatError> {
-        let (point, body) = open_object(*HEAD_MAGIC, cluster, bytes)?;
-        if body.is_empty() {
+        let (version, point, body) = open_object(*HEAD_MAGIC, cluster, bytes)?;
+        if version == VERSION && body.is_empty() {
             Ok(Head { cluster, point })
         } else {
             Err(FormatError::Damaged)
@@ -279,10 +332,16 @@ impl Head {
     }
 }
 
-fn start_object(magic: [u8; 7], cluster: ClusterId, point: Point, capacity: usize) -> Vec<u8> {
+fn start_object(
+    magic: [u8; 7],
+    version: u8,
+    cluster: ClusterId,
+    point: Point,
+    capacity: usize,
+) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(64 + capacity);
     bytes.put_slice(&magic);
-    bytes.put_u8(VERSION);
+    bytes.put_u8(version);
     bytes.put_u64_le(cluster.0);
     bytes.put_u64_le(point.index.0);
     bytes.put_i64_le(point.revision.0);
@@ -295,24 +354,24 @@ fn finish_object(mut bytes: Vec<u8>) -> Bytes {
     bytes.into()
 }
 
-/// Verifies an object, and returns its point and the bytes between that and the checksum.
+/// Verifies an object, and returns its version, its point and the bytes up to the checksum.
 fn open_object(
     magic: [u8; 7],
     cluster: ClusterId,
     mut bytes: Bytes,
-) -> Result<(Point, Bytes), FormatError> {
+) -> Result<(u8, Point, Bytes), FormatError> {
     const FIXED_BYTES: usize = 40;
     if !bytes.starts_with(&magic) && !magic.starts_with(&bytes) {
         return Err(FormatError::Foreign);
     }
     // Versions have an odd number of set bits, so a flipped bit reads as damage.
     let version = bytes.get(magic.len()).copied().unwrap_or(0);
-    if version > VERSION && version.count_ones() % 2 == 1 {
+    if version > ENCRYPTED && version.count_ones() % 2 == 1 {
         return Err(FormatError::TooNew(version));
     }
     let (body, checksum) = bytes.split_last_chunk().ok_or(FormatError::Damaged)?;
     let is_intact = crc32c::crc32c(body) == u32::from_le_bytes(*checksum);
-    if !is_intact || version != VERSION || body.len() < FIXED_BYTES {
+    if !is_intact || ![VERSION, ENCRYPTED].contains(&version) || body.len() < FIXED_BYTES {
         return Err(FormatError::Damaged);
     }
     bytes.truncate(body.len());
@@ -326,7 +385,7 @@ fn open_object(
         revision: Revision(bytes.get_i64_le()),
         time_us: bytes.get_u64_le(),
     };
-    Ok((point, bytes))
+    Ok((version, point, bytes))
 }
 
 #[cfg(test)]
@@ -385,6 +444,24 @@ mod tests {
     }
 
     #[test]
+    fn version_2_encoding_is_stable() {
+        let (name, plain) = segment();
+        let (outline, file) = (Bytes::from_static(b"ab"), Bytes::from_static(b"c"));
+        let bytes = EncryptedSegment { outline, file }.encode(&name);
+        let fixed = "02c100000000000000080000000000000005000000000000000801000000000000";
+        let golden = ["68737472736567", fixed, "0200000000000000616263"].concat();
+        assert_eq!(hex(&bytes[..bytes.len() - 4]), golden);
+        let decoded = EncryptedSegment::decode(&name, &bytes).unwrap().unwrap();
+        assert_eq!(
+            (&decoded.outline[..], &decoded.file[..]),
+            (&b"ab"[..], &b"c"[..])
+        );
+        assert!(EncryptedSegment::decode(&name, &bytes.slice(..bytes.len() - 1)).is_err());
+        assert!(EncryptedSegment::decode(&name, &plain).unwrap().is_none());
+        assert_eq!(decode_segment(&name, bytes), Err(FormatError::Encrypted));
+    }
+
+    #[test]
     fn only_canonical_names_are_parsed() {
         let (name, _bytes) = segment();
         let log = "00000000000000c1/log/00000000000000000007-00000000000000000008-r5-t264.log";
@@ -433,9 +510,9 @@ mod tests {
         let renamed = decode_segment(&SegmentName { first, ..name }, bytes.clone());
         assert_eq!(renamed, Err(FormatError::Renamed));
         let mut newer = bytes.to_vec();
-        newer[7] = 2;
+        newer[7] = 4;
         let newer = decode_segment(&name, newer.into());
-        assert_eq!(newer, Err(FormatError::TooNew(2)));
+        assert_eq!(newer, Err(FormatError::TooNew(4)));
     }
 
     #[test]

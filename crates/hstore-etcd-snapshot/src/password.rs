@@ -29,6 +29,12 @@ pub fn verify(password: &str, hash: &str) -> Option<bool> {
     bcrypt::verify(password, hash).ok()
 }
 
+/// Returns `text` as a hash if [`verify`] can check a password against it.
+pub fn parse(text: &str) -> Option<PasswordHash> {
+    cost(text).filter(|cost| *cost <= COST_MAX)?;
+    Some(PasswordHash::new(text))
+}
+
 /// Returns the cost of a bcrypt hash, or `None` for any other text.
 pub(crate) fn cost(hash: &str) -> Option<u32> {
     let cost = hash.parse::<HashParts>().ok()?.get_cost();

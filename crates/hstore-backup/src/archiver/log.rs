@@ -8,21 +8,35 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use hstore_core::id::{LogIndex, Revision};
-use hstore_node::Node;
+use hstore_node::{CommittedEntry, Node, without_signing_keys};
 use tokio::time::{Instant, sleep_until};
 
 use super::clock::{EntryClock, EntryTime, time_us};
 use super::report::Report;
 use super::sink::{ArchiveError, Sink};
-use super::{INTERVAL, read_deadline};
-use crate::format::{self, Entry, Head, ObjectName, Point, SEGMENT_BYTES_MAX, SegmentName};
+use super::{INTERVAL, read_deadline, recipients};
+use crate::format::{
+    self, EncryptedSegment, Entry, Head, ObjectName, Point, SEGMENT_BYTES_MAX, SegmentName,
+};
 
 /// A segment ends with the read that reaches this size.
 const SEGMENT_BYTES: usize = 8 << 20;
 
 /// How often the head is written, which also tests the location while there are no writes.
 const HEAD_INTERVAL: Duration = Duration::from_millis(2500);
+
+/// Identifies an entry in the outline of an encrypted segment. A hash would let a reader confirm
+/// guesses at the payload, so it consists of the length and the leader's clock.
+type Stamp = [u8; 12];
+
+fn stamp(committed: &CommittedEntry) -> Stamp {
+    let mut stamp = Stamp::default();
+    stamp[..4].copy_from_slice(&(committed.entry.payload.len() as u32).to_le_bytes());
+    stamp[4..].copy_from_slice(&committed.lease_time.map_or(0, |time| time.0).to_le_bytes());
+    stamp
+}
 
 /// Where the next segment begins.
 #[derive(Clone, Copy, Debug)]
@@ -121,7 +135,7 @@ impl<'a> LogArchiver<'a> {
             return Ok(None);
         };
         while cursor.next <= goal {
-            let Some(entries) = self.read(&mut cursor, goal).await? else {
+            let Some((mut entries, stamps)) = self.read(&mut cursor, goal).await? else {
                 tracing::warn!(
                     index = cursor.next.0,
                     "the log was purged before it was archived; starting again from a snapshot"
@@ -134,10 +148,20 @@ impl<'a> LogArchiver<'a> {
                 cursor.revision = status.store.revision;
             }
             let cluster = self.node.cluster_id();
-            let Some((name, bytes)) = format::encode_segment(cluster, cursor.revision, &entries)
+            let Some((name, mut bytes)) =
+                format::encode_segment(cluster, cursor.revision, &entries)
             else {
                 return Ok(None);
             };
+            for (entry, stamp) in entries.iter_mut().zip(stamps) {
+                entry.payload = Bytes::from_owner(stamp);
+            }
+            if let Some(recipients) = recipients(self.node)? {
+                let outline = format::encode_segment(cluster, cursor.revision, &entries);
+                let (_name, outline) = outline.expect("the same entries were just encoded");
+                let file = recipients.encrypt(&std::mem::take(&mut bytes)).into();
+                bytes = EncryptedSegment { outline, file }.encode(&name);
+            }
             drop(entries);
             let len = bytes.len() as u64;
             self.sink.put(ObjectName::Segment(name), bytes).await?;
@@ -162,13 +186,13 @@ impl<'a> LogArchiver<'a> {
         });
     }
 
-    /// Reads the entries of the next segment, or returns `None` if they have been purged.
+    /// Reads the entries of the next segment with their stamps, or returns `None` if they have been purged.
     async fn read(
         &self,
         cursor: &mut Cursor,
         goal: LogIndex,
-    ) -> Result<Option<Vec<Entry>>, ArchiveError> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+    ) -> Result<Option<(Vec<Entry>, Vec<Stamp>)>, ArchiveError> {
+        let (mut entries, mut stamps, mut bytes) = (Vec::new(), Vec::new(), 0);
         let node = self.node.header(cursor.revision).member;
         while cursor.next <= goal && bytes < SEGMENT_BYTES {
             let Some(chunk) = self.node.read_committed(cursor.next).await? else {
@@ -179,6 +203,7 @@ impl<'a> LogArchiver<'a> {
             }
             for committed in chunk.into_iter().filter(|it| it.entry.id.index <= goal) {
                 let time = cursor.clock.next(&committed, node);
+                stamps.push(stamp(&committed));
                 let (id, payload) = (committed.entry.id, committed.entry.payload);
                 bytes += size_of::<Entry>() + payload.len();
                 cursor.next = LogIndex(id.index.0 + 1);
@@ -190,7 +215,7 @@ impl<'a> LogArchiver<'a> {
                 });
             }
         }
-        Ok(Some(entries))
+        Ok(Some((entries, stamps)))
     }
 
     /// Finds the end of the archive.
@@ -246,7 +271,12 @@ impl<'a> LogArchiver<'a> {
             return Ok(None);
         }
         let bytes = self.sink.get(ObjectName::Segment(name), bytes).await?;
-        let Ok(archived) = format::decode_segment(&name, bytes) else {
+        let outline = EncryptedSegment::decode(&name, &bytes)
+            .ok()
+            .flatten()
+            .map(|it| it.outline);
+        let is_outline = outline.is_some();
+        let Ok(archived) = format::decode_segment(&name, outline.unwrap_or(bytes)) else {
             tracing::warn!(%name, "the last segment is damaged; starting again from a snapshot");
             return Ok(None);
         };
@@ -258,7 +288,14 @@ impl<'a> LogArchiver<'a> {
                 local = chunk.unwrap_or_default().into_iter();
             }
             if let Some(own) = local.next() {
-                if (own.entry.id, &own.entry.payload) != (entry.id, &entry.payload) {
+                let is_equal = if is_outline {
+                    entry.payload == stamp(&own)[..]
+                } else {
+                    // A segment from before cluster version 3 still has its signing keys.
+                    own.entry.payload == entry.payload
+                        || own.entry.payload == without_signing_keys(entry.payload)
+                };
+                if own.entry.id != entry.id || !is_equal {
                     return Err(self.diverged().await);
                 }
                 let (us, is_exact) = (entry.time_us, entry.is_time_exact);

@@ -20,15 +20,16 @@ use std::time::Duration;
 
 use hstore_core::id::LogIndex;
 use hstore_core::settings::Settings;
+use hstore_encryption::Recipients;
 use hstore_node::{Node, Role};
-use hstore_runtime::dynamic_settings::options::{BACKUP, OFF};
+use hstore_runtime::dynamic_settings::options::{BACKUP, OFF, backup_recipients};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::log::LogArchiver;
 use self::report::Report;
-use self::sink::Sink;
+use self::sink::{ArchiveError, Sink};
 
 /// How often new entries are archived, and how often followers ask for the status.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -146,6 +147,11 @@ async fn wait_for_leadership(node: &Node, is_leader: bool) {
     if reached.await.is_err() {
         std::future::pending::<()>().await;
     }
+}
+
+/// Returns the keys to encrypt to. Called after the data is read, it is at least as new as that.
+fn recipients(node: &Node) -> Result<Option<Recipients>, ArchiveError> {
+    backup_recipients(&node.options()).map_err(ArchiveError::Recipients)
 }
 
 fn read_deadline() -> Instant {

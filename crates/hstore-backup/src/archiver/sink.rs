@@ -34,6 +34,9 @@ const RESERVED_BYTES: u64 = 512 << 20;
 /// A temporary file that has not changed for this long was left by a killed process.
 const ABANDONED_AFTER: Duration = Duration::from_hours(1);
 
+/// Larger than any list of recipients.
+const MARKER_BYTES_MAX: u64 = 4096;
+
 /// The reason why a step of the archiver failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ArchiveError {
@@ -45,6 +48,8 @@ pub(super) enum ArchiveError {
         name: String,
         reason: String,
     },
+    #[error("{0}")]
+    Recipients(String),
     #[error("cannot read the node's data: {0}")]
     Node(#[from] NodeError),
     #[error(
@@ -182,6 +187,29 @@ impl Sink {
             self.limit("write to", None, 0, put).await?;
         }
         Ok(())
+    }
+
+    /// Returns the path of an object with the recipients of the newest snapshot, if it has any.
+    fn recipients_marker(&self) -> ObjectPath {
+        format!("{}/recipients", self.cluster).into()
+    }
+
+    pub(super) async fn get_recipients(&self) -> Result<Bytes, ArchiveError> {
+        let (target, path) = (self.target().await?, self.recipients_marker());
+        let get = async {
+            match target.store().get(&path).await {
+                Ok(object) if object.meta.size <= MARKER_BYTES_MAX => object.bytes().await,
+                Ok(_) | Err(object_store::Error::NotFound { .. }) => Ok(Bytes::new()),
+                Err(error) => Err(error),
+            }
+        };
+        self.limit("read", None, 0, get).await
+    }
+
+    pub(super) async fn put_recipients(&self, recipients: Bytes) -> Result<(), ArchiveError> {
+        let (target, path) = (self.target().await?, self.recipients_marker());
+        let put = target.store().put(&path, recipients.into());
+        self.limit("write to", None, 0, put).await.map(drop)
     }
 
     pub(super) async fn get(&self, name: ObjectName, bytes: u64) -> Result<Bytes, ArchiveError> {

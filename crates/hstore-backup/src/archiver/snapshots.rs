@@ -8,17 +8,18 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use hstore_core::options::Options;
+use hstore_encryption::{Encryptor, Recipients};
 use hstore_node::{Backup, Node};
 use hstore_runtime::dynamic_settings::options::{BACKUP_RETENTION, backup_retention};
-use object_store::{MultipartUpload, PutPayload};
+use object_store::MultipartUpload;
 use tokio::time::{Instant, sleep};
 
 use super::clock::time_us;
 use super::report::Report;
 use super::sink::{ArchiveError, Sink};
-use super::{INTERVAL, read_deadline};
+use super::{INTERVAL, read_deadline, recipients};
 use crate::catalog::Object;
 use crate::format::{ObjectName, Point, SnapshotName};
 
@@ -44,12 +45,17 @@ const SPOOL_TIMEOUT: Duration = Duration::from_hours(1);
 const PART_BYTES: u64 = 8 << 20;
 const PARTS_MAX: u64 = 9_000;
 
+/// The size of each read from the snapshot.
+const READ_BYTES: usize = 1 << 20;
+
 struct Maintenance<'a> {
     node: &'a Node,
     sink: &'a Sink,
     report: &'a Report,
     /// The snapshots as of the last listing, oldest first.
     snapshots: Vec<Object<SnapshotName>>,
+    /// The recipients of the newest snapshot.
+    recipients: Bytes,
     /// When the snapshots were last confirmed, or `None` if they must be listed.
     checked_at: Option<Instant>,
 }
@@ -61,6 +67,7 @@ pub(super) async fn maintain(node: &Node, sink: &Sink, report: &Report) {
         sink,
         report,
         snapshots: Vec::new(),
+        recipients: Bytes::new(),
         checked_at: None,
     };
     let mut backoff = INTERVAL;
@@ -94,6 +101,13 @@ fn ago_us(age: Duration) -> u64 {
     time_us(Instant::now()).saturating_sub(age_us)
 }
 
+fn marker(recipients: Option<&Recipients>) -> Bytes {
+    recipients
+        .map(ToString::to_string)
+        .unwrap_or_default()
+        .into()
+}
+
 impl Maintenance<'_> {
     async fn step(&mut self) -> Result<(), ArchiveError> {
         let retention = retention(&self.node.options());
@@ -103,7 +117,9 @@ impl Maintenance<'_> {
         if is_superseded || !self.is_confirmed().await? {
             self.refresh().await?;
         }
-        if self.is_snapshot_due(retention) {
+        // After a change, the newest state must be restorable with the new keys alone.
+        let has_new_keys = marker(recipients(self.node)?.as_ref()) != self.recipients;
+        if has_new_keys || self.is_snapshot_due(retention) {
             self.upload().await?;
             self.refresh().await?;
         }
@@ -138,6 +154,7 @@ impl Maintenance<'_> {
     async fn refresh(&mut self) -> Result<(), ArchiveError> {
         let (archived, last_object) = (self.report.get().archived, self.report.get().last_object);
         let catalog = self.sink.list().await?;
+        self.recipients = self.sink.get_recipients().await?;
         let (ranges, newest) = (catalog.ranges(), catalog.snapshots().last());
         let newest = newest.map(|it| it.name.point.index);
         let is_reached = ranges.last().is_some_and(|it| it.last.index >= archived);
@@ -178,13 +195,19 @@ impl Maintenance<'_> {
         let cluster = self.node.cluster_id();
         let name = ObjectName::Snapshot(SnapshotName { cluster, point });
         let bytes = backup.remaining_bytes();
+        let recipients = recipients(self.node)?;
+        let encryptor = recipients.as_ref().map(Encryptor::new);
         let mut upload = self.sink.begin_upload(name, bytes).await?;
-        if let Err(error) = self.send(name, backup, &mut *upload).await {
+        if let Err(error) = self.send(name, backup, encryptor, &mut *upload).await {
             // If this fails too, the parts stay until the bucket's lifecycle rule removes them.
             let _failed = self.sink.limit("abort", None, 0, upload.abort()).await;
             return Err(error);
         }
         tracing::info!(%name, bytes, "archived a snapshot");
+        let marker = marker(recipients.as_ref());
+        if marker != self.recipients {
+            self.sink.put_recipients(marker).await?;
+        }
         self.report.update(|progress| {
             // The last segment may have been lost along with the former snapshots.
             if !progress.is_restorable && progress.restarted_at.is_none() {
@@ -194,23 +217,38 @@ impl Maintenance<'_> {
         Ok(())
     }
 
-    /// Sends the snapshot one part at a time.
+    /// Sends the snapshot in parts of equal size, which some object stores require.
     async fn send(
         &self,
         name: ObjectName,
         mut backup: Backup,
+        mut encryptor: Option<Encryptor>,
         upload: &mut dyn MultipartUpload,
     ) -> Result<(), ArchiveError> {
         let bytes = backup.remaining_bytes();
         let part_bytes = PART_BYTES.max(bytes / PARTS_MAX);
         let deadline = || Instant::now() + SPOOL_TIMEOUT;
-        while let Some(chunk) = backup.next(part_bytes as usize, deadline()).await? {
-            let trailer = backup.trailer().map(|it| Bytes::copy_from_slice(&it));
-            let part: PutPayload = [chunk].into_iter().chain(trailer).collect();
-            let put = upload.put_part(part);
-            self.sink
-                .limit("write", Some(name), part_bytes, put)
-                .await?;
+        let (mut pending, mut is_complete) = (BytesMut::new(), false);
+        while !is_complete {
+            let chunk = backup.next(READ_BYTES, deadline()).await?;
+            is_complete = chunk.is_none();
+            let chunk = chunk
+                .or_else(|| backup.trailer().map(Bytes::from_owner))
+                .unwrap_or_default();
+            match &mut encryptor {
+                Some(encryptor) => pending.extend_from_slice(&encryptor.push(&chunk)),
+                None => pending.extend_from_slice(&chunk),
+            }
+            if let Some(encryptor) = encryptor.take_if(|_| is_complete) {
+                pending.extend_from_slice(&encryptor.finish());
+            }
+            while pending.len() as u64 >= part_bytes || is_complete && !pending.is_empty() {
+                let part = pending.split_to(pending.len().min(part_bytes as usize));
+                let put = upload.put_part(part.freeze().into());
+                self.sink
+                    .limit("write", Some(name), part_bytes, put)
+                    .await?;
+            }
         }
         // A snapshot that appeared before the log had reached it would look like a gap.
         let index = backup.applied().index;

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::ClusterId;
+use hstore_encryption::{Identities, unnamed_file};
 use hstore_storage::backup::Backup;
 use hstore_storage::disk::{Disk as _, File, OpenMode};
 use hstore_storage::os::OsDisk;
@@ -26,8 +27,8 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::Target;
 use crate::catalog::{Catalog, Object};
 use crate::format::{
-    Entry, FormatError, Head, ObjectName, SEGMENT_BYTES_MAX, SegmentName, SnapshotName,
-    decode_segment,
+    EncryptedSegment, Entry, FormatError, Head, ObjectName, SEGMENT_BYTES_MAX, SegmentName,
+    SnapshotName, decode_segment,
 };
 use crate::reason::printable;
 
@@ -44,6 +45,7 @@ pub struct Archive {
     target: Target,
     catalogs: Vec<Catalog>,
     damaged_heads: Vec<CommandError>,
+    identities: Identities,
 }
 
 impl fmt::Display for Archive {
@@ -61,6 +63,7 @@ impl Archive {
             target,
             catalogs: Vec::new(),
             damaged_heads: Vec::new(),
+            identities: Identities::default(),
         };
         let root = archive.target.store().list_with_delimiter(None).await;
         let root = root.map_err(|error| archive.list_error(&error))?;
@@ -79,6 +82,12 @@ impl Archive {
         }
         archive.catalogs.sort_by_cached_key(Catalog::cluster);
         Ok(archive)
+    }
+
+    /// Sets the keys that decrypt the objects.
+    #[must_use]
+    pub fn with_identities(self, identities: Identities) -> Archive {
+        Archive { identities, ..self }
     }
 
     /// Returns the catalog of each cluster.
@@ -159,11 +168,18 @@ impl Archive {
 
     async fn read_segment(&self, segment: Object<SegmentName>) -> Result<Vec<Entry>, CommandError> {
         let Object { name, bytes } = segment;
-        let entries = match bytes {
-            1..=SEGMENT_BYTES_MAX => decode_segment(&name, self.read(name, 0..bytes).await?),
-            _ => Err(FormatError::Damaged),
-        };
-        entries.map_err(|error| self.format_error(name, &error))
+        let invalid = |error| self.format_error(name, &error);
+        if !(1..=SEGMENT_BYTES_MAX).contains(&bytes) {
+            return Err(invalid(FormatError::Damaged));
+        }
+        let mut bytes = self.read(name, 0..bytes).await?;
+        if let Some(segment) = EncryptedSegment::decode(&name, &bytes).map_err(invalid)? {
+            let mut plain = Vec::with_capacity(segment.file.len());
+            self.identities
+                .decrypt(&self.describe(name), &mut &segment.file[..], &mut plain)?;
+            bytes = plain.into();
+        }
+        decode_segment(&name, bytes).map_err(invalid)
     }
 
     /// Reads in a task of its own, which makes progress while the caller blocks.
@@ -187,10 +203,10 @@ impl Archive {
     ) -> Result<SnapshotFile, CommandError> {
         let name = snapshot.name;
         let file = if let Some(root) = self.target.directory() {
-            SnapshotFile::open(&root.join(name.to_string()))?
+            SnapshotFile::open_with(&root.join(name.to_string()), &self.identities)?
         } else {
             let file = self.download(snapshot, scratch).await?;
-            SnapshotFile::verify(self.describe(name).into(), &file)?
+            SnapshotFile::verify(self.describe(name).into(), file, &self.identities)?
         };
         let reader = file.read()?;
         let header = reader.header();
@@ -209,11 +225,7 @@ impl Archive {
         scratch: &Path,
     ) -> Result<Arc<dyn File>, CommandError> {
         let Object { name, bytes } = snapshot;
-        let directory = tempfile::tempdir_in(scratch).io_context(scratch.display())?;
-        let file = OsDisk::new().open(&directory.path().join("snapshot"), OpenMode::CreateNew);
-        let file = file.io_context(scratch.display())?;
-        // The open file remains usable, and a killed process leaves nothing behind.
-        drop(directory);
+        let file = unnamed_file(scratch)?;
         let progress = Progress::new("downloading the snapshot", bytes);
         let starts = (0..bytes).step_by(PART_BYTES as usize);
         let read = |start: u64| self.read(name, start..bytes.min(start + PART_BYTES));
@@ -253,7 +265,7 @@ impl Archive {
 
     fn format_error(&self, name: impl fmt::Display, error: &FormatError) -> CommandError {
         let code = match error {
-            FormatError::Foreign => ErrorCode::FileUnusable,
+            FormatError::Foreign | FormatError::Encrypted => ErrorCode::FileUnusable,
             FormatError::TooNew(_) => ErrorCode::FormatTooNew,
             FormatError::Damaged | FormatError::Renamed => ErrorCode::DataCorrupt,
             FormatError::OtherCluster(_) => ErrorCode::ClusterMismatch,
@@ -275,14 +287,24 @@ pub struct SnapshotFile {
 impl SnapshotFile {
     /// Opens a backup, or a snapshot from a data directory.
     pub fn open(path: &Path) -> Result<SnapshotFile, CommandError> {
-        let file = OsDisk::new().open(path, OpenMode::Read);
-        let file = file.map_err(|error| io_error(path, &error))?;
-        SnapshotFile::verify(path.to_owned(), &file)
+        SnapshotFile::open_with(path, &Identities::default())
     }
 
-    fn verify(name: PathBuf, file: &Arc<dyn File>) -> Result<SnapshotFile, CommandError> {
+    /// Like [`SnapshotFile::open`], for a file that may be encrypted.
+    pub fn open_with(path: &Path, identities: &Identities) -> Result<SnapshotFile, CommandError> {
+        let file = OsDisk::new().open(path, OpenMode::Read);
+        let file = file.map_err(|error| io_error(path, &error))?;
+        SnapshotFile::verify(path.to_owned(), file, identities)
+    }
+
+    fn verify(
+        name: PathBuf,
+        file: Arc<dyn File>,
+        identities: &Identities,
+    ) -> Result<SnapshotFile, CommandError> {
+        let file = identities.open(&name, file)?;
         let progress = Progress::new("verifying the snapshot", file.len().unwrap_or(0));
-        match Backup::from_file(&name, file, &|bytes| progress.add(bytes)) {
+        match Backup::from_file(&name, &file, &|bytes| progress.add(bytes)) {
             Ok(backup) => Ok(SnapshotFile { name, backup }),
             Err(error) => Err(snapshot_error(&name, &error.into())),
         }

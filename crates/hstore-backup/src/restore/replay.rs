@@ -3,9 +3,10 @@
 //! Invariants:
 //! - The result is exactly the requested point, or an error.
 //! - The new cluster has no backup target, so it never writes to the archive it came from.
+//! - The new cluster has its own signing key, so the backup grants no access to it.
 
 use futures::StreamExt as _;
-use hstore_core::auth::{Auth, ROOT_ROLE};
+use hstore_core::auth::{Auth, ROOT_ROLE, TokenKey};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, LogIndex, Revision};
 use hstore_node::{Replay, ReplayError};
@@ -109,6 +110,7 @@ impl<'a> Restorer<'a> {
             needs_tls: needs_tls(machine.auth()),
         };
         machine.clear_option(BACKUP.name);
+        machine.replace_token_key(TokenKey(rand::random()));
         let last = LogIndex(replay.next_index().0.saturating_sub(1).max(1));
         let initial = self.builder.initial_cluster(last);
         let progress = Progress::new("writing the data directory", stats.used_bytes());

@@ -3,6 +3,10 @@
 
 use std::time::Duration;
 
+use hstore_core::options::Options;
+use hstore_core::version::ClusterVersion;
+use hstore_encryption::Recipients;
+
 use super::repair::{REPLACE_VOTER_AFTER, SCRUB_INTERVAL, SCRUB_RATE};
 use super::{BackupLocation, duration_within};
 
@@ -23,12 +27,47 @@ pub struct ClusterOption {
 
 /// All options, sorted by name.
 pub const OPTIONS: &[ClusterOption] = &[
+    AUDIT_PREFIXES,
     BACKUP,
+    BACKUP_RECIPIENTS,
     BACKUP_RETENTION,
     REPLACE_VOTER_AFTER,
     SCRUB_INTERVAL,
     SCRUB_RATE,
 ];
+
+/// The key prefixes whose writes the audit log records, separated by commas.
+pub const AUDIT_PREFIXES: ClusterOption = ClusterOption {
+    name: "audit-prefixes",
+    default: OFF,
+    validate: |text| {
+        let prefixes: Vec<&str> = text.split(',').map(str::trim).collect();
+        if prefixes.contains(&"") {
+            return Err("use off, * for all keys, or comma-separated key prefixes".to_owned());
+        }
+        Ok(prefixes.join(","))
+    },
+};
+
+/// The public keys to which snapshots and the continuous backup are encrypted.
+pub const BACKUP_RECIPIENTS: ClusterOption = ClusterOption {
+    name: "backup-recipients",
+    default: OFF,
+    validate: |text| match text.trim() {
+        OFF => Ok(OFF.to_owned()),
+        keys => Ok(keys.parse::<Recipients>()?.to_string()),
+    },
+};
+
+/// Returns the `backup-recipients` that are set. An error means that this release cannot encrypt to
+/// them, so no backup may be written.
+pub fn backup_recipients(options: &Options) -> Result<Option<Recipients>, String> {
+    let text = options
+        .get(BACKUP_RECIPIENTS.name)
+        .filter(|text| *text != OFF);
+    let recipients = text.map(str::parse).transpose();
+    recipients.map_err(|advice| format!("backup-recipients is invalid; {advice}"))
+}
 
 /// The location of the continuous backup.
 pub const BACKUP: ClusterOption = ClusterOption {
@@ -57,6 +96,15 @@ pub fn backup_retention(text: &str) -> Result<Duration, String> {
 }
 
 impl ClusterOption {
+    /// Returns the cluster version from which every member honors the option.
+    pub fn since(&self) -> ClusterVersion {
+        if [AUDIT_PREFIXES.name, BACKUP_RECIPIENTS.name].contains(&self.name) {
+            ClusterVersion::CREDENTIALS
+        } else {
+            ClusterVersion(2)
+        }
+    }
+
     /// Returns the option with this name.
     pub fn find(name: &str) -> Option<&'static ClusterOption> {
         OPTIONS.iter().find(|option| option.name == name)
