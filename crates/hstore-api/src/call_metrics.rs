@@ -15,6 +15,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::connection_limit::InFlightGuard;
+use crate::memory::Charge;
 use crate::methods::{METHOD_COUNT, is_stream};
 
 /// The label values of the gRPC status codes, indexed by code.
@@ -141,6 +142,8 @@ pub(crate) struct MeteredBody {
     call: Option<CallMeter>,
     /// The response's share of the memory budget, held until the body is dropped.
     permit: Option<Arc<ResponsePermit>>,
+    /// Covers the state of the request.
+    _charge: Option<Arc<Charge>>,
     /// Marks the connection as busy until the body is dropped.
     _in_flight: Option<InFlightGuard>,
 }
@@ -152,11 +155,15 @@ impl MeteredBody {
             call.end(code);
         }
         let call = Some(call);
-        let permit = response.extensions_mut().remove();
+        let (permit, charge) = (
+            response.extensions_mut().remove(),
+            response.extensions_mut().remove(),
+        );
         response.map(|body| MeteredBody {
             body,
             call,
             permit,
+            _charge: charge,
             _in_flight: None,
         })
     }
@@ -187,11 +194,15 @@ impl MeteredBody {
 
     /// Wraps a plain HTTP response, for which no RPC metrics are recorded.
     pub(crate) fn plain(mut response: Response<Body>) -> Response<MeteredBody> {
-        let permit = response.extensions_mut().remove();
+        let (permit, charge) = (
+            response.extensions_mut().remove(),
+            response.extensions_mut().remove(),
+        );
         response.map(|body| MeteredBody {
             body,
             call: None,
             permit,
+            _charge: charge,
             _in_flight: None,
         })
     }

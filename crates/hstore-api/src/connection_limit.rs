@@ -2,19 +2,22 @@
 //!
 //! A connection is idle while it has no request in flight. A client could otherwise occupy a slot
 //! forever by only responding to pings. When all slots are taken, the connection that has been idle
-//! the longest, and for at least [`IDLE_MIN`], is evicted.
+//! the longest, and for at least [`IDLE_MIN`], is evicted. So is one that has been open that long
+//! without an authorized request, since anonymous streams could otherwise hold every slot.
 //!
 //! Invariants:
-//! - A connection with a request in flight is never evicted.
+//! - A connection with an authorized request in flight is never evicted.
 //! - A request is in flight until its response is dropped, whatever the outcome.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+use crate::memory::Account;
 
 /// Minimum idle time before a connection can be evicted.
 pub(crate) const IDLE_MIN: Duration = Duration::from_secs(10);
@@ -37,7 +40,27 @@ struct SlotState {
     in_flight: AtomicUsize,
     /// The time of the last activity, in milliseconds since the port was opened.
     last_ms: AtomicU64,
+    opened_ms: u64,
+    /// Unset during the handshake, and on connections that have no memory budget.
+    account: OnceLock<Arc<Account>>,
     evicted: CancellationToken,
+}
+
+impl SlotState {
+    fn is_anonymous(&self) -> bool {
+        self.account
+            .get()
+            .is_some_and(|account| !account.is_trusted())
+    }
+
+    /// Returns since when the connection has been of no use to an authorized client, if it has.
+    fn unused_since_ms(&self) -> Option<u64> {
+        if self.is_anonymous() {
+            return Some(self.opened_ms);
+        }
+        let is_idle = self.in_flight.load(Ordering::Acquire) == 0;
+        is_idle.then(|| self.last_ms.load(Ordering::Relaxed))
+    }
 }
 
 /// The registration of one connection, removed on drop.
@@ -67,6 +90,8 @@ impl ConnectionSlots {
         let state = Arc::new(SlotState {
             in_flight: AtomicUsize::new(0),
             last_ms: AtomicU64::new(self.now_ms()),
+            opened_ms: self.now_ms(),
+            account: OnceLock::new(),
             evicted: CancellationToken::new(),
         });
         let mut table = self.table();
@@ -84,13 +109,13 @@ impl ConnectionSlots {
     pub(crate) fn evict_idle(&self) {
         let now = self.now_ms();
         let table = self.table();
-        let idle = table.slots.values().filter(|state| {
-            state.in_flight.load(Ordering::Acquire) == 0 && !state.evicted.is_cancelled()
-        });
-        let longest = idle.min_by_key(|state| state.last_ms.load(Ordering::Relaxed));
-        if let Some(state) = longest
-            && now.saturating_sub(state.last_ms.load(Ordering::Relaxed))
-                >= IDLE_MIN.as_millis() as u64
+        let open = table
+            .slots
+            .values()
+            .filter(|state| !state.evicted.is_cancelled());
+        let unused = open.filter_map(|state| Some((state.unused_since_ms()?, state)));
+        if let Some((since_ms, state)) = unused.min_by_key(|(since_ms, _)| *since_ms)
+            && now.saturating_sub(since_ms) >= IDLE_MIN.as_millis() as u64
         {
             tracing::debug!("connection limit reached; evicting an idle connection");
             state.evicted.cancel();
@@ -115,8 +140,13 @@ impl ConnectionSlot {
         }
     }
 
+    pub(crate) fn set_account(&self, account: &Arc<Account>) {
+        self.state.account.get_or_init(|| Arc::clone(account));
+    }
+
+    /// Returns whether a request is in flight that an eviction must not interrupt.
     pub(crate) fn is_busy(&self) -> bool {
-        self.state.in_flight.load(Ordering::Acquire) > 0
+        self.state.unused_since_ms().is_none()
     }
 
     /// Returns a token that is canceled when the connection is evicted.

@@ -10,6 +10,7 @@
 )]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
 
+mod audit;
 mod auth;
 mod call_metrics;
 mod connection_limit;
@@ -18,6 +19,7 @@ mod errors;
 mod grpc;
 mod host_probe;
 mod listener;
+mod memory;
 mod methods;
 mod options;
 mod request_body;

@@ -12,6 +12,8 @@
 pub(crate) enum AccessLevel {
     /// No authentication is required, and any token is ignored.
     Anyone,
+    /// A user with the root role or the backup role.
+    Backup,
     /// An authenticated user. The store checks the user's key permissions.
     Keys,
     /// An authenticated user. The handler restricts non-root users to their own user and roles.
@@ -63,7 +65,7 @@ pub(crate) const ACCESS_TABLE: &[(&str, AccessLevel)] = &[
     ("/etcdserverpb.Maintenance/Hash", AccessLevel::Root),
     ("/etcdserverpb.Maintenance/HashKV", AccessLevel::Root),
     ("/etcdserverpb.Maintenance/MoveLeader", AccessLevel::Root),
-    ("/etcdserverpb.Maintenance/Snapshot", AccessLevel::Root),
+    ("/etcdserverpb.Maintenance/Snapshot", AccessLevel::Backup),
     ("/etcdserverpb.Maintenance/Status", AccessLevel::User),
     ("/etcdserverpb.Watch/Watch", AccessLevel::Keys),
     ("/grpc.health.v1.Health/Check", AccessLevel::Anyone),
@@ -82,6 +84,21 @@ pub(crate) const ACCESS_TABLE: &[(&str, AccessLevel)] = &[
     ("/hstore.v1.Cluster/Describe", AccessLevel::User),
     ("/hstore.v1.Cluster/RemoveMember", AccessLevel::Root),
     ("/hstore.v1.Cluster/TransferLeader", AccessLevel::Root),
+    (
+        "/hstore.v1.Credentials/CreateSingleUseToken",
+        AccessLevel::Root,
+    ),
+    (
+        "/hstore.v1.Credentials/GetSecurityStatus",
+        AccessLevel::Root,
+    ),
+    ("/hstore.v1.Credentials/IssueCredentials", AccessLevel::Root),
+    ("/hstore.v1.Credentials/ListCredentials", AccessLevel::Root),
+    (
+        "/hstore.v1.Credentials/RevokeCredentials",
+        AccessLevel::Root,
+    ),
+    ("/hstore.v1.Credentials/RotateSigningKey", AccessLevel::Root),
     // The handler checks the join token, the pre-shared secret or the root role.
     ("/hstore.v1.Discovery/Enroll", AccessLevel::Anyone),
     ("/hstore.v1.Discovery/Probe", AccessLevel::Anyone),
@@ -126,9 +143,39 @@ pub(crate) fn is_diagnostic(path: &str) -> bool {
                 | "/etcdserverpb.Maintenance/Status"
                 | "/hstore.v1.Backup/GetBackupStatus"
                 | "/hstore.v1.Cluster/Describe"
+                | "/hstore.v1.Credentials/GetSecurityStatus"
                 | "/hstore.v1.Scrub/GetScrub"
                 | "/hstore.v1.Trust/GetTrust"
         )
+}
+
+/// Returns whether a method that needs the root role changes nothing, and returns no secret.
+pub(crate) fn only_inspects(path: &str) -> bool {
+    matches!(
+        path,
+        "/etcdserverpb.Auth/RoleList"
+            | "/etcdserverpb.Auth/UserList"
+            | "/etcdserverpb.Maintenance/Hash"
+            | "/etcdserverpb.Maintenance/HashKV"
+            | "/hstore.v1.Credentials/GetSecurityStatus"
+            | "/hstore.v1.Credentials/ListCredentials"
+            | "/hstore.v1.Node/Examine"
+            | "/hstore.v1.Node/Logs"
+            | "/hstore.v1.Trust/GetTrust"
+    )
+}
+
+/// Returns whether a method that needs the root role can change who has access to the cluster.
+pub(crate) fn controls_access(path: &str) -> bool {
+    const SERVICES: [&str; 6] = [
+        "/etcdserverpb.Auth/",
+        "/etcdserverpb.Cluster/",
+        "/hstore.v1.Cluster/",
+        "/hstore.v1.Credentials/",
+        "/hstore.v1.Settings/",
+        "/hstore.v1.Trust/",
+    ];
+    SERVICES.iter().any(|service| path.starts_with(service)) && !only_inspects(path)
 }
 
 /// Returns the index of `path` in `ACCESS_TABLE`, or `None` for an unknown method.

@@ -16,12 +16,14 @@ use std::time::Duration;
 use hstore_core::auth::{Auth, AuthRefusal, Principal};
 use hstore_node::Node;
 use hstore_proto::status;
-use hstore_tls::Access;
-use tokio::time::Instant;
+use hstore_tls::Caller;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
 
-use super::identity::{TokenError, has_newer_token, identify};
+use super::identity::{
+    TokenError, credential, has_newer_token, identify, now_s, parse, token_header,
+};
 use crate::auth::access::{AccessLevel, is_diagnostic};
 use crate::deadline::{TIMEOUT_DEFAULT, deadlines};
 use crate::errors::node_error;
@@ -54,20 +56,20 @@ pub(crate) fn check_method(
     node: &Node,
     path: &str,
     level: AccessLevel,
-    access: &Access,
+    caller: &Caller,
     headers: &HeaderMap,
 ) -> Verdict {
     if level != AccessLevel::Anyone && !node.is_recovered() && !is_diagnostic(path) {
         return Verdict::Defer(Deferral::Recovering);
     }
-    check(node, level, access, headers)
+    check(node, level, caller, headers)
 }
 
 /// Authorizes a request against the locally applied state.
 pub(crate) fn check(
     node: &Node,
     level: AccessLevel,
-    access: &Access,
+    caller: &Caller,
     headers: &HeaderMap,
 ) -> Verdict {
     if level == AccessLevel::Anyone {
@@ -86,7 +88,7 @@ pub(crate) fn check(
     if !auth.is_enabled() && has_newer_token(headers, &auth) {
         return Verdict::Defer(Deferral::NewerToken);
     }
-    match decide(node, &auth, level, access, headers) {
+    match decide(node, &auth, level, caller, headers) {
         Ok(()) => Verdict::Allow,
         Err(deferral) => Verdict::Defer(deferral),
     }
@@ -96,10 +98,10 @@ fn decide(
     node: &Node,
     auth: &Auth,
     level: AccessLevel,
-    access: &Access,
+    caller: &Caller,
     headers: &HeaderMap,
 ) -> Result<(), Deferral> {
-    match identify(access, headers, node.cluster_id(), auth) {
+    match identify(caller, headers, node.cluster_id(), auth) {
         Ok(principal) => check_level(auth, level, &principal)
             .map_err(|refusal| Deferral::Denied(auth_error(refusal))),
         Err(TokenError::FutureRevision) => Err(Deferral::NewerToken),
@@ -112,7 +114,7 @@ fn decide(
 pub(crate) async fn recheck(
     node: &Node,
     level: AccessLevel,
-    access: &Access,
+    caller: &Caller,
     headers: &HeaderMap,
     mut deferral: Deferral,
 ) -> Result<(), Status> {
@@ -124,7 +126,7 @@ pub(crate) async fn recheck(
             Deferral::NewerToken | Deferral::Denied(_) => break,
         };
         recovered.map_err(node_error)?;
-        match check(node, level, access, headers) {
+        match check(node, level, caller, headers) {
             Verdict::Allow => return Ok(()),
             Verdict::Defer(next) => deferral = next,
         }
@@ -140,7 +142,7 @@ pub(crate) async fn recheck(
             Deferral::Denied(status) => status,
         });
     }
-    decide(node, &node.auth(), level, access, headers).map_err(|deferral| match deferral {
+    decide(node, &node.auth(), level, caller, headers).map_err(|deferral| match deferral {
         Deferral::NewerToken | Deferral::Recovering | Deferral::RecoveringAuth => {
             TokenError::FutureRevision.status()
         }
@@ -161,12 +163,62 @@ pub(crate) async fn require_root(
     node.auth().check_root(principal).map_err(auth_error)
 }
 
+/// Resolves to an error once the caller of an authorized request no longer has `level`. That
+/// includes the expiry of its token or credential, but not the idle timeout.
+pub(crate) async fn access_lost(
+    node: Node,
+    level: AccessLevel,
+    caller: Caller,
+    headers: HeaderMap,
+) -> Status {
+    // Follows a wall clock that is changed.
+    const WAIT_S_MAX: u64 = 600;
+    let mut changes = node.subscribe_auth();
+    loop {
+        changes.mark_unchanged();
+        let auth = node.auth();
+        let principal = match identify(&caller, &headers, node.cluster_id(), &auth) {
+            Ok(principal) => principal,
+            Err(error) => return error.status(),
+        };
+        if let Err(refusal) = check_level(&auth, level, &principal) {
+            return auth_error(refusal);
+        }
+        let expires_s = match &principal {
+            Principal::User(identity) => credential(&auth, identity).map(|listed| listed.expires),
+            Principal::Node | Principal::Nobody => None,
+        };
+        let token = token_header(&headers)
+            .filter(|_| auth.is_enabled())
+            .and_then(parse);
+        drop(auth);
+        let changed = match expires_s
+            .into_iter()
+            .chain(token.map(|it| it.claimed_expiry()))
+            .min()
+        {
+            Some(expires_s) => {
+                let wait_s = expires_s.saturating_sub(now_s()).clamp(1, WAIT_S_MAX);
+                timeout(Duration::from_secs(wait_s), changes.changed())
+                    .await
+                    .unwrap_or(Ok(()))
+            }
+            None => changes.changed().await,
+        };
+        if changed.is_err() {
+            // The node has stopped, which the handler reports.
+            return std::future::pending().await;
+        }
+    }
+}
+
 fn check_level(auth: &Auth, level: AccessLevel, principal: &Principal) -> Result<(), AuthRefusal> {
     match level {
         AccessLevel::Anyone => Ok(()),
         AccessLevel::Keys | AccessLevel::SelfOrRoot | AccessLevel::User => {
             auth.check_user(principal)
         }
+        AccessLevel::Backup => auth.check_backup(principal),
         AccessLevel::Root => auth.check_root(principal),
     }
 }
@@ -199,6 +251,7 @@ mod tests {
                 name: "u".into(),
                 revision: AuthRevision(revision),
                 expires_s: u64::MAX,
+                origin: None,
             };
             let token = claims.sign(&TokenKey([1; 32]), world.node.cluster_id());
             let mut headers = HeaderMap::new();
@@ -207,11 +260,11 @@ mod tests {
         };
         let old = with_token(revision.0 - 1);
         assert!(matches!(
-            check(&world.node, AccessLevel::User, &Access::Open, &old),
+            check(&world.node, AccessLevel::User, &Caller::default(), &old),
             Verdict::Allow
         ));
         for newer in [with_token(revision.0), with_token(revision.0 + 7)] {
-            let verdict = check(&world.node, AccessLevel::User, &Access::Open, &newer);
+            let verdict = check(&world.node, AccessLevel::User, &Caller::default(), &newer);
             let Verdict::Defer(deferral) = verdict else {
                 panic!("expected the decision to be deferred");
             };
@@ -219,7 +272,7 @@ mod tests {
             let result = recheck(
                 &world.node,
                 AccessLevel::User,
-                &Access::Open,
+                &Caller::default(),
                 &newer,
                 deferral,
             )
@@ -228,7 +281,12 @@ mod tests {
         }
         let no_token = HeaderMap::new();
         assert!(matches!(
-            check(&world.node, AccessLevel::User, &Access::Open, &no_token),
+            check(
+                &world.node,
+                AccessLevel::User,
+                &Caller::default(),
+                &no_token
+            ),
             Verdict::Allow
         ));
     }
@@ -247,19 +305,19 @@ mod tests {
         let early = expect_denied(check(
             &world.node,
             AccessLevel::Keys,
-            &Access::Open,
+            &Caller::default(),
             &no_token,
         ));
         let late = expect_denied(check(
             &world.node,
             AccessLevel::Keys,
-            &Access::Open,
+            &Caller::default(),
             &no_token,
         ));
         let result = recheck(
             &world.node,
             AccessLevel::Keys,
-            &Access::Open,
+            &Caller::default(),
             &no_token,
             early,
         )
@@ -270,7 +328,7 @@ mod tests {
         let result = recheck(
             &world.node,
             AccessLevel::Keys,
-            &Access::Open,
+            &Caller::default(),
             &no_token,
             late,
         )
@@ -285,14 +343,14 @@ mod tests {
         let deferral = expect_denied(check(
             &world.node,
             AccessLevel::Keys,
-            &Access::Open,
+            &Caller::default(),
             &no_token,
         ));
         world.node.stop(Instant::now()).await;
         let result = recheck(
             &world.node,
             AccessLevel::Keys,
-            &Access::Open,
+            &Caller::default(),
             &no_token,
             deferral,
         )

@@ -2,11 +2,11 @@
 
 use std::time::SystemTime;
 
-use hstore_core::auth::{Auth, Identity, Principal};
+use hstore_core::auth::{Auth, AuthRefusal, Credential, Identity, Principal, Proof};
 use hstore_core::error::ErrorCode;
-use hstore_core::id::{AuthRevision, ClusterId};
+use hstore_core::id::ClusterId;
 use hstore_proto::{metadata, status};
-use hstore_tls::Access;
+use hstore_tls::{Access, Caller};
 use tonic::Status;
 use tonic::codegen::http::header::AUTHORIZATION;
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
@@ -16,7 +16,7 @@ use crate::errors::with_remedy;
 
 static TOKEN: HeaderName = HeaderName::from_static(metadata::TOKEN);
 
-/// The reason that a token was not accepted.
+/// The reason that a token or a certificate was not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TokenError {
     /// The token claims an auth revision that this node has not applied. It may still be valid.
@@ -25,6 +25,8 @@ pub(crate) enum TokenError {
     Invalid,
     /// The port requires authentication, and there is neither a certificate nor a usable token.
     Missing,
+    /// The certificate was revoked or has expired, or its user was deleted.
+    Revoked,
 }
 
 impl TokenError {
@@ -32,6 +34,12 @@ impl TokenError {
         let detail = match self {
             TokenError::FutureRevision => "the token's auth revision is newer than the cluster's",
             TokenError::Invalid => "the token is invalid, expired or revoked",
+            TokenError::Revoked => {
+                let code = AuthRefusal::PermissionDenied.code();
+                let detail = "the client certificate was revoked or has expired, or its user was \
+                              deleted. Ask an administrator for a new one";
+                return with_remedy(code, status::text(code), detail);
+            }
             TokenError::Missing => {
                 let code = ErrorCode::UserEmpty;
                 let detail = "this port requires authentication. Present a client certificate \
@@ -44,14 +52,15 @@ impl TokenError {
     }
 }
 
-/// Returns the principal of a request with `headers` on a connection with `access`. A token takes
-/// precedence over a certificate, and is ignored while authentication is disabled.
+/// Returns the principal of a request with `headers` from `caller`. A token takes precedence over a
+/// certificate, and is ignored while authentication is disabled.
 pub(crate) fn identify(
-    access: &Access,
+    caller: &Caller,
     headers: &HeaderMap,
     cluster: ClusterId,
     auth: &Auth,
 ) -> Result<Principal, TokenError> {
+    let access = &caller.access;
     match access {
         Access::Peer => return Ok(Principal::Node),
         Access::Enrolling { .. } | Access::Plaintext => return Err(TokenError::Missing),
@@ -64,31 +73,49 @@ pub(crate) fn identify(
         return match access {
             Access::Open => Ok(Principal::Nobody),
             // A log entry with an empty user name could not be decoded.
-            Access::User(name) if !name.is_empty() => Ok(Principal::User(Identity {
-                name: name.clone(),
-                // A password change does not invalidate a certificate.
-                revision: AuthRevision(u64::MAX),
-            })),
+            Access::User(name) if !name.is_empty() => {
+                let identity = Identity::new(name.clone(), caller.proof());
+                let is_valid = !has_ended(auth, &identity);
+                is_valid
+                    .then_some(Principal::User(identity))
+                    .ok_or(TokenError::Revoked)
+            }
             _ => Err(TokenError::Missing),
         };
     };
-    let text = value.to_str().map_err(|_not_ascii| TokenError::Invalid)?;
-    let text = text.strip_prefix("Bearer ").unwrap_or(text);
-    let token = Token::parse(text).ok_or(TokenError::Invalid)?;
+    let token = parse(value).ok_or(TokenError::Invalid)?;
     if token.claimed_revision() > auth.revision() {
         return Err(TokenError::FutureRevision);
     }
     let claims = token
         .verify(&key, cluster, now_s())
         .ok_or(TokenError::Invalid)?;
-    let principal = Principal::User(Identity {
-        name: claims.name,
-        revision: claims.revision,
-    });
+    let credential = claims.origin.and_then(|origin| origin.credential);
+    let proof = credential.map_or(Proof::Password(claims.revision), Proof::CredentialPassword);
+    let identity = Identity::new(claims.name, proof);
+    if has_ended(auth, &identity) {
+        return Err(TokenError::Invalid);
+    }
+    let principal = Principal::User(identity);
     match auth.check_user(&principal) {
         Ok(()) => Ok(principal),
         Err(_revoked) => Err(TokenError::Invalid),
     }
+}
+
+/// Returns the listed credential behind `identity`, if there is one.
+pub(crate) fn credential<'a>(auth: &'a Auth, identity: &Identity) -> Option<&'a Credential> {
+    match identity.proof() {
+        Proof::CredentialCertificate(id) | Proof::CredentialPassword(id) => {
+            auth.user(&identity.name)?.credential(id)
+        }
+        _ => None,
+    }
+}
+
+fn has_ended(auth: &Auth, identity: &Identity) -> bool {
+    auth.is_revoked(identity)
+        || credential(auth, identity).is_some_and(|listed| listed.expires < now_s())
 }
 
 /// Returns whether the token claims the current auth revision or a later one.
@@ -96,8 +123,7 @@ pub(crate) fn identify(
 /// If authentication is disabled locally, this implies that it has since been enabled: disabling it
 /// would have advanced the revision past that of every earlier token.
 pub(crate) fn has_newer_token(headers: &HeaderMap, auth: &Auth) -> bool {
-    let text = token_header(headers).and_then(|value| value.to_str().ok());
-    let token = text.and_then(|text| Token::parse(text.strip_prefix("Bearer ").unwrap_or(text)));
+    let token = token_header(headers).and_then(parse);
     token.is_some_and(|token| token.claimed_revision() >= auth.revision())
 }
 
@@ -105,7 +131,20 @@ pub(crate) fn has_token(headers: &HeaderMap) -> bool {
     token_header(headers).is_some()
 }
 
-fn token_header(headers: &HeaderMap) -> Option<&HeaderValue> {
+pub(crate) fn parse(value: &HeaderValue) -> Option<Token> {
+    let text = value.to_str().ok()?;
+    Token::parse(text.strip_prefix("Bearer ").unwrap_or(text))
+}
+
+/// Returns headers that hold only a token, for identifying the caller again later.
+pub(crate) fn token_only(token: Option<HeaderValue>) -> HeaderMap {
+    token
+        .into_iter()
+        .map(|token| (TOKEN.clone(), token))
+        .collect()
+}
+
+pub(crate) fn token_header(headers: &HeaderMap) -> Option<&HeaderValue> {
     let token = headers.get(&TOKEN);
     token.or_else(|| headers.get(AUTHORIZATION))
 }

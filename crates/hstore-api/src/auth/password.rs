@@ -68,18 +68,25 @@ impl fmt::Debug for PasswordHasher {
     }
 }
 
+#[cfg(test)]
 impl Default for PasswordHasher {
     fn default() -> PasswordHasher {
+        PasswordHasher::new(None)
+    }
+}
+
+impl PasswordHasher {
+    /// Creates a hasher for a node with this much memory.
+    pub(crate) fn new(memory_bytes: Option<u64>) -> PasswordHasher {
+        let is_small = memory_bytes.is_some_and(|bytes| bytes < 512 << 20);
         PasswordHasher {
-            hashing: Arc::new(Semaphore::new(HASHING_MAX)),
+            hashing: Arc::new(Semaphore::new(if is_small { 1 } else { HASHING_MAX })),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
             pool: Arc::default(),
             verified: Arc::default(),
         }
     }
-}
 
-impl PasswordHasher {
     /// Hashes a password with a random salt. One that bcrypt would truncate always gets Argon2id.
     pub(crate) async fn hash(
         &self,

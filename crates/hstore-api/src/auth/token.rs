@@ -1,8 +1,7 @@
 //! Stateless auth tokens, signed with HMAC-SHA256.
 //!
 //! All members share the signing key, so any node can verify a token and issuing one writes nothing
-//! to the log. The signature covers the cluster ID. A cluster restored from a backup has the same
-//! key but a new ID, so it rejects the original cluster's tokens.
+//! to the log. The signature covers the cluster ID.
 //!
 //! Invariants:
 //! - No claim is trusted before the signature is verified.
@@ -13,19 +12,18 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Buf as _;
 use hmac::{Hmac, Mac as _};
 use hstore_core::auth::TokenKey;
 use hstore_core::id::{AuthRevision, ClusterId};
 use sha2::Sha256;
 
-/// The token format prefix, which is also covered by the signature.
+/// The prefixes of the formats without and with an [`Origin`]. The signature covers them.
 const PREFIX: &str = "hst2.";
+const PREFIX_WITH_ORIGIN: &str = "hst3.";
 
 /// An upper bound on the base64 encoding of the header, the longest user name and the signature.
 const TOKEN_BYTES_MAX: usize = 1024;
-
-/// The size of the auth revision and expiry time that precede the user name.
-const HEADER_BYTES: usize = 16;
 
 /// The signed contents of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +34,17 @@ pub(crate) struct Claims {
     pub(crate) revision: AuthRevision,
     /// The expiry time, in seconds since the Unix epoch.
     pub(crate) expires_s: u64,
+    /// `None` in the format that members below cluster version 3 can verify.
+    pub(crate) origin: Option<Origin>,
+}
+
+/// When and for what a token was issued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Origin {
+    /// The time of the login, in seconds since the Unix epoch.
+    pub(crate) issued_s: u64,
+    /// The credential whose password was presented, or `None` for the user's own password.
+    pub(crate) credential: Option<u64>,
 }
 
 /// A parsed token whose signature has not been verified.
@@ -48,16 +57,26 @@ pub(crate) struct Token {
 impl Claims {
     /// Encodes the claims as a signed token.
     pub(crate) fn sign(&self, key: &TokenKey, cluster: ClusterId) -> String {
-        let mut body = Vec::with_capacity(HEADER_BYTES + self.name.len());
+        let mut body = Vec::new();
         body.extend(self.revision.0.to_be_bytes());
         body.extend(self.expires_s.to_be_bytes());
+        if let Some(origin) = self.origin {
+            body.extend(origin.issued_s.to_be_bytes());
+            body.extend(origin.credential.unwrap_or(0).to_be_bytes());
+        }
         body.extend(self.name.as_bytes());
-        let signature = signer(key, cluster, &body).finalize().into_bytes();
+        let signature = signer(key, cluster, self.prefix(), &body)
+            .finalize()
+            .into_bytes();
         let (body, signature) = (
             URL_SAFE_NO_PAD.encode(body),
             URL_SAFE_NO_PAD.encode(signature),
         );
-        format!("{PREFIX}{body}.{signature}")
+        format!("{}{body}.{signature}", self.prefix())
+    }
+
+    fn prefix(&self) -> &'static str {
+        self.origin.map_or(PREFIX, |_| PREFIX_WITH_ORIGIN)
     }
 }
 
@@ -67,15 +86,26 @@ impl Token {
         if text.len() > TOKEN_BYTES_MAX {
             return None;
         }
-        let (body, signature) = text.strip_prefix(PREFIX)?.split_once('.')?;
+        let with_origin = text.strip_prefix(PREFIX_WITH_ORIGIN);
+        let (body, signature) = with_origin.or(text.strip_prefix(PREFIX))?.split_once('.')?;
         let body = URL_SAFE_NO_PAD.decode(body).ok()?;
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
-        let (header, name) = body.split_at_checked(HEADER_BYTES)?;
-        let (revision, expires) = header.split_at(HEADER_BYTES / 2);
+        let mut rest = &body[..];
+        let mut number = || rest.try_get_u64().ok();
+        let (revision, expires_s) = (AuthRevision(number()?), number()?);
+        let origin = match with_origin {
+            Some(_) => Some(Origin {
+                issued_s: number()?,
+                credential: Some(number()?).filter(|id| *id != 0),
+            }),
+            None => None,
+        };
+        let name = std::str::from_utf8(rest).ok()?.into();
         let claims = Claims {
-            name: std::str::from_utf8(name).ok()?.into(),
-            revision: AuthRevision(u64::from_be_bytes(revision.try_into().ok()?)),
-            expires_s: u64::from_be_bytes(expires.try_into().ok()?),
+            name,
+            revision,
+            expires_s,
+            origin,
         };
         Some(Token {
             claims,
@@ -89,19 +119,31 @@ impl Token {
         self.claims.revision
     }
 
+    /// Returns the unverified end of the lifetime, in seconds since the Unix epoch.
+    pub(crate) fn claimed_expiry(&self) -> u64 {
+        self.claims.expires_s
+    }
+
+    /// Returns the unverified time of issue, and a number that identifies the token.
+    pub(crate) fn claimed_issue(&self) -> Option<(u64, u128)> {
+        let id = u128::from_be_bytes(*self.signature.first_chunk()?);
+        Some((self.claims.origin?.issued_s, id))
+    }
+
     /// Returns the claims if the token was signed with `key` for `cluster` and has not expired.
     pub(crate) fn verify(self, key: &TokenKey, cluster: ClusterId, now_s: u64) -> Option<Claims> {
         // `verify_slice` compares in constant time.
-        let verified = signer(key, cluster, &self.body).verify_slice(&self.signature);
+        let verified =
+            signer(key, cluster, self.claims.prefix(), &self.body).verify_slice(&self.signature);
         let is_unexpired = now_s < self.claims.expires_s;
         (verified.is_ok() && is_unexpired).then_some(self.claims)
     }
 }
 
-fn signer(key: &TokenKey, cluster: ClusterId, body: &[u8]) -> Hmac<Sha256> {
+fn signer(key: &TokenKey, cluster: ClusterId, prefix: &str, body: &[u8]) -> Hmac<Sha256> {
     let mut signer =
         Hmac::<Sha256>::new_from_slice(&key.0).expect("HMAC takes a key of any length");
-    signer.update(PREFIX.as_bytes());
+    signer.update(prefix.as_bytes());
     signer.update(&cluster.0.to_be_bytes());
     signer.update(body);
     signer
@@ -119,11 +161,27 @@ mod tests {
             name: "alice".into(),
             revision: AuthRevision(9),
             expires_s: 1000,
+            origin: None,
         }
     }
 
     fn verify(text: &str, key: &TokenKey, now_s: u64) -> Option<Claims> {
         Token::parse(text)?.verify(key, CLUSTER, now_s)
+    }
+
+    #[test]
+    fn origin_is_signed_and_cannot_be_dropped() {
+        let origin = Some(Origin {
+            issued_s: 5,
+            credential: Some(6),
+        });
+        let claims = Claims { origin, ..claims() };
+        let token = claims.sign(&KEY, CLUSTER);
+        assert_eq!(verify(&token, &KEY, 1), Some(claims));
+        assert_eq!(
+            verify(&token.replace(PREFIX_WITH_ORIGIN, PREFIX), &KEY, 1),
+            None
+        );
     }
 
     #[test]

@@ -5,14 +5,19 @@
 //! - The peer port serves only Discovery and the methods of a join.
 //! - A node that has not enrolled reaches only Discovery.
 //! - A forming cluster serves no keys and accepts no changes on the client port.
+//! - A certificate that could not be checked against the revocation list reaches only diagnostics.
+//! - While authentication is disabled in a cluster that requires its own certificates, only root's
+//!   can change who has access.
 
+use hstore_core::auth::{ROOT_ROLE, ROOT_USER};
 use hstore_core::error::ErrorCode;
+use hstore_node::Node;
 use hstore_proto::status;
-use hstore_tls::{Access, Port};
+use hstore_tls::{Access, Caller, Port};
 use tonic::Status;
 
-use crate::auth::access::{AccessLevel, is_diagnostic};
-use crate::errors::{not_enrolled, tls_required};
+use crate::auth::access::{AccessLevel, controls_access, is_diagnostic, only_inspects};
+use crate::errors::{not_enrolled, tls_required, with_remedy};
 use crate::options::{ApiOptions, FORMING};
 
 const DISCOVERY: &str = "/hstore.v1.Discovery/";
@@ -24,15 +29,21 @@ const JOIN: [&str; 3] = [
     "/hstore.v1.Cluster/Describe",
 ];
 
-/// Rejects a call to `path` that a connection with `access` on `port` may not make.
+/// Rejects a call to `path` that `caller` on `port` may not make.
 pub(super) fn check(
     port: Port,
-    access: &Access,
+    caller: &Caller,
     options: &ApiOptions,
     (path, level): (&str, AccessLevel),
 ) -> Result<(), Status> {
+    let access = &caller.access;
     if matches!(access, Access::Plaintext) {
         return Err(tls_required());
+    }
+    if caller.revocation_error().is_some()
+        && !(is_diagnostic(path) && (level == AccessLevel::User || only_inspects(path)))
+    {
+        check_revocation_list(caller, level)?;
     }
     if path.starts_with(DISCOVERY) {
         return Ok(());
@@ -52,4 +63,55 @@ pub(super) fn check(
         return Err(status::failure(ErrorCode::NoQuorum, FORMING));
     }
     Ok(())
+}
+
+/// Rejects a request that needs credentials if the caller's certificate may have been revoked.
+pub(super) fn check_revocation_list(caller: &Caller, level: AccessLevel) -> Result<(), Status> {
+    let Some(error) = caller
+        .revocation_error()
+        .filter(|_| level != AccessLevel::Anyone)
+    else {
+        return Ok(());
+    };
+    let detail = format!(
+        "the node cannot check client certificates: {}. Replace that file",
+        error.escape_default()
+    );
+    Err(with_remedy(
+        ErrorCode::TlsFailed,
+        "hstore: the revocation list is unusable",
+        detail,
+    ))
+}
+
+/// Rejects a change of users, members, settings or trust by a certificate without the root role.
+/// Disabling authentication gives it access to the keys, but must not let it keep that access.
+pub(super) fn check_management(
+    node: &Node,
+    caller: &Caller,
+    options: &ApiOptions,
+    (path, level): (&str, AccessLevel),
+) -> Result<(), Status> {
+    let Access::User(name) = &caller.access else {
+        return Ok(());
+    };
+    let security = &options.security;
+    if level != AccessLevel::Root
+        || !controls_access(path)
+        || security.trust().is_none()
+        || !security.uses_tls(Port::Client)
+    {
+        return Ok(());
+    }
+    let auth = node.auth();
+    let has_role = auth
+        .user(name)
+        .is_some_and(|user| user.roles().any(|role| role == ROOT_ROLE));
+    if auth.is_enabled() || has_role || &**name == ROOT_USER {
+        return Ok(());
+    }
+    let code = ErrorCode::PermissionDenied;
+    let detail = "this change needs the root role even while authentication is disabled. Run the \
+                  command on a member's machine";
+    Err(with_remedy(code, status::text(code), detail))
 }

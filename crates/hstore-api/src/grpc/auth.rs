@@ -4,9 +4,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use hstore_core::auth::{
-    Auth as State, AuthCommand, AuthRefusal, Identity, PasswordHash, Permission, Principal,
-    ROOT_ROLE, ROOT_USER, TokenKey,
+    Auth as State, AuthCommand, AuthRefusal, Credential, Identity, PasswordDigest, PasswordHash,
+    Permission, Principal, ROOT_ROLE, ROOT_USER, TokenKey,
 };
 use hstore_core::error::ErrorCode;
 use hstore_core::limits::Limits;
@@ -14,6 +16,7 @@ use hstore_core::proposal::Command;
 use hstore_core::reply::Reply;
 use hstore_core::validate;
 use hstore_core::version::ClusterVersion;
+use hstore_etcd_snapshot::password as bcrypt;
 use hstore_node::Node;
 use hstore_proto::authpb;
 use hstore_proto::convert::{keys, permission};
@@ -31,6 +34,7 @@ use hstore_proto::etcdserverpb::{
     AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
 use hstore_proto::status;
+use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
@@ -38,17 +42,21 @@ use zeroize::Zeroizing;
 use super::call::{CallContext, RpcResult};
 use super::propose::propose;
 use super::render;
+use super::settings::StartSettings;
 use crate::auth::authorize::auth_error;
 use crate::auth::identity;
 use crate::auth::password::PasswordHasher;
 use crate::auth::throttle::Throttle;
-use crate::auth::token::Claims;
+use crate::auth::token::{Claims, Origin};
 use crate::deadline::deadlines;
 use crate::errors::{invalid_request, node_error};
 
-/// The lifetime of a token. It is long because some clients authenticate only once. Revocation does
-/// not depend on expiry, since every use is checked against the current auth state.
+/// The default lifetime of a token. It is long because some clients authenticate only once.
+/// Revocation does not depend on expiry, since every use is checked against the current auth state.
 const TOKEN_TTL: Duration = Duration::from_hours(90 * 24);
+
+/// A hash that no password matches.
+const NO_LOGIN: &str = "!";
 
 /// How long a login without a deadline may wait for its turn. It covers a full queue.
 const LOGIN_TIMEOUT: Duration = Duration::from_mins(2);
@@ -61,17 +69,24 @@ pub(super) struct AuthService {
     pub(super) node: Node,
     pub(super) limits: Limits,
     uses_bcrypt: bool,
+    token_lifetime: Duration,
     hasher: PasswordHasher,
     throttle: Arc<Throttle>,
 }
 
 impl AuthService {
-    pub(super) fn new(node: Node, limits: Limits, uses_bcrypt: bool) -> AuthService {
+    pub(super) fn new(
+        node: Node,
+        limits: Limits,
+        uses_bcrypt: bool,
+        settings: &StartSettings,
+    ) -> AuthService {
         AuthService {
             node,
             limits,
             uses_bcrypt,
-            hasher: PasswordHasher::default(),
+            token_lifetime: settings.token_lifetime.unwrap_or(TOKEN_TTL),
+            hasher: PasswordHasher::new(settings.memory_bytes),
             throttle: Arc::default(),
         }
     }
@@ -118,21 +133,54 @@ impl AuthService {
         self.hasher.hash(password, uses_bcrypt, deadline).await
     }
 
-    /// Verifies a user's password, after any delay imposed for previous failures.
-    async fn verify_password(
+    /// Returns the hash that a request supplies in place of a password: bcrypt, in base64.
+    fn supplied_hash(&self, text: &str) -> Result<PasswordHash, Status> {
+        let required = self.node.require_cluster_version(ClusterVersion(2));
+        required.map_err(node_error)?;
+        let decoded = STANDARD
+            .decode(text)
+            .ok()
+            .and_then(|bytes| String::from_utf8(bytes).ok());
+        decoded
+            .and_then(|hash| bcrypt::parse(&hash))
+            .ok_or_else(|| {
+                let detail = format!(
+                    "hashedPassword must be a bcrypt hash with a cost of at most {}, in base64",
+                    bcrypt::COST_MAX
+                );
+                status::failure(ErrorCode::InvalidArgument, detail)
+            })
+    }
+
+    /// Verifies a user's password, after any delay imposed for previous failures. Returns the
+    /// credential that the password belongs to, unless it is the user's own.
+    async fn verify_password<'s>(
         &self,
-        state: &State,
+        state: &'s State,
         name: &str,
         password: Zeroizing<String>,
         client_ip: Option<IpAddr>,
         deadline: Instant,
-    ) -> Result<(), Status> {
+    ) -> Result<Option<&'s Credential>, Status> {
         let throttled = || {
             let detail = "too many failed login attempts from this address";
             status::failure(ErrorCode::Overloaded, detail)
         };
         let slot = self.throttle.reserve(name, client_ip, deadline);
         slot.ok_or_else(throttled)?.wait().await;
+        let digest = Some(PasswordDigest::new(
+            Sha256::digest(password.as_bytes()).into(),
+        ));
+        let mut credentials = state
+            .user(name)
+            .into_iter()
+            .flat_map(hstore_core::auth::User::credentials);
+        if let Some(credential) = credentials
+            .find(|listed| listed.password == digest && listed.expires >= identity::now_s())
+        {
+            self.throttle.record_success(name, client_ip);
+            return Ok(Some(credential));
+        }
         let may_proceed = self.throttle.watch_burst(client_ip);
         let admit = || may_proceed().then_some(()).ok_or_else(throttled);
         let hash_of = |name| state.user(name).and_then(|user| user.password());
@@ -143,7 +191,7 @@ impl AuthService {
         let is_valid = within_limit && self.hasher.verify(password, hash, deadline, admit).await?;
         if is_valid && hash_of(name).is_some() {
             self.throttle.record_success(name, client_ip);
-            return Ok(());
+            return Ok(None);
         }
         self.throttle.record_failure(name, client_ip);
         let detail = "invalid user name or password";
@@ -201,17 +249,28 @@ impl Auth for AuthService {
             let detail = "authentication is not enabled";
             return Err(status::failure(ErrorCode::AuthNotEnabled, detail));
         };
-        self.verify_password(&state, &name, password, client_ip, deadline)
+        let credential = self
+            .verify_password(&state, &name, password, client_ip, deadline)
             .await?;
+        let origin = Origin {
+            issued_s: identity::now_s(),
+            credential: credential.map(|listed| listed.id),
+        };
         let claims = Claims {
             name: name.into(),
             revision: state.revision(),
-            expires_s: identity::now_s() + TOKEN_TTL.as_secs(),
+            expires_s: origin.issued_s + self.token_lifetime.as_secs(),
+            origin: Some(origin)
+                .filter(|_| self.node.cluster_version() >= ClusterVersion::CREDENTIALS),
         };
-        Ok(Response::new(AuthenticateResponse {
+        let mut response = Response::new(AuthenticateResponse {
             header: Some(header),
             token: claims.sign(&key, self.node.cluster_id()),
-        }))
+        });
+        if let Some(credential) = credential {
+            crate::audit::name_credential(&mut response, credential.id);
+        }
+        Ok(response)
     }
 
     async fn user_add(
@@ -223,11 +282,13 @@ impl Auth for AuthService {
             name,
             password,
             options,
-            hashed_password: _,
+            hashed_password,
         } = request.into_inner();
         let password = Zeroizing::new(password);
         let password = if options.is_some_and(|options| options.no_password) {
             None
+        } else if password.is_empty() && !hashed_password.is_empty() {
+            Some(self.supplied_hash(&hashed_password)?)
         } else {
             Some(self.hash(password, call.deadline).await?)
         };
@@ -290,9 +351,26 @@ impl Auth for AuthService {
         let AuthUserChangePasswordRequest {
             name,
             password,
-            hashed_password: _,
+            hashed_password,
         } = request.into_inner();
-        let password = self.hash(Zeroizing::new(password), call.deadline).await?;
+        let password = match (password.is_empty(), hashed_password.is_empty()) {
+            (false, _) => self.hash(Zeroizing::new(password), call.deadline).await?,
+            (true, false) => self.supplied_hash(&hashed_password)?,
+            // As in etcd, this does not set an empty password.
+            (true, true) => PasswordHash::new(NO_LOGIN),
+        };
+        if self
+            .node
+            .auth()
+            .user(&name)
+            .is_some_and(|user| user.password().is_none())
+        {
+            // Before this version, the command would succeed and set nothing.
+            let required = self
+                .node
+                .await_cluster_version(ClusterVersion::CREDENTIALS, call.deadline);
+            required.await.map_err(node_error)?;
+        }
         let name = name.into();
         let command = AuthCommand::UserPassword { name, password };
         let header = Some(self.propose(call, command).await?);

@@ -1,5 +1,6 @@
 //! Parses RPC metadata: the deadline, principal, request ID and `hasleader` flag.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -9,13 +10,15 @@ use hstore_core::command::RequestId;
 use hstore_core::error::ErrorCode;
 use hstore_node::Node;
 use hstore_proto::{metadata, status};
-use hstore_tls::Caller;
+use hstore_tls::{Caller, Port};
 use tokio::time::{Instant, timeout};
 use tonic::codegen::http::{HeaderMap, HeaderName};
 use tonic::{Request, Response, Status};
 
+use crate::audit::Auditor;
 use crate::auth::identity::{TokenError, identify};
 use crate::deadline::{TIMEOUT_DEFAULT, deadlines};
+use crate::memory::Account;
 
 // Statics avoid parsing the header names for every RPC.
 static HAS_LEADER: HeaderName = HeaderName::from_static(metadata::HAS_LEADER);
@@ -39,6 +42,8 @@ pub(super) struct CallContext {
     pub(super) client_deadline: Option<Instant>,
     /// Whether to fail instead of waiting when there is no leader.
     pub(super) needs_leader: bool,
+    /// Set while the audit log records writes.
+    pub(super) auditor: Option<Arc<Auditor>>,
 }
 
 impl CallContext {
@@ -53,7 +58,19 @@ impl CallContext {
         node: &Node,
         timeout: Duration,
     ) -> Result<CallContext, Status> {
-        CallContext::parse(caller(request)?, request.metadata().as_ref(), node, timeout)
+        let connection = connection(request)?;
+        let call = CallContext::parse(
+            &connection.caller,
+            request.metadata().as_ref(),
+            node,
+            timeout,
+        )?;
+        Ok(call.audited_by(&connection.auditor))
+    }
+
+    pub(super) fn audited_by(mut self, auditor: &Arc<Auditor>) -> CallContext {
+        self.auditor = auditor.records_writes().then(|| Arc::clone(auditor));
+        self
     }
 
     /// Parses the metadata of a method that needs no credentials, and ignores any.
@@ -70,7 +87,7 @@ impl CallContext {
         timeout: Duration,
     ) -> Result<CallContext, Status> {
         // The dispatcher has accepted the credentials, but they may have been revoked since.
-        let principal = identify(&caller.access, headers, node.cluster_id(), &node.auth());
+        let principal = identify(caller, headers, node.cluster_id(), &node.auth());
         CallContext::for_principal(principal.map_err(TokenError::status)?, headers, timeout)
     }
 
@@ -90,6 +107,7 @@ impl CallContext {
             principal,
             request_id,
             needs_leader: needs_leader(headers),
+            auditor: None,
         })
     }
 }
@@ -103,21 +121,43 @@ pub(super) struct Credentials {
 impl Credentials {
     pub(super) fn new<T>(request: &Request<T>) -> Result<Credentials, Status> {
         Ok(Credentials {
-            caller: caller(request)?.clone(),
+            caller: connection(request)?.caller.clone(),
             headers: request.metadata().as_ref().clone(),
         })
     }
 
     pub(super) fn identify(&self, node: &Node) -> Result<Principal, TokenError> {
-        let access = &self.caller.access;
-        identify(access, &self.headers, node.cluster_id(), &node.auth())
+        identify(&self.caller, &self.headers, node.cluster_id(), &node.auth())
     }
 }
 
-/// Returns the caller that the dispatcher attached to `request`.
-pub(super) fn caller<T>(request: &Request<T>) -> Result<&Caller, Status> {
-    let caller = request.extensions().get();
-    caller.ok_or_else(|| status::failure(ErrorCode::Internal, "the request has no caller"))
+/// What the calls of one connection share.
+#[derive(Debug)]
+pub(super) struct Connection {
+    pub(super) port: Port,
+    pub(super) caller: Caller,
+    pub(super) account: Arc<Account>,
+    pub(super) auditor: Arc<Auditor>,
+}
+
+/// Returns the connection that the dispatcher attached to `request`.
+pub(super) fn connection<T>(request: &Request<T>) -> Result<&Arc<Connection>, Status> {
+    let connection = request.extensions().get();
+    connection.ok_or_else(|| status::failure(ErrorCode::Internal, "the request has no caller"))
+}
+
+/// Builds the request of a plaintext caller, for calling a service without the dispatcher.
+#[cfg(test)]
+pub(super) fn direct<T>(node: &Node, message: T) -> Request<T> {
+    let connection = Connection {
+        port: Port::Client,
+        caller: Caller::default(),
+        account: Arc::new(crate::memory::Pools::new(None, 0).account()),
+        auditor: Auditor::new(Arc::default(), node.clone(), Caller::default(), None),
+    };
+    let mut request = Request::new(message);
+    request.extensions_mut().insert(Arc::new(connection));
+    request
 }
 
 /// Rejects a request with `hasleader` metadata while the node has no leader.

@@ -132,6 +132,7 @@ impl Cluster for ClusterService {
             .remove_member(NodeId(request.into_inner().node_id), call.deadline)
             .await
             .map_err(node_error)?;
+        super::trust::record_removal(&self.node, &call).await;
         Ok(Response::new(RemoveMemberResponse {}))
     }
 

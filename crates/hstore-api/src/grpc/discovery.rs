@@ -15,11 +15,12 @@ use hstore_core::error::ErrorCode;
 use hstore_node::Node;
 use hstore_proto::hstore::v1::discovery_server::Discovery;
 use hstore_proto::hstore::v1::{EnrollRequest, EnrollResponse, ProbeRequest, ProbeResponse};
-use hstore_proto::status;
+use hstore_proto::{metadata, status};
 use hstore_tls::{Access, Trust, TrustError};
 use tonic::{Request, Response, Status};
 
 use super::call::{CallContext, Credentials, RpcResult};
+use super::trust::{State, update};
 use crate::auth::identity::has_token;
 use crate::errors::{node_error, tls_required, with_remedy};
 use crate::options::ApiOptions;
@@ -78,18 +79,46 @@ impl Discovery for DiscoveryService {
             "root role"
         } else {
             check_token(&document.bytes, &secret)?;
+            let nonce = credentials.headers.get(metadata::ENROLL_NONCE);
+            self.use_token(call, &secret, nonce.map_or(&[], |nonce| nonce.as_bytes()))
+                .await?;
             "join token"
         };
         let remote = remote.map(tracing::field::display);
         tracing::info!(remote, credential, "sent the CA key to a joining node");
-        Ok(Response::new(EnrollResponse {
+        let mut response = Response::new(EnrollResponse {
             trust: document.bytes,
             version: document.version,
-        }))
+        });
+        if !has_secret && !secret.is_empty() {
+            crate::audit::name_join_token(&mut response, &Trust::token_id(&secret));
+        }
+        Ok(response)
     }
 }
 
 impl DiscoveryService {
+    /// Uses up a single-use token. Of concurrent calls with different nonces, one succeeds.
+    async fn use_token(
+        &self,
+        mut call: CallContext,
+        secret: &[u8],
+        nonce: &[u8],
+    ) -> Result<(), Status> {
+        call.principal = Principal::Node;
+        let claim = |state: &mut State| {
+            let trust = state.trust()?;
+            trust.check_token(secret).map_err(denied)?;
+            let used = "the join token has already been used. Create one on any member with \
+                        hstore-server token create";
+            trust
+                .use_token(secret, nonce)
+                .then_some(())
+                .ok_or_else(|| denied(used))
+        };
+        update(&self.node, &call, claim).await.map(drop)
+    }
+
     /// Requires the root role. While authentication is disabled, every caller passes
     /// `Auth::check_root`, so only root's own certificate counts.
     fn check_root(&self, credentials: &Credentials) -> Result<(), Status> {

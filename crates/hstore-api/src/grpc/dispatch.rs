@@ -1,8 +1,10 @@
 //! Authorizes gRPC requests and routes them to their service.
 
 use std::fmt;
-use std::sync::Arc;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_node::{Node, RequestTrace};
 use hstore_proto::status;
@@ -12,31 +14,28 @@ use tonic::body::Body;
 use tonic::codegen::http::{self, HeaderMap};
 use tonic::{Code, Status};
 
-use super::admission;
 use super::budget::{
-    BodySource, BoundedBody, Budget, BufferedBody, MESSAGE_OVERHEAD_BYTES, Reservation,
-    StreamBuffer,
+    BodySource, BoundedBody, BufferedBody, MESSAGE_OVERHEAD_BYTES, MessageBody, MessageLimits,
+    Reservation, StreamBuffer,
 };
-use super::cluster_id;
-use super::gzip;
+use super::call::Connection;
 use super::kv::KvService;
 use super::response_future::ResponseFuture;
 use super::services::{ApiContext, REFLECTION_PATH, ServiceFuture, Services};
-use super::stream_guard::while_tokens_are_valid;
+use super::stream_guard::guard;
+use super::{admission, cluster_id, gzip};
+use crate::audit::{AuditLog, Auditor};
 use crate::auth::access::{self, AccessLevel};
-use crate::auth::authorize::{Verdict, check, check_method, recheck};
+use crate::auth::authorize::{Verdict, access_lost, check, check_method, recheck};
+use crate::auth::identity::{self, TokenError};
+use crate::auth::idle::IdleTokens;
 use crate::call_metrics::CallMeter;
-use crate::methods::is_stream;
+use crate::memory::{
+    Account, Budget, CALL_BYTES, Charge, Pools, Purpose, STREAM_BYTES, header_bytes,
+};
+use crate::methods::{elements_max, is_stream};
 use crate::options::ApiOptions;
 use crate::stats::StatsHistory;
-
-/// The total request budget, which is scaled down on nodes with little memory. Requests beyond it
-/// are rejected as overloaded. It is twice the node's queue limit, plus headroom for requests that
-/// are not queued yet.
-const REQUESTS_BYTES_MAX: usize = 256 * 1024 * 1024;
-
-/// One connection may use the total budget divided by this value.
-const CONNECTION_DIVISOR: usize = 4;
 
 /// The amount by which a request body may exceed the message size limit.
 const BODY_OVERHEAD_BYTES: usize = 64 * 1024;
@@ -52,7 +51,13 @@ const CLIENT_STREAMS: [&str; 4] = [
 
 pub(crate) const KEEP_ALIVE_PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
+pub(super) const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
+
+/// The unary methods that wait for as long as the client likes.
+const WAITING_CALLS: [&str; 2] = ["/v3electionpb.Election/Campaign", "/v3lockpb.Lock/Lock"];
+
+/// The method that never responds.
+const KILL_PATH: &str = "/hstore.v1.Node/Kill";
 
 /// The factor by which a text (JSON) request may exceed the protobuf body size limit.
 const TEXT_FACTOR: usize = 2;
@@ -67,30 +72,24 @@ const SERVED_BY_LEARNERS: [&str; 3] = [
 /// The path prefixes of etcd's services. Learners serve all other services without restriction.
 const ETCD_SERVICES: [&str; 3] = ["/etcdserverpb.", "/v3electionpb.", "/v3lockpb."];
 
-/// Routes the gRPC requests of one caller to services and charges them to a request budget.
+/// Routes the gRPC requests of one caller to services and charges them to the memory budget.
 #[derive(Clone)]
 pub(crate) struct Dispatcher {
     shared: Arc<Shared>,
-    connection: Arc<ConnectionState>,
-}
-
-struct ConnectionState {
-    budget: Arc<Budget>,
-    port: Port,
-    caller: Caller,
+    connection: Arc<Connection>,
+    /// What short requests are charged as.
+    purpose: Purpose,
 }
 
 struct Shared {
     options: ApiOptions,
-    /// The request budget of all connections.
-    budget: Arc<Budget>,
+    pools: Pools,
     services: Services,
     kv: KvService,
+    idle_tokens: Option<IdleTokens>,
     message_bytes_max: usize,
     /// The body size limit for all methods except `CLIENT_STREAMS`.
     body_bytes_max: usize,
-    /// The request budget of one connection.
-    connection_bytes_max: usize,
 }
 
 impl Dispatcher {
@@ -99,26 +98,38 @@ impl Dispatcher {
         options: ApiOptions,
         stats_history: Arc<StatsHistory>,
     ) -> Dispatcher {
-        let (node, limits) = (context.node.clone(), context.limits);
-        let requests_bytes_max = context.settings.scale_to_memory(REQUESTS_BYTES_MAX);
+        let (node, limits, settings) = (context.node.clone(), context.limits, &context.settings);
         let message_bytes_max = limits.request_bytes_max + MESSAGE_OVERHEAD_BYTES;
         let body_bytes_max = message_bytes_max + BODY_OVERHEAD_BYTES;
-        let budget = Arc::new(Budget::new(requests_bytes_max));
+        let pools = Pools::new(settings.memory_bytes, body_bytes_max + BODY_OVERHEAD_BYTES);
+        let audit_log = settings
+            .audit_log
+            .clone()
+            .map(|(dir, bytes_max)| AuditLog::start(dir, bytes_max));
+        let audit_log = Arc::new(audit_log.unwrap_or_default());
+        let connection = Connection {
+            port: Port::Client,
+            caller: Caller::default(),
+            account: Arc::new(pools.account()),
+            auditor: Auditor::new(
+                Arc::clone(&audit_log),
+                node.clone(),
+                Caller::default(),
+                None,
+            ),
+        };
+        connection.account.trust();
         Dispatcher {
-            connection: Arc::new(ConnectionState {
-                budget: Arc::clone(&budget),
-                port: Port::Client,
-                caller: Caller::default(),
-            }),
+            connection: Arc::new(connection),
+            purpose: Purpose::Http,
             shared: Arc::new(Shared {
-                services: Services::new(context, &options, stats_history),
+                idle_tokens: settings.token_idle_timeout.map(IdleTokens::new),
+                services: Services::new(context, &options, stats_history, audit_log),
                 options,
-                budget,
+                pools,
                 kv: KvService { node, limits },
                 message_bytes_max,
                 body_bytes_max,
-                // The largest valid request must always fit.
-                connection_bytes_max: (requests_bytes_max / CONNECTION_DIVISOR).max(body_bytes_max),
             }),
         }
     }
@@ -135,16 +146,26 @@ impl Dispatcher {
         StreamBuffer::new(reservation, source)
     }
 
-    /// Authorizes a plain HTTP request that requires `level`.
+    /// Authorizes a plain HTTP request that requires `level`. The audit log calls it `action`.
     pub(crate) async fn authorize_http(
         &self,
         level: AccessLevel,
         headers: &HeaderMap,
+        action: &str,
     ) -> Result<(), Status> {
-        let (node, access) = (self.node(), &self.caller().access);
-        match check(node, level, access, headers) {
-            Verdict::Allow => Ok(()),
-            Verdict::Defer(deferral) => recheck(node, level, access, headers, deferral).await,
+        admission::check_revocation_list(self.caller(), level)?;
+        let verdict = check(self.node(), level, self.caller(), headers);
+        let result = self.authorize(level, headers, verdict).await;
+        result.inspect_err(|error| self.auditor().denied(action, headers, error))
+    }
+
+    /// Trusts the connection if the local state allows a request that requires `level`.
+    pub(crate) fn trust_if_allowed(&self, level: AccessLevel, headers: &HeaderMap) {
+        if matches!(
+            check(self.node(), level, self.caller(), headers),
+            Verdict::Allow
+        ) {
+            let _idle = self.accept(level, headers);
         }
     }
 
@@ -156,8 +177,8 @@ impl Dispatcher {
         headers: &HeaderMap,
     ) -> Result<StartedCall, Status> {
         let (path, level) = access::ACCESS_TABLE[method];
-        let access = &self.caller().access;
-        admission::check(self.port(), access, self.options(), (path, level))?;
+        let caller = self.caller();
+        admission::check(self.port(), caller, self.options(), (path, level))?;
         if !is_served_by_learners(path) && self.node().is_learner() {
             let detail = "this node is a learner";
             return Err(status::failure(ErrorCode::NotForLearners, detail));
@@ -178,7 +199,7 @@ impl Dispatcher {
                 TraceMode::Unary(traced)
             };
         }
-        let verdict = check_method(self.node(), path, level, access, headers);
+        let verdict = check_method(self.node(), path, level, caller, headers);
         Ok(StartedCall {
             call,
             trace_mode,
@@ -189,44 +210,84 @@ impl Dispatcher {
     /// Completes authorization. If `verdict` is deferred, catches up and checks again.
     pub(super) async fn authorize(
         &self,
-        method: usize,
+        level: AccessLevel,
         headers: &HeaderMap,
         verdict: Verdict,
     ) -> Result<(), Status> {
-        let (_, level) = access::ACCESS_TABLE[method];
-        match verdict {
-            Verdict::Allow => Ok(()),
-            Verdict::Defer(deferral) => {
-                // Boxed, or this rare path would enlarge the future of every request.
-                let access = &self.caller().access;
-                Box::pin(recheck(self.node(), level, access, headers, deferral)).await
-            }
+        if let Verdict::Defer(deferral) = verdict {
+            // Boxed, or this rare path would enlarge the future of every request.
+            Box::pin(recheck(
+                self.node(),
+                level,
+                self.caller(),
+                headers,
+                deferral,
+            ))
+            .await?;
         }
+        self.accept(level, headers)
     }
 
-    /// Returns a dispatcher for `caller` that is limited to one connection's share of the request
-    /// budget.
-    pub(crate) fn for_connection(&self, port: Port, caller: Caller) -> Dispatcher {
-        let budget = Budget::child(&self.shared.budget, self.shared.connection_bytes_max);
-        self.with(Arc::new(budget), port, caller)
+    /// Records the use of verified credentials, unless their token has been idle too long.
+    fn accept(&self, level: AccessLevel, headers: &HeaderMap) -> Result<(), Status> {
+        if level == AccessLevel::Anyone {
+            return Ok(());
+        }
+        if let Some(idle) = &self.shared.idle_tokens
+            && self.node().auth().is_enabled()
+            && let Some(token) = identity::token_header(headers).and_then(identity::parse)
+            && !idle.touch(&token, identity::now_s())
+        {
+            return Err(TokenError::Invalid.status());
+        }
+        self.account().trust();
+        Ok(())
     }
 
-    /// Returns a dispatcher for the same caller with the whole request budget. A text request may
-    /// exceed the share of a connection.
-    pub(crate) fn for_http(&self) -> Dispatcher {
-        let budget = Arc::clone(&self.shared.budget);
-        self.with(budget, self.port(), self.caller().clone())
-    }
-
-    fn with(&self, budget: Arc<Budget>, port: Port, caller: Caller) -> Dispatcher {
+    /// Returns a dispatcher for the gRPC calls of a connection from `address`.
+    pub(crate) fn for_connection(
+        &self,
+        port: Port,
+        caller: Caller,
+        address: Option<SocketAddr>,
+    ) -> Dispatcher {
+        let log = Arc::clone(&self.auditor().log);
+        let account = Arc::new(self.shared.pools.account());
+        if caller.access == Access::Peer {
+            account.trust();
+        }
+        let auditor = Auditor::new(log, self.node().clone(), caller.clone(), address);
         Dispatcher {
             shared: Arc::clone(&self.shared),
-            connection: Arc::new(ConnectionState {
-                budget,
+            connection: Arc::new(Connection {
                 port,
                 caller,
+                account,
+                auditor,
             }),
+            purpose: Purpose::Call,
         }
+    }
+
+    /// Returns a dispatcher for the plain HTTP requests of the same connection.
+    pub(crate) fn for_http(&self) -> Dispatcher {
+        Dispatcher {
+            purpose: Purpose::Http,
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn account(&self) -> &Arc<Account> {
+        &self.connection.account
+    }
+
+    pub(crate) fn auditor(&self) -> &Arc<Auditor> {
+        &self.connection.auditor
+    }
+
+    /// Returns the most list elements that a request may have.
+    pub(crate) fn elements_max(&self) -> usize {
+        elements_max(&self.kv().limits)
     }
 
     pub(crate) fn caller(&self) -> &Caller {
@@ -241,12 +302,13 @@ impl Dispatcher {
         &self.shared.options
     }
 
-    fn node(&self) -> &Node {
+    pub(crate) fn node(&self) -> &Node {
         &self.shared.kv.node
     }
 
-    pub(super) fn budget(&self) -> &Arc<Budget> {
-        &self.connection.budget
+    /// Returns the budget of short requests.
+    pub(crate) fn budget(&self) -> &Arc<Budget> {
+        self.account().budget(self.purpose)
     }
 
     pub(super) fn kv(&self) -> &KvService {
@@ -270,17 +332,19 @@ impl Dispatcher {
             Ok(started) => started,
             Err(error) => return ResponseFuture::ready(error.into_http()),
         };
-        match verdict {
+        let audit = self.auditor().begin(method, request.headers());
+        let started = match verdict {
             Verdict::Allow => {
-                let (inner, reservation) = self.dispatch(method, request);
-                let inner = instrument(trace_mode, inner);
-                ResponseFuture::new(inner, Some(reservation), call)
+                let accepted = self.accept(access::ACCESS_TABLE[method].1, request.headers());
+                accepted.and_then(|()| self.dispatch(method, request, audit.request_slot()))
             }
             Verdict::Defer(_) => {
-                let inner = self.dispatch_deferred(method, request, verdict);
-                ResponseFuture::new(instrument(trace_mode, inner), None, call)
+                self.dispatch_deferred(method, request, verdict, audit.request_slot())
             }
-        }
+        };
+        let inner =
+            started.unwrap_or_else(|error| Box::pin(std::future::ready(Ok(error.into_http()))));
+        ResponseFuture::new(instrument(trace_mode, inner), call, audit)
     }
 
     /// Dispatches an RPC once the node has caught up and authorized it.
@@ -289,49 +353,96 @@ impl Dispatcher {
         method: usize,
         request: http::Request<BodySource>,
         verdict: Verdict,
-    ) -> ServiceFuture {
-        let dispatcher = self.clone();
-        Box::pin(async move {
-            if let Err(status) = dispatcher
-                .authorize(method, request.headers(), verdict)
-                .await
-            {
-                return Ok(status.into_http());
+        request_slot: Option<Arc<OnceLock<Bytes>>>,
+    ) -> Result<ServiceFuture, Status> {
+        let charge = Charge::new(self.budget(), CALL_BYTES + header_bytes(request.headers()))?;
+        let (dispatcher, (_, level)) = (self.clone(), access::ACCESS_TABLE[method]);
+        Ok(Box::pin(async move {
+            let authorized = dispatcher
+                .authorize(level, request.headers(), verdict)
+                .await;
+            drop(charge);
+            match authorized.and_then(|()| dispatcher.dispatch(method, request, request_slot)) {
+                Ok(inner) => inner.await,
+                Err(error) => Ok(error.into_http()),
             }
-            // Hold the reservation while the request is in flight.
-            let (inner, _reservation) = dispatcher.dispatch(method, request);
-            inner.await
-        })
+        }))
     }
 
-    /// Routes an authorized RPC to the service named in its path.
+    /// Charges an authorized RPC to the budget, and routes it to the service named in its path.
     fn dispatch(
         &self,
         method: usize,
         request: http::Request<BodySource>,
-    ) -> (ServiceFuture, Arc<Reservation>) {
-        let reservation = Reservation::new(self.budget(), self.shared.body_bytes_max);
-        let is_streaming = CLIENT_STREAMS.contains(&request.uri().path());
+        request_slot: Option<Arc<OnceLock<Bytes>>>,
+    ) -> Result<ServiceFuture, Status> {
+        let (path, level) = access::ACCESS_TABLE[method];
+        admission::check_management(self.node(), self.caller(), self.options(), (path, level))?;
+        let is_long = is_stream(method) || WAITING_CALLS.contains(&path);
+        let (budget, base) = if is_long {
+            (self.account().budget(Purpose::Stream), STREAM_BYTES)
+        } else {
+            (self.budget(), CALL_BYTES)
+        };
+        let charge = Arc::new(Charge::new(budget, base + header_bytes(request.headers()))?);
+        let token = || identity::token_only(identity::token_header(request.headers()).cloned());
+        // A watch stream ends by itself, after it has canceled its watches.
+        let is_guarded = is_long && path != WATCH_PATH;
+        let guarded = is_guarded.then(|| {
+            let lost = access_lost(self.node().clone(), level, self.caller().clone(), token());
+            (
+                (level != AccessLevel::Anyone).then(|| Box::pin(lost) as _),
+                token(),
+            )
+        });
+        let exit = (path == KILL_PATH).then(|| (Arc::clone(self.auditor()), token()));
+
+        let is_streaming = CLIENT_STREAMS.contains(&path);
+        let messages = Arc::new(Charge::empty(if is_streaming {
+            budget
+        } else {
+            self.budget()
+        }));
+        let limits = MessageLimits {
+            method,
+            message_bytes: self.shared.services.message_bytes_max(method),
+            body_bytes: (!is_streaming).then_some(self.shared.body_bytes_max),
+            elements: self.elements_max(),
+        };
         let mut request = gzip::decompress(self, request);
-        // Lets blocking RPCs (Lock, Campaign) release the reservation while they wait.
-        request.extensions_mut().insert(Arc::clone(&reservation));
-        request.extensions_mut().insert(self.caller().clone());
+        request.extensions_mut().insert(Arc::clone(&messages));
+        request
+            .extensions_mut()
+            .insert(Arc::clone(&self.connection));
         let request = request.map(|source| {
             let body = if is_streaming {
                 BoundedBody::streaming(source)
             } else {
-                BoundedBody::new(Arc::clone(&reservation), source)
+                BoundedBody::new(source)
             };
-            body.metered(method)
+            MessageBody::new(
+                body.metered(method),
+                limits,
+                Arc::clone(&messages),
+                request_slot.filter(|_| exit.is_none()),
+            )
         });
         let mut response = self.shared.services.call(method, request);
-        if matches!(self.caller().access, Access::Anonymous)
-            && is_stream(method)
-            && access::ACCESS_TABLE[method].1 != AccessLevel::Anyone
-        {
-            response = while_tokens_are_valid(self.node().clone(), response);
+        if let Some((lost, headers)) = guarded {
+            let auditor = Arc::clone(self.auditor());
+            let on_error = Box::new(move |error: &Status| auditor.denied(path, &headers, error));
+            response = guard(response, lost, Charge::empty(budget), on_error);
         }
-        (response, reservation)
+        Ok(Box::pin(async move {
+            if let Some((auditor, headers)) = exit {
+                auditor.record_exit(path, headers).await;
+            }
+            let mut response = response.await?;
+            drop(messages);
+            // The state of the call lasts until its response has been sent.
+            response.extensions_mut().insert(charge);
+            Ok(response)
+        }))
     }
 }
 
@@ -382,24 +493,6 @@ fn unknown_method(path: &str) -> http::Response<Body> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::grpc::StartSettings;
-    use crate::grpc::budget::FixedReservation;
-    use crate::testing::*;
-
-    #[tokio::test]
-    async fn request_budget_scales_with_memory_limit() {
-        let (context, _lifecycle) = api_context_with(|_config| {}).await;
-        let context = ApiContext {
-            settings: StartSettings::new(vec!["listen"], Vec::new(), Some(512 << 20)),
-            ..context
-        };
-        let all = Dispatcher::new(context, ApiOptions::default(), Arc::default());
-        let one = all.for_connection(Port::Client, Caller::default());
-        for (dispatcher, bytes_max) in [(all, 64 << 20), (one, 16 << 20)] {
-            assert!(FixedReservation::new(dispatcher.budget(), bytes_max).is_some());
-            assert!(FixedReservation::new(dispatcher.budget(), bytes_max + 1).is_none());
-        }
-    }
 
     #[test]
     fn learners_serve_etcd_subset_and_all_hstore_methods() {

@@ -132,6 +132,7 @@ impl Cluster for EtcdClusterService {
         require_root(&self.node, &call.principal, call.deadline).await?;
         let result = self.node.remove_member(node, call.deadline).await;
         result.map_err(node_error)?;
+        super::trust::record_removal(&self.node, &call).await;
         let mut members = self.updated_members(call).await;
         members.retain(|member| member.id != node.0);
         Ok(Response::new(MemberRemoveResponse {

@@ -20,15 +20,16 @@ use prost::Message;
 use tonic::codegen::http;
 use tonic::{Code, Status};
 
-use super::budget::FixedReservation;
 use super::call::CallContext;
 use super::dispatch::{Dispatcher, StartedCall, TraceMode};
 use super::framing::{self, ENCODING, PREFIX_BYTES};
 use super::functions::{CHANGE_PATH, handle_change};
 use super::kv::KvService;
-use crate::auth::access;
+use crate::auth::access::{self, AccessLevel};
 use crate::call_metrics::{self, MeteredBody};
 use crate::deadline::TIMEOUT_DEFAULT;
+use crate::memory::{CALL_BYTES, Charge, FAST_CALL_BYTES, header_bytes};
+use crate::methods::{decoded_bytes, input_type};
 
 /// A decoded request that qualifies for the fast path.
 pub(crate) struct FastCall {
@@ -38,8 +39,7 @@ pub(crate) struct FastCall {
     request: KvRequest,
     /// The size of the request body, for metrics.
     bytes: usize,
-    /// Held while the request is in flight.
-    _reservation: FixedReservation,
+    charge: Charge,
 }
 
 enum KvRequest {
@@ -61,6 +61,7 @@ pub(crate) struct FastResponse {
     /// `None` if the RPC was rejected before it started.
     call: Option<call_metrics::CallMeter>,
     result: Result<KvResponse, Status>,
+    charge: Charge,
 }
 
 impl FastCall {
@@ -81,16 +82,27 @@ impl FastCall {
         {
             return None;
         }
-        let reservation = FixedReservation::new(dispatcher.budget(), body.len())?;
+        let index = access::method_index(path)?;
+        let mut bytes = FAST_CALL_BYTES + header_bytes(&head.headers) + body.len();
+        // The other requests have no lists.
+        if method == "Txn" {
+            bytes += decoded_bytes(
+                input_type(index),
+                &body[PREFIX_BYTES..],
+                dispatcher.elements_max(),
+            )
+            .ok()?;
+        }
+        let charge = Charge::new(dispatcher.budget(), bytes).ok()?;
         let mut message = body.clone();
         message.advance(PREFIX_BYTES);
         Some(FastCall {
             dispatcher: dispatcher.clone(),
-            method: access::method_index(path)?,
+            method: index,
             head: Arc::clone(head),
             request: decode(method, message)?,
             bytes: body.len(),
-            _reservation: reservation,
+            charge,
         })
     }
 
@@ -102,7 +114,7 @@ impl FastCall {
             head,
             request,
             bytes,
-            _reservation,
+            charge,
         } = self;
         let headers = &head.headers;
         let StartedCall {
@@ -115,16 +127,19 @@ impl FastCall {
                 return FastResponse {
                     call: None,
                     result: Err(error),
+                    charge,
                 };
             }
         };
         call_metrics::record_received(method, bytes);
         // Pin the future here, or each await site would reserve space for a copy of it.
         let handler = pin!(async {
-            dispatcher.authorize(method, headers, verdict).await?;
+            dispatcher
+                .authorize(AccessLevel::Keys, headers, verdict)
+                .await?;
             let kv = dispatcher.kv();
             let call = CallContext::parse(dispatcher.caller(), headers, &kv.node, TIMEOUT_DEFAULT)?;
-            handle(request, kv, call).await
+            handle(request, kv, call.audited_by(dispatcher.auditor())).await
         });
         let result = match trace_mode {
             TraceMode::Off | TraceMode::Stream(_) => handler.await,
@@ -136,8 +151,12 @@ impl FastCall {
                 traced.run(handler, code).await
             }
         };
+        if let Err(error) = &result {
+            dispatcher.auditor().denied(head.uri.path(), headers, error);
+        }
         FastResponse {
             call: Some(call),
+            charge,
             result,
         }
     }
@@ -180,7 +199,7 @@ impl FastResponse {
 
     /// Converts the result to a regular HTTP response.
     pub(crate) fn into_response(self) -> http::Response<MeteredBody> {
-        let response = match self.encoded_len() {
+        let mut response = match self.encoded_len() {
             Ok(bytes) => {
                 let mut message = BytesMut::with_capacity(bytes);
                 self.encode(&mut message);
@@ -188,6 +207,8 @@ impl FastResponse {
             }
             Err(error) => error.clone().into_http(),
         };
+        self.charge.shrink_to(CALL_BYTES);
+        response.extensions_mut().insert(Arc::new(self.charge));
         match self.call {
             Some(call) => MeteredBody::grpc(call, response),
             None => MeteredBody::plain(response),

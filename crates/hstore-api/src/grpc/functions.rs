@@ -52,16 +52,26 @@ pub(super) async fn handle_change(
         let cause = "the function is missing, or the function or the query is unknown";
         return Err(status::failure(ErrorCode::InvalidArgument, cause));
     };
+    let audit = call
+        .auditor
+        .map(|auditor| auditor.begin_change(&call.principal, request.key.clone()));
     let change = Change::new(request.key, function, query);
-    let (_header, outcome) = node
+    let result = node
         .change(&call.principal, change, id, limits, call.deadline)
-        .await
-        .map_err(|error| {
-            if error.code().is_retryable() || !error.code().definitely_not_applied() {
-                PROPOSALS_FAILED.add_one();
-            }
-            node_error(error)
-        })?;
+        .await;
+    if let Some(audit) = audit {
+        match &result {
+            Ok((_, Ok(outcome))) if outcome.changed => audit.applied(outcome.revision, None),
+            Ok(_unchanged) => audit.failed(ErrorCode::Conflict),
+            Err(error) => audit.failed(error.code()),
+        }
+    }
+    let (_header, outcome) = result.map_err(|error| {
+        if error.code().is_retryable() || !error.code().definitely_not_applied() {
+            PROPOSALS_FAILED.add_one();
+        }
+        node_error(error)
+    })?;
     let outcome = outcome.map_err(|failure| change_error(&failure))?;
     Ok(ChangeResponse {
         revision: outcome.revision.0,

@@ -18,12 +18,16 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::Request;
 
-use super::budget::{BodySource, Budget, Reservation, StreamBuffer, too_large};
+use super::budget::{BodySource, Reservation, StreamBuffer, too_large};
 use super::dispatch::Dispatcher;
 use super::framing::{self, ENCODING, PREFIX_BYTES};
+use crate::memory::{Budget, Charge};
 
 /// The amount of output after which the decompression yields to other tasks.
 const STEP_BYTES: usize = 64 * 1024;
+
+/// The state of a decoder, which is mostly its window.
+const DECODER_BYTES: usize = 48 * 1024;
 
 /// Turns a request with gzip encoding into an uncompressed one. Others pass through unchanged.
 pub(super) fn decompress(
@@ -82,6 +86,7 @@ impl Messages {
 
     async fn inflate(&mut self, compressed: &[u8]) -> Result<Bytes, Status> {
         let reservation = Reservation::new(&self.budget, self.bytes_max);
+        let _decoder_charge = Charge::new(&self.budget, DECODER_BYTES)?;
         let mut decoder = MultiGzDecoder::new(compressed);
         let mut output = vec![0; PREFIX_BYTES];
         loop {

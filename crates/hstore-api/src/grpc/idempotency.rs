@@ -35,7 +35,7 @@ pub(super) fn request_id(
         let cause = format!("the idempotency key is longer than {KEY_BYTES_MAX} bytes");
         return Err(status::failure(ErrorCode::InvalidArgument, cause));
     }
-    let secret = auth.token_key().map_or([0; 32], |secret| secret.0);
+    let secret = auth.stable_key().map_or([0; 32], |secret| secret.0);
     let user = match principal {
         Principal::User(identity) => identity.name.as_bytes(),
         Principal::Node | Principal::Nobody => b"",

@@ -1,12 +1,14 @@
 //! etcd's Lease service.
 
 use futures::{StreamExt as _, stream};
+use hstore_core::auth::Principal;
 use hstore_core::command::{GrantLease, RequestId};
 use hstore_core::error::ErrorCode;
 use hstore_core::outcome::LeaseReply;
 use hstore_core::proposal::Command;
 use hstore_core::reply::{Refusal, Reply};
 use hstore_core::validate;
+use hstore_core::version::ClusterVersion;
 use hstore_node::Node;
 use hstore_proto::etcdserverpb::lease_server::Lease;
 use hstore_proto::etcdserverpb::{
@@ -16,14 +18,16 @@ use hstore_proto::etcdserverpb::{
 };
 use hstore_proto::status;
 use rand::RngExt as _;
+use sha2::{Digest as _, Sha256};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::call::{CallContext, Credentials, RpcResult, leader_lost, until_error};
+use super::call::{CallContext, Credentials, RpcResult, connection, leader_lost, until_error};
 use super::propose::{proposal_failed, propose};
 use super::render;
 use crate::deadline::TIMEOUT_DEFAULT;
 use crate::errors::{invalid_request, node_error};
+use crate::memory::{Charge, FAST_CALL_BYTES, Purpose};
 
 /// The maximum number of in-flight renewals per stream. Further requests wait in the stream.
 const RENEWALS_MAX: usize = 64;
@@ -48,7 +52,7 @@ impl Lease for LeaseService {
         let LeaseGrantRequest { ttl, id } = request.into_inner();
         let grant = GrantLease {
             lease: if id == 0 {
-                choose_id(call.request_id)
+                choose_id(&self.node, &call)
             } else {
                 id
             },
@@ -92,6 +96,7 @@ impl Lease for LeaseService {
         let call = CallContext::new(&request, &self.node)?;
         let Credentials { caller, headers } = Credentials::new(&request)?;
         let node = self.node.clone();
+        let budget = connection(&request)?.account.budget(Purpose::Call).clone();
         let requests = request.into_inner();
         // Responses are sent in request order.
         let responses = requests
@@ -99,7 +104,11 @@ impl Lease for LeaseService {
                 let node = node.clone();
                 // The token may expire or be revoked while the stream is open.
                 let call = CallContext::parse(&caller, &headers, &node, TIMEOUT_DEFAULT);
-                async move { keep_alive(&node, call?, message?.id).await }
+                let charge = Charge::new(&budget, FAST_CALL_BYTES);
+                async move {
+                    let _charge = charge?;
+                    keep_alive(&node, call?, message?.id).await
+                }
             })
             .buffered(RENEWALS_MAX);
         let watched_node = self.node.clone();
@@ -193,13 +202,25 @@ fn command_error(result: Result<Reply, Refusal>) -> Status {
 ///
 /// If there is a request ID, every node derives the same lease ID from it. A retry on another node
 /// depends on this, because the deduplicated outcome does not include the lease ID.
-fn choose_id(request: Option<RequestId>) -> i64 {
+fn choose_id(node: &Node, call: &CallContext) -> i64 {
     let Some(RequestId {
         client, sequence, ..
-    }) = request
+    }) = call.request_id
     else {
         return random_lease_id();
     };
+    if let Principal::User(user) = &call.principal
+        && node.cluster_version() >= ClusterVersion::CREDENTIALS
+    {
+        // Other users see lease IDs. They must neither learn the client's ID nor predict the next.
+        let ids = [client, sequence].map(u64::to_be_bytes).concat();
+        let digest = Sha256::new_with_prefix(ids)
+            .chain_update(&*user.name)
+            .finalize();
+        return (u64::from_be_bytes(std::array::from_fn(|index| digest[index])) >> 1)
+            .max(1)
+            .cast_signed();
+    }
     // The splitmix64 finalizer mixes in every input bit. The client ID is already random.
     let mut mixed = client ^ sequence.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

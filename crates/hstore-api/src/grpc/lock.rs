@@ -14,12 +14,12 @@ use hstore_proto::v3lockpb::lock_server::Lock;
 use hstore_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status};
 
-use super::budget::Reservation;
 use super::call::{CallContext, RpcResult};
 use super::lease::random_lease_id;
 use super::propose::propose;
 use super::render;
 use crate::errors::{invalid_request, node_error};
+use crate::memory::Charge;
 
 #[derive(Clone, Debug)]
 pub(super) struct LockService {
@@ -63,13 +63,13 @@ impl Lock for LockService {
 }
 
 /// Joins the queue of a lock or election and waits until `claim` is granted. The wait can be long,
-/// so `reservation` is released as soon as the claim is queued.
+/// so `reservation` is reduced as soon as the claim is queued.
 pub(super) async fn acquire(
     node: &Node,
     limits: &Limits,
     call: CallContext,
     claim: Claim,
-    reservation: Option<Arc<Reservation>>,
+    reservation: Option<Arc<Charge>>,
 ) -> Result<GrantedClaim, Status> {
     claim.check(limits).map_err(invalid_request)?;
     // Keep only the kind, which selects the error code. The value moves into the node.
@@ -77,11 +77,13 @@ pub(super) async fn acquire(
         ClaimKind::Campaign(_) => ClaimKind::Campaign(Bytes::new()),
         ClaimKind::Lock => ClaimKind::Lock,
     };
+    // The name is the start of several keys that the wait needs.
+    let name_bytes = 4 * claim.name.len();
     let pending = node.claim(claim, call.client_deadline, call.needs_leader);
     let mut pending = pending.map_err(node_error)?;
     pending.joined().await;
     if let Some(reservation) = reservation {
-        reservation.release();
+        reservation.shrink_to(name_bytes);
     }
     let result = pending.wait().await;
     result.map_err(|error| claim_error(&error, &kind))
@@ -105,7 +107,7 @@ pub(super) fn claim_lease(lease: i64) -> ClaimLease {
     }
 }
 
-/// Returns the budget reservation that the dispatcher attached to `request`.
-pub(super) fn request_reservation<T>(request: &Request<T>) -> Option<Arc<Reservation>> {
-    request.extensions().get::<Arc<Reservation>>().cloned()
+/// Returns the charge of the request message, which the dispatcher attached.
+pub(super) fn request_reservation<T>(request: &Request<T>) -> Option<Arc<Charge>> {
+    request.extensions().get::<Arc<Charge>>().cloned()
 }

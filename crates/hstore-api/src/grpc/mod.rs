@@ -1,5 +1,6 @@
 //! The gRPC services on the client port: etcd's KV, Watch, Lease, Auth, Lock, Election, Cluster and
-//! Maintenance, and hstore's own Cluster, Discovery, Functions, Node, Kv, Settings and Trust.
+//! Maintenance, and hstore's own Backup, Cluster, Credentials, Discovery, Functions, Kv, Node,
+//! Scrub, Settings and Trust.
 //!
 //! A handler parses the request, calls one `Node` method and renders the response. Store logic
 //! never belongs in a handler.
@@ -18,6 +19,7 @@ mod call;
 mod chunked_range;
 mod cluster;
 mod cluster_id;
+mod credentials;
 mod discovery;
 mod dispatch;
 mod election;

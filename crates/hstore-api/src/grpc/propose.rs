@@ -21,11 +21,24 @@ pub(super) async fn propose(
     call: CallContext,
     command: Command,
 ) -> Result<(Header, Result<Reply, Refusal>), Status> {
+    let audit = call.auditor.and_then(|auditor| {
+        auditor
+            .begin_command(&call.principal, &command)
+            .map(Box::new)
+    });
     let proposal = Proposal::new(call.principal, command).with_request(call.request_id);
-    let (header, outcome) = node
-        .submit(proposal, call.deadline)
-        .await
-        .map_err(proposal_failed)?;
+    let submitted = node.submit(proposal, call.deadline).await;
+    if let Some(audit) = audit {
+        match submitted
+            .as_ref()
+            .map(|(_, outcome)| (outcome.revision, &outcome.result))
+        {
+            Ok((revision, Ok(reply))) => audit.applied(revision, Some(reply)),
+            Ok((_, Err(refusal))) => audit.failed(refusal.code()),
+            Err(error) => audit.failed(error.code()),
+        }
+    }
+    let (header, outcome) = submitted.map_err(proposal_failed)?;
     if matches!(outcome.result, Ok(Reply::TooLarge)) {
         let detail = format!(
             "the request was applied at revision {}; its result exceeds {} MiB and cannot be \

@@ -24,14 +24,16 @@ use hstore_proto::convert::{request, response};
 use hstore_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use hstore_proto::status;
 use hstore_storage::store::{Page, PageRequest};
+use prost::Message as _;
 use tokio::time::Instant;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
-use super::call::{CallContext, RpcResult};
+use super::call::{CallContext, RpcResult, connection};
 use super::render;
 use crate::deadline::TIMEOUT_DEFAULT;
 use crate::errors::node_error;
+use crate::memory::{Charge, Purpose};
 
 /// The target chunk size. It is small because every stream buffers one chunk, and larger chunks are
 /// barely faster.
@@ -56,6 +58,7 @@ pub(super) async fn start(
     request: Request<RangeRequest>,
 ) -> RpcResult<ResponseStream> {
     let call = CallContext::with_timeout(&request, node, TIMEOUT)?;
+    let charge = Charge::empty(connection(&request)?.account.budget(Purpose::Stream));
     let request = request.into_inner();
     let is_sorted = request.sort_order != 0;
     let serializable = request.serializable;
@@ -87,7 +90,12 @@ pub(super) async fn start(
         let Chunk { response, is_last } = reader.next().await?;
         Ok(Some((wrap(response), (!is_last).then_some(reader))))
     });
-    let first = stream::iter([Ok(wrap(first.response))]);
+    // The first chunk waits for the client's flow-control window.
+    charge.grow(first.response.encoded_len() + size_of_val(&first.response.kvs[..]))?;
+    let first = stream::once(async move {
+        drop(charge);
+        Ok(wrap(first.response))
+    });
     Ok(Response::new(first.chain(rest).boxed()))
 }
 

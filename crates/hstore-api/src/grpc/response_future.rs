@@ -2,44 +2,35 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tonic::body::Body;
 use tonic::codegen::http;
 
-use super::budget::Reservation;
 use super::chunked_range;
 use super::services::ServiceFuture;
+use crate::audit::PendingCall;
 use crate::call_metrics::{CallMeter, MeteredBody};
 use crate::errors::with_code;
 
 /// Resolves to a service's response, with a stable error code on every error.
 pub(crate) struct ResponseFuture {
     inner: ServiceFuture,
-    /// Held while the request is in flight.
-    _reservation: Option<Arc<Reservation>>,
     /// `None` if the RPC was rejected before it started, or once the response head is ready.
-    call: Option<CallMeter>,
+    call: Option<(CallMeter, PendingCall)>,
 }
 
 impl ResponseFuture {
-    pub(super) fn new(
-        inner: ServiceFuture,
-        reservation: Option<Arc<Reservation>>,
-        call: CallMeter,
-    ) -> ResponseFuture {
+    pub(super) fn new(inner: ServiceFuture, call: CallMeter, audit: PendingCall) -> ResponseFuture {
         ResponseFuture {
             inner,
-            _reservation: reservation,
-            call: Some(call),
+            call: Some((call, audit)),
         }
     }
 
     pub(super) fn ready(response: http::Response<Body>) -> ResponseFuture {
         ResponseFuture {
             inner: Box::pin(std::future::ready(Ok(response))),
-            _reservation: None,
             call: None,
         }
     }
@@ -52,7 +43,10 @@ impl Future for ResponseFuture {
         let response = std::task::ready!(self.inner.as_mut().poll(context));
         let response = response.map(with_code).map(chunked_range::attach_body);
         Poll::Ready(response.map(|response| match self.call.take() {
-            Some(call) => MeteredBody::grpc(call, response),
+            Some((call, audit)) => {
+                audit.finish(response.headers());
+                MeteredBody::grpc(call, response)
+            }
             None => MeteredBody::plain(response),
         }))
     }

@@ -16,6 +16,7 @@ use hstore_proto::grpc::health::v1::health_server::HealthServer;
 use hstore_proto::grpc::reflection::v1::server_reflection_server::ServerReflectionServer;
 use hstore_proto::hstore::v1::backup_server::BackupServer;
 use hstore_proto::hstore::v1::cluster_server::ClusterServer;
+use hstore_proto::hstore::v1::credentials_server::CredentialsServer;
 use hstore_proto::hstore::v1::discovery_server::DiscoveryServer;
 use hstore_proto::hstore::v1::functions_server::FunctionsServer;
 use hstore_proto::hstore::v1::kv_server::KvServer;
@@ -31,8 +32,9 @@ use tonic::server::NamedService;
 
 use super::auth::AuthService;
 use super::backup::BackupService;
-use super::budget::{BoundedBody, MESSAGE_OVERHEAD_BYTES};
+use super::budget::{MESSAGE_OVERHEAD_BYTES, MessageBody};
 use super::cluster::ClusterService;
+use super::credentials::CredentialsService;
 use super::discovery::DiscoveryService;
 use super::election::ElectionService;
 use super::etcd_cluster::EtcdClusterService;
@@ -50,6 +52,7 @@ use super::scrub::ScrubService;
 use super::settings::{SettingsService, StartSettings};
 use super::trust::TrustService;
 use super::watch::WatchService;
+use crate::audit::AuditLog;
 use crate::host_probe::HostProbe;
 use crate::methods::methods;
 use crate::options::ApiOptions;
@@ -85,20 +88,34 @@ pub struct ApiContext {
 /// A service's response, before tonic's own errors are given an error code.
 pub(super) type ServiceFuture = BoxFuture<http::Response<Body>, Infallible>;
 
-type Request = http::Request<BoundedBody>;
+type Request = http::Request<MessageBody>;
 type Handler = Box<dyn Fn(Request) -> ServiceFuture + Send + Sync>;
 
-/// The services by name. Every method in `ACCESS_TABLE` belongs to one of them.
-pub(super) struct Services(BTreeMap<&'static str, Handler>);
+/// Returns the entry of a generated server with a message size limit.
+macro_rules! entry {
+    ($server:expr, $bytes_max:expr) => {
+        entry($server.max_decoding_message_size($bytes_max), $bytes_max)
+    };
+}
+
+/// The services and their message size limits, by name. Every method in `ACCESS_TABLE` belongs to
+/// one of them.
+pub(super) struct Services(BTreeMap<&'static str, (Handler, usize)>);
 
 impl Services {
     pub(super) fn new(
         context: ApiContext,
         options: &ApiOptions,
         stats_history: Arc<StatsHistory>,
+        audit_log: Arc<AuditLog>,
     ) -> Services {
         let (node, limits) = (|| context.node.clone(), context.limits);
-        let auth = EtcdAuthServer::new(AuthService::new(node(), limits, options.uses_bcrypt));
+        let auth = EtcdAuthServer::new(AuthService::new(
+            node(),
+            limits,
+            options.uses_bcrypt,
+            &context.settings,
+        ));
         let kv = EtcdKvServer::new(KvService {
             node: node(),
             limits,
@@ -128,10 +145,14 @@ impl Services {
             node: node(),
             options: options.clone(),
         });
-        let trust = TrustServer::new(TrustService {
+        let trust = TrustService {
             is_plaintext_only: options.is_plaintext_only,
             node: node(),
             security: options.security.clone(),
+        };
+        let credentials = CredentialsServer::new(CredentialsService {
+            trust: trust.clone(),
+            audit_log,
         });
         let maintenance = EtcdMaintenanceServer::new(MaintenanceService {
             node: node(),
@@ -146,57 +167,67 @@ impl Services {
             node: node(),
             limits,
         };
+        let watch_bytes_max = watch.request_bytes_max();
         let watch: Handler = Box::new(move |request| Box::pin(watch.clone().serve(request)));
-        let reflection = ServerReflectionServer::new(ReflectionService)
-            .max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX);
+        let small = SMALL_MESSAGE_BYTES_MAX;
         // Reflection v1 and v1alpha differ only in name, so one service handles both.
-        let (_, v1) = entry(reflection.clone());
+        let (_, (v1, _)) = entry!(ServerReflectionServer::new(ReflectionService), small);
         let v1alpha: Handler = Box::new(move |mut request| {
             *request.uri_mut() = http::Uri::from_static(REFLECTION_PATH);
             v1(request)
         });
         // Only requests are limited here. The node's response budget limits responses.
-        let message_bytes_max = limits.request_bytes_max + MESSAGE_OVERHEAD_BYTES;
+        let large = limits.request_bytes_max + MESSAGE_OVERHEAD_BYTES;
+        let node_service = NodeServer::new(NodeService {
+            node: node(),
+            lifecycle: context.lifecycle,
+            data_dir: context.data_folder,
+            host_probe: context.examiner,
+            stats_history,
+        });
         Services(BTreeMap::from([
-            entry(kv.max_decoding_message_size(message_bytes_max)),
-            entry(history.max_decoding_message_size(message_bytes_max)),
-            entry(functions.max_decoding_message_size(message_bytes_max)),
-            entry(election.max_decoding_message_size(message_bytes_max)),
-            entry(lock.max_decoding_message_size(limits.key_bytes_max + LOCK_OVERHEAD_BYTES)),
-            entry(auth.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX)),
-            entry(lease.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX)),
-            entry(members.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX)),
-            entry(maintenance.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX)),
-            entry(health.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX)),
-            entry(settings.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX)),
-            entry(discovery.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX)),
-            entry(trust.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX)),
-            entry(BackupServer::new(BackupService { node: node() })),
-            entry(ClusterServer::new(ClusterService { node: node() })),
-            entry(ScrubServer::new(ScrubService { node: node() })),
-            entry(NodeServer::new(NodeService {
-                node: node(),
-                lifecycle: context.lifecycle,
-                data_dir: context.data_folder,
-                host_probe: context.examiner,
-                stats_history,
-            })),
-            entry(reflection),
-            ("grpc.reflection.v1alpha.ServerReflection", v1alpha),
-            (EtcdWatchServer::<WatchService>::NAME, watch),
+            entry!(kv, large),
+            entry!(history, large),
+            entry!(functions, large),
+            entry!(election, large),
+            entry!(lock, limits.key_bytes_max + LOCK_OVERHEAD_BYTES),
+            entry!(auth, small),
+            entry!(lease, small),
+            entry!(members, small),
+            entry!(maintenance, small),
+            entry!(health, small),
+            entry!(settings, small),
+            entry!(discovery, small),
+            entry!(TrustServer::new(trust), small),
+            entry!(credentials, small),
+            entry!(BackupServer::new(BackupService { node: node() }), small),
+            entry!(ClusterServer::new(ClusterService { node: node() }), small),
+            entry!(ScrubServer::new(ScrubService { node: node() }), small),
+            entry!(node_service, small),
+            entry!(ServerReflectionServer::new(ReflectionService), small),
+            ("grpc.reflection.v1alpha.ServerReflection", (v1alpha, small)),
+            (
+                EtcdWatchServer::<WatchService>::NAME,
+                (watch, watch_bytes_max),
+            ),
         ]))
     }
 
     /// Passes `request` to the service of the method with this index.
     pub(super) fn call(&self, method: usize, request: Request) -> ServiceFuture {
-        self.0[methods()[method].service](request)
+        self.0[methods()[method].service].0(request)
+    }
+
+    /// Returns the size limit of the request messages of the method with this index.
+    pub(super) fn message_bytes_max(&self, method: usize) -> usize {
+        self.0[methods()[method].service].1
     }
 }
 
-fn entry<S>(server: S) -> (&'static str, Handler)
+fn entry<S>(server: S, bytes_max: usize) -> (&'static str, (Handler, usize))
 where
     S: Service<Request, Future = ServiceFuture> + NamedService + Clone + Send + Sync + 'static,
 {
     let handler = move |request| server.clone().call(request);
-    (S::NAME, Box::new(handler))
+    (S::NAME, (Box::new(handler), bytes_max))
 }

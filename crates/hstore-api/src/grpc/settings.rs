@@ -1,5 +1,8 @@
 //! hstore's Settings service: changes settings at runtime and reports this node's effective values.
 
+use std::path::PathBuf;
+use std::time::Duration;
+
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::options::{OPTION_VALUE_BYTES_MAX, SetOption};
@@ -40,7 +43,12 @@ pub struct StartSettings {
     /// The values as the user wrote them, with their origins.
     values: Vec<StartSetting>,
     /// The node's memory limit, or `None` if unlimited.
-    memory_bytes: Option<u64>,
+    pub(crate) memory_bytes: Option<u64>,
+    /// `None` selects the default.
+    pub(crate) token_lifetime: Option<Duration>,
+    pub(crate) token_idle_timeout: Option<Duration>,
+    /// The directory and the size limit of the audit log.
+    pub(crate) audit_log: Option<(PathBuf, u64)>,
 }
 
 impl StartSettings {
@@ -54,7 +62,27 @@ impl StartSettings {
             keys,
             values,
             memory_bytes,
+            ..StartSettings::default()
         }
+    }
+
+    /// Sets how long a login token is valid, and how long it may go unused. The defaults are 90
+    /// days and no limit.
+    #[must_use]
+    pub fn with_token_limits(
+        mut self,
+        lifetime: Duration,
+        idle_timeout: Option<Duration>,
+    ) -> StartSettings {
+        (self.token_lifetime, self.token_idle_timeout) = (Some(lifetime), idle_timeout);
+        self
+    }
+
+    /// Enables an audit log of at most `bytes_max` in the directory `dir`.
+    #[must_use]
+    pub fn with_audit_log(mut self, dir: PathBuf, bytes_max: u64) -> StartSettings {
+        self.audit_log = Some((dir, bytes_max));
+        self
     }
 
     /// Scales `limit_bytes` down in proportion to the node's memory limit.
@@ -110,6 +138,14 @@ impl v1::settings_server::Settings for SettingsService {
     ) -> RpcResult<ChangeSettingsResponse> {
         let call = CallContext::new(&request, &self.node)?;
         let (command, options) = parse(request.into_inner(), &self.start)?;
+        let set = options.iter().filter(|set| set.value.is_some());
+        if let Some(version) = set
+            .filter_map(|set| Some(ClusterOption::find(&set.name)?.since()))
+            .max()
+        {
+            let upgraded = self.node.await_cluster_version(version, call.deadline);
+            upgraded.await.map_err(node_error)?;
+        }
         let changed =
             Box::pin(
                 self.node

@@ -5,18 +5,22 @@
 //! - Only a few messages are buffered for a stalled client, which loses its backup slot after
 //!   `STALL_TIMEOUT`.
 //! - The stream ends with either the checksum or an error.
+//! - While `backup-recipients` is set, only root can get a snapshot that is not encrypted.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
 use hstore_core::error::ErrorCode;
+use hstore_encryption::{Encryptor, Recipients};
 use hstore_etcd_snapshot::Export;
 use hstore_node::{Backup, Node, NodeError};
 use hstore_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use hstore_proto::{metadata, status};
-use hstore_storage::backup::BackupSource;
+use hstore_runtime::dynamic_settings::options::backup_recipients;
+use hstore_storage::backup::{BackupSource, TRAILER_BYTES};
 use hstore_storage::snapshot::{SnapshotError, SnapshotReader};
+use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
@@ -25,7 +29,7 @@ use tonic::{Request, Response, Status};
 
 use super::call::{CallContext, RpcResult};
 use super::render::{self, ETCD_VERSION};
-use crate::errors::node_error;
+use crate::errors::{node_error, with_remedy};
 
 /// The blob size that etcd clients expect.
 const BLOB_BYTES: usize = 32 * 1024;
@@ -41,6 +45,9 @@ const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The default timeout for a whole snapshot, equal to the maximum RPC timeout.
 const TIMEOUT: Duration = Duration::from_hours(1);
+
+/// How long a snapshot waits to learn the current `backup-recipients`.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) type ResponseStream = BoxStream<SnapshotResponse>;
 
@@ -60,6 +67,7 @@ pub(super) async fn start(
             return Err(status::failure(ErrorCode::InvalidArgument, detail));
         }
     };
+    let recipients = recipients(node, &call, &request).await?;
     let backup = if is_etcd {
         node.backup_as(encode_for_etcd, call.deadline).await
     } else {
@@ -72,8 +80,45 @@ pub(super) async fn start(
         responses,
         deadline: call.deadline,
     };
-    tokio::spawn(sender.run(backup));
-    Ok(Response::new(ReceiverStream::new(receiver).boxed()))
+    let mut response = Response::new(ReceiverStream::new(receiver).boxed());
+    if recipients.is_some() {
+        let age = "age".try_into().expect("the value is ASCII");
+        response
+            .metadata_mut()
+            .insert(metadata::SNAPSHOT_ENCRYPTION, age);
+    }
+    tokio::spawn(sender.run(backup, recipients));
+    Ok(response)
+}
+
+/// Returns the keys to encrypt the snapshot to, if any.
+async fn recipients(
+    node: &Node,
+    call: &CallContext,
+    request: &Request<SnapshotRequest>,
+) -> Result<Option<Recipients>, Status> {
+    // The setting may just have been made through another node. Without a quorum, a snapshot is
+    // needed most, so the local state decides.
+    let _stale = node
+        .caught_up(call.deadline.min(Instant::now() + CATCH_UP_WAIT))
+        .await;
+    let recipients = backup_recipients(&node.options());
+    let recipients =
+        recipients.map_err(|error| status::failure(ErrorCode::InvalidConfig, error))?;
+    if recipients.is_none()
+        || request
+            .metadata()
+            .contains_key(metadata::SNAPSHOT_ENCRYPTION)
+    {
+        return Ok(recipients);
+    }
+    if node.auth().is_unlimited(&call.principal) {
+        return Ok(None);
+    }
+    let code = ErrorCode::PermissionDenied;
+    let detail = "backup-recipients is set, so an unencrypted snapshot needs the root role. Save an \
+                  encrypted one with hstore-cli snapshot save";
+    Err(with_remedy(code, status::text(code), detail))
 }
 
 fn encode_for_etcd(snapshot: SnapshotReader) -> Result<Box<dyn BackupSource>, SnapshotError> {
@@ -92,36 +137,57 @@ struct SnapshotSender {
 }
 
 impl SnapshotSender {
-    async fn run(self, backup: Backup) {
+    async fn run(self, backup: Backup, recipients: Option<Recipients>) {
         // Reserve a slot for the error, because a stalled client leaves the queue full.
         let Ok(last) = self.responses.reserve().await else {
             return;
         };
-        if let Err(Some(error)) = self.send_all(backup).await {
+        if let Err(Some(error)) = self.send_all(backup, recipients).await {
             last.send(Err(node_error(error)));
         }
     }
 
     /// Sends the data and the checksum. Returns `Err(None)` if the client has disconnected.
-    async fn send_all(&self, mut backup: Backup) -> Result<(), Option<NodeError>> {
-        let header = render::header(backup.header());
-        let applied_index = backup.applied().index.0;
-        let mut first = Some((header, applied_index));
-        let mut remaining = backup.remaining_bytes();
-        while let Some(mut chunk) = backup.next(READ_BYTES, self.deadline).await? {
+    async fn send_all(
+        &self,
+        mut backup: Backup,
+        recipients: Option<Recipients>,
+    ) -> Result<(), Option<NodeError>> {
+        let mut first = Some((render::header(backup.header()), backup.applied().index.0));
+        // An encrypted snapshot contains the trailer, and is followed by a checksum of its own.
+        let mut encryption = recipients.map(|keys| (Encryptor::new(&keys), Sha256::new()));
+        let mut remaining = match &encryption {
+            Some((encryptor, _)) => encryptor.file_bytes(backup.remaining_bytes() + TRAILER_BYTES),
+            None => backup.remaining_bytes(),
+        };
+        let mut send_data = async |mut chunk: Bytes| {
             while !chunk.is_empty() {
                 let blob = chunk.split_to(chunk.len().min(BLOB_BYTES));
                 remaining -= blob.len() as u64;
                 let (header, applied_index) = first.take().unzip();
+                let applied_index = applied_index.unwrap_or(0);
                 self.send(SnapshotResponse {
                     header,
-                    applied_index: applied_index.unwrap_or(0),
+                    applied_index,
                     ..message(remaining, blob)
                 })
                 .await?;
             }
+            Ok::<_, Option<NodeError>>(())
+        };
+        while let Some(mut chunk) = backup.next(READ_BYTES, self.deadline).await? {
+            if let Some((encryptor, checksum)) = &mut encryption {
+                chunk = encryptor.push(&chunk).into();
+                checksum.update(&chunk);
+            }
+            send_data(chunk).await?;
         }
-        let trailer = backup.trailer().ok_or(NodeError::Timeout)?;
+        let mut trailer = backup.trailer().ok_or(NodeError::Timeout)?;
+        if let Some((mut encryptor, checksum)) = encryption {
+            let last = [encryptor.push(&trailer), encryptor.finish()].concat();
+            trailer = checksum.chain_update(&last).finalize().into();
+            send_data(last.into()).await?;
+        }
         self.send(message(0, Bytes::copy_from_slice(&trailer)))
             .await
     }

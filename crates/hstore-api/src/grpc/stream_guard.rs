@@ -1,31 +1,98 @@
-//! Ends the streams of callers who depend on a token once authentication is disabled.
+//! Ends a long-lived call once its caller loses access, and charges its output buffer.
 //!
-//! The store stops checking permissions at that point, but a port that requires authentication
-//! must not send another message.
+//! Invariant: no message is sent after this node has applied the change that ends the access.
 
-use hstore_node::Node;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use http_body::Frame;
-use http_body_util::BodyExt as _;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
+use tonic::{Code, Status};
 
 use super::services::ServiceFuture;
-use crate::auth::identity::TokenError;
+use crate::memory::Charge;
 
-/// Replaces the next message of the response with an error if the current token key is gone.
-pub(super) fn while_tokens_are_valid(node: Node, response: ServiceFuture) -> ServiceFuture {
-    let key = node.auth().token_key();
-    let check = move |frame: Frame<_>| {
-        if !frame.is_data() || key.is_some() && node.auth().token_key() == key {
-            return frame;
-        }
-        let mut trailers = HeaderMap::new();
-        let added = TokenError::Missing.status().add_header(&mut trailers);
-        added.expect("the status has no binary details");
-        Frame::trailers(trailers)
-    };
+/// Receives the error with which a response stream ends.
+pub(super) type OnError = Box<dyn Fn(&Status) + Send>;
+
+/// Makes `response` fail with the result of `lost`. `buffer` grows to its largest message, because
+/// tonic keeps that allocation.
+pub(super) fn guard(
+    response: ServiceFuture,
+    lost: Option<BoxFuture<'static, Status>>,
+    buffer: Charge,
+    on_error: OnError,
+) -> ServiceFuture {
+    let mut lost = lost.unwrap_or_else(|| std::future::pending().boxed());
     Box::pin(async move {
-        let response = response.await?;
-        Ok(response.map(|body| Body::new(body.map_frame(check))))
+        let response = tokio::select! {
+            biased;
+            error = &mut lost => return Ok(error.into_http()),
+            response = response => response?,
+        };
+        if response.headers().contains_key(Status::GRPC_STATUS) {
+            return Ok(response);
+        }
+        Ok(response.map(|body| {
+            Body::new(GuardedBody {
+                body: Some(body),
+                lost,
+                buffer,
+                on_error,
+            })
+        }))
     })
+}
+
+struct GuardedBody {
+    /// `None` after the trailers.
+    body: Option<Body>,
+    lost: BoxFuture<'static, Status>,
+    buffer: Charge,
+    on_error: OnError,
+}
+
+impl http_body::Body for GuardedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = &mut *self;
+        let Some(body) = &mut this.body else {
+            return Poll::Ready(None);
+        };
+        let trailers = if let Poll::Ready(error) = this.lost.poll_unpin(context) {
+            error_trailers(&error)
+        } else {
+            let Some(frame) = ready!(Pin::new(body).poll_frame(context)) else {
+                return Poll::Ready(None);
+            };
+            match frame?.into_data() {
+                Ok(data) => match this.buffer.grow_to(data.len()) {
+                    Ok(()) => return Poll::Ready(Some(Ok(Frame::data(data)))),
+                    Err(error) => error_trailers(&error.into()),
+                },
+                Err(frame) => frame.into_trailers().unwrap_or_default(),
+            }
+        };
+        this.body = None;
+        if let Some(error) = Status::from_header_map(&trailers).filter(|it| it.code() != Code::Ok) {
+            (this.on_error)(&error);
+        }
+        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+    }
+}
+
+pub(super) fn error_trailers(error: &Status) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    let added = error.add_header(&mut trailers);
+    added.expect("the status has no binary details");
+    trailers
 }

@@ -7,9 +7,13 @@
 
 use std::time::Duration;
 
-use hstore_core::auth::{AuthCommand, AuthRefusal, Principal, ROOT_ROLE, ROOT_USER, TokenKey};
+use hstore_core::auth::{
+    AuthCommand, AuthRefusal, CredentialsCommand, PasswordDigest, Principal, ROOT_ROLE, ROOT_USER,
+    TokenKey,
+};
 use hstore_core::error::ErrorCode;
 use hstore_core::proposal::{Command, Proposal};
+use hstore_core::version::ClusterVersion;
 use hstore_node::{Node, NodeError};
 use hstore_proto::hstore::v1::change_trust_request::Step;
 use hstore_proto::hstore::v1::{
@@ -18,11 +22,13 @@ use hstore_proto::hstore::v1::{
     RevokeTokenRequest, RevokeTokenResponse, TlsMode,
 };
 use hstore_proto::status;
-use hstore_tls::{Caller, Port, Security, Trust, TrustError};
+use hstore_tls::{JoinToken, Port, Security, TokenInfo, Trust, TrustError};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::call::{CallContext, RpcResult};
+use super::call::{CallContext, RpcResult, connection};
+use super::credentials::submit;
+use crate::audit::{name_credential, name_join_token};
 use crate::auth::authorize::{auth_error, require_root};
 use crate::errors::node_error;
 
@@ -77,7 +83,7 @@ impl v1::trust_server::Trust for TrustService {
         let invalid = || status::failure(ErrorCode::InvalidArgument, "the step is missing");
         let step = request.get_ref().step.ok_or_else(invalid)?;
         if step == Step::Mode(TlsMode::Required.into()) {
-            self.read(call.deadline).await?.established()?;
+            read(&self.node, call.deadline).await?.established()?;
             // A caller without TLS would lock itself out.
             require_tls(&request)?;
             let enabled = enable_authentication(&self.node, call.deadline).await;
@@ -85,7 +91,31 @@ impl v1::trust_server::Trust for TrustService {
             // The caller was authorized, possibly as the anonymous user that has just lost access.
             call.principal = Principal::Node;
         }
-        let (version, ()) = self.update(&call, |state| state.take_step(step)).await?;
+        let has_credentials = self.node.cluster_version() >= ClusterVersion::CREDENTIALS;
+        let finishes = step == Step::FinishRotation(true) && has_credentials;
+        if finishes {
+            // The caller's own token or credential may end below.
+            call.principal = Principal::Node;
+            let trust = read(&self.node, call.deadline).await?.trust;
+            // A removed member had the signing key too, with which it could fetch the new CA.
+            if trust.is_some_and(|trust| trust.is_rotating() && trust.is_exposed()) {
+                let key = TokenKey(rand::random());
+                submit(&self.node, &call, CredentialsCommand::RotateKey { key }).await?;
+            }
+        }
+        let take_step = |state: &mut State| {
+            state.take_step(step)?;
+            Ok(state.trust()?.authority_id())
+        };
+        let (version, authority) = update(&self.node, &call, take_step).await?;
+        if finishes {
+            submit(
+                &self.node,
+                &call,
+                CredentialsCommand::RevokeOtherAuthorities { authority },
+            )
+            .await?;
+        }
         Ok(Response::new(ChangeTrustResponse { version }))
     }
 
@@ -93,20 +123,7 @@ impl v1::trust_server::Trust for TrustService {
         &self,
         request: Request<CreateTokenRequest>,
     ) -> RpcResult<CreateTokenResponse> {
-        let call = self.authorize(&request).await?;
-        let ttl = ttl_or(request.get_ref().ttl_s, TOKEN_TTL_DEFAULT);
-        let create = |state: &mut State| {
-            let trust = state.established()?;
-            require_tls(&request)?;
-            let created = trust.create_token(ttl, self.client_addresses());
-            created.map_err(trust_error)
-        };
-        let (_version, (token, info)) = self.update(&call, create).await?;
-        tracing::info!(id = info.id, "created a join token");
-        Ok(Response::new(CreateTokenResponse {
-            token: token.encode(),
-            info: Some(info),
-        }))
+        self.create(request, Trust::create_token).await
     }
 
     async fn revoke_token(
@@ -116,7 +133,7 @@ impl v1::trust_server::Trust for TrustService {
         let call = self.authorize(&request).await?;
         let id = request.into_inner().id;
         let revoke = |state: &mut State| state.trust()?.revoke_token(&id).map_err(trust_error);
-        self.update(&call, revoke).await?;
+        update(&self.node, &call, revoke).await?;
         tracing::info!(id, "revoked a join token");
         Ok(Response::new(RevokeTokenResponse {}))
     }
@@ -125,31 +142,87 @@ impl v1::trust_server::Trust for TrustService {
         &self,
         request: Request<IssueCertificateRequest>,
     ) -> RpcResult<IssueCertificateResponse> {
+        let IssueCertificateRequest { user, ttl_s } = request.get_ref();
+        let (serial, certificate) = self.issue(&request, user, *ttl_s, None).await?;
+        let mut response = Response::new(certificate);
+        if serial != 0 {
+            name_credential(&mut response, serial);
+        }
+        Ok(response)
+    }
+}
+
+/// A way to add a join token to the trust document.
+type Create = fn(&mut Trust, Duration, Vec<String>) -> Result<(JoinToken, TokenInfo), TrustError>;
+
+impl TrustService {
+    pub(super) async fn create(
+        &self,
+        request: Request<CreateTokenRequest>,
+        create: Create,
+    ) -> RpcResult<CreateTokenResponse> {
         let call = self.authorize(&request).await?;
-        let mut state = self.read(call.deadline).await?;
+        let ttl = ttl_or(request.get_ref().ttl_s, TOKEN_TTL_DEFAULT);
+        let create = |state: &mut State| {
+            let trust = state.established()?;
+            require_tls(&request)?;
+            create(trust, ttl, self.client_addresses()).map_err(trust_error)
+        };
+        let (_version, (token, info)) = update(&self.node, &call, create).await?;
+        tracing::info!(id = info.id, "created a join token");
+        let mut response = Response::new(CreateTokenResponse {
+            token: token.encode(),
+            info: Some(info.clone()),
+        });
+        name_join_token(&mut response, &info.id);
+        Ok(response)
+    }
+
+    /// Issues a certificate, and lists it from cluster version 3 on. Returns its serial number then.
+    pub(super) async fn issue<T: Sync>(
+        &self,
+        request: &Request<T>,
+        user: &str,
+        ttl_s: u64,
+        password: Option<PasswordDigest>,
+    ) -> Result<(u64, IssueCertificateResponse), Status> {
+        let call = self.authorize(request).await?;
+        let mut state = read(&self.node, call.deadline).await?;
         let trust = state.established()?;
-        require_tls(&request)?;
-        let IssueCertificateRequest { user, ttl_s } = request.into_inner();
-        if self.node.auth().user(&user).is_none() {
+        require_tls(request)?;
+        if self.node.auth().user(user).is_none() {
             return Err(auth_error(AuthRefusal::UserNotFound));
         }
-        let issued = trust.issue_client(&user, ttl_or(ttl_s, CERTIFICATE_TTL_DEFAULT));
-        let issued = issued.map_err(trust_error)?;
+        let ttl = ttl_or(ttl_s, CERTIFICATE_TTL_DEFAULT);
+        let (serial, issued) = if self.node.cluster_version() >= ClusterVersion::CREDENTIALS {
+            let (issued, mut credential) =
+                trust.issue_credential(user, ttl).map_err(trust_error)?;
+            credential.password = password;
+            let (serial, user) = (credential.id, user.into());
+            submit(
+                &self.node,
+                &call,
+                CredentialsCommand::Add { user, credential },
+            )
+            .await?;
+            (serial, issued)
+        } else {
+            (0, trust.issue_client(user, ttl).map_err(trust_error)?)
+        };
         tracing::info!(
             user,
             expires_s = issued.expires_s,
             "issued a client certificate"
         );
-        Ok(Response::new(IssueCertificateResponse {
+        let response = IssueCertificateResponse {
             ca_pem: trust.ca_pem(),
             certificate_pem: issued.certificate_pem,
             key_pem: issued.key_pem,
             expires_s: issued.expires_s,
-        }))
+        };
+        Ok((serial, response))
     }
-}
 
-impl TrustService {
     /// Checks that the caller is root and that the cluster can manage its certificates.
     async fn authorize<T: Sync>(&self, request: &Request<T>) -> Result<CallContext, Status> {
         let call = CallContext::new(request, &self.node)?;
@@ -184,40 +257,6 @@ impl TrustService {
         Ok(())
     }
 
-    async fn read(&self, deadline: Instant) -> Result<State, Status> {
-        let document = self.node.read_trust(deadline).await.map_err(node_error)?;
-        let trust = (document.version > 0).then(|| Trust::decode(&document.bytes));
-        Ok(State {
-            version: document.version,
-            trust: trust.transpose().map_err(trust_error)?,
-        })
-    }
-
-    /// Applies `change` to the latest document, retrying after a concurrent change. Returns the
-    /// version that contains the change.
-    async fn update<T>(
-        &self,
-        call: &CallContext,
-        change: impl Fn(&mut State) -> Result<T, Status>,
-    ) -> Result<(u64, T), Status> {
-        loop {
-            let mut state = self.read(call.deadline).await?;
-            let before = state.trust.clone();
-            let result = change(&mut state)?;
-            if state.trust == before {
-                return Ok((state.version, result));
-            }
-            let (node, bytes) = (&self.node, state.trust()?.encode());
-            let replacing =
-                node.replace_trust(&call.principal, state.version, bytes, call.deadline);
-            match Box::pin(replacing).await {
-                Ok(version) => return Ok((version, result)),
-                Err(error) if error.code() == ErrorCode::Conflict => {}
-                Err(error) => return Err(node_error(error)),
-            }
-        }
-    }
-
     /// Returns the members' client addresses, this node's first.
     fn client_addresses(&self) -> Vec<String> {
         let status = self.node.status();
@@ -228,15 +267,67 @@ impl TrustService {
     }
 }
 
+async fn read(node: &Node, deadline: Instant) -> Result<State, Status> {
+    let document = node.read_trust(deadline).await.map_err(node_error)?;
+    let trust = (document.version > 0).then(|| Trust::decode(&document.bytes));
+    Ok(State {
+        version: document.version,
+        trust: trust.transpose().map_err(trust_error)?,
+    })
+}
+
+/// Applies `change` to the latest document, retrying after a concurrent change. Returns the
+/// version that contains the change.
+pub(super) async fn update<T>(
+    node: &Node,
+    call: &CallContext,
+    change: impl Fn(&mut State) -> Result<T, Status>,
+) -> Result<(u64, T), Status> {
+    loop {
+        let mut state = read(node, call.deadline).await?;
+        let before = state.trust.clone();
+        let result = change(&mut state)?;
+        if state.trust == before {
+            return Ok((state.version, result));
+        }
+        let bytes = state.trust()?.encode();
+        let replacing = node.replace_trust(&call.principal, state.version, bytes, call.deadline);
+        match Box::pin(replacing).await {
+            Ok(version) => return Ok((version, result)),
+            Err(error) if error.code() == ErrorCode::Conflict => {}
+            Err(error) => return Err(node_error(error)),
+        }
+    }
+}
+
+/// Records in the trust document, if there is one, that a removed member had the key of the CA. A
+/// failure is only logged, since the removal has succeeded.
+pub(super) async fn record_removal(node: &Node, call: &CallContext) {
+    let record = |state: &mut State| {
+        if let Ok(trust) = state.established() {
+            trust.record_removal();
+        }
+        Ok(())
+    };
+    if node.subscribe_trust().borrow().version > 0
+        && let Err(error) = Box::pin(update(node, call, record)).await
+    {
+        tracing::warn!(
+            error = error.message(),
+            "cannot record that the CA should be rotated"
+        );
+    }
+}
+
 /// A decoded trust document.
-struct State {
+pub(super) struct State {
     version: u64,
     /// `None` if the cluster has no CA.
     trust: Option<Trust>,
 }
 
 impl State {
-    fn trust(&mut self) -> Result<&mut Trust, Status> {
+    pub(super) fn trust(&mut self) -> Result<&mut Trust, Status> {
         self.trust.as_mut().ok_or_else(|| {
             let detail = "this cluster does not use TLS. Run hstore-server tls enable first";
             status::failure(ErrorCode::Unsupported, detail)
@@ -312,7 +403,7 @@ pub async fn enable_authentication(node: &Node, deadline: Instant) -> Result<(),
 }
 
 fn require_tls<T>(request: &Request<T>) -> Result<(), Status> {
-    if request.extensions().get().is_some_and(Caller::is_tls) {
+    if connection(request)?.caller.is_tls() {
         return Ok(());
     }
     Err(status::failure(
@@ -344,6 +435,7 @@ mod tests {
     use v1::trust_server::Trust as _;
 
     use super::*;
+    use crate::grpc::call::direct;
     use crate::testing::*;
 
     const REQUIRED: Step = Step::Mode(TlsMode::Required as i32);
@@ -363,15 +455,16 @@ mod tests {
     }
 
     async fn take(service: &TrustService, step: Step) -> Result<u64, ErrorCode> {
-        let request = direct(ChangeTrustRequest { step: Some(step) });
+        let request = direct(&service.node, ChangeTrustRequest { step: Some(step) });
         let response = service.change_trust(request).await;
         Ok(response.map_err(|error| code(&error))?.into_inner().version)
     }
 
     /// Returns the errors of requesting a token and a certificate in plaintext.
     async fn request_secrets(service: &TrustService) -> [ErrorCode; 2] {
-        let token = service.create_token(direct(CreateTokenRequest::default()));
-        let issued = service.issue_certificate(direct(IssueCertificateRequest::default()));
+        let token = service.create_token(direct(&service.node, CreateTokenRequest::default()));
+        let issued =
+            service.issue_certificate(direct(&service.node, IssueCertificateRequest::default()));
         [token.await.unwrap_err(), issued.await.unwrap_err()].map(|error| code(&error))
     }
 
@@ -401,14 +494,14 @@ mod tests {
     async fn concurrent_changes_are_all_kept() {
         let service = service().await;
         take(&service, TLS_MIGRATION[0]).await.unwrap();
-        let call = CallContext::new(&direct(()), &service.node).unwrap();
+        let call = CallContext::new(&direct(&service.node, ()), &service.node).unwrap();
         let create = |state: &mut State| {
             let created = state.trust()?.create_token(TOKEN_TTL_DEFAULT, Vec::new());
             created.map_err(trust_error)
         };
-        let created = join_all((0..4).map(|_| service.update(&call, create))).await;
+        let created = join_all((0..4).map(|_| update(&service.node, &call, create))).await;
         assert!(created.iter().all(Result::is_ok));
-        let mut state = service.read(call.deadline).await.unwrap();
+        let mut state = read(&service.node, call.deadline).await.unwrap();
         assert_eq!(state.trust().unwrap().tokens().len(), 4);
     }
 

@@ -7,16 +7,18 @@
 //! - Deliveries from the node are sent in order.
 //! - Requests are read only while fewer than `PENDING_REPLIES_MAX` replies are queued.
 //! - A session ends with an explanatory error, unless the client resets the stream.
+//! - Once its user has lost access, a session sends only the cancellations of its watches, and ends.
 
 mod codec;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream};
-use futures::{FutureExt as _, StreamExt as _};
+use futures::{FutureExt as _, stream};
 use hstore_core::auth::AuthRefusal;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
@@ -29,20 +31,27 @@ use hstore_proto::etcdserverpb::watch_create_request::FilterType;
 use hstore_proto::etcdserverpb::watch_request::RequestUnion;
 use hstore_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
 use hstore_proto::status;
+use http_body::Frame;
+use http_body_util::StreamBody;
 use prost::Message as _;
+use tokio::time::{Instant, sleep_until};
 use tonic::body::Body;
 use tonic::codegen::http;
-use tonic::server::{Grpc, StreamingService};
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
+use tonic_prost::ProstDecoder;
 
-use self::codec::{EventBatch, WatchCodec, WatchMessage};
-use super::budget::BoundedBody;
-use super::budget::MESSAGE_OVERHEAD_BYTES;
-use super::call::{CallContext, Credentials, RpcResult, await_leader, leader_lost};
+use self::codec::{EventBatch, WatchMessage};
+use super::budget::{MESSAGE_OVERHEAD_BYTES, MessageBody};
+use super::call::{CallContext, Connection, Credentials, await_leader, connection, leader_lost};
+use super::dispatch::WATCH_PATH;
+use super::framing::{self, ENCODING};
 use super::render;
-use crate::auth::identity::TokenError;
-use crate::errors::node_error;
-use crate::errors::translate;
+use super::stream_guard::error_trailers;
+use crate::auth::access::AccessLevel;
+use crate::auth::authorize::{access_lost, auth_error};
+use crate::auth::identity::{TokenError, token_header, token_only};
+use crate::errors::{node_error, translate};
+use crate::memory::{Charge, Purpose};
 
 /// The number of queued non-event responses at which a session stops reading requests.
 const PENDING_REPLIES_MAX: usize = 256;
@@ -51,6 +60,12 @@ const PENDING_REPLIES_MAX: usize = 256;
 /// memory that partially received requests hold across many streams.
 const REQUEST_OVERHEAD_BYTES: usize = 4 * 1024;
 
+/// The state of one watch, without its keys.
+const WATCH_BYTES: usize = 1024;
+
+/// How long a session whose user has lost access waits for the node to cancel its watches.
+const CANCELLATION_WAIT: Duration = Duration::from_secs(1);
+
 #[derive(Clone, Debug)]
 pub(super) struct WatchService {
     pub(super) node: Node,
@@ -58,55 +73,75 @@ pub(super) struct WatchService {
 }
 
 impl WatchService {
-    /// Serves the Watch RPC using `WatchCodec`.
+    pub(super) fn request_bytes_max(&self) -> usize {
+        2 * self.limits.key_bytes_max + REQUEST_OVERHEAD_BYTES
+    }
+
+    /// Serves the Watch RPC.
     pub(super) async fn serve(
         self,
-        request: http::Request<BoundedBody>,
+        request: http::Request<MessageBody>,
     ) -> Result<http::Response<Body>, Infallible> {
-        if let Err(status) = await_leader(request.headers(), &self.node).await {
-            return Ok(status.into_http());
-        }
-        let request_bytes_max = 2 * self.limits.key_bytes_max + REQUEST_OVERHEAD_BYTES;
-        let mut service = Grpc::new(WatchCodec)
-            .max_decoding_message_size(request_bytes_max)
-            .max_encoding_message_size(usize::MAX);
-        Ok(service.streaming(self, request).await)
+        let has_leader = await_leader(request.headers(), &self.node).await;
+        let session = match has_leader.and_then(|()| self.open(request)) {
+            Ok(session) => session,
+            Err(status) => return Ok(status.into_http()),
+        };
+        let frames = stream::unfold(Some(session), |session| async {
+            let mut session = session?;
+            Some(match session.next().await {
+                Ok(response) => (
+                    Ok::<_, Status>(Frame::data(response.framed())),
+                    Some(session),
+                ),
+                Err(status) => (Ok(Frame::trailers(error_trailers(&status))), None),
+            })
+        });
+        let mut response = http::Response::new(Body::new(StreamBody::new(frames)));
+        *response.headers_mut() = framing::ok_headers();
+        Ok(response)
     }
 
-    fn watch(&self, request: Request<Streaming<WatchRequest>>) -> RpcResult<MessageStream> {
+    fn open(&self, request: http::Request<MessageBody>) -> Result<WatchSession, Status> {
+        if request
+            .headers()
+            .get(&ENCODING)
+            .is_some_and(|name| name != "identity")
+        {
+            return Err(status::failure(
+                ErrorCode::Unsupported,
+                "only gzip compression is supported",
+            ));
+        }
+        let request = Request::from_http(request);
         let call = CallContext::new(&request, &self.node)?;
-        let watches = self.node.watch().map_err(node_error)?;
-        let leader_lost = leader_lost(&self.node, &call);
-        let session = WatchSession {
+        let (connection, credentials) = (
+            Arc::clone(connection(&request)?),
+            Credentials::new(&request)?,
+        );
+        let token = token_only(token_header(&credentials.headers).cloned());
+        let lost = access_lost(
+            self.node.clone(),
+            AccessLevel::Keys,
+            connection.caller.clone(),
+            token,
+        );
+        let (body, bytes_max) = (request.into_inner(), Some(self.request_bytes_max()));
+        Ok(WatchSession {
             node: self.node.clone(),
             limits: self.limits,
-            credentials: Credentials::new(&request)?,
-            requests: request.into_inner(),
-            watches,
-            leader_lost,
+            connection,
+            credentials,
+            requests: Streaming::new_request(ProstDecoder::default(), body, None, bytes_max),
+            watches: self.node.watch().map_err(node_error)?,
+            requested: VecDeque::new(),
+            created: BTreeMap::new(),
+            leader_lost: leader_lost(&self.node, &call),
+            access_lost: lost.boxed(),
+            ending: None,
             half_closed: false,
             ready: VecDeque::new(),
-        };
-        let responses = stream::unfold(Some(session), |session| async {
-            let mut session = session?;
-            match session.next().await {
-                Ok(response) => Some((Ok(response), Some(session))),
-                Err(status) => Some((Err(status), None)),
-            }
-        });
-        Ok(Response::new(responses.boxed()))
-    }
-}
-
-type MessageStream = BoxStream<'static, Result<WatchMessage, Status>>;
-
-impl StreamingService<WatchRequest> for WatchService {
-    type Response = WatchMessage;
-    type ResponseStream = MessageStream;
-    type Future = BoxFuture<'static, RpcResult<MessageStream>>;
-
-    fn call(&mut self, request: Request<Streaming<WatchRequest>>) -> Self::Future {
-        std::future::ready(self.watch(request)).boxed()
+        })
     }
 }
 
@@ -114,10 +149,18 @@ impl StreamingService<WatchRequest> for WatchService {
 struct WatchSession {
     node: Node,
     limits: Limits,
+    connection: Arc<Connection>,
     /// Retained so that the token can be verified again for each new watch.
     credentials: Credentials,
     requests: Streaming<WatchRequest>,
     watches: WatchStream,
+    /// The charges of the watches that the node has not confirmed, in order.
+    requested: VecDeque<Charge>,
+    /// The charges of the other watches, by ID.
+    created: BTreeMap<i64, Charge>,
+    access_lost: BoxFuture<'static, Status>,
+    /// The result of `access_lost`, and the latest time at which the stream ends with it.
+    ending: Option<(Status, Instant)>,
     /// Whether the client has half-closed the stream. As in etcd, its watches continue until it
     /// resets the stream, because some clients send one request and then only read.
     half_closed: bool,
@@ -133,12 +176,31 @@ impl WatchSession {
             if let Some(response) = self.ready.pop_front() {
                 return Ok(response);
             }
+            if let Some((error, deadline)) = self.ending.clone() {
+                let has_watches = !self.created.is_empty();
+                let delivery = tokio::select! {
+                    biased;
+                    delivery = self.watches.next(), if has_watches => delivery.ok(),
+                    () = sleep_until(deadline), if has_watches => None,
+                    else => None,
+                };
+                let canceled = delivery.filter(|it| matches!(it, Delivery::Canceled { .. }));
+                let Some(delivery) = canceled.or_else(|| self.cancel_for_login(&error)) else {
+                    return Err(self.ask_to_log_in(&error).unwrap_or(error));
+                };
+                self.deliver(delivery)?;
+                continue;
+            }
             let may_read =
                 !self.half_closed && self.watches.control_backlog() < PENDING_REPLIES_MAX;
             tokio::select! {
                 // Prefer requests. They are bounded by `may_read`, while events could starve them.
                 biased;
                 lost = &mut self.leader_lost => return Err(lost),
+                lost = &mut self.access_lost => {
+                    self.audit(&lost);
+                    self.ending = Some((lost, Instant::now() + CANCELLATION_WAIT));
+                }
                 request = self.requests.message(), if may_read => match request.map_err(with_code)? {
                     Some(request) => {
                         self.handle_request(request);
@@ -148,45 +210,76 @@ impl WatchSession {
                     }
                     None => self.half_closed = true,
                 },
-                delivery = self.watches.next() => {
-                    let delivery = delivery.map_err(node_error)?;
-                    self.check_login(&delivery)?;
-                    self.push_delivery(delivery);
-                }
+                delivery = self.watches.next() => self.deliver(delivery.map_err(node_error)?)?,
             }
         }
     }
 
-    /// Ends the stream instead of canceling a watch that a new login may rescue. Clients built on
-    /// the standard gRPC libraries treat a canceled watch as final, but after `Unavailable` they
-    /// log in and resume. For hstore's own clients it is the other way round.
-    fn check_login(&self, delivery: &Delivery) -> Result<(), Status> {
-        let Delivery::Canceled {
-            reason:
-                CancelReason::Denied(denied @ (AuthRefusal::OldRevision | AuthRefusal::UserEmpty)),
-            ..
-        } = delivery
-        else {
-            return Ok(());
-        };
-        let agent = self.credentials.headers.get(http::header::USER_AGENT);
-        let agent = agent.and_then(|agent| agent.to_str().ok());
-        if !agent.is_some_and(|agent| agent.contains("grpc-")) {
-            return Ok(());
+    fn deliver(&mut self, delivery: Delivery) -> Result<(), Status> {
+        match &delivery {
+            Delivery::Created { id, .. } => self
+                .created
+                .extend(self.requested.pop_front().map(|charge| (*id, charge))),
+            Delivery::Refused { refusal, .. } => {
+                self.requested.pop_front();
+                if let WatchRefusal::Denied(denied) = refusal {
+                    self.audit(&auth_error(*denied));
+                }
+            }
+            Delivery::Canceled { id, reason, .. } => {
+                self.created.remove(id);
+                if let CancelReason::Denied(denied) = reason
+                    && let Some(error) = self.ask_to_log_in(&auth_error(*denied))
+                {
+                    return Err(error);
+                }
+            }
+            Delivery::Events { .. } | Delivery::Progress { .. } => {}
         }
+        self.push_delivery(delivery);
+        Ok(())
+    }
+
+    /// Cancels a watch whose token has ended in a way that the store does not see, as by expiry.
+    /// hstore's clients resume a canceled watch, but not a failed stream.
+    fn cancel_for_login(&self, error: &Status) -> Option<Delivery> {
+        let (&id, _) = self.created.first_key_value()?;
+        (status::read(error).code == ErrorCode::InvalidAuthToken).then(|| Delivery::Canceled {
+            id,
+            reason: CancelReason::Denied(AuthRefusal::OldRevision),
+            revision: self.node.status().store.revision,
+        })
+    }
+
+    fn audit(&self, error: &Status) {
+        self.connection
+            .auditor
+            .denied(WATCH_PATH, &self.credentials.headers, error);
+    }
+
+    /// Returns the error that ends the stream in place of `error`, if a new login may rescue its
+    /// watches. Clients built on the standard gRPC libraries treat a canceled watch as final, but
+    /// after `Unavailable` they log in and resume. For hstore's own clients it is the other way
+    /// round.
+    fn ask_to_log_in(&self, error: &Status) -> Option<Status> {
+        use ErrorCode::{AuthRevisionOld, InvalidAuthToken, UserEmpty};
+        let code = status::read(error).code;
+        let agent = self
+            .credentials
+            .headers
+            .get(http::header::USER_AGENT)?
+            .to_str()
+            .ok()?;
         // Clients discard their token on this text.
-        let text = status::text(ErrorCode::InvalidAuthToken);
-        Err(status::failure_as(
-            denied.code(),
-            Code::Unavailable,
-            text,
-            denied,
-        ))
+        let text = status::text(InvalidAuthToken);
+        let may_help = matches!(code, AuthRevisionOld | InvalidAuthToken | UserEmpty);
+        (may_help && agent.contains("grpc-"))
+            .then(|| status::failure_as(code, Code::Unavailable, text, "the login has ended"))
     }
 
     fn handle_request(&mut self, request: WatchRequest) {
         match request.request_union {
-            Some(RequestUnion::CreateRequest(request)) => self.create(&request),
+            Some(RequestUnion::CreateRequest(request)) => self.create(request),
             Some(RequestUnion::CancelRequest(request)) => self.watches.cancel(request.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => self.watches.request_progress(),
             // As in etcd, ignore unknown request types, which may come from a newer client.
@@ -194,12 +287,15 @@ impl WatchSession {
         }
     }
 
-    fn create(&mut self, request: &WatchCreateRequest) {
+    fn create(&mut self, mut request: WatchCreateRequest) {
         let principal = match self.credentials.identify(&self.node) {
             Ok(principal) => principal,
             Err(error) => {
                 let (code, detail) = match error {
                     TokenError::Missing => (ErrorCode::UserEmpty, "authentication was disabled"),
+                    TokenError::Revoked => {
+                        (ErrorCode::PermissionDenied, "the certificate was revoked")
+                    }
                     TokenError::FutureRevision | TokenError::Invalid => {
                         (ErrorCode::InvalidAuthToken, "the token is no longer valid")
                     }
@@ -207,18 +303,35 @@ impl WatchSession {
                 return self.reject(watch::canceled(code, status::rpc_error_text(code), detail));
             }
         };
+        // Slices would keep the buffers of the requests.
+        request.key = Bytes::copy_from_slice(&request.key);
+        request.range_end = Bytes::copy_from_slice(&request.range_end);
+        let (request, budget) = (&request, self.connection.account.budget(Purpose::Stream));
+        let Ok(charge) = Charge::new(
+            budget,
+            WATCH_BYTES + request.key.len() + request.range_end.len(),
+        ) else {
+            let (code, detail) = (
+                ErrorCode::Overloaded,
+                "watches and streams exceed the node's memory budget",
+            );
+            return self.reject(watch::canceled(code, status::text(code), detail));
+        };
         match watch::keys(request, &self.limits) {
-            Ok(keys) => self.watches.create(NodeWatch {
-                author: principal,
-                keys,
-                start: Revision(request.start_revision),
-                id: request.watch_id,
-                previous: request.prev_kv,
-                no_put: watch::has_filter(request, FilterType::Noput),
-                no_delete: watch::has_filter(request, FilterType::Nodelete),
-                progress: request.progress_notify,
-                fragment: request.fragment,
-            }),
+            Ok(keys) => {
+                self.requested.push_back(charge);
+                self.watches.create(NodeWatch {
+                    author: principal,
+                    keys,
+                    start: Revision(request.start_revision),
+                    id: request.watch_id,
+                    previous: request.prev_kv,
+                    no_put: watch::has_filter(request, FilterType::Noput),
+                    no_delete: watch::has_filter(request, FilterType::Nodelete),
+                    progress: request.progress_notify,
+                    fragment: request.fragment,
+                });
+            }
             Err(violation) => {
                 let code = violation.code();
                 self.reject(watch::canceled(code, status::text(code), violation));

@@ -134,6 +134,9 @@ impl Server {
             return Ok(());
         }
         let service = self.service.for_connection(port, remote, caller);
+        if let Some(account) = service.account() {
+            slot.set_account(account);
+        }
         let (budget, shutdown) = (Arc::clone(&self.budget), self.shutdown.clone());
         if is_http2 {
             let client = http2::ClientContext {

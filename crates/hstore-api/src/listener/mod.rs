@@ -42,7 +42,8 @@ use crate::web::ClientPort;
 /// Maximum size of the request headers. It also limits the HTTP/1 read buffer.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 
-/// Allows four traffic classes per peer, for more peers than any cluster has.
+/// Allows four traffic classes per peer, for more peers than any cluster has. It is scaled down on
+/// nodes with little memory.
 const PEER_CONNECTIONS_MAX: usize = 1024;
 
 /// The limit of a metrics listener, and of a listener of a waiting node. It is separate from the
@@ -61,6 +62,7 @@ pub struct Api {
     history: Arc<StatsHistory>,
     budget: Arc<SendBudget>,
     client_limit: ConnectionLimit,
+    peer_connections_max: usize,
 }
 
 impl Api {
@@ -71,6 +73,7 @@ impl Api {
             node: context.node.clone(),
             data_dir: context.data_folder.clone(),
             budget: SendBudget::new(context.settings.scale_to_memory(send_budget::BYTES_MAX)),
+            peer_connections_max: context.settings.scale_to_memory(PEER_CONNECTIONS_MAX),
             port: ClientPort::new(context, options.clone(), Arc::clone(&history)),
             options,
             history,
@@ -99,7 +102,7 @@ impl Api {
             peers: Some(self.node.clone()),
             ..self.server(Port::Peer, Service::Node(self.port.clone()), shutdown)
         };
-        server.serve(listener, ConnectionLimit::new(PEER_CONNECTIONS_MAX))
+        server.serve(listener, ConnectionLimit::new(self.peer_connections_max))
     }
 
     /// [`Api::serve_clients`] for TCP.

@@ -59,17 +59,9 @@ impl SendBudget {
     }
 }
 
-impl SendPermit {
-    pub(super) fn release(&mut self, bytes: usize) {
-        let bytes = bytes.min(self.bytes);
-        self.bytes -= bytes;
-        self.budget.bytes.fetch_sub(bytes, Ordering::Relaxed);
-    }
-}
-
 impl Drop for SendPermit {
     fn drop(&mut self) {
-        self.release(self.bytes);
+        self.budget.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -145,13 +137,9 @@ mod tests {
         let one = budget.try_reserve(11).unwrap();
         assert!(budget.try_reserve(1).is_none());
         drop(one);
-        let mut one = budget.try_reserve(9).unwrap();
+        let one = budget.try_reserve(9).unwrap();
         assert!(budget.try_reserve(2).is_none());
-        one.release(1);
-        let two = budget.try_reserve(2).unwrap();
-        assert!(budget.try_reserve(1).is_none());
-        // Bytes are never released twice.
-        one.release(usize::MAX);
+        let two = budget.try_reserve(1).unwrap();
         drop((one, two));
         assert_eq!(budget.bytes.load(Ordering::Relaxed), 0);
     }

@@ -10,6 +10,7 @@ use hstore_tls::{Caller, Port};
 use hyper::Request;
 use tokio::sync::watch;
 
+use crate::memory::Account;
 use crate::request_body::RequestBody;
 use crate::web::{ClientPort, FastCall, PendingResponse, waiting};
 
@@ -29,6 +30,14 @@ impl Service {
             Service::Node(all) => Service::Node(all.for_connection(port, remote, caller)),
             Service::Metrics(all) => Service::Metrics(all.for_connection(port, remote, caller)),
             Service::Waiting(identity, _) => Service::Waiting(identity.clone(), caller),
+        }
+    }
+
+    /// Returns the connection's access to the memory budget, which a waiting node does not have.
+    pub(super) fn account(&self) -> Option<&Arc<Account>> {
+        match self {
+            Service::Node(port) | Service::Metrics(port) => Some(port.account()),
+            Service::Waiting(..) => None,
         }
     }
 

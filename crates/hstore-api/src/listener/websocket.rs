@@ -27,11 +27,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::send_budget::{BudgetedBody, SendBudget};
-use crate::web::Upgrade;
-
-/// The size limit of a client's message, which no budget covers. A larger request can be sent as
-/// several messages.
-const MESSAGE_BYTES_MAX: usize = 256 * 1024;
+use crate::web::{Upgrade, WEBSOCKET_MESSAGE_BYTES_MAX};
 
 /// The size of the read buffer, and the limit on unsent control frames.
 const BUFFER_BYTES: usize = 4 * 1024;
@@ -44,12 +40,13 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     budget: Arc<SendBudget>,
     shutdown: &CancellationToken,
 ) -> Result<(), Error> {
+    let _read_buffer = upgrade.charge();
     let config = WebSocketConfig::default()
         .read_buffer_size(BUFFER_BYTES)
         .write_buffer_size(0)
         .max_write_buffer_size(BUFFER_BYTES)
-        .max_message_size(Some(MESSAGE_BYTES_MAX))
-        .max_frame_size(Some(MESSAGE_BYTES_MAX));
+        .max_message_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX))
+        .max_frame_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX));
     let mut socket =
         WebSocketStream::from_partially_read(stream, unread.into(), Role::Server, Some(config))
             .await;

@@ -1,10 +1,14 @@
 //! The names and streaming kinds of the gRPC methods, indexed like `ACCESS_TABLE`.
 
 mod descriptors;
+mod elements;
 
 use std::sync::LazyLock;
 
+use prost_reflect::MessageDescriptor;
+
 pub(crate) use self::descriptors::DESCRIPTOR_POOL;
+pub(crate) use self::elements::{decoded_bytes, elements_max, too_many_elements};
 use crate::auth::access::ACCESS_TABLE;
 
 pub(crate) const METHOD_COUNT: usize = ACCESS_TABLE.len();
@@ -23,6 +27,26 @@ static ALL: LazyLock<Vec<Method>> = LazyLock::new(|| {
     let paths = ACCESS_TABLE.iter().map(|(path, _)| *path);
     paths.map(Method::from_path).collect()
 });
+
+static INPUT_TYPES: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
+    let input = |method: &Method| {
+        let service = DESCRIPTOR_POOL.get_service_by_name(method.service)?;
+        Some(
+            service
+                .methods()
+                .find(|found| found.name() == method.name)?
+                .input(),
+        )
+    };
+    ALL.iter()
+        .map(|method| input(method).expect("every method has a descriptor"))
+        .collect()
+});
+
+/// Returns the request type of the method at `index`.
+pub(crate) fn input_type(index: usize) -> &'static MessageDescriptor {
+    &INPUT_TYPES[index]
+}
 
 /// Returns all methods in `ACCESS_TABLE` order.
 pub(crate) fn methods() -> &'static [Method] {

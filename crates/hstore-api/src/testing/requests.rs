@@ -64,12 +64,3 @@ pub(crate) fn watch_request(key: &str) -> WatchRequest {
     let request_union = Some(RequestUnion::CreateRequest(create));
     WatchRequest { request_union }
 }
-
-/// Builds the request of a plaintext caller, for calling a service without the dispatcher.
-pub(crate) fn direct<T>(message: T) -> tonic::Request<T> {
-    let mut request = tonic::Request::new(message);
-    request
-        .extensions_mut()
-        .insert(hstore_tls::Caller::default());
-    request
-}

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_client::{Connector, Tls};
-use hstore_core::auth::Principal;
+use hstore_core::auth::{CredentialsCommand, Principal};
 use hstore_core::id::NodeId;
+use hstore_core::proposal::{Command, Proposal};
 use hstore_tls::{NodeNames, Port, Protocol, Security, SharedSecret, TlsMode, Trust};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -83,6 +84,22 @@ impl SecureWorld {
         user_tls(&self.trust, name)
     }
 
+    /// Like `user`, with a certificate that is listed. A user that was just created needs one.
+    pub(crate) async fn listed_user(&self, name: &str) -> Tls {
+        let (issued, credential) = self.trust.issue_credential(name, HOUR).unwrap();
+        let add = CredentialsCommand::Add {
+            user: name.into(),
+            credential,
+        };
+        let proposal = Proposal::new(Principal::Node, Command::Credentials(Box::new(add)));
+        let submitted = self
+            .world
+            .node
+            .submit(proposal, Instant::now() + TEST_TIMEOUT);
+        submitted.await.unwrap().1.result.unwrap();
+        client_tls(&self.trust, &issued)
+    }
+
     /// Returns the configuration of a client without a certificate.
     pub(crate) fn anonymous(&self) -> Tls {
         Tls::from_pem(Some(self.trust.ca_pem().as_bytes()), None).unwrap()
@@ -127,7 +144,10 @@ pub(crate) fn channel(address: SocketAddr, tls: Option<Tls>) -> Channel {
 }
 
 fn user_tls(trust: &Trust, name: &str) -> Tls {
-    let issued = trust.issue_client(name, HOUR).unwrap();
+    client_tls(trust, &trust.issue_client(name, HOUR).unwrap())
+}
+
+fn client_tls(trust: &Trust, issued: &hstore_tls::Issued) -> Tls {
     let identity = (issued.certificate_pem.as_bytes(), issued.key_pem.as_bytes());
     Tls::from_pem(Some(trust.ca_pem().as_bytes()), Some(identity)).unwrap()
 }

@@ -25,6 +25,8 @@ use crate::options::{ApiOptions, FORMING};
 /// Kept short because probes typically give up within a few seconds.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
+const NO_REVOCATION_LIST: &str = "the revocation list for clients is unusable";
+
 /// A health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Check {
@@ -64,6 +66,9 @@ impl Check {
         match self {
             Check::DataCorruption => data_corruption(node),
             Check::LinearizableRead if options.is_forming() => Err(FORMING.to_owned()),
+            Check::LinearizableRead if refuses_clients(options) => {
+                Err(NO_REVOCATION_LIST.to_owned())
+            }
             // The read would wait for a leader for longer than a probe waits for its response.
             Check::LinearizableRead if !has_quorum(node) => {
                 Err(status::text(ErrorCode::NoQuorum).to_owned())
@@ -80,6 +85,14 @@ impl Check {
             Check::SerializableRead => read(node, Consistency::Serializable).await,
         }
     }
+}
+
+/// A restart would not help, so this affects only readiness.
+fn refuses_clients(options: &ApiOptions) -> bool {
+    options
+        .security
+        .revocation_error(hstore_tls::Port::Client)
+        .is_some()
 }
 
 fn has_quorum(node: &Node) -> bool {
@@ -117,6 +130,8 @@ pub(super) async fn health(
         Some(format!("ALARM {alarm}"))
     } else if !serializable && options.is_forming() {
         Some(FORMING.to_owned())
+    } else if !serializable && refuses_clients(options) {
+        Some(NO_REVOCATION_LIST.to_owned())
     } else if !serializable && !has_quorum(node) {
         Some("RAFT NO LEADER".to_owned())
     } else {

@@ -160,6 +160,11 @@ impl MessageReader {
             return None;
         }
         self.buffer.advance(PREFIX_BYTES);
-        Some(self.buffer.split_to(length).freeze())
+        let message = self.buffer.split_to(length).freeze();
+        if self.buffer.is_empty() {
+            // An idle stream must not keep the allocation of its largest message.
+            self.buffer = BytesMut::new();
+        }
+        Some(message)
     }
 }

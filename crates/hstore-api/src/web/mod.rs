@@ -55,7 +55,9 @@ use futures::future::BoxFuture;
 use hstore_core::error::ErrorCode;
 use hstore_http2::RequestHead;
 use hstore_node::Node;
+use hstore_proto::metadata;
 use hstore_tls::{Access, Caller, Port};
+use http_body::Body as _;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode, Version};
 use tonic::body::Body;
@@ -63,7 +65,7 @@ use tonic::body::Body;
 pub use self::browser_guard::{HostGuard, check_origin};
 use self::cluster::hub::Hub;
 use self::gateway::Gateway;
-pub(crate) use self::gateway::Upgrade;
+pub(crate) use self::gateway::{MESSAGE_BYTES_MAX as WEBSOCKET_MESSAGE_BYTES_MAX, Upgrade};
 use self::params::{Params, PathParams};
 use self::problem::HttpResult;
 pub use self::problem::Problem;
@@ -78,6 +80,7 @@ use crate::errors::not_enrolled;
 pub(crate) use crate::grpc::FastCall;
 use crate::grpc::framing::is_grpc;
 use crate::grpc::{self, ApiContext, BodySource, Dispatcher};
+use crate::memory::{Account, CALL_BYTES, Charge, OverBudget, header_bytes};
 use crate::options::ApiOptions;
 use crate::request_body::RequestBody;
 use crate::stats::StatsHistory;
@@ -163,9 +166,13 @@ impl ClientPort {
     ) -> ClientPort {
         ClientPort {
             peer: Some(peer),
-            dispatcher: self.dispatcher.for_connection(port, caller),
+            dispatcher: self.dispatcher.for_connection(port, caller, Some(peer)),
             web: Arc::clone(&self.web),
         }
+    }
+
+    pub(crate) fn account(&self) -> &Arc<Account> {
+        self.dispatcher.account()
     }
 
     /// Returns a fast-path call if the request qualifies and its body has fully arrived.
@@ -198,9 +205,15 @@ impl ClientPort {
     fn handle_http(&self, mut request: Request<RequestBody>, resolve: Resolver) -> PendingResponse {
         let (web, dispatcher) = (Arc::clone(&self.web), self.dispatcher.for_http());
         request.extensions_mut().insert(dispatcher.caller().clone());
+        let is_http2 = request.version() == Version::HTTP_2;
+        let bytes = CALL_BYTES + request.uri().path().len() + header_bytes(request.headers());
+        let Ok(charge) = Charge::new(dispatcher.budget(), bytes) else {
+            return PendingResponse::Http(std::future::ready(over_budget(is_http2)).boxed());
+        };
+        let account = Arc::clone(self.account());
         let response = async move {
             let resolved = check_connection(&dispatcher).and_then(|()| resolve(&web, &request));
-            with_default_headers(match resolved {
+            let mut response = with_default_headers(match resolved {
                 Ok(Resolution::Options(methods)) => options_response(&methods),
                 Ok(Resolution::Route(route, params)) => {
                     web.dispatch(dispatcher, &route, params, request).await
@@ -209,13 +222,28 @@ impl ClientPort {
                     gateway::problem(problem)
                 }
                 Err(problem) => problem.response(),
-            })
+            });
+            // Anonymous callers must not fill the budget of blocked responses with many streams.
+            if is_http2
+                && !account.is_trusted()
+                && charge
+                    .grow(response.body().size_hint().lower() as usize)
+                    .is_err()
+            {
+                return over_budget(is_http2);
+            }
+            response.extensions_mut().insert(Arc::new(charge));
+            response
         };
         PendingResponse::Http(response.boxed())
     }
 }
 
 /// The future returned by [`ClientPort::handle`].
+#[allow(
+    clippy::large_enum_variant,
+    reason = "boxing would allocate for every RPC"
+)]
 pub(crate) enum PendingResponse {
     Grpc(grpc::ResponseFuture),
     Http(BoxFuture<'static, Response<Body>>),
@@ -334,7 +362,10 @@ impl WebState {
         let mut headers = head.headers.clone();
         if route.access != AccessLevel::Anyone {
             headers = auth::resolve_credentials(&dispatcher, &self.node, &headers, peer).await?;
-            dispatcher.authorize_http(route.access, &headers).await?;
+            let action = format!("{} {}", route.verb.as_str(), route.path);
+            dispatcher
+                .authorize_http(route.access, &headers, &action)
+                .await?;
         }
         let params = Params::parse(route.params, path_params, head.uri.query())?;
         let service = LocalService {
@@ -347,6 +378,19 @@ impl WebState {
         let ctx = RequestContext::new(node, hub, params, head.headers, service, body);
         handler(ctx).await
     }
+}
+
+/// Builds the response to a request that does not fit in the memory budget. With HTTP/2 it has no
+/// body, which flow control could hold back.
+fn over_budget(is_http2: bool) -> Response<Body> {
+    let mut response = if is_http2 {
+        empty_response(StatusCode::TOO_MANY_REQUESTS)
+    } else {
+        Problem::from(tonic::Status::from(OverBudget)).response()
+    };
+    let code = HeaderValue::from_static(ErrorCode::Overloaded.as_str());
+    response.headers_mut().insert(metadata::CODE, code);
+    with_default_headers(response)
 }
 
 fn first_segment<B>(request: &Request<B>) -> &str {

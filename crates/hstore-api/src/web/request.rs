@@ -16,6 +16,7 @@ use super::problem::Problem;
 use super::service::LocalService;
 use crate::deadline::TIMEOUT_DEFAULT;
 use crate::grpc::{BodySource, BufferedBody};
+use crate::memory::Charge;
 use crate::request_body::RequestBody;
 
 /// The query parameter that sets the request timeout.
@@ -40,6 +41,8 @@ pub(super) struct RequestContext {
     pub(super) deadline: Instant,
     /// `None` once consumed.
     body: Option<RequestBody>,
+    /// Covers the body, of which the handler may keep a copy.
+    body_charge: Option<Arc<Charge>>,
 }
 
 impl RequestContext {
@@ -67,6 +70,7 @@ impl RequestContext {
             service,
             deadline: Instant::now() + timeout,
             body: Some(body),
+            body_charge: None,
         }
     }
 
@@ -86,9 +90,8 @@ impl RequestContext {
             return Err(Problem::new(ErrorCode::Internal, message));
         };
         let dispatcher = &self.service.dispatcher;
-        dispatcher
-            .read_body(BodySource::Network(body))
-            .await
-            .map_err(Problem::from)
+        let body = dispatcher.read_body(BodySource::Network(body)).await?;
+        self.body_charge = Some(body.charge());
+        Ok(body)
     }
 }

@@ -116,8 +116,15 @@ fn required_version(ctx: &RequestContext) -> Result<Option<u64>, Problem> {
     }
 }
 
+/// The limit of the RPC. It also bounds the parsed body, which takes up to 250 times its size.
+const BODY_BYTES_MAX: usize = 64 * 1024;
+
 async fn parse_body(ctx: &mut RequestContext) -> Result<SettingsUpdate, Problem> {
     let body = ctx.body().await?;
+    if body.bytes().len() > BODY_BYTES_MAX {
+        let message = format!("the body is larger than {BODY_BYTES_MAX} bytes");
+        return Err(Problem::new(ErrorCode::RequestTooLarge, message));
+    }
     // Require an object first, because serde would also accept an array of the fields.
     let object: Result<Map<String, Value>, _> = serde_json::from_str(&body.text()?);
     let update = object.and_then(|object| serde_json::from_value(Value::Object(object)));

@@ -5,7 +5,6 @@
 //! - A partial message has a time limit. The pause between two messages has none.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
 use http_body_util::BodyExt as _;
@@ -20,13 +19,13 @@ pub(crate) struct StreamBuffer {
     body: Option<BoundedBody>,
     bytes: BytesMut,
     /// Covers exactly `bytes`.
-    reservation: Arc<Reservation>,
+    reservation: Reservation,
     /// The time by which the partial message must be complete.
     deadline: Option<Instant>,
 }
 
 impl StreamBuffer {
-    pub(in crate::grpc) fn new(reservation: Arc<Reservation>, source: BodySource) -> StreamBuffer {
+    pub(in crate::grpc) fn new(reservation: Reservation, source: BodySource) -> StreamBuffer {
         StreamBuffer {
             body: Some(BoundedBody::streaming(source)),
             bytes: BytesMut::new(),
@@ -78,13 +77,8 @@ impl StreamBuffer {
             self.bytes = BytesMut::new();
         }
         self.deadline = None;
-        let share = Reservation::new(&self.reservation.budget, len);
-        self.reservation.reserved.fetch_sub(len, Ordering::Relaxed);
-        share.reserved.store(len, Ordering::Relaxed);
-        BufferedBody {
-            bytes,
-            _reservation: share,
-        }
+        let charge = Arc::new(self.reservation.charge.split(len));
+        BufferedBody { bytes, charge }
     }
 }
 
@@ -99,7 +93,7 @@ mod tests {
     use tonic::body::Body;
 
     use super::*;
-    use crate::grpc::budget::Budget;
+    use crate::memory::Budget;
     use crate::testing::error_code;
 
     #[tokio::test(start_paused = true)]

@@ -66,6 +66,10 @@ async fn every_method_enforces_its_access_level_for_every_caller() {
     let callers = world.callers(root).await;
     for (caller, token) in &callers {
         for (path, level) in ACCESS_TABLE.iter().filter(|(path, _)| *path != DISABLE) {
+            if *caller == "root" && path.ends_with("/RotateSigningKey") {
+                // This would end root's token.
+                continue;
+            }
             let error = call(&world.channel, path, token, ())
                 .await
                 .map(|status| code(&status));
@@ -82,7 +86,7 @@ async fn every_method_enforces_its_access_level_for_every_caller() {
                     assert_ne!(error, Some(ErrorCode::PermissionDenied), "{context}");
                 }
                 ("anonymous", _) => assert_eq!(error, Some(ErrorCode::UserEmpty), "{context}"),
-                ("plain" | "writer", AccessLevel::Root) => {
+                ("plain" | "writer", AccessLevel::Backup | AccessLevel::Root) => {
                     assert_eq!(error, Some(ErrorCode::PermissionDenied), "{context}");
                 }
                 (
@@ -350,7 +354,13 @@ async fn listing_lease_keys_requires_read_permission() {
     let response = ok(leases.lease_time_to_live(message).await);
     assert_eq!(response.keys, [text("secret")]);
     let message = with_token(&writer, LeaseLeasesRequest {});
-    ok(leases.lease_leases(message).await);
+    assert_eq!(
+        error_code(leases.lease_leases(message).await),
+        ErrorCode::PermissionDenied
+    );
+    ok(leases
+        .lease_leases(with_token(&root, LeaseLeasesRequest {}))
+        .await);
 }
 
 #[tokio::test]

@@ -86,7 +86,7 @@ async fn certificate_names_the_user_unless_request_has_token() {
     let denied = ErrorCode::PermissionDenied;
     assert_eq!(error_code(world.put_as(&token, "other").await), denied);
 
-    let writer = secure.connect(secure.user("writer"));
+    let writer = secure.connect(secure.listed_user("writer").await);
     let mut events = open_watch(writer.clone(), "").await;
     let change = AuthUserChangePasswordRequest::default().with(|r| r.name = "writer".into());
     ok(world.auth().user_change_password(change).await);
@@ -113,7 +113,7 @@ async fn streams_that_depend_on_a_token_end_when_auth_is_disabled() {
     let anonymous = secure.connect(secure.anonymous());
     let mut by_token = open_watch(anonymous.clone(), &token).await;
     let mut by_certificate = open_watch(world.channel.clone(), "").await;
-    let (renew, renewals) = mpsc::channel(1);
+    let (_renew, renewals) = mpsc::channel::<LeaseKeepAliveRequest>(1);
     let request = with_token(&token, ReceiverStream::new(renewals));
     let mut renewed = ok(LeaseClient::new(anonymous).lease_keep_alive(request).await);
 
@@ -122,7 +122,6 @@ async fn streams_that_depend_on_a_token_end_when_auth_is_disabled() {
     assert_eq!(next_message(&mut by_certificate).await.events.len(), 1);
     let next = within(by_token.message()).await;
     assert_eq!(error_code(next), ErrorCode::UserEmpty);
-    renew.send(LeaseKeepAliveRequest { id: 1 }).await.unwrap();
     let next = within(renewed.message()).await;
     assert_eq!(error_code(next), ErrorCode::UserEmpty);
 }

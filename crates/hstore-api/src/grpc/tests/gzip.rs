@@ -15,9 +15,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::auth::access::ACCESS_TABLE;
-use crate::grpc::budget::FixedReservation;
 use crate::grpc::framing::{PREFIX_BYTES, framed};
 use crate::grpc::{BodySource, Dispatcher};
+use crate::memory::Charge;
 use crate::testing::*;
 
 const GZIP: (&str, &str) = ("grpc-encoding", "gzip");
@@ -63,13 +63,13 @@ async fn call(dispatcher: &Dispatcher, path: &str, body: Vec<u8>) -> String {
 async fn every_method_decompresses_its_request() {
     let dispatcher = dispatcher().await;
     // This is a field with wire type 7, which does not exist. No method is therefore executed, and
-    // only a decoder that receives this very byte reports the number.
+    // only a decoder that receives this byte finds it malformed.
     let intact = compressed(b"\x0f");
     let mut corrupt = intact.clone();
     *corrupt.last_mut().unwrap() ^= 1;
     for (path, _) in ACCESS_TABLE {
         for (body, expected) in [
-            (&intact, "invalid wire type value: 7"),
+            (&intact, "it is malformed"),
             (&corrupt, "cannot decompress"),
         ] {
             let status = status(&dispatcher, path, body.clone()).await;
@@ -101,7 +101,7 @@ async fn limits_apply_to_the_decompressed_size() {
     ] {
         assert_eq!(call(&dispatcher, path, body).await, expected);
     }
-    let _others = FixedReservation::new(dispatcher.budget(), (256 << 20) - 100_000).unwrap();
+    let _others = Charge::new(dispatcher.budget(), (256 << 20) - 100_000).unwrap();
     // The budget runs out long before the size limit is reached.
     assert_eq!(call(&dispatcher, path, put(3 << 20)).await, "overloaded");
     assert_eq!(call(&dispatcher, path, put(9)).await, "");

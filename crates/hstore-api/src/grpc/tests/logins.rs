@@ -2,28 +2,36 @@
 
 use std::net::SocketAddr;
 
+use base64::Engine as _;
 use futures::future::join_all;
 use hstore_core::error::ErrorCode;
 use hstore_core::limits::Limits;
 use hstore_proto::etcdserverpb::auth_server::Auth as _;
 use hstore_proto::etcdserverpb::watch_client::WatchClient;
 use hstore_proto::etcdserverpb::{
-    AuthEnableRequest, AuthUserChangePasswordRequest, AuthenticateRequest,
+    AuthEnableRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthenticateRequest,
+    LeaseGrantRequest,
 };
 use hstore_proto::status;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
 use crate::grpc::auth::AuthService;
+use crate::grpc::call::direct;
 use crate::testing::*;
 
 /// Logs in as root with all `passwords` at once, and returns the error of each attempt.
 async fn burst(passwords: impl Iterator<Item = &str>) -> Vec<Option<ErrorCode>> {
     let (world, _root) = world_with_auth().await;
-    let service = AuthService::new(world.node.clone(), Limits::default(), false);
+    let service = AuthService::new(
+        world.node.clone(),
+        Limits::default(),
+        false,
+        &crate::StartSettings::default(),
+    );
     let logins = passwords.map(async |password| {
         let (name, password) = ("root".to_owned(), password.to_owned());
-        let mut request = direct(AuthenticateRequest { name, password });
+        let mut request = direct(&world.node, AuthenticateRequest { name, password });
         request.extensions_mut().insert::<SocketAddr>(world.address);
         let result = service.authenticate(request).await;
         result.err().map(|error| status::read(&error).code)
@@ -42,9 +50,14 @@ async fn burst_of_valid_logins_succeeds_and_admits_no_wrong_password() {
 #[tokio::test]
 async fn password_of_root_does_not_admit_an_unknown_user() {
     let (world, _root) = world_with_auth().await;
-    let service = AuthService::new(world.node.clone(), Limits::default(), false);
+    let service = AuthService::new(
+        world.node.clone(),
+        Limits::default(),
+        false,
+        &crate::StartSettings::default(),
+    );
     let (name, password) = ("unknown".to_owned(), ROOT_PASSWORD.to_owned());
-    let login = service.authenticate(direct(AuthenticateRequest { name, password }));
+    let login = service.authenticate(direct(&world.node, AuthenticateRequest { name, password }));
     assert_eq!(error_code(within(login).await), ErrorCode::AuthFailed);
 }
 
@@ -92,4 +105,55 @@ async fn stale_login_ends_a_watch_in_the_way_that_its_client_recovers_from() {
         let response = next_message(&mut ours).await;
         assert!(response.canceled && response.code == code.as_str());
     }
+}
+
+#[tokio::test]
+async fn hashed_password_is_honored_or_refused_and_never_sets_an_empty_one() {
+    let (world, root) = world_with_auth().await;
+    let hash = hstore_etcd_snapshot::password::hash("new", [1; 16]).unwrap();
+    let encoded = base64::engine::general_purpose::STANDARD.encode(hash.as_str());
+    let change = async |name: &str, hash: &str| {
+        let request = AuthUserChangePasswordRequest::default().with(|request| {
+            (request.name, request.hashed_password) = (name.into(), hash.into());
+        });
+        world
+            .auth()
+            .user_change_password(with_token(&root, request))
+            .await
+    };
+    assert_eq!(
+        error_code(change("plain", "junk").await),
+        ErrorCode::InvalidArgument
+    );
+    ok(change("writer", "").await);
+    assert!(world.authenticate("writer", "").await.is_err());
+
+    // A user without a password can be given one.
+    let add = AuthUserAddRequest::default().with(|request| {
+        request.name = "late".into();
+        request.options.get_or_insert_default().no_password = true;
+    });
+    ok(world.auth().user_add(with_token(&root, add)).await);
+    ok(change("late", &encoded).await);
+    assert!(world.authenticate("late", "").await.is_err());
+    world.authenticate("late", "new").await.unwrap();
+}
+
+#[tokio::test]
+async fn same_request_id_gives_each_user_a_lease_of_their_own() {
+    let (world, _root) = world_with_auth().await;
+    let mut leases = Vec::new();
+    for (user, password) in [("plain", "p"), ("writer", "w"), ("plain", "p")] {
+        let token = world.authenticate(user, password).await.unwrap();
+        let mut request = with_token(&token, LeaseGrantRequest { ttl: 60, id: 0 });
+        let id = "7-1-0-1".parse().unwrap();
+        request
+            .metadata_mut()
+            .insert(hstore_proto::metadata::REQUEST, id);
+        leases.push(ok(world.leases().lease_grant(request).await).id);
+    }
+    assert!(
+        leases[0] != leases[1] && leases[0] == leases[2],
+        "{leases:?}"
+    );
 }

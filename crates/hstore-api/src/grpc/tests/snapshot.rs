@@ -8,6 +8,7 @@ use hstore_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use hstore_proto::status;
 use tonic::Streaming;
 
+use crate::grpc::call::direct;
 use crate::testing::*;
 
 /// Writes more data than the connection buffers for a stalled client.
@@ -111,7 +112,7 @@ async fn shutdown_fails_running_snapshots() {
 async fn stalled_snapshot_ends_with_an_error() {
     let world = world().await;
     fill(&world).await;
-    let request = direct(SnapshotRequest {});
+    let request = direct(&world.node, SnapshotRequest {});
     let stream = ok(crate::grpc::snapshot::start(&world.node, request, false).await);
     tokio::time::pause();
     tokio::time::sleep(Duration::from_mins(2)).await;
@@ -123,7 +124,7 @@ async fn stalled_snapshot_ends_with_an_error() {
 async fn request_metadata_overrides_the_default_format() {
     let world = world().await;
     let start = async |format: Option<&str>, is_etcd_by_default| {
-        let mut request = direct(SnapshotRequest {});
+        let mut request = direct(&world.node, SnapshotRequest {});
         if let Some(format) = format {
             let name = hstore_proto::metadata::SNAPSHOT_FORMAT;
             request.metadata_mut().insert(name, format.parse().unwrap());

@@ -1,4 +1,5 @@
-//! The gRPC codec of the Watch service.
+//! Encodes the responses of the Watch service. tonic would keep the buffer of the largest one for as
+//! long as the stream is open.
 //!
 //! An event is encoded once and shared by all watchers, except those that request `prev_kv`. Each
 //! response encodes only its few other fields and then appends the cached event bytes.
@@ -9,14 +10,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::{BufMut as _, Bytes};
+use bytes::{BufMut as _, Bytes, BytesMut};
 use hstore_node::Event;
 use hstore_proto::convert::{response, watch};
-use hstore_proto::etcdserverpb::{WatchRequest, WatchResponse};
+use hstore_proto::etcdserverpb::WatchResponse;
 use prost::Message as _;
-use tonic::Status;
-use tonic::codec::{Codec, EncodeBuf, Encoder};
-use tonic_prost::ProstDecoder;
+
+use crate::grpc::framing::{PREFIX_BYTES, encode_prefix};
 
 /// A `WatchResponse` whose events are stored separately, so that their encoding can be shared.
 pub(in crate::grpc) struct WatchMessage {
@@ -58,37 +58,19 @@ impl EventBatch {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct WatchCodec;
-
-impl Codec for WatchCodec {
-    type Encode = WatchMessage;
-    type Decode = WatchRequest;
-    type Encoder = WatchCodec;
-    type Decoder = ProstDecoder<WatchRequest>;
-
-    fn encoder(&mut self) -> WatchCodec {
-        WatchCodec
-    }
-
-    fn decoder(&mut self) -> ProstDecoder<WatchRequest> {
-        ProstDecoder::default()
-    }
-}
-
-impl Encoder for WatchCodec {
-    type Item = WatchMessage;
-    type Error = Status;
-
-    fn encode(&mut self, message: WatchMessage, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        let WatchMessage { mut head, batch } = message;
+impl WatchMessage {
+    /// Returns the message with its prefix.
+    pub(super) fn framed(self) -> Bytes {
+        let WatchMessage { mut head, batch } = self;
         head.fragment |= batch.as_ref().is_some_and(EventBatch::is_partial);
         let events = || batch.iter().flat_map(EventBatch::encoded);
-        out.reserve(head.encoded_len() + events().map(Bytes::len).sum::<usize>());
-        head.encode_raw(out);
+        let bytes = head.encoded_len() + events().map(Bytes::len).sum::<usize>();
+        let mut out = BytesMut::with_capacity(PREFIX_BYTES + bytes);
+        encode_prefix(bytes as u32, &mut out);
+        head.encode_raw(&mut out);
         for event in events() {
             out.put_slice(event);
         }
-        Ok(())
+        out.freeze()
     }
 }

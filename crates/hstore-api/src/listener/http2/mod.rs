@@ -9,8 +9,9 @@
 //! - All received requests are started before any response is written, and output is written only
 //!   when no more responses are ready.
 //! - A request is canceled when the client resets its stream or the connection fails.
-//! - Reading pauses while too much output is buffered.
+//! - Reading pauses while too much output is buffered, or unread input exceeds the memory budget.
 
+mod buffers;
 mod fast_path;
 mod future_pool;
 mod keepalive;
@@ -32,6 +33,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::buffers::Buffers;
 use self::future_pool::FuturePool;
 use self::keepalive::Keepalive;
 use super::send_budget::SendBudget;
@@ -50,6 +52,15 @@ const LIMITS: Limits = Limits {
     faults_max: 1024,
     head_bytes_max: super::HEAD_BYTES_MAX,
     out_bytes_max: 512 * 1024,
+};
+
+/// The limits on a node that waits for its cluster, and so has no memory budget.
+const WAITING_LIMITS: Limits = Limits {
+    stream_window_bytes: 64 * 1024,
+    connection_window_bytes: 64 * 1024,
+    streams_max: 16,
+    out_bytes_max: 64 * 1024,
+    ..LIMITS
 };
 
 /// The size of one read, and the maximum number of reads before requests are dispatched.
@@ -81,7 +92,13 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut socket = BufferedSocket::new(stream);
-    let mut connection = Connection::new(LIMITS);
+    let account = client.service.account().cloned();
+    let limits = account.as_ref().map(|account| Limits {
+        out_bytes_max: account.output_bytes,
+        ..LIMITS
+    });
+    let mut connection = Connection::new(limits.unwrap_or(WAITING_LIMITS));
+    let mut buffers = Buffers::new(account);
     let mut keepalive = Keepalive::new(client.keepalive);
     let mut calls = FuturePool::new();
     let mut keep_alives = FuturePool::new();
@@ -107,10 +124,11 @@ where
             }
         }
         loop {
-            let is_eof = socket.read(&mut connection, context)?;
+            let has_room = buffers.poll_input(connection.unread_bytes(), context)?;
+            let is_eof = has_room && socket.read(&mut connection, context)?;
             if let Some(timer) = &mut keepalive {
                 // The write timeout covers a client that is not reading.
-                if socket.is_write_blocked() {
+                if socket.is_write_blocked() || !has_room {
                     timer.postpone();
                 }
                 if timer.is_ping_pending() {
@@ -147,6 +165,7 @@ where
                 in_flight = None;
             }
             socket.write(&mut connection, context)?;
+            buffers.set_blocked(socket.is_write_blocked())?;
             if is_eof {
                 return Poll::Ready(Ok(Ended(Reason::CANCEL)));
             }
@@ -156,11 +175,15 @@ where
                 ready!(socket.close(context))?;
                 return Poll::Ready(Ok(ended));
             }
-            if socket.may_read_more(&connection) {
+            if has_room && socket.may_read_more(&connection) {
                 continue;
             }
             if connection.try_park(context.waker(), socket.is_write_blocked()) {
                 socket.release_idle_buffers();
+                // A pause must not outlast the input that caused it, nor a charge lag behind it.
+                if buffers.poll_input(connection.unread_bytes(), context)? && !has_room {
+                    context.waker().wake_by_ref();
+                }
                 return Poll::Pending;
             }
         }

@@ -118,7 +118,7 @@ async fn send_body(body: MeteredBody, mut sender: BodySender) {
 struct BodySender {
     responder: Responder,
     budget: Arc<SendBudget>,
-    /// Covers the blocked remainder of the current chunk.
+    /// Covers the current chunk once it is blocked. It stays in memory until all of it is sent.
     permit: Option<SendPermit>,
     /// Extended whenever `progress_bytes` reaches [`PROGRESS_BYTES_MIN`].
     deadline: Option<Pin<Box<Sleep>>>,
@@ -141,8 +141,9 @@ impl BodySender {
         if data.is_empty() && end_stream {
             self.responder.send_end();
         }
+        let chunk_bytes = data.len();
         while !data.is_empty() {
-            let Some(sent) = self.send_partial(&data, end_stream).await else {
+            let Some(sent) = self.send_partial(&data, chunk_bytes, end_stream).await else {
                 return false;
             };
             data.advance(sent);
@@ -162,7 +163,12 @@ impl BodySender {
 
     /// Waits for the window, sends as much as fits and returns the byte count. Returns `None` if
     /// the stream was closed, timed out or exceeded the budget.
-    async fn send_partial(&mut self, data: &[u8], end_stream: bool) -> Option<usize> {
+    async fn send_partial(
+        &mut self,
+        data: &[u8],
+        chunk_bytes: usize,
+        end_stream: bool,
+    ) -> Option<usize> {
         let BodySender {
             responder,
             budget,
@@ -175,7 +181,7 @@ impl BodySender {
                 return Poll::Ready(Ok(sent));
             }
             if permit.is_none() {
-                *permit = budget.try_reserve(data.len());
+                *permit = budget.try_reserve(chunk_bytes);
                 if permit.is_none() {
                     return Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM));
                 }
@@ -197,9 +203,6 @@ impl BodySender {
     }
 
     fn record_progress(&mut self, bytes: usize) {
-        if let Some(permit) = &mut self.permit {
-            permit.release(bytes);
-        }
         self.progress_bytes += bytes;
         if let Some(deadline) = &mut self.deadline
             && self.progress_bytes >= PROGRESS_BYTES_MIN

@@ -76,7 +76,7 @@ impl Subscriber {
             // Permissions can change while the stream is open.
             if let Err(error) = self
                 .dispatcher
-                .authorize_http(AccessLevel::User, &self.headers)
+                .authorize_http(AccessLevel::User, &self.headers, "GET /cluster/events")
                 .await
             {
                 let error = Problem::from(error);

@@ -68,6 +68,7 @@ fn sign_for_certificate(ctx: &RequestContext) -> Option<String> {
         name: Arc::clone(name),
         revision: auth.revision(),
         expires_s: now_s() + TOKEN_TTL.as_secs(),
+        origin: None,
     };
     Some(claims.sign(&auth.token_key()?, ctx.node().cluster_id()))
 }

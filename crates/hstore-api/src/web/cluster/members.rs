@@ -64,7 +64,16 @@ pub(super) async fn perform(ctx: RequestContext, action: Action) -> HttpResult {
     match action {
         Action::Kill | Action::Restart | Action::Stop => match connect_if_remote(&ctx, id).await? {
             None => stop_local(&ctx, action).await?,
-            Some(member) => stop_remote(&member, action).await?,
+            Some(member) => {
+                let result = stop_remote(&member, action).await;
+                let name = format!("POST /cluster/nodes/{{id}}/{}", action.as_str());
+                let (service, error) = (&ctx.service, result.as_ref().err().map(|it| it.code));
+                service
+                    .dispatcher
+                    .auditor()
+                    .forwarded(&name, &service.headers, id.0, error);
+                result?;
+            }
         },
         Action::Demote | Action::Promote | Action::Remove | Action::Start | Action::Transfer => {
             change_cluster(&ctx, action, id.0).await?;

@@ -98,7 +98,7 @@ const fn action_route(
 
 const fn snapshot_route(route: Route) -> Route {
     route
-        .requires(AccessLevel::Root, &[SNAPSHOT.path])
+        .requires(AccessLevel::Backup, &[SNAPSHOT.path])
         .description("Download a snapshot of the responding node.")
         .with_params(&[TIMEOUT])
         .responses(FILE, &[])

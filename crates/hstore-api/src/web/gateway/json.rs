@@ -10,10 +10,20 @@ use tonic::Status;
 
 use super::parse;
 use crate::grpc::{BufferedBody, framing};
+use crate::methods::too_many_elements;
 
 /// Parses a JSON message into a framed protobuf message.
-pub(super) fn read(kind: &MessageDescriptor, body: &BufferedBody) -> Result<Bytes, Status> {
-    let message = parse::message(kind, &text(body)?).map_err(malformed)?;
+pub(super) fn read(
+    kind: &MessageDescriptor,
+    body: &BufferedBody,
+    elements_max: usize,
+) -> Result<Bytes, Status> {
+    let mut left = elements_max + 1;
+    let message = parse::message(kind, &text(body)?, &mut left);
+    if left == 0 {
+        return Err(too_many_elements(elements_max));
+    }
+    let message = message.map_err(malformed)?;
     Ok(framing::framed(&message))
 }
 

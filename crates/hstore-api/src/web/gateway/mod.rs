@@ -44,8 +44,8 @@ use tonic::body::Body;
 pub(super) use self::render::problem;
 use self::routes::TABLE;
 use self::splitter::Splitter;
-pub(crate) use self::upgrade::Upgrade;
 pub(super) use self::upgrade::is_websocket;
+pub(crate) use self::upgrade::{MESSAGE_BYTES_MAX, Upgrade};
 use super::local_call::{self, LocalCall};
 use crate::auth::access::{ACCESS_TABLE, AccessLevel, method_index};
 use crate::grpc::{BODY_TIMEOUT, BodySource, BufferedBody, Dispatcher, timed_out};
@@ -61,8 +61,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct Gateway {
     methods: Vec<Method>,
-    /// Ensures that large requests are parsed one at a time. A parsed message can take 100 times
-    /// the memory of its JSON, and no budget accounts for that.
+    /// Ensures that large requests are parsed one at a time. A parsed message is not charged to
+    /// the budget; the limit on its list elements bounds it.
     parse_lock: Arc<Mutex<()>>,
 }
 
@@ -169,7 +169,9 @@ impl Call {
 
     async fn authorize(&self) -> Result<(), Status> {
         let level = self.method.access;
-        self.dispatcher.authorize_http(level, &self.headers).await
+        self.dispatcher
+            .authorize_http(level, &self.headers, self.method.path.path())
+            .await
     }
 
     async fn next_message(&self, splitter: &mut Splitter) -> Result<Option<Bytes>, Status> {
@@ -191,15 +193,18 @@ impl Call {
         if self.method.descriptor.is_server_streaming() {
             Ok(render::stream(output, response))
         } else {
-            render::unary(output, response).await
+            render::unary(output, response, self.dispatcher.node()).await
         }
     }
 
     /// Transcodes a JSON message to a framed protobuf message.
     async fn transcode(&self, buffered: BufferedBody) -> Result<Bytes, Status> {
-        let kind = self.method.descriptor.input();
+        let (kind, elements_max) = (
+            self.method.descriptor.input(),
+            self.dispatcher.elements_max(),
+        );
         if buffered.bytes().len() < LARGE_BYTES {
-            return json::read(&kind, &buffered);
+            return json::read(&kind, &buffered, elements_max);
         }
         let Ok(guard) = timeout(LOCK_TIMEOUT, Arc::clone(&self.parse_lock).lock_owned()).await
         else {
@@ -207,7 +212,7 @@ impl Call {
             return Err(status::failure(ErrorCode::Overloaded, detail));
         };
         let task = tokio::task::spawn_blocking(move || {
-            let messages = json::read(&kind, &buffered);
+            let messages = json::read(&kind, &buffered, elements_max);
             drop((buffered, guard));
             messages
         });

@@ -23,14 +23,19 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Parses one message. Empty text and `null` are the default message.
-pub(super) fn message(kind: &MessageDescriptor, text: &str) -> Result<DynamicMessage, String> {
+/// Parses one message. Empty text and `null` are the default message. Each list element is
+/// subtracted from `elements_left`, and parsing fails once that reaches 0.
+pub(super) fn message(
+    kind: &MessageDescriptor,
+    text: &str,
+    elements_left: &mut usize,
+) -> Result<DynamicMessage, String> {
     let mut path = String::new();
     let mut reader = serde_json::Deserializer::from_str(text);
     let value = if reader.end().is_ok() {
         Ok(None)
     } else {
-        Field::one(&Kind::Message(kind.clone()), &mut path).deserialize(&mut reader)
+        Field::one(&Kind::Message(kind.clone()), &mut path, elements_left).deserialize(&mut reader)
     };
     let value = value.map_err(|error| match path.strip_prefix('.') {
         Some(path) => format!("field {path}: {error}"),
@@ -53,14 +58,16 @@ struct Field<'a> {
     is_list: bool,
     /// The location of the value, such as `.compare[0].key`. An error leaves it in place.
     path: &'a mut String,
+    elements_left: &'a mut usize,
 }
 
 impl<'a> Field<'a> {
-    fn one(kind: &'a Kind, path: &'a mut String) -> Field<'a> {
+    fn one(kind: &'a Kind, path: &'a mut String, elements_left: &'a mut usize) -> Field<'a> {
         Field {
             kind,
             is_list: false,
             path,
+            elements_left,
         }
     }
 
@@ -167,10 +174,16 @@ impl<'de> Visitor<'de> for Field<'_> {
         let (mut list, parent) = (Vec::new(), self.path.len());
         loop {
             write!(self.path, "[{}]", list.len()).expect("writing to a String cannot fail");
-            match items.next_element_seed(Field::one(self.kind, self.path))? {
+            match items.next_element_seed(Field::one(self.kind, self.path, self.elements_left))? {
                 Some(Some(item)) => list.push(item),
-                Some(None) => return Err(Field::one(self.kind, self.path).mismatch()),
+                Some(None) => {
+                    return Err(Field::one(self.kind, self.path, self.elements_left).mismatch());
+                }
                 None => return Ok(Some(Value::List(list))),
+            }
+            *self.elements_left = self.elements_left.saturating_sub(1);
+            if *self.elements_left == 0 {
+                return Err(A::Error::custom("too many elements"));
             }
             self.path.truncate(parent);
         }
@@ -193,6 +206,7 @@ impl<'de> Visitor<'de> for Field<'_> {
                 kind: &field.kind(),
                 is_list: field.is_list(),
                 path: self.path,
+                elements_left: self.elements_left,
             })?;
             if let Some(value) = value {
                 if let Some(oneof) = field.containing_oneof()
@@ -226,7 +240,7 @@ mod tests {
 
     fn txn(text: &str) -> Result<DynamicMessage, String> {
         let kind = DESCRIPTOR_POOL.get_message_by_name("etcdserverpb.TxnRequest");
-        message(&kind.unwrap(), text)
+        message(&kind.unwrap(), text, &mut 100)
     }
 
     #[test]

@@ -1,8 +1,11 @@
 //! Renders unary, streaming and error responses in the format of etcd's gateway.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::stream;
 use hstore_core::error::ErrorCode;
+use hstore_node::{Node, ResponsePermit};
 use hstore_proto::{metadata, status};
 use hstore_storage::store::ResponseBudget as _;
 use http_body_util::StreamBody;
@@ -17,6 +20,7 @@ use tonic::{Code, Status};
 use super::json;
 use crate::call_metrics::MeteredBody;
 use crate::grpc::response_too_large;
+use crate::methods::decoded_bytes;
 use crate::web::local_call::MessageReader;
 use crate::web::problem::Problem;
 use crate::web::response::{JSON, json_response, ok_response};
@@ -31,13 +35,22 @@ const JSON_FACTOR: usize = 3;
 pub(super) async fn unary(
     kind: MessageDescriptor,
     response: Response<MeteredBody>,
+    node: &Node,
 ) -> Result<Response<Body>, Status> {
     let body = response.into_body();
     let permit = body.permit();
     let message = MessageReader::new(body).single().await?;
+    let is_read = permit.is_some();
+    let permit = permit.or_else(|| (message.len() > LARGE_BYTES).then(|| node.response_permit()));
     if let Some(budget) = &permit
-        && !budget.take(JSON_FACTOR * message.len())
+        && !budget.take(JSON_FACTOR * message.len() + decoded_bytes(&kind, &message, usize::MAX)?)
     {
+        if !is_read {
+            // The call may have been a write, so the error must not invite a retry.
+            let detail =
+                "the request was executed, but the node has no memory to return its result as JSON";
+            return Err(status::failure(ErrorCode::AnswerUntold, detail));
+        }
         let detail = "the response budget has no capacity for JSON encoding";
         let busy = || status::failure(ErrorCode::Overloaded, detail);
         return Err(budget
@@ -45,11 +58,23 @@ pub(super) async fn unary(
             .map_or_else(busy, response_too_large));
     }
     let text = write(kind, message, "", "").await?;
-    let mut rendered = ok_response(JSON, text);
-    if let Some(permit) = permit {
-        rendered.extensions_mut().insert(permit);
+    let text = Bytes::from_owner(ChargedText {
+        text,
+        _permit: permit,
+    });
+    Ok(ok_response(JSON, text))
+}
+
+/// Holds the permit until the text has been sent. The body is dropped as soon as it is queued.
+struct ChargedText {
+    text: Bytes,
+    _permit: Option<Arc<ResponsePermit>>,
+}
+
+impl AsRef<[u8]> for ChargedText {
+    fn as_ref(&self) -> &[u8] {
+        &self.text
     }
-    Ok(rendered)
 }
 
 /// Renders a streaming response with one message per line.

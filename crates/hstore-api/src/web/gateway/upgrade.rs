@@ -1,5 +1,7 @@
 //! The opening handshake of a gateway call over WebSocket. The listener relays the messages.
 
+use std::sync::Arc;
+
 use hyper::header::{self, HeaderValue};
 use hyper::{Request, Response};
 use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
@@ -8,13 +10,22 @@ use tonic::body::Body;
 use super::{Call, render};
 use crate::call_metrics::MeteredBody;
 use crate::grpc::BodySource;
+use crate::memory::{Charge, Purpose};
 use crate::web::problem::Problem;
+
+/// The size limit of a client's message. A larger request can be sent as several messages.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 
 /// The call to run after a 101 response, which carries it as an extension.
 #[derive(Clone)]
-pub(crate) struct Upgrade(Call);
+pub(crate) struct Upgrade(Call, Arc<Charge>);
 
 impl Upgrade {
+    /// Returns the charge of the connection's read buffer, which grows to the largest message.
+    pub(crate) fn charge(&self) -> Arc<Charge> {
+        Arc::clone(&self.1)
+    }
+
     /// Runs the call on the client's `messages`. Each frame of the result is one message.
     pub(crate) async fn run(self, messages: Body) -> MeteredBody {
         let response = self.0.run_on_messages(BodySource::Internal(messages)).await;
@@ -45,6 +56,16 @@ pub(super) fn accept<B>(mut call: Call, request: &Request<B>) -> Response<Body> 
         let headers = response.headers_mut();
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, chosen);
     }
-    response.extensions_mut().insert(Upgrade(call));
+    // Only a caller with valid credentials draws on the larger budget. `run` reports a denial.
+    call.dispatcher
+        .trust_if_allowed(call.method.access, &call.headers);
+    let charge = match Charge::new(
+        call.dispatcher.account().budget(Purpose::Stream),
+        MESSAGE_BYTES_MAX,
+    ) {
+        Ok(charge) => Arc::new(charge),
+        Err(error) => return render::error(&error.into()),
+    };
+    response.extensions_mut().insert(Upgrade(call, charge));
     response
 }

@@ -1,4 +1,5 @@
-//! The expiry times of the certificates that the node presents and trusts.
+//! The expiry times of the certificates that the node presents and trusts, and the state of its
+//! revocation lists.
 
 use hstore_tls::Security;
 
@@ -11,6 +12,11 @@ pub(super) fn write(security: &Security, text: &mut TextEncoder) {
     if certificates.is_empty() {
         return;
     }
+    text.gauge(
+        "hstore_revocation_lists_unusable",
+        "Revocation lists that cannot be read. New connections with a certificate are refused.",
+        security.revocation_errors().len(),
+    );
     let help = "The Unix time at which a certificate expires.";
     text.family(NAME, Kind::Gauge, help);
     for certificate in certificates {

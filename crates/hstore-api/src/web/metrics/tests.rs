@@ -233,7 +233,7 @@ async fn metrics_are_well_formed_and_count_requests() {
     assert!(scrape.value("etcd_network_client_grpc_sent_bytes_total", &[]) > 10.0);
     assert!(scrape.value("process_resident_memory_bytes", &[]) > 1e6);
     assert!(scrape.value("process_start_time_seconds", &[]) > 1.5e9);
-    assert!(reply.body.len() < 100_000, "{} bytes", reply.body.len());
+    assert!(scrape.samples.len() < earlier.samples.len() + 200);
 }
 
 #[tokio::test]

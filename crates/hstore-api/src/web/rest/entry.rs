@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hstore_proto::mvccpb::KeyValue;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::web::problem::Problem;
@@ -95,14 +96,9 @@ pub(super) struct WriteBody<'a> {
     /// The aliases are the names in the output of `hstore-cli`.
     #[serde(alias = "value_b64")]
     value_base64: Option<Cow<'a, str>>,
-    lease: Option<Lease>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(untagged)]
-enum Lease {
-    Number(i64),
-    Text(String),
+    /// A number or a string. An untagged enum would first build a tree of any value.
+    #[serde(borrow)]
+    lease: Option<&'a RawValue>,
 }
 
 /// A key with its value and lease.
@@ -119,11 +115,10 @@ impl WriteBody<'_> {
         let fields: WriteBody<'_> = serde_json::from_slice(body).map_err(|error| {
             Problem::invalid(format!("the body must be {{\"key\",\"value\"}}: {error}"))
         })?;
-        let lease = match fields.lease {
-            None => Some(0),
-            Some(Lease::Number(lease)) => Some(lease),
-            Some(Lease::Text(text)) => text.parse().ok(),
-        };
+        let lease = fields.lease.map_or(Some(0), |lease| {
+            let quoted = serde_json::from_str::<String>(lease.get());
+            quoted.as_deref().unwrap_or(lease.get()).parse().ok()
+        });
         Ok(Pair {
             key: one_of("key", fields.key, fields.key_base64)?,
             value: one_of("value", fields.value, fields.value_base64)?,

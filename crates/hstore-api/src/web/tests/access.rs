@@ -194,7 +194,7 @@ fn routes_declare_sufficient_access_and_side_effects() {
     let rank = |access| match access {
         AccessLevel::Anyone => 0,
         AccessLevel::Keys | AccessLevel::SelfOrRoot | AccessLevel::User => 1,
-        AccessLevel::Root => 2,
+        AccessLevel::Backup | AccessLevel::Root => 2,
     };
     for route in TABLES.iter().flat_map(|table| table.iter()) {
         let ranks = route.calls.iter().map(|call| {

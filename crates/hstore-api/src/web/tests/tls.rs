@@ -98,7 +98,7 @@ async fn users_log_in_with_a_password_or_a_certificate() {
         "authorization: Bearer {}",
         login.json()["token"].as_str().unwrap()
     );
-    let (root, plain) = (secure.user("root"), secure.user("plain"));
+    let (root, plain) = (secure.user("root"), secure.listed_user("plain").await);
     for (tls, headers, status) in [
         (&anonymous, &[&*bearer][..], 403),
         (&anonymous, &["authorization: Basic cGxhaW46cA=="], 403),

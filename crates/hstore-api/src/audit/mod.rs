@@ -1,0 +1,303 @@
+//! The audit log: one JSON line for each login, denial and administrative change that this node
+//! handles, and for writes under `audit-prefixes`.
+//!
+//! Invariants:
+//! - No line holds a password, a token, a private key or a value.
+//! - Changes, access and writes have files of their own, so a flood of one kind cannot push out
+//!   another. Failures, which need no credentials, are also limited in rate.
+//! - Records that are left out are counted in the next line of their file.
+
+mod fields;
+mod files;
+mod writes;
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use hstore_core::auth::{Identity, Principal, Proof};
+use hstore_core::error::ErrorCode;
+use hstore_core::settings::Settings;
+use hstore_node::Node;
+use hstore_proto::status;
+use hstore_tls::{Access, Caller};
+use hyper::HeaderMap;
+use hyper::header::HeaderValue;
+use serde_json::{Map, Value, json};
+use tokio::sync::watch;
+use tonic::{Response, Status};
+
+pub(crate) use self::files::AuditLog;
+use self::files::Kind;
+use crate::auth::access::{ACCESS_TABLE, AccessLevel, only_inspects};
+use crate::auth::identity::{identify, token_header, token_only};
+use crate::methods::input_type;
+
+const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
+const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
+const ENROLL: &str = "/hstore.v1.Discovery/Enroll";
+
+/// Frequent housekeeping, which would push the other changes out of the log.
+const HOUSEKEEPING: [&str; 2] = [
+    "/etcdserverpb.KV/Compact",
+    "/etcdserverpb.Maintenance/Defragment",
+];
+
+const OK: &str = "ok";
+
+/// The metadata in which a response names the credential or join token that its call concerned.
+const SUBJECTS: [(&str, &str); 2] = [(CREDENTIAL, "credential"), (JOIN_TOKEN, "join_token")];
+const CREDENTIAL: &str = "hstore-credential";
+const JOIN_TOKEN: &str = "hstore-join-token-id";
+
+/// Makes the record of a call name the credential that it issued, or whose password it verified.
+pub(crate) fn name_credential<T>(response: &mut Response<T>, id: u64) {
+    let id = format!("{id:016X}").parse().expect("digits are ASCII");
+    response.metadata_mut().insert(CREDENTIAL, id);
+}
+
+/// Makes the record of a call name the join token that it created or used.
+pub(crate) fn name_join_token<T>(response: &mut Response<T>, id: &str) {
+    if let Ok(id) = id.parse() {
+        response.metadata_mut().insert(JOIN_TOKEN, id);
+    }
+}
+
+/// Records the events of one connection.
+#[derive(Debug)]
+pub(crate) struct Auditor {
+    pub(crate) log: Arc<AuditLog>,
+    node: Node,
+    settings: watch::Receiver<Arc<Settings>>,
+    caller: Caller,
+    address: Option<SocketAddr>,
+}
+
+impl Auditor {
+    pub(crate) fn new(
+        log: Arc<AuditLog>,
+        node: Node,
+        caller: Caller,
+        address: Option<SocketAddr>,
+    ) -> Arc<Auditor> {
+        let settings = node.subscribe_settings();
+        Arc::new(Auditor {
+            log,
+            node,
+            settings,
+            caller,
+            address,
+        })
+    }
+
+    /// Records `error` if it is a denial.
+    pub(crate) fn denied(&self, action: &str, headers: &HeaderMap, error: &Status) {
+        let code = status::read(error).code;
+        if is_denial(code) && self.log.admit_failure() {
+            self.record(
+                Kind::Access,
+                &self.principal(headers),
+                action,
+                code.as_str(),
+                Map::new(),
+            );
+        }
+    }
+
+    /// Records a call that ends the process, and waits for the line to be written.
+    pub(crate) async fn record_exit(&self, action: &str, headers: HeaderMap) {
+        self.record(
+            Kind::Changes,
+            &self.principal(&headers),
+            action,
+            OK,
+            Map::new(),
+        );
+        self.log.flush().await;
+    }
+
+    /// Records a change that this node has passed on to the member `node`.
+    pub(crate) fn forwarded(
+        &self,
+        action: &str,
+        headers: &HeaderMap,
+        node: u64,
+        error: Option<ErrorCode>,
+    ) {
+        let details = [("forwarded_to".to_owned(), node.to_string().into())];
+        let (principal, result) = (self.principal(headers), error.map_or(OK, ErrorCode::as_str));
+        self.record(
+            Kind::Changes,
+            &principal,
+            action,
+            result,
+            details.into_iter().collect(),
+        );
+    }
+
+    /// Starts to follow a gRPC call.
+    pub(crate) fn begin(self: &Arc<Auditor>, method: usize, headers: &HeaderMap) -> PendingCall {
+        let (path, level) = ACCESS_TABLE[method];
+        let is_recorded = match level {
+            AccessLevel::Backup | AccessLevel::Root => {
+                !only_inspects(path) && !HOUSEKEEPING.contains(&path)
+            }
+            _ => [ALARM, AUTHENTICATE, ENROLL].contains(&path),
+        };
+        PendingCall {
+            auditor: Arc::clone(self),
+            method,
+            token: token_header(headers).cloned(),
+            // The call may end the credentials that it uses.
+            recorded: is_recorded.then(|| (self.principal(headers), Arc::default())),
+        }
+    }
+
+    fn principal(&self, headers: &HeaderMap) -> Principal {
+        let found = identify(
+            &self.caller,
+            headers,
+            self.node.cluster_id(),
+            &self.node.auth(),
+        );
+        found.unwrap_or_else(|_refused| match &self.caller.access {
+            Access::User(name) => Principal::User(Identity::new(name.clone(), self.caller.proof())),
+            _ => Principal::Nobody,
+        })
+    }
+
+    fn record(
+        &self,
+        kind: Kind,
+        principal: &Principal,
+        action: &str,
+        result: &str,
+        mut details: Map<String, Value>,
+    ) {
+        let user = match principal {
+            Principal::User(identity) => {
+                if let Proof::CredentialCertificate(id) | Proof::CredentialPassword(id) =
+                    identity.proof()
+                {
+                    details.insert("credential".into(), format!("{id:016X}").into());
+                }
+                fields::text(identity.name.as_bytes())
+            }
+            Principal::Node => {
+                details.insert("peer".into(), true.into());
+                Value::Null
+            }
+            Principal::Nobody => Value::Null,
+        };
+        let address = json!(self.address.map(|address| address.to_string()));
+        let action = action
+            .rsplit_once('.')
+            .filter(|_| action.starts_with('/'))
+            .map_or(action, |(_package, method)| method);
+        let first = [
+            ("user", user),
+            ("address", address),
+            ("action", action.into()),
+            ("result", result.into()),
+        ];
+        self.log.write(kind, &first, &details);
+    }
+}
+
+/// A gRPC call that has not returned. If it is dropped, its result is recorded as unknown.
+pub(crate) struct PendingCall {
+    auditor: Arc<Auditor>,
+    method: usize,
+    token: Option<HeaderValue>,
+    /// For a method whose every call is recorded: the caller, and the request once it is read.
+    recorded: Option<(Principal, Arc<OnceLock<Bytes>>)>,
+}
+
+impl PendingCall {
+    /// Returns the place for the request message, if it is needed.
+    pub(crate) fn request_slot(&self) -> Option<Arc<OnceLock<Bytes>>> {
+        self.recorded.as_ref().map(|(_, slot)| Arc::clone(slot))
+    }
+
+    /// Records the result, given the headers of the response.
+    pub(crate) fn finish(mut self, headers: &HeaderMap) {
+        let error = Status::from_header_map(headers).filter(|it| it.code() != tonic::Code::Ok);
+        if !self.record_request(
+            error.as_ref().map(|error| status::read(error).code),
+            headers,
+        ) && let Some(error) = error
+        {
+            let (path, _) = ACCESS_TABLE[self.method];
+            self.auditor
+                .denied(path, &token_only(self.token.take()), &error);
+        }
+    }
+
+    /// Returns `false` if the method is not recorded, or the request was refused before it was read.
+    fn record_request(&mut self, error: Option<ErrorCode>, response: &HeaderMap) -> bool {
+        let Some((mut principal, slot)) = self.recorded.take() else {
+            return false;
+        };
+        let Some(request) = slot.get() else {
+            return false;
+        };
+        let (path, level) = ACCESS_TABLE[self.method];
+        let is_failure = error.is_some_and(|code| is_denial(code) || level == AccessLevel::Anyone);
+        if is_failure && !self.auditor.log.admit_failure() {
+            return true;
+        }
+        let mut details = fields::of_request(input_type(self.method), request);
+        if path == ALARM && !details.contains_key("action") {
+            // This lists the alarms.
+            return true;
+        }
+        if error == Some(ErrorCode::InvalidConfig) {
+            // A rejected value may be a misplaced secret.
+            details.clear();
+        }
+        if path == AUTHENTICATE {
+            let name = details
+                .remove("name")
+                .and_then(|name| name.as_str().map(Arc::from));
+            let user = |name| Principal::User(Identity::new(name, Proof::OtherCertificate));
+            principal = name.map_or(Principal::Nobody, user);
+        }
+        let kind = if is_failure || path == AUTHENTICATE {
+            Kind::Access
+        } else {
+            Kind::Changes
+        };
+        let details = (!details.is_empty()).then(|| ("request".to_owned(), details.into()));
+        let subjects = SUBJECTS.iter().filter_map(|(header, name)| {
+            Some((
+                (*name).to_owned(),
+                response.get(*header)?.to_str().ok()?.into(),
+            ))
+        });
+        let subjects: Map<String, Value> = subjects.collect();
+        let subjects = (!subjects.is_empty()).then(|| ("response".to_owned(), subjects.into()));
+        let result = error.map_or(OK, ErrorCode::as_str);
+        self.auditor.record(
+            kind,
+            &principal,
+            path,
+            result,
+            details.into_iter().chain(subjects).collect(),
+        );
+        true
+    }
+}
+
+impl Drop for PendingCall {
+    fn drop(&mut self) {
+        self.record_request(Some(ErrorCode::OutcomeUnknown), &HeaderMap::new());
+    }
+}
+
+fn is_denial(code: ErrorCode) -> bool {
+    use ErrorCode::{AuthFailed, AuthRevisionOld, InvalidAuthToken, PermissionDenied, UserEmpty};
+    matches!(
+        code,
+        AuthFailed | AuthRevisionOld | InvalidAuthToken | PermissionDenied | UserEmpty
+    )
+}

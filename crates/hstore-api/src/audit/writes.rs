@@ -1,0 +1,215 @@
+//! Records the puts, deletes, transactions and changes that touch `audit-prefixes`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use hstore_core::auth::Principal;
+use hstore_core::command::{Operation, Txn};
+use hstore_core::error::ErrorCode;
+use hstore_core::id::Revision;
+use hstore_core::key::KeyRange;
+use hstore_core::proposal::Command;
+use hstore_core::reply::Reply;
+use hstore_runtime::dynamic_settings::options::{AUDIT_PREFIXES, OFF};
+use serde_json::{Map, Value, json};
+
+use super::fields::text;
+use super::files::Kind;
+use super::{Auditor, OK};
+
+/// Further writes of one transaction are only counted.
+const WRITES_MAX: usize = 256;
+
+/// A write that has been submitted. If it is dropped, its result is recorded as unknown.
+pub(crate) struct PendingWrite {
+    auditor: Arc<Auditor>,
+    principal: Principal,
+    action: &'static str,
+    /// `None` once the write has been recorded.
+    writes: Option<Writes>,
+}
+
+/// The writes of a command, without their values.
+enum Writes {
+    None,
+    Put(Bytes),
+    Delete(KeyRange),
+    /// The operations of the two branches.
+    Txn(Vec<Writes>, Vec<Writes>),
+}
+
+impl Auditor {
+    /// Returns whether any writes are recorded.
+    pub(crate) fn records_writes(&self) -> bool {
+        let settings = self.settings.borrow();
+        settings
+            .options()
+            .get(AUDIT_PREFIXES.name)
+            .is_some_and(|prefixes| prefixes != OFF)
+    }
+
+    /// Starts to follow a command, if it writes keys.
+    pub(crate) fn begin_command(
+        self: Arc<Auditor>,
+        principal: &Principal,
+        command: &Command,
+    ) -> Option<PendingWrite> {
+        let (action, writes) = match command {
+            Command::Put(put) => ("KV/Put", Writes::Put(put.key.clone())),
+            Command::Delete(delete) => ("KV/DeleteRange", Writes::Delete(delete.keys.clone())),
+            Command::Txn(txn) => ("KV/Txn", Writes::of_txn(txn)),
+            _ => return None,
+        };
+        Some(self.begin_write(principal, action, writes))
+    }
+
+    /// Starts to follow a change of `key`.
+    pub(crate) fn begin_change(
+        self: Arc<Auditor>,
+        principal: &Principal,
+        key: Bytes,
+    ) -> PendingWrite {
+        self.begin_write(principal, "Functions/Change", Writes::Put(key))
+    }
+
+    fn begin_write(
+        self: Arc<Auditor>,
+        principal: &Principal,
+        action: &'static str,
+        writes: Writes,
+    ) -> PendingWrite {
+        PendingWrite {
+            auditor: self,
+            principal: principal.clone(),
+            action,
+            writes: Some(writes),
+        }
+    }
+}
+
+impl PendingWrite {
+    /// Records an applied write. `reply` tells which branches of a transaction ran.
+    pub(crate) fn applied(mut self, revision: Revision, reply: Option<&Reply>) {
+        self.record(OK, Some(revision), reply);
+    }
+
+    /// Records a failed write, unless it cannot have been applied.
+    pub(crate) fn failed(mut self, code: ErrorCode) {
+        if code.definitely_not_applied() {
+            self.writes = None;
+        }
+    }
+
+    fn record(&mut self, result: &str, revision: Option<Revision>, reply: Option<&Reply>) {
+        let Some(writes) = self.writes.take() else {
+            return;
+        };
+        let options = Arc::clone(self.auditor.settings.borrow().options());
+        let prefixes = options
+            .get(AUDIT_PREFIXES.name)
+            .filter(|prefixes| *prefixes != OFF);
+        let prefixes = prefixes
+            .into_iter()
+            .flat_map(|prefixes| prefixes.split(','));
+        let prefixes: Vec<&[u8]> = prefixes
+            .map(|prefix| if prefix == "*" { "" } else { prefix }.as_bytes())
+            .collect();
+        let mut found = Vec::new();
+        writes.collect(&prefixes, reply, &mut found);
+        if found.is_empty() {
+            return;
+        }
+        let mut details = Map::new();
+        details.extend(revision.map(|revision| ("revision".to_owned(), revision.0.into())));
+        if found.len() > WRITES_MAX {
+            details.insert("more_writes".into(), (found.len() - WRITES_MAX).into());
+        }
+        details.insert(
+            "writes".into(),
+            found
+                .into_iter()
+                .take(WRITES_MAX)
+                .map(Writes::to_json)
+                .collect(),
+        );
+        self.auditor
+            .record(Kind::Writes, &self.principal, self.action, result, details);
+    }
+}
+
+impl Drop for PendingWrite {
+    fn drop(&mut self) {
+        self.record(ErrorCode::OutcomeUnknown.as_str(), None, None);
+    }
+}
+
+impl Writes {
+    fn of_txn(txn: &Txn) -> Writes {
+        let of = |operation: &Operation| match operation {
+            Operation::Put(put) => Writes::Put(put.key.clone()),
+            Operation::Delete(delete) => Writes::Delete(delete.keys.clone()),
+            Operation::Txn(txn) => Writes::of_txn(txn),
+            Operation::Range(_) => Writes::None,
+        };
+        Writes::Txn(
+            txn.then.iter().map(of).collect(),
+            txn.otherwise.iter().map(of).collect(),
+        )
+    }
+
+    /// Finds the writes that touch `prefixes`. Without a reply, those of both branches count.
+    fn collect<'a>(
+        &'a self,
+        prefixes: &[&[u8]],
+        reply: Option<&Reply>,
+        found: &mut Vec<&'a Writes>,
+    ) {
+        match (self, reply) {
+            (Writes::Txn(then, otherwise), Some(Reply::Txn { succeeded, replies })) => {
+                for (writes, reply) in if *succeeded { then } else { otherwise }
+                    .iter()
+                    .zip(replies)
+                {
+                    writes.collect(prefixes, Some(reply), found);
+                }
+            }
+            (Writes::Txn(then, otherwise), _) => {
+                for writes in then.iter().chain(otherwise) {
+                    writes.collect(prefixes, None, found);
+                }
+            }
+            _ => found.extend(
+                prefixes
+                    .iter()
+                    .any(|prefix| self.touches(prefix))
+                    .then_some(self),
+            ),
+        }
+    }
+
+    fn touches(&self, prefix: &[u8]) -> bool {
+        let starts_in_time = |start: &Bytes| start.starts_with(prefix) || **start < *prefix;
+        match self {
+            Writes::Put(key) | Writes::Delete(KeyRange::One(key)) => key.starts_with(prefix),
+            Writes::Delete(KeyRange::From(start)) => starts_in_time(start),
+            Writes::Delete(KeyRange::Span { start, end }) => {
+                starts_in_time(start) && **end > *prefix
+            }
+            Writes::None | Writes::Txn(..) => false,
+        }
+    }
+
+    fn to_json(&self) -> Value {
+        match self {
+            Writes::Put(key) => json!({ "put": text(key) }),
+            Writes::Delete(KeyRange::One(key)) => json!({ "delete": text(key) }),
+            Writes::Delete(KeyRange::From(start)) => {
+                json!({ "delete": text(start), "range_end": "\0" })
+            }
+            Writes::Delete(KeyRange::Span { start, end }) => {
+                json!({ "delete": text(start), "range_end": text(end) })
+            }
+            Writes::None | Writes::Txn(..) => Value::Null,
+        }
+    }
+}
