@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 
 use hstore_client::{Client, ErrorCode};
 use hstore_term::Exit;
-use hstore_term::output::{eprint_line, eprint_text};
+use hstore_term::output::{eprint_line, eprint_styled, eprint_text};
 
 use crate::args::{Color, Command, Contexts, Format, Global, User};
 use crate::failure::Failure;
@@ -153,6 +153,7 @@ impl App {
                 format: self.format(),
                 base64: self.global.base64,
                 color: self.color(&io::stdout()),
+                is_terminal: io::stdout().is_terminal(),
             },
             timeout: self.global.timeout,
             interactive,
@@ -198,7 +199,7 @@ impl App {
         }
         match self.format() {
             Format::Json => eprint_line(failure.json()),
-            Format::Table | Format::Raw => eprint_line(failure.render(self.stderr_color())),
+            Format::Table | Format::Raw => eprint_styled(&failure.render(self.stderr_color())),
         }
         failure.exit()
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use hstore_client::{Error, ErrorCode, TlsError};
 use hstore_storage::snapshot::SnapshotError;
 use hstore_storage::store::{StoreError, StoreFault};
-use hstore_term::Exit;
+use hstore_term::{CommandError, Exit};
 use serde_json::json;
 
 use crate::text::{BOLD_RED, escape, excerpt, lowercase_first, paint};
@@ -158,7 +158,7 @@ impl Failure {
             // A user function chooses the message, which must not control the terminal.
             return format!("{label}: {}", escape(error.to_string().as_bytes()));
         }
-        format!("{label}: {self}")
+        format!("{label}: {}", hstore_term::escape::lines(&self.to_string()))
     }
 
     /// Formats the error as one line of JSON.
@@ -173,6 +173,13 @@ impl Failure {
             error["reason"] = json!(reason);
         }
         json!({"error": error}).to_string()
+    }
+}
+
+impl From<CommandError> for Failure {
+    fn from(error: CommandError) -> Failure {
+        let hint = error.hint_text().map(|hint| format!("; {hint}"));
+        Failure::with_code(error.code, format!("{error}{}", hint.unwrap_or_default()))
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hstore_client::local::{Registry, RunningNode};
-use hstore_client::{Address, CLIENT_PORT, Client, NODE_NAME};
+use hstore_client::{Address, CLIENT_PORT, Client, NODE_NAME, local_tls_for};
 
 use crate::failure::Failure;
 use crate::target::Target;
@@ -42,7 +42,7 @@ pub(crate) async fn client(target: &Target, registry: &Registry) -> Result<Clien
         _ if settings.has_tls_files() || target.requires_tls => settings.tls()?,
         (_, Some(tls)) => tls,
         (None, None) if !settings.hosts.is_empty() => {
-            return remote_client(addresses, registry).await;
+            return remote_client(addresses, registry, settings.user.is_some()).await;
         }
         (_, None) => return Ok(Client::from_addresses(addresses)?),
     };
@@ -51,7 +51,11 @@ pub(crate) async fn client(target: &Target, registry: &Registry) -> Result<Clien
 
 /// Returns a client for hosts that may be other members of a local cluster. The handshake verifies
 /// the server first, so no other server sees the local certificate.
-async fn remote_client(addresses: Vec<Address>, registry: &Registry) -> Result<Client, Failure> {
+async fn remote_client(
+    addresses: Vec<Address>,
+    registry: &Registry,
+    has_user: bool,
+) -> Result<Client, Failure> {
     for tls in registry.any_tls() {
         let client = Client::with_tls(addresses.clone(), tls)?;
         let probes = addresses.iter().map(|address| {
@@ -62,7 +66,12 @@ async fn remote_client(addresses: Vec<Address>, registry: &Registry) -> Result<C
             return Ok(client);
         }
     }
-    Ok(Client::from_addresses(addresses)?)
+    Ok(
+        match local_tls_for(&registry.running(), &addresses, has_user).await {
+            Some(tls) => Client::with_tls(addresses, tls)?,
+            None => Client::from_addresses(addresses)?,
+        },
+    )
 }
 
 fn select_hosts(

@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hstore_term::escape::is_unprintable;
 pub(crate) use hstore_term::output::bytes as size;
 
 pub(crate) const BOLD_RED: &str = "1;31";
@@ -49,17 +50,12 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
 
 /// Returns printable text unchanged, including its newlines and tabs. Escapes any other value.
 pub(crate) fn display_value(bytes: &[u8]) -> String {
-    let needs_escape = |ch| is_unprintable(ch) && !"\n\t\r".contains(ch);
+    // `lines` removes a carriage return only before a newline. Any other would overwrite its line.
+    let is_printable = |line: &str| !line.contains(|ch| is_unprintable(ch) && ch != '\t');
     match std::str::from_utf8(bytes) {
-        Ok(text) if !text.contains(needs_escape) => text.to_owned(),
+        Ok(text) if text.lines().all(is_printable) => text.to_owned(),
         _ => escape(bytes),
     }
-}
-
-/// Matches control characters, Unicode line separators, bidirectional controls and the BOM.
-fn is_unprintable(ch: char) -> bool {
-    ch.is_control()
-        || matches!(ch, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
 }
 
 fn push_hex_escapes(text: &mut String, bytes: &[u8]) {

@@ -12,6 +12,10 @@ use hstore_proto::etcdserverpb::{
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
     AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
+use hstore_proto::hstore::v1::credentials_client::CredentialsClient;
+use hstore_proto::hstore::v1::{
+    GetSecurityStatusRequest, GetSecurityStatusResponse, RotateSigningKeyRequest,
+};
 
 use crate::client::{Client, rpc};
 use crate::error::Error;
@@ -37,6 +41,28 @@ impl Client {
     pub async fn disable_auth(&self) -> Result<(), Error> {
         let request = AuthDisableRequest {};
         rpc!(self, Kind::Write, AuthClient::auth_disable(request)).map(drop)
+    }
+
+    /// Replaces the key that signs login tokens, which ends all of them. Authentication stays
+    /// enabled, and clients that have a password log in again.
+    pub async fn rotate_signing_key(&self) -> Result<(), Error> {
+        let request = RotateSigningKeyRequest {};
+        rpc!(
+            self,
+            Kind::Write,
+            CredentialsClient::rotate_signing_key(request)
+        )
+        .map(drop)
+    }
+
+    /// Returns the security problems that the responding node knows of. This needs the root role.
+    pub async fn security_status(&self) -> Result<GetSecurityStatusResponse, Error> {
+        let request = GetSecurityStatusRequest {};
+        rpc!(
+            self,
+            Kind::Read,
+            CredentialsClient::get_security_status(request)
+        )
     }
 
     /// Returns the authentication status.

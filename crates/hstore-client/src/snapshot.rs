@@ -23,6 +23,7 @@ const TIMEOUT: Duration = Duration::from_hours(1);
 pub struct Snapshot {
     stream: Streaming<SnapshotResponse>,
     first: Option<SnapshotResponse>,
+    is_encrypted: bool,
     /// The source node.
     pub address: Address,
     /// The store revision of the snapshot.
@@ -36,7 +37,19 @@ pub struct Snapshot {
 impl Client {
     /// Starts downloading the responding node's current state in the backup file format. The last
     /// 32 bytes are the SHA-256 of the preceding ones, and the caller must verify them.
+    ///
+    /// The file is not encrypted. While `backup-recipients` is set, that needs the root role.
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
+        self.start_snapshot(false).await
+    }
+
+    /// Like [`Client::snapshot`], but the node encrypts the file if `backup-recipients` is set. The
+    /// last 32 bytes are then the SHA-256 of the encrypted file, and not a part of it.
+    pub async fn snapshot_for_recipients(&self) -> Result<Snapshot, Error> {
+        self.start_snapshot(true).await
+    }
+
+    async fn start_snapshot(&self, accepts_encryption: bool) -> Result<Snapshot, Error> {
         let send =
             |channel, request| async move { MaintenanceClient::new(channel).status(request).await };
         // Find a live node within the normal timeout, then attempt the transfer only once. Retrying
@@ -53,12 +66,19 @@ impl Client {
         request
             .metadata_mut()
             .insert(metadata::SNAPSHOT_FORMAT, format);
+        if accepts_encryption {
+            let age = MetadataValue::from_static("age");
+            request
+                .metadata_mut()
+                .insert(metadata::SNAPSHOT_ENCRYPTION, age);
+        }
         let result = MaintenanceClient::new(channel).snapshot(request).await;
-        let mut stream = result.map_err(stream_error)?.into_inner();
+        let (headers, mut stream, _extensions) = result.map_err(stream_error)?.into_parts();
         let first = stream.message().await.map_err(stream_error)?;
         let first = first.ok_or(Error::malformed("empty snapshot stream"))?;
         Ok(Snapshot {
             stream,
+            is_encrypted: headers.contains_key(metadata::SNAPSHOT_ENCRYPTION),
             address,
             revision: revision(first.header.as_ref())?,
             applied: LogIndex(first.applied_index),
@@ -69,6 +89,11 @@ impl Client {
 }
 
 impl Snapshot {
+    /// Returns whether the node encrypts the file.
+    pub fn is_encrypted(&self) -> bool {
+        self.is_encrypted
+    }
+
     /// Returns the next chunk, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         let response = match self.first.take() {

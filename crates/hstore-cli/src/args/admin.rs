@@ -24,11 +24,17 @@ pub(crate) enum Snapshot {
         /// With --format etcd: disable authentication in the file
         #[arg(long)]
         disable_auth: bool,
+        /// Do not encrypt the file to the cluster's backup-recipients; needs the root role
+        #[arg(long)]
+        plaintext: bool,
     },
     /// Verify an hstore or etcd snapshot file offline and summarize its contents
     Status {
         /// Snapshot file
         file: PathBuf,
+        /// File with the age private key of an encrypted snapshot; can be repeated
+        #[arg(long, value_name = "FILE")]
+        identity: Vec<PathBuf>,
     },
     /// Refer etcdctl users to `hstore-server restore`
     #[command(hide = true)]

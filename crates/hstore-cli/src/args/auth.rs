@@ -11,6 +11,8 @@ pub(crate) enum Auth {
     Enable,
     /// Disable authentication
     Disable,
+    /// Replace the key that signs login tokens, which ends all of them
+    RotateKey,
     /// Show whether authentication is enabled
     Status,
 }

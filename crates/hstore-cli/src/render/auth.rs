@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use hstore_client::{Access, AuthStatus, KeyRange};
+use hstore_term::escape::line;
 use serde_json::{Value, json};
 
 use super::view::{View, with_bytes};
@@ -17,14 +18,14 @@ pub(super) fn table(out: &mut dyn Write, view: View, data: &AuthData) -> io::Res
         }
         AuthData::Users(names) | AuthData::Roles(names) => lines(out, names),
         AuthData::User { name, roles } => {
-            writeln!(out, "user   {name}")?;
+            writeln!(out, "user   {}", line(name))?;
             match roles[..] {
                 [] => writeln!(out, "roles  none"),
-                _ => writeln!(out, "roles  {}", roles.join(", ")),
+                _ => writeln!(out, "roles  {}", line(&roles.join(", "))),
             }
         }
         AuthData::Role { name, permissions } => {
-            writeln!(out, "role   {name}")?;
+            writeln!(out, "role   {}", line(name))?;
             permissions.iter().try_for_each(|permission| {
                 let keys = format_range(view, &permission.keys);
                 writeln!(out, "{:<6} {keys}", access_name(permission.access))
@@ -70,8 +71,10 @@ pub(super) fn json(view: View, data: &AuthData) -> Value {
     }
 }
 
-fn lines(out: &mut dyn Write, lines: &[String]) -> io::Result<()> {
-    lines.iter().try_for_each(|line| writeln!(out, "{line}"))
+fn lines(out: &mut dyn Write, names: &[String]) -> io::Result<()> {
+    names
+        .iter()
+        .try_for_each(|name| writeln!(out, "{}", line(name)))
 }
 
 fn access_name(access: Access) -> &'static str {

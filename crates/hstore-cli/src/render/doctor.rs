@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use hstore_client::v1::DiskExamination;
+use hstore_term::escape::line;
 use serde_json::{Value, json};
 
 use super::View;
@@ -17,7 +18,7 @@ pub(super) fn table(out: &mut dyn Write, view: View, diagnosis: &Diagnosis) -> i
         writeln!(out, "cluster {}: {health}", cluster.cluster_name)?;
     }
     if let Some(backup) = facts.backup() {
-        let (target, age) = (&backup.target, text::duration(backup.age_ms));
+        let (target, age) = (line(&backup.target), text::duration(backup.age_ms));
         if backup.restorable {
             writeln!(out, "backup {target}: {age} old")?;
         } else {
@@ -47,8 +48,8 @@ pub(super) fn table(out: &mut dyn Write, view: View, diagnosis: &Diagnosis) -> i
         let label = format!("{}[{}]", finding.severity.as_str(), finding.code.as_str());
         let is_red = view.color && finding.severity > Severity::Note;
         let label = text::paint(is_red, text::BOLD_RED, label);
-        writeln!(out, "{label}: {}", finding.message)?;
-        writeln!(out, "  help: {}", finding.help)?;
+        writeln!(out, "{label}: {}", line(&finding.message))?;
+        writeln!(out, "  help: {}", line(&finding.help))?;
     }
     if diagnosis.worst() <= Some(Severity::Note) {
         writeln!(out, "{}  no problems found", view.ok())?;

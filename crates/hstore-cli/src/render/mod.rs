@@ -4,6 +4,7 @@ mod auth;
 mod change;
 mod context;
 mod doctor;
+mod escaping;
 mod json;
 mod members;
 mod nodes;
@@ -20,12 +21,14 @@ use hstore_client::{Change, KeyValue};
 use hstore_term::Table;
 use hstore_term::output::eprint_line;
 
+pub(crate) use self::escaping::Escaping;
 pub(crate) use self::view::View;
 use crate::args::Format;
 use crate::report::Data;
 
 /// Writes a result in the selected format.
 pub(crate) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<()> {
+    let out = &mut Escaping::new(out, view);
     match (data, view.format) {
         (Data::Text(text), _) => out.write_all(text.as_bytes()),
         (Data::Nothing, _) => Ok(()),
@@ -52,6 +55,7 @@ pub(crate) fn note(format: Format, note: &str) {
 
 /// Writes a watch event as one line.
 pub(crate) fn change(out: &mut dyn Write, view: View, change: &Change) -> io::Result<()> {
+    let out = &mut Escaping::new(out, view);
     match view.format {
         Format::Table => table::change(out, view, change),
         Format::Json => json::change(out, view, change),
@@ -82,6 +86,7 @@ impl Listing {
     }
 
     pub(crate) fn write_page(&mut self, out: &mut dyn Write, pairs: &[KeyValue]) -> io::Result<()> {
+        let out = &mut Escaping::new(out, self.view);
         let write = match self.view.format {
             Format::Table => return self.table(out, pairs),
             Format::Json => json::pair,

@@ -28,7 +28,9 @@ pub(super) fn table(out: &mut dyn Write, view: View, data: &SettingsData) -> io:
             let rows: Vec<_> = rows.iter().map(row).collect();
             view.write_table(out, &header, rows, &[3], |_| false)
         }
-        SettingsData::Effective { value, origin, .. } => writeln!(out, "{value}  ({origin})"),
+        SettingsData::Effective { value, origin, .. } => {
+            writeln!(out, "{}  ({origin})", hstore_term::escape::line(value))
+        }
         SettingsData::Changed { version } => {
             writeln!(out, "{}  settings version {version}", view.ok())
         }

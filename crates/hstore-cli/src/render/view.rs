@@ -15,6 +15,7 @@ pub(crate) struct View {
     /// Whether to print keys and values as base64.
     pub(crate) base64: bool,
     pub(crate) color: bool,
+    pub(crate) is_terminal: bool,
 }
 
 impl View {

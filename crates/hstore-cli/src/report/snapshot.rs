@@ -16,6 +16,7 @@ pub(crate) struct SaveReport {
     pub(crate) revision: i64,
     pub(crate) applied: u64,
     pub(crate) node: String,
+    pub(crate) is_encrypted: bool,
     /// What will not work in etcd, if the file has etcd's format.
     pub(crate) etcd_warnings: Option<Vec<String>>,
 }
@@ -24,6 +25,7 @@ impl SaveReport {
     pub(crate) fn summary(&self) -> String {
         let format = match self.etcd_warnings {
             Some(_) => "  etcd format, without functions and settings",
+            None if self.is_encrypted => "  encrypted",
             None => "",
         };
         format!(
@@ -43,6 +45,9 @@ impl SaveReport {
             "applied_index": self.applied,
             "node": self.node,
         });
+        if self.is_encrypted {
+            json["encrypted"] = json!(true);
+        }
         if let Some(warnings) = &self.etcd_warnings {
             json["format"] = json!("etcd");
             json["warnings"] = json!(warnings);

@@ -17,6 +17,7 @@ pub(super) async fn auth(context: &Context, command: &Auth) -> Result<Data, Fail
     match command {
         Auth::Enable => client.enable_auth().await?,
         Auth::Disable => client.disable_auth().await?,
+        Auth::RotateKey => client.rotate_signing_key().await?,
         Auth::Status => return Ok(Data::Auth(AuthData::Status(client.auth_status().await?))),
     }
     Ok(Data::Auth(AuthData::Done))

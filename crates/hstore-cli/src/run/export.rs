@@ -1,7 +1,7 @@
 //! `export`: writes key-value pairs as JSON Lines, in key order and at a single revision.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
@@ -12,12 +12,13 @@ use crate::atomic_file::AtomicFile;
 use crate::failure::Failure;
 use crate::input::blocking;
 use crate::jsonl;
+use crate::render::Escaping;
 use crate::report::Data;
 use crate::run::progress::Progress;
 use crate::run::{Context, output, read_options};
 
-/// Permissions of a new export file, before the umask is applied.
-const MODE: u32 = 0o666;
+/// Owner-only, because the file holds the values of all keys.
+const MODE: u32 = 0o600;
 
 pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failure> {
     let keys = match &args.prefix {
@@ -60,13 +61,14 @@ pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failur
     Ok(Data::Exported { pairs, revision })
 }
 
-/// Returns the permissions of the file being replaced, so that access is never widened.
+/// Returns the permissions of the file being replaced, which its owner chose.
 fn mode(file: &Path) -> u32 {
-    fs::metadata(file).map_or(MODE, |existing| existing.permissions().mode() & MODE)
+    fs::metadata(file).map_or(MODE, |existing| existing.permissions().mode() & 0o666)
 }
 
 fn write(buffer: &[u8]) -> io::Result<()> {
     let mut out = output();
-    out.write_all(buffer)?;
+    let (out, is_enabled) = (&mut out, io::stdout().is_terminal());
+    Escaping { out, is_enabled }.write_all(buffer)?;
     out.flush()
 }

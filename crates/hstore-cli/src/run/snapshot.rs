@@ -8,11 +8,15 @@ use std::io;
 use std::path::Path;
 
 use hstore_core::auth::{PasswordHash, ROOT_USER};
+use hstore_core::error::ErrorCode;
+use hstore_encryption::Identities;
 use hstore_etcd_snapshot::{EtcdSnapshot, Export, password};
 use hstore_storage::backup::{Backup, BackupSource as _};
+use hstore_storage::disk::{Disk as _, OpenMode};
 use hstore_storage::os::OsDisk;
 use hstore_storage::snapshot::SnapshotReader;
 use hstore_storage::store;
+use sha2::{Digest as _, Sha256};
 
 use crate::args::{Format, Snapshot, SnapshotFormat};
 use crate::atomic_file::AtomicFile;
@@ -43,6 +47,7 @@ pub(super) async fn run(context: &Context, command: &Snapshot) -> Result<Data, F
             format,
             set_root_password,
             disable_auth,
+            plaintext,
         } => {
             let is_etcd = *format == SnapshotFormat::Etcd;
             if !is_etcd && (*set_root_password || *disable_auth) {
@@ -54,7 +59,7 @@ pub(super) async fn run(context: &Context, command: &Snapshot) -> Result<Data, F
                 let auth = EtcdAuth::read(context, *set_root_password, *disable_auth).await?;
                 save_for_etcd(context, file, output, auth).await?
             } else {
-                save(context, file, output).await?
+                save(context, file, output, !plaintext).await?
             };
             Ok(Data::SnapshotSaved(report))
         }
@@ -62,9 +67,10 @@ pub(super) async fn run(context: &Context, command: &Snapshot) -> Result<Data, F
             "to restore a snapshot, run `hstore-server restore FILE` on the new cluster's first \
              host",
         )),
-        Snapshot::Status { file } => {
+        Snapshot::Status { file, identity } => {
             let (file, shows_progress) = (file.clone(), context.progress);
-            let report = blocking(move || report(&file, shows_progress)).await?;
+            let identities = Identities::read(identity)?;
+            let report = blocking(move || report(&file, &identities, shows_progress)).await?;
             Ok(Data::SnapshotStatus(Box::new(report)))
         }
     }
@@ -91,18 +97,36 @@ fn create(file: &Path, force: bool) -> Result<AtomicFile, Failure> {
     Ok(output)
 }
 
-/// Downloads a snapshot in hstore's format, without verifying it.
+/// Downloads a snapshot in hstore's format. Only an encrypted one is verified, by its checksum.
 async fn download(
     context: &Context,
     file: &Path,
     output: &mut AtomicFile,
+    may_encrypt: bool,
 ) -> Result<(SaveReport, Progress), Failure> {
-    let mut snapshot = context.client.snapshot().await?;
+    let mut snapshot = if may_encrypt {
+        context.client.snapshot_for_recipients().await?
+    } else {
+        context.client.snapshot().await?
+    };
+    let (is_encrypted, len) = (snapshot.is_encrypted(), snapshot.remaining_bytes);
+    let (mut hasher, mut checksum) = (Sha256::new(), None);
     let progress = Progress::bytes(context.progress, Some(snapshot.remaining_bytes));
     progress.set_message(format!("from {}", snapshot.address));
     while let Some(chunk) = snapshot.next().await? {
+        if is_encrypted && output.written == len {
+            checksum = Some(chunk);
+            continue;
+        }
+        if is_encrypted {
+            hasher.update(&chunk);
+        }
         output.write(&chunk)?;
         progress.set_position(output.written);
+    }
+    if is_encrypted && checksum.as_deref() != Some(&hasher.finalize()[..]) {
+        let message = "the snapshot was damaged in transit; save it again";
+        return Err(Failure::with_code(ErrorCode::DataCorrupt, message));
     }
     progress.set_message("verifying".to_owned());
     let report = SaveReport {
@@ -111,6 +135,7 @@ async fn download(
         revision: snapshot.revision.0,
         applied: snapshot.applied.0,
         node: snapshot.address.to_string(),
+        is_encrypted,
         etcd_warnings: None,
     };
     Ok((report, progress))
@@ -125,10 +150,13 @@ async fn save(
     context: &Context,
     file: &Path,
     mut output: AtomicFile,
+    may_encrypt: bool,
 ) -> Result<SaveReport, Failure> {
-    let (report, _progress) = download(context, file, &mut output).await?;
+    let (report, _progress) = download(context, file, &mut output, may_encrypt).await?;
     blocking(move || {
-        open(&output.path)?.verify().map_err(Failure::from_backup)?;
+        if !report.is_encrypted {
+            open(&output.path)?.verify().map_err(Failure::from_backup)?;
+        }
         output.finish()
     })
     .await?;
@@ -144,7 +172,7 @@ async fn save_for_etcd(
 ) -> Result<SaveReport, Failure> {
     // This file is never finished, so it is removed when it is dropped.
     let mut native = create(&output.path.with_added_extension("hstore"), false)?;
-    let (mut report, progress) = download(context, file, &mut native).await?;
+    let (mut report, progress) = download(context, file, &mut native, false).await?;
     let shows_progress = context.progress;
     let (bytes, warnings) = blocking(move || {
         let mut export = Export::new(open(&native.path)?).map_err(Failure::from_backup)?;
@@ -223,7 +251,11 @@ fn open_etcd(file: &Path, progress: &Progress) -> Result<EtcdSnapshot, Failure> 
         .map_err(|error| Failure::with_code(error.code(), error.to_string()))
 }
 
-fn report(file: &Path, shows_progress: bool) -> Result<BackupReport, Failure> {
+fn report(
+    file: &Path,
+    identities: &Identities,
+    shows_progress: bool,
+) -> Result<BackupReport, Failure> {
     if hstore_etcd_snapshot::is_etcd_file(&OsDisk::new(), file) {
         let snapshot = open_etcd(file, &Progress::bytes(shows_progress, None))?;
         let contents = snapshot.contents().clone();
@@ -234,7 +266,9 @@ fn report(file: &Path, shows_progress: bool) -> Result<BackupReport, Failure> {
             contents: BackupContents::Etcd(contents),
         });
     }
-    let backup = Backup::open(&OsDisk::new(), file).map_err(Failure::from_backup)?;
+    let opened = OsDisk::new().open(file, OpenMode::Read);
+    let opened = identities.open(file, opened.map_err(|error| Failure::file(file, error))?)?;
+    let backup = Backup::from_file(file, &opened, &|_bytes| {}).map_err(Failure::from_backup)?;
     let summary = store::inspect(backup.read().map_err(Failure::from_backup)?);
     Ok(BackupReport {
         file: file.to_owned(),

@@ -1,17 +1,23 @@
 //! The requests for discovery, the certificate authority and its users.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_core::error::ErrorCode;
+use hstore_proto::authpb::UserAddOptions;
 use hstore_proto::etcdserverpb::auth_client::AuthClient;
 use hstore_proto::etcdserverpb::{
-    AuthUserAddRequest, AuthUserGetRequest, AuthUserGrantRoleRequest,
+    AuthStatusRequest, AuthUserAddRequest, AuthUserDeleteRequest, AuthUserGetRequest,
+    AuthUserGrantRoleRequest,
 };
 use hstore_proto::hstore::v1;
 use hstore_proto::hstore::v1::change_trust_request::Step;
+use hstore_proto::hstore::v1::credentials_client::CredentialsClient;
 use hstore_proto::hstore::v1::discovery_client::DiscoveryClient;
+use hstore_proto::hstore::v1::revoke_credentials_request::Target;
 use hstore_proto::hstore::v1::trust_client::TrustClient;
+use hstore_proto::metadata;
 
 use super::{AdminClient, Result};
 
@@ -33,10 +39,17 @@ impl AdminClient {
     /// Fetches the trust document for a joining node. `secret` is that of a join token, or empty if
     /// the connection proves the right to join.
     pub async fn enroll(&self, secret: Bytes) -> Result<v1::EnrollResponse> {
+        /// Lets this process repeat the request with a single-use token.
+        static NONCE: LazyLock<u64> = LazyLock::new(rand::random);
         let request = v1::EnrollRequest {
             token_secret: secret,
         };
-        rpc!(self, DiscoveryClient::enroll(request))
+        let mut request = self.timed(request, self.rpc_timeout);
+        request
+            .metadata_mut()
+            .insert(metadata::ENROLL_NONCE, (*NONCE).into());
+        self.call(DiscoveryClient::new(self.channel.clone()).enroll(request))
+            .await
     }
 
     /// Returns the TLS state that is in effect on the node.
@@ -58,6 +71,13 @@ impl AdminClient {
         rpc!(self, TrustClient::create_token(request))
     }
 
+    /// Like [`AdminClient::create_token`], for a token that admits only one node.
+    pub async fn create_single_use_token(&self, ttl: Duration) -> Result<v1::CreateTokenResponse> {
+        let ttl_s = whole_seconds(ttl);
+        let request = v1::CreateTokenRequest { ttl_s };
+        rpc!(self, CredentialsClient::create_single_use_token(request))
+    }
+
     /// Revokes a join token.
     pub async fn revoke_token(&self, id: &str) -> Result<()> {
         let request = v1::RevokeTokenRequest { id: id.to_owned() };
@@ -77,11 +97,64 @@ impl AdminClient {
         rpc!(self, TrustClient::issue_certificate(request))
     }
 
+    /// Issues a certificate for `user` and, optionally, a password that is valid as long as the
+    /// certificate. A `ttl` of zero selects the default.
+    pub async fn issue_credentials(
+        &self,
+        user: &str,
+        ttl: Duration,
+        with_password: bool,
+    ) -> Result<v1::IssueCredentialsResponse> {
+        let request = v1::IssueCredentialsRequest {
+            user: user.to_owned(),
+            ttl_s: whole_seconds(ttl),
+            with_password,
+        };
+        rpc!(self, CredentialsClient::issue_credentials(request))
+    }
+
+    /// Lists the credentials that have neither expired nor been revoked.
+    pub async fn list_credentials(&self) -> Result<v1::ListCredentialsResponse> {
+        let request = v1::ListCredentialsRequest {};
+        rpc!(self, CredentialsClient::list_credentials(request))
+    }
+
+    /// Revokes one credential, or all of a user.
+    pub async fn revoke_credentials(&self, target: Target) -> Result<()> {
+        let request = v1::RevokeCredentialsRequest {
+            target: Some(target),
+        };
+        rpc!(self, CredentialsClient::revoke_credentials(request)).map(drop)
+    }
+
+    /// Replaces the key that signs login tokens, which ends all of them.
+    pub async fn rotate_signing_key(&self) -> Result<()> {
+        let request = v1::RotateSigningKeyRequest {};
+        rpc!(self, CredentialsClient::rotate_signing_key(request)).map(drop)
+    }
+
+    /// Returns whether authentication is enabled.
+    pub async fn is_auth_enabled(&self) -> Result<bool> {
+        Ok(rpc!(self, AuthClient::auth_status(AuthStatusRequest {}))?.enabled)
+    }
+
     /// Creates a user, unless the user exists. Returns whether it was created.
     pub async fn ensure_user(&self, name: &str, password: &str) -> Result<bool> {
+        self.add_user(name, Some(password)).await
+    }
+
+    /// Like [`AdminClient::ensure_user`], for a user that has only issued credentials.
+    pub async fn ensure_user_without_password(&self, name: &str) -> Result<bool> {
+        self.add_user(name, None).await
+    }
+
+    async fn add_user(&self, name: &str, password: Option<&str>) -> Result<bool> {
         let request = AuthUserAddRequest {
             name: name.to_owned(),
-            password: password.to_owned(),
+            password: password.unwrap_or_default().to_owned(),
+            options: Some(UserAddOptions {
+                no_password: password.is_none(),
+            }),
             ..AuthUserAddRequest::default()
         };
         match rpc!(self, AuthClient::user_add(request)) {
@@ -89,6 +162,12 @@ impl AdminClient {
             Err(error) if error.code == ErrorCode::UserExists => Ok(false),
             Err(error) => Err(error),
         }
+    }
+
+    /// Deletes a user.
+    pub async fn delete_user(&self, name: &str) -> Result<()> {
+        let request = AuthUserDeleteRequest { name: name.into() };
+        rpc!(self, AuthClient::user_delete(request)).map(drop)
     }
 
     /// Grants a role to a user.

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use hstore_client::v1::{
     ClusterDescription, DiskExamination, ExamineResponse, GetBackupStatusResponse,
-    GetTrustResponse, MemberStatus, NodeStatusResponse, ProbeResponse, Vitals,
+    GetSecurityStatusResponse, GetTrustResponse, MemberStatus, NodeStatusResponse, ProbeResponse,
+    Vitals,
 };
 
 use crate::nodes;
@@ -59,6 +60,8 @@ pub(crate) struct NodeFacts {
     pub(crate) process: Process,
     /// The node's TLS state, unless it is unsupported or needs more permissions.
     pub(crate) trust: Option<GetTrustResponse>,
+    /// Empty if it is unsupported or needs more permissions.
+    pub(crate) security: GetSecurityStatusResponse,
     /// The state of continuous backup, if it is on.
     pub(crate) backup: Option<GetBackupStatusResponse>,
     pub(crate) scrub: Option<hstore_client::v1::ScrubStatus>,

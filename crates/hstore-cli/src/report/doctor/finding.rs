@@ -56,10 +56,12 @@ macro_rules! codes {
 
 codes! {
     Alarm = "alarm", "An alarm is active.";
+    AuditLog = "audit_log", "A node cannot write its audit log.";
     BackupBehind = "backup_behind", "The continuous backup lacks recent writes.";
     BackupFailing = "backup_failing", "The continuous backup cannot be updated.";
     BackupGap = "backup_gap", "A period within the continuous backup cannot be restored.";
     BackupStandby = "backup_standby", "A follower could not continue the backup.";
+    CaExposed = "ca_exposed", "A removed member had the key of a CA that is still trusted.";
     CaRotation = "ca_rotation", "A CA rotation is unfinished.";
     CertificateExpired = "certificate_expired", "A certificate has expired.";
     CertificateExpiring = "certificate_expiring", "A certificate expires soon.";
@@ -80,6 +82,7 @@ codes! {
     PeersApart = "peers_apart", "Nodes cannot reach each other.";
     Quota = "quota", "A store has nearly used up its quota.";
     QuorumRisk = "quorum_risk", "One more failure stops writes.";
+    RevocationList = "revocation_list", "A node cannot use a certificate revocation list.";
     RoundTrip = "round_trip", "A node has a high round-trip time.";
     SeveralClusters = "several_clusters", "Hosts or seeds belong to different clusters.";
     SlowWatchers = "slow_watchers", "Watchers are not consuming their events.";

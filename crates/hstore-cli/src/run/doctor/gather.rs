@@ -187,7 +187,8 @@ async fn probe_node(
         join3(direct.describe(), direct.trust(), direct.backup_status()).await;
     node.backup = backup.ok().filter(|backup| !backup.target.is_empty());
     (node.view, node.trust) = (view.ok(), trust.ok());
-    node.scrub = direct.scrub_status().await.ok();
+    let (scrub, security) = join(direct.scrub_status(), direct.security_status()).await;
+    (node.scrub, node.security) = (scrub.ok(), security.unwrap_or_default());
     Ok(())
 }
 

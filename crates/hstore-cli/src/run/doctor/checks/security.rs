@@ -18,6 +18,7 @@ const SPLIT_HELP: &str = "choose the cluster to keep, and save what you need fro
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     check_certificates(facts, findings);
     check_transitions(facts, findings);
+    check_reported_problems(facts, findings);
     check_clusters(facts, findings);
 }
 
@@ -116,6 +117,28 @@ fn check_transitions(facts: &Facts, findings: &mut Vec<Finding>) {
         let help = "complete `hstore-server tls enable`, move the clients to TLS, then run \
                     `hstore-server tls require`";
         findings.push(Problem.finding(Code::TlsOptional, &optional, message, help));
+    }
+}
+
+fn check_reported_problems(facts: &Facts, findings: &mut Vec<Finding>) {
+    if facts.nodes.iter().any(|node| node.security.ca_exposed) {
+        let message =
+            "a removed member had the key of the CA, so its disk still grants full access";
+        let help = "replace the CA with `hstore-server tls rotate-ca`, and finish the rotation";
+        findings.push(Problem.finding(Code::CaExposed, &[], message, help));
+    }
+    for NodeFacts { name, security, .. } in &facts.nodes {
+        for error in &security.revocation_list_errors {
+            let message = format!("{name} cannot use a revocation list: {error}");
+            let help = "replace the file; the node reloads it without a restart";
+            findings.push(Problem.finding(Code::RevocationList, &[name], message, help));
+        }
+        let error = &security.audit_log_error;
+        if !error.is_empty() {
+            let message = format!("{name} cannot write its audit log: {error}");
+            let help = "check the free space and the permissions of audit/ in its data directory";
+            findings.push(Problem.finding(Code::AuditLog, &[name], message, help));
+        }
     }
 }
 
