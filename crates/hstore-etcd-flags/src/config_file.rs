@@ -3,9 +3,11 @@
 //! etcd silently skips keys that it does not know. Here they cause a warning, or an error if they
 //! look like a security option.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read as _;
 
+use yaml_rust2::parser::{Event, Parser};
 use yaml_rust2::{Yaml, YamlLoader};
 
 use crate::Error;
@@ -13,6 +15,10 @@ use crate::input::{Options, Value, nearest_flag};
 use crate::table::Flag;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The loader recurses into nested values, and copies a value for its anchor and for each alias.
+const DEPTH_MAX: usize = 32;
+const LOADED_BYTES_MAX: usize = 8 << 20;
 
 const CLIENT: &str = "client-transport-security";
 const PEER: &str = "peer-transport-security";
@@ -56,6 +62,7 @@ pub(crate) fn read(path: &str) -> Result<Options, Error> {
         return Err(reader.error("it is larger than 1 MiB"));
     }
     let text = decode(&bytes).ok_or_else(|| reader.error("it is neither UTF-8 nor UTF-16"))?;
+    check_size(&text).map_err(|problem| reader.error(problem))?;
     let documents = YamlLoader::load_from_str(&text).map_err(|error| reader.error(error))?;
     for (key, node) in reader.entries(documents.first().unwrap_or(&Yaml::Null), "the file")? {
         if NESTED.iter().any(|(section, ..)| *section == key) {
@@ -65,6 +72,64 @@ pub(crate) fn read(path: &str) -> Result<Options, Error> {
         }
     }
     Ok(reader.options)
+}
+
+/// Measures the tree that the loader would build, without building it.
+fn check_size(text: &str) -> Result<(), String> {
+    #[derive(Clone, Copy, Default)]
+    struct Size {
+        bytes: usize,
+        depth: usize,
+    }
+    let leaf = |len: usize| Size {
+        bytes: size_of::<Yaml>() + len,
+        depth: 0,
+    };
+    let mut parser = Parser::new_from_str(text);
+    let (mut open, mut anchors) = (Vec::<(usize, Size)>::new(), BTreeMap::<usize, Size>::new());
+    let mut total = 0;
+    loop {
+        let (event, _position) = parser.next_token().map_err(|error| error.to_string())?;
+        let (anchor, size, added) = match event {
+            Event::StreamEnd => return Ok(()),
+            Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
+                open.push((anchor, leaf(0)));
+                (0, Size::default(), leaf(0).bytes)
+            }
+            Event::SequenceEnd | Event::MappingEnd => {
+                let (anchor, size) = open.pop().unwrap_or_default();
+                (
+                    anchor,
+                    Size {
+                        depth: size.depth + 1,
+                        ..size
+                    },
+                    0,
+                )
+            }
+            Event::Scalar(text, _, anchor, _) => (anchor, leaf(text.len()), leaf(text.len()).bytes),
+            Event::Alias(anchor) => {
+                let size = anchors.get(&anchor).copied().unwrap_or(leaf(0));
+                (0, size, size.bytes)
+            }
+            _ => continue,
+        };
+        total += added;
+        if anchor != 0 {
+            anchors.insert(anchor, size);
+            total += size.bytes;
+        }
+        if let Some((_, parent)) = open.last_mut() {
+            (parent.bytes, parent.depth) =
+                (parent.bytes + size.bytes, parent.depth.max(size.depth));
+        }
+        if open.len() + size.depth > DEPTH_MAX {
+            return Err(format!("it is nested more than {DEPTH_MAX} levels deep"));
+        }
+        if total > LOADED_BYTES_MAX {
+            return Err("its values and aliases expand to more than 8 MiB".to_owned());
+        }
+    }
 }
 
 fn decode(bytes: &[u8]) -> Option<String> {

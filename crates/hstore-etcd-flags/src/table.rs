@@ -164,9 +164,8 @@ pub(crate) const ROWS: &[Row] = &[
          the flag"),
     security(RefusedUnless("simple"), "auth-token=TYPE",
         "hstore issues its own tokens, which all members accept; remove the flag"),
-    security(RefusedUnless("300"), "auth-token-ttl=SECONDS",
-        "tokens are valid for 90 days or until the password changes; remove the flag, or use \
-         client certificates"),
+    security(Translated, "auth-token-ttl=SECONDS",
+        "a token ends once it has gone unused for this long (default: no limit)"),
     security(RefusedUnless("10"), "bcrypt-cost=N",
         "new passwords are always hashed with cost 10; remove the flag"),
 ];

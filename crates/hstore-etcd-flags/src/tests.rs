@@ -157,13 +157,14 @@ fn security_flag_is_honored_or_refused() {
         let text = match (flag.placeholder, flag.row.handling) {
             (None, Handling::RefusedUnless("true")) => "false",
             (None, _) => "true",
+            (Some("SECONDS"), Handling::Translated) => "77",
             (Some(_), _) => "s3cret",
         };
         let argument = format!("--{}={text}", flag.name);
         match translate(&argument) {
             Ok(translation) => {
                 let mut settings = translation.settings.iter();
-                assert!(settings.any(|s| s.origin.is_some() && s.value == text));
+                assert!(settings.any(|s| s.origin.is_some() && s.value.starts_with(text)));
             }
             Err(error @ Error::Refused { .. }) => assert!(!error.to_string().contains("s3cret")),
             Err(error) => panic!("{argument}: {error}"),
@@ -245,6 +246,31 @@ fn file_is_read_in_any_encoding() {
         );
         assert!(translation.warnings.is_empty());
     }
+}
+
+#[test]
+fn file_that_nests_or_expands_without_bound_is_an_error() {
+    let level = |n: usize| format!("a{n}: &a{n} [{}]\n", format!("*a{},", n - 1).repeat(9));
+    let aliases = "a0: &a0 x\n".to_owned() + &(1..8).map(level).collect::<String>();
+    let wrap = |n: usize| format!("a{n}: &a{n} [*a{}]\n", n - 1);
+    let chain = "a0: &a0 x\n".to_owned() + &(1..40).map(wrap).collect::<String>();
+    for (content, expected) in [
+        ("- ".repeat(400_000), "nested"),
+        (chain, "nested"),
+        (aliases, "expand"),
+    ] {
+        let message = with_file(content, "").unwrap_err().to_string();
+        assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[test]
+fn token_ttl_becomes_an_idle_timeout() {
+    assert_settings(
+        &translate("--auth-token-ttl=60").unwrap(),
+        "auth-token-idle-timeout=60s",
+    );
+    assert_settings(&translate("--name=a").unwrap(), "auth-token-idle-timeout");
 }
 
 #[test]

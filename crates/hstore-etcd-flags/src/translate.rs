@@ -120,6 +120,15 @@ impl Options {
         if let Some(count) = self.integer("max-txn-ops")? {
             out.set("max-txn-ops", count, self.get("max-txn-ops"));
         }
+        if let Some(seconds) = self.integer("auth-token-ttl")? {
+            // As in etcd, 0 selects the default.
+            let timeout = format!("{}s", if seconds == 0 { 300 } else { seconds });
+            out.set(
+                "auth-token-idle-timeout",
+                timeout,
+                self.get("auth-token-ttl"),
+            );
+        }
         Ok(())
     }
 

@@ -1,10 +1,12 @@
 //! Connects to a node by host name, with the user's credentials.
+//!
+//! Invariant: a member of a cluster that is known to use TLS gets no request in plaintext.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use hstore_client::local::Registry;
-use hstore_client::{AdminClient, AdminError, CLIENT_PORT, Tls};
+use hstore_client::{AdminClient, AdminError, CLIENT_PORT, Tls, local_tls_for};
 use hstore_discovery::{Candidate, ResolveError};
 use hstore_term::{CommandError, command_error};
 
@@ -49,7 +51,7 @@ pub(crate) fn registries() -> impl Iterator<Item = Registry> {
 pub(crate) async fn connect(host: &str) -> Result<AdminClient, CommandError> {
     let mut last_error = AdminError::unreachable(host, "the name resolves to no address").into();
     for candidate in resolve_host(host).await? {
-        match connect_candidate(&candidate, host.starts_with("https://")).await {
+        match connect_candidate(&candidate, host).await {
             Ok(client) => return Ok(client),
             Err(error) => last_error = error,
         }
@@ -58,10 +60,10 @@ pub(crate) async fn connect(host: &str) -> Result<AdminClient, CommandError> {
 }
 
 /// Connects with the user's certificates if there are any. Otherwise uses those of a local node of
-/// the same cluster, and otherwise plaintext.
+/// the same cluster, and otherwise what the scheme of `given`, the user's spelling, selects.
 pub(crate) async fn connect_candidate(
     Candidate { host, address }: &Candidate,
-    is_https: bool,
+    given: &str,
 ) -> Result<AdminClient, CommandError> {
     let with = async |tls: Option<&Tls>| {
         Ok(AdminClient::connect_with(*address, host, tls, auth_request()).await?)
@@ -86,8 +88,22 @@ pub(crate) async fn connect_candidate(
             return with(Some(&tls)).await;
         }
     }
-    let system_roots = is_https.then(|| Tls::from_files(None, None));
-    with(system_roots.transpose().map_err(tls_error)?.as_ref()).await
+    if given.starts_with("https://") {
+        // The members that this node names have no scheme, and must be dialed in the same way.
+        let system_roots = Tls::from_files(None, None).map_err(tls_error)?;
+        return with(Some(CLI_CERTIFICATES.get_or_init(|| system_roots))).await;
+    }
+    let nodes = registries().flat_map(|registry| registry.running());
+    let nodes: Vec<_> = nodes.filter(|_| local.is_none()).collect();
+    let spellings = [host.parse(), address.to_string().parse()];
+    let spellings: Vec<_> = spellings.into_iter().flatten().collect();
+    let sends_password = auth_request().is_some() && !given.starts_with("http://");
+    with(
+        local_tls_for(&nodes, &spellings, sends_password)
+            .await
+            .as_ref(),
+    )
+    .await
 }
 
 /// Resolves `HOST`, `HOST:PORT`, a URL or `srv:NAME` to all of its addresses, IPv4 first.

@@ -208,10 +208,13 @@ pub(crate) async fn seed_clusters(seeds: &[String]) -> Result<Vec<ClusterView>, 
 
 /// Returns the clusters of `hosts`, sorted by name, and the last auth error, if any.
 async fn query_all(hosts: impl Iterator<Item = &str>) -> (Vec<ClusterView>, Option<CommandError>) {
-    let resolved = join_all(hosts.map(resolve_host)).await;
-    let mut candidates: Vec<Candidate> = resolved.into_iter().flatten().flatten().collect();
-    candidates.sort_by_key(|candidate| candidate.address);
-    candidates.dedup_by_key(|candidate| candidate.address);
+    let resolved = join_all(hosts.map(async |host| (resolve_host(host).await, host))).await;
+    let mut candidates: Vec<(Candidate, &str)> = Vec::new();
+    for (found, host) in resolved {
+        candidates.extend(found.into_iter().flatten().map(|found| (found, host)));
+    }
+    candidates.sort_by_key(|(candidate, _)| candidate.address);
+    candidates.dedup_by_key(|(candidate, _)| candidate.address);
     let responses = join_all(candidates.iter().map(query_address)).await;
     let mut discovered: BTreeMap<u64, Vec<_>> = BTreeMap::new();
     let mut auth_error = None;
@@ -234,9 +237,9 @@ async fn query_all(hosts: impl Iterator<Item = &str>) -> (Vec<ClusterView>, Opti
 }
 
 async fn query_address(
-    candidate: &Candidate,
+    (candidate, given): &(Candidate, &str),
 ) -> Result<(AdminClient, ClusterDescription), CommandError> {
-    let client = connect_candidate(candidate, false).await?;
+    let client = connect_candidate(candidate, given).await?;
     let description = client.describe().await?;
     Ok((client, description))
 }

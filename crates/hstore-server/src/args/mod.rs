@@ -158,6 +158,9 @@ pub(crate) enum CliCommand {
     Token(security::TokenCommand),
     /// Issue credentials for a client: hstore-cli, etcdctl, curl or the dashboard.
     Credentials(security::Credentials),
+    /// List or revoke the certificates that `credentials` issued.
+    #[command(subcommand)]
+    Certificate(security::CertificateCommand),
     /// Show the TLS state, move a plaintext cluster to TLS, or rotate the CA.
     #[command(subcommand)]
     Tls(security::TlsCommand),

@@ -93,7 +93,9 @@ fn misuse(cli: &Cli) -> Option<&'static str> {
                 ),
             "-h HOST needs a running node: use `config print --node NODE`",
         ),
-        CliCommand::Backup(BackupCommand::List(backup) | BackupCommand::Verify(backup)) => (
+        CliCommand::Backup(
+            BackupCommand::List(backup) | BackupCommand::Verify { source: backup, .. },
+        ) => (
             has_host && backup.source.is_some(),
             "-h HOST selects the cluster whose backup is read; pass it or SOURCE, not both",
         ),
@@ -102,6 +104,7 @@ fn misuse(cli: &Cli) -> Option<&'static str> {
         | CliCommand::Remove(_)
         | CliCommand::Token(_)
         | CliCommand::Credentials(_)
+        | CliCommand::Certificate(_)
         | CliCommand::Tls(_) => return None,
         _ => (
             has_host,

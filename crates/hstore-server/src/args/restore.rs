@@ -57,6 +57,16 @@ pub(crate) struct Restore {
     /// Mark all history before the new revision as compacted.
     #[arg(long)]
     pub(crate) mark_compacted: bool,
+    #[command(flatten)]
+    pub(crate) keys: Keys,
+}
+
+/// The keys of an encrypted backup.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Keys {
+    /// File with an age private key that decrypts the backup. Can be repeated.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) identity: Vec<PathBuf>,
 }
 
 impl Restore {
@@ -81,7 +91,12 @@ pub(crate) enum BackupCommand {
     /// Show the revisions and times that can be restored.
     List(BackupSource),
     /// Read every object, and check checksums and the continuity of the log.
-    Verify(BackupSource),
+    Verify {
+        #[command(flatten)]
+        source: BackupSource,
+        #[command(flatten)]
+        keys: Keys,
+    },
 }
 
 /// The archive that `backup` reads.

@@ -1,4 +1,4 @@
-//! Arguments of `token`, `credentials` and `tls`.
+//! Arguments of `token`, `credentials`, `certificate` and `tls`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,10 +16,13 @@ pub(crate) enum TokenCommand {
         /// How long the token is valid, at most 30d.
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = lifetime_arg)]
         ttl: Duration,
+        /// Admit only one node.
+        #[arg(long)]
+        single_use: bool,
         #[command(flatten)]
         selector: ClusterSelector,
     },
-    /// List the join tokens that have not expired.
+    /// List the join tokens that can still be used.
     #[command(visible_alias = "ls")]
     List(ClusterSelector),
     /// Revoke a join token. Nodes that joined with it remain members.
@@ -41,14 +44,36 @@ pub(crate) struct Credentials {
     /// Grant this role to the user; root allows everything. Can be repeated.
     #[arg(long = "role", value_name = "ROLE")]
     pub(crate) roles: Vec<String>,
-    /// How long the certificate is valid.
+    /// How long the certificate and the password are valid.
     #[arg(long, value_name = "TIME", default_value = "365d", value_parser = lifetime_arg)]
     pub(crate) ttl: Duration,
+    /// Issue only a certificate. The dashboard needs the password.
+    #[arg(long)]
+    pub(crate) no_password: bool,
     /// Directory to write; must be new or empty [default: ./USER-credentials]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) selector: ClusterSelector,
+}
+
+/// The subcommands of `certificate`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum CertificateCommand {
+    /// List the client certificates that are valid.
+    #[command(visible_alias = "ls")]
+    List(ClusterSelector),
+    /// Revoke a certificate, with its password and its login tokens.
+    Revoke {
+        /// Serial number in hexadecimal, as shown by `certificate list` and by openssl.
+        #[arg(value_name = "SERIAL", value_parser = serial_arg, required_unless_present = "all_of")]
+        serial: Option<u64>,
+        /// Revoke all certificates of this user instead.
+        #[arg(long, value_name = "USER", conflicts_with = "serial")]
+        all_of: Option<String>,
+        #[command(flatten)]
+        selector: ClusterSelector,
+    },
 }
 
 /// The subcommands of `tls`.
@@ -58,7 +83,7 @@ pub(crate) enum TlsCommand {
     Status(ClusterSelector),
     /// Move a running plaintext cluster to TLS. Plaintext clients keep working until `tls require`.
     Enable(Rollout),
-    /// Reject plaintext and anonymous clients. This cannot be undone.
+    /// Reject plaintext and anonymous clients, and end all login tokens. This cannot be undone.
     Require(Rollout),
     /// Switch to a new CA. The previous one is trusted until --finish.
     RotateCa {
@@ -97,4 +122,11 @@ fn lifetime_arg(text: &str) -> Result<Duration, String> {
         Duration::ZERO => Err("the lifetime must be greater than 0".to_owned()),
         lifetime => Ok(lifetime),
     }
+}
+
+fn serial_arg(text: &str) -> Result<u64, &'static str> {
+    let digits = text.trim().trim_start_matches("serial=").replace(':', "");
+    u64::from_str_radix(&digits, 16).map_err(|_invalid| {
+        "expected 16 hexadecimal digits; revoke a certificate that is not listed with --all-of USER"
+    })
 }

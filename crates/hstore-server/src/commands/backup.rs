@@ -7,23 +7,27 @@ use std::path::{Path, PathBuf};
 use hstore_backup::catalog::Catalog;
 use hstore_backup::format::Point;
 use hstore_backup::restore::{self, Archive, timestamp};
+use hstore_encryption::Identities;
 use hstore_runtime::dynamic_settings::BackupLocation;
 use hstore_runtime::dynamic_settings::options::{BACKUP, OFF};
-use hstore_term::{CommandError, Exit, IoContext as _, Table, command_error, output};
+use hstore_term::{CommandError, ErrorCode, Exit, IoContext as _, Table, command_error, output};
 use serde_json::{Value, json};
 
 use crate::args::{BackupCommand, BackupSource, Output};
 use crate::discover::find_cluster;
 
 pub(super) async fn run(command: BackupCommand, output: Output) -> Result<Exit, CommandError> {
-    let (BackupCommand::List(source) | BackupCommand::Verify(source)) = &command;
+    let (BackupCommand::List(source) | BackupCommand::Verify { source, .. }) = &command;
     let archive = open_archive(&locate(source).await?).await?;
     match command {
         BackupCommand::List(_) => {
             list(&archive, output);
             Ok(Exit::Ok)
         }
-        BackupCommand::Verify(_) => verify(&archive, output).await,
+        BackupCommand::Verify { keys, .. } => {
+            let identities = Identities::read(&keys.identity)?;
+            verify(&archive.with_identities(identities), output).await
+        }
     }
 }
 
@@ -129,6 +133,10 @@ fn catalog_json(catalog: &Catalog) -> Value {
 
 async fn verify(archive: &Archive, output: Output) -> Result<Exit, CommandError> {
     let problems = restore::verify(archive).await;
+    // An object without its key is not damaged, and must not be moved away.
+    if let Some(error) = problems.iter().find(|it| it.code == ErrorCode::AuthFailed) {
+        return Err(error.clone());
+    }
     let totals = Totals::of(archive);
     if output.is_json() {
         let list = problems.iter();

@@ -51,6 +51,9 @@ pub(crate) async fn run(cli: Cli) -> Result<Exit, CommandError> {
         CliCommand::Credentials(args) => security::credentials::run(&args, output)
             .await
             .map_err(security::with_own_remedy),
+        CliCommand::Certificate(command) => security::certificate::run(command, output)
+            .await
+            .map_err(security::with_own_remedy),
         CliCommand::Tls(command) => security::tls::run(command, output)
             .await
             .map_err(security::with_own_remedy),

@@ -1,6 +1,7 @@
 //! `remove`: permanently removes a node from its cluster. A running node exits when it learns of
-//! its removal. Its data directory is kept.
+//! its removal. Its data directory is kept, except for the files with its keys.
 
+use hstore_client::AdminClient;
 use hstore_proto::hstore::v1::Member;
 use hstore_term::{CommandError, Exit, command_error, output};
 use serde_json::json;
@@ -19,18 +20,49 @@ pub(super) async fn run(remove: &Remove, output: Output) -> Result<Exit, Command
     // Try the member itself last.
     view.nodes
         .sort_by_key(|node| node.host == member.client_address);
+    let advice = rotations(&view.nodes[0]).await;
     let (name, id) = (member.name, member.node_id);
     view.on_first_reachable(async |node| node.remove_member(id, deadline - Instant::now()).await)
         .await?;
     let cluster = view.description.cluster_name;
     if output.is_json() {
         output::print_line(
-            json!({ "node": name, "node_id": id, "cluster": cluster, "result": "removed" }),
+            json!({ "node": name, "node_id": id, "cluster": cluster, "result": "removed", "next_steps": advice }),
         );
     } else {
         output::print_line(format_args!("{name} removed from cluster {cluster}"));
+        if !advice.is_empty() {
+            output::eprint_line(format_args!(
+                "The disk of {name} still holds secrets of the cluster. Unless you erase it:\n  {}",
+                advice.join("\n  ")
+            ));
+        }
     }
     Ok(Exit::Ok)
+}
+
+/// Returns the steps that withdraw the secrets which every member has.
+async fn rotations(node: &AdminClient) -> Vec<&'static str> {
+    let (trust, has_auth) = tokio::join!(node.trust(), node.is_auth_enabled());
+    let trust = trust.unwrap_or_default();
+    let is_supplied = trust.version == 0 && !trust.certificates.is_empty();
+    let steps = [
+        (
+            trust.version > 0,
+            "replace the CA with hstore-server tls rotate-ca",
+        ),
+        (
+            trust.version > 0,
+            "replace the pre-shared secret, if the nodes have one",
+        ),
+        (is_supplied, "add its certificates to the revocation lists"),
+        (
+            has_auth.unwrap_or(false),
+            "replace the signing key with hstore-cli auth rotate-key",
+        ),
+    ];
+    let needed = steps.into_iter().filter(|(is_needed, _)| *is_needed);
+    needed.map(|(_, step)| step).collect()
 }
 
 fn confirm(view: &ClusterView, member: &Member) -> Result<(), CommandError> {

@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use hstore_backup::restore::{Plan, RestorePoint, Restored, Restorer, SnapshotFile};
+use hstore_encryption::Identities;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_term::{CommandError, Exit, command_error, output};
 use serde_json::json;
@@ -16,8 +17,9 @@ use crate::args::{Output, Restore};
 
 pub(super) async fn run(restore: &Restore, output: Output) -> Result<Exit, CommandError> {
     let (source, point) = (&restore.source, restore.point());
+    let identities = Identities::read(&restore.keys.identity)?;
     if source.is_dir() || is_url(source) {
-        let archive = open_archive(source).await?;
+        let archive = open_archive(source).await?.with_identities(identities);
         for error in archive.damaged_heads() {
             output::eprint_line(format_args!("warning: {error}"));
         }
@@ -31,7 +33,7 @@ pub(super) async fn run(restore: &Restore, output: Output) -> Result<Exit, Comma
         }
         return restore_etcd::run(source, restore, output);
     }
-    let file = SnapshotFile::open(source)?;
+    let file = SnapshotFile::open_with(source, &identities)?;
     let header = file.read()?.header().clone();
     let (revision, cluster) = (header.revision, header.cluster_id);
     let has_point = [RestorePoint::Latest, RestorePoint::Revision(revision)].contains(&point);

@@ -113,7 +113,7 @@ pub(super) async fn start(
         limits: settings.limits,
         lifecycle: Arc::new(control),
         data_folder: data.display().to_string(),
-        settings: start_settings(&plan.layer, memory_bytes(options, &settings)),
+        settings: start_settings(&plan.layer, options, &settings, &data),
         allowed_hosts: settings.allowed_hosts.clone(),
         examiner: HostProbe::new(
             Arc::clone(&options.disk),
@@ -248,14 +248,28 @@ fn start_logging(
     Ok(())
 }
 
-fn start_settings(layer: &Layer, memory_bytes: Option<u64>) -> StartSettings {
+fn start_settings(
+    layer: &Layer,
+    options: &ServeOptions,
+    settings: &Settings,
+    data: &Path,
+) -> StartSettings {
     let keys = KEYS.iter().map(|key| key.name);
     let values = layer.iter().map(|(key, entry)| StartSetting {
         key: key.name,
         value: entry.value.clone(),
         origin: entry.origin.to_string(),
     });
-    StartSettings::new(keys.collect(), values.collect(), memory_bytes)
+    let all = StartSettings::new(
+        keys.collect(),
+        values.collect(),
+        memory_bytes(options, settings),
+    )
+    .with_token_limits(settings.token_lifetime, settings.token_idle_timeout);
+    match settings.audit_log_bytes {
+        Some(bytes) => all.with_audit_log(data.join("audit"), bytes),
+        None => all,
+    }
 }
 
 /// Returns the configured memory limit, falling back to the system's.

@@ -108,7 +108,7 @@ pub(crate) const KEYS: &[Key] = &[
         .help("Maximum number of operations in a transaction"),
     key("max-connections", Kind::Count, "N")
         .default_value("4096")
-        .help("Maximum number of concurrent client connections"),
+        .help("Maximum number of concurrent client connections; lower by default below 2GiB of memory"),
     key("keepalive-interval", Kind::Text, "TIME")
         .default_value("30s")
         .help("Interval between HTTP/2 pings to clients, or \"off\""),
@@ -133,6 +133,15 @@ pub(crate) const KEYS: &[Key] = &[
     key("password-hash", Kind::Text, "HASH")
         .default_value("argon2id")
         .help("Hash of new passwords: argon2id, or bcrypt, which etcd can also verify"),
+    key("auth-token-lifetime", Kind::Text, "TIME")
+        .default_value("90d")
+        .help("Time after a login at which its token ends"),
+    key("auth-token-idle-timeout", Kind::Text, "TIME")
+        .default_value("off")
+        .help("Time without use after which a login token ends, or \"off\""),
+    key("audit-log-bytes", Kind::Bytes, "SIZE")
+        .default_value("96MiB")
+        .help("Maximum size of the audit log in the data directory, or \"off\""),
     key("quota-bytes", Kind::Bytes, "SIZE")
         .default_value("off")
         .help("Maximum store size, or \"off\"; writes are rejected above it"),

@@ -80,12 +80,16 @@ impl Layer {
             .filter_map(|key| self.0.get(key.name).map(|entry| (key, entry)))
     }
 
-    /// Returns the defaults, scaling the cache to the memory limit if there is one.
+    /// Returns the defaults, scaling the cache and the connections to the memory limit if there is one.
     pub(crate) fn defaults(memory_bytes: Option<u64>) -> Layer {
         let mut layer = Layer::default();
         for key in KEYS {
             let value = match (key.name, memory_bytes) {
                 ("cache-bytes", Some(bytes)) => Some(format_bytes(NodeConfig::cache_share(bytes))),
+                ("max-connections", Some(bytes)) => {
+                    (key.default.and_then(|text| text.parse().ok()))
+                        .map(|count| NodeConfig::share(count, bytes).to_string())
+                }
                 _ => key.default.map(str::to_owned),
             };
             if let Some(value) = value {

@@ -21,6 +21,7 @@ use super::security::SecuritySettings;
 use super::urls::ListenUrls;
 
 const DAY_MS: u64 = 24 * 3_600_000;
+const TOKEN_MS: (u64, u64) = (1_000, 3650 * DAY_MS);
 
 /// Validated node settings. See `KEYS` for the description of each one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +58,9 @@ pub(crate) struct Settings {
     pub(crate) sends_etcd_snapshots: bool,
     /// The `password-hash` setting.
     pub(crate) uses_bcrypt: bool,
+    pub(crate) token_lifetime: Duration,
+    pub(crate) token_idle_timeout: Option<Duration>,
+    pub(crate) audit_log_bytes: Option<u64>,
     pub(crate) quota_bytes: Option<u64>,
     /// The `auto-compaction` setting.
     pub(crate) keep_history: KeepHistory,
@@ -96,7 +100,7 @@ impl Settings {
             no_mdns: parser.value("no-mdns", switch),
             security,
             keepalive: Keepalive {
-                interval: parser.value("keepalive-interval", interval_or_off),
+                interval: parser.value("keepalive-interval", duration_or_off((100, DAY_MS))),
                 timeout: parser.duration("keepalive-timeout", (100, DAY_MS)),
             },
             watch_progress_interval: parser.duration("watch-progress-interval", (10, DAY_MS)),
@@ -116,6 +120,12 @@ impl Settings {
             snapshot_log_bytes: parser.bytes("snapshot-log-bytes", 64 << 10, 1 << 40),
             sends_etcd_snapshots: parser.value("snapshot-format", is_second_of("hstore", "etcd")),
             uses_bcrypt: parser.value("password-hash", is_second_of("argon2id", "bcrypt")),
+            token_lifetime: parser.duration("auth-token-lifetime", TOKEN_MS),
+            token_idle_timeout: parser.value("auth-token-idle-timeout", duration_or_off(TOKEN_MS)),
+            audit_log_bytes: parser.value("audit-log-bytes", |text| match text {
+                "off" => Ok(None),
+                _ => dynamic_settings::bytes_within(text, (1 << 20, 1 << 40)).map(Some),
+            }),
             quota_bytes: parser.value("quota-bytes", dynamic_settings::quota),
             keep_history: parser.value("auto-compaction", dynamic_settings::history),
             otlp_endpoint: parser.optional("otlp-endpoint", collector),
@@ -280,10 +290,10 @@ fn host_and_port(text: &str) -> Parsed<Endpoint> {
     parsed.ok_or_else(|| "use HOST:PORT or [IPV6]:PORT".into())
 }
 
-fn interval_or_off(text: &str) -> Parsed<Option<Duration>> {
-    match text {
+fn duration_or_off(bounds_ms: (u64, u64)) -> impl Fn(&str) -> Parsed<Option<Duration>> {
+    move |text| match text {
         "off" => Ok(None),
-        _ => dynamic_settings::duration_within(text, (100, DAY_MS)).map(Some),
+        _ => dynamic_settings::duration_within(text, bounds_ms).map(Some),
     }
 }
 

@@ -21,8 +21,9 @@ impl<'a> Assessment<'a> {
         assume_down: bool,
     ) -> Result<Assessment<'a>, CommandError> {
         let (own, membership) = (&survivor.identity, &survivor.membership);
+        let machine = survivor.store().machine();
         Ok(Assessment {
-            old: OldCluster::probe(&survivor.data, own, membership).await?,
+            old: OldCluster::probe(&survivor.data, own, membership, machine.trust()).await?,
             survivor,
             assume_down,
         })

@@ -110,6 +110,7 @@ impl Survivor {
     /// Writes the new node's files and commits the recovery.
     pub(super) fn commit(self, bump: u64) -> Result<(), CommandError> {
         let (machine, revision) = (self.store().machine(), self.store().revision());
+        crate::serve::restore_erased(&self.data, machine.trust())?;
         // The node keeps its ID, unless its log ends before the allocation of that ID.
         let is_allocated = self.identity.node <= machine.notices().newest;
         let machine = machine.into_recovered_cluster(bump).ok_or_else(|| {

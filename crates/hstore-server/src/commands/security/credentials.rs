@@ -2,8 +2,7 @@
 //!
 //! Invariants:
 //! - No file is overwritten, and only the owner can read the directory.
-//! - A new user's password is saved before any further request, so a failed run can be repeated
-//!   without losing it.
+//! - The certificate and the password expire together, and are revoked together.
 
 use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::io::Write as _;
@@ -12,13 +11,14 @@ use std::path::{Path, PathBuf};
 
 use hstore_client::AdminClient;
 use hstore_core::error::ErrorCode;
-use hstore_proto::hstore::v1::IssueCertificateResponse;
+use hstore_proto::hstore::v1::IssueCredentialsResponse;
+use hstore_proto::hstore::v1::revoke_credentials_request::Target;
 use hstore_runtime::random::random_nonzero;
 use hstore_term::{CommandError, Exit, IoContext as _, command_error, output};
 use serde_json::json;
 use zeroize::Zeroizing;
 
-use super::relative_time;
+use super::{format_serial, relative_time};
 use crate::args::Output;
 use crate::args::security::Credentials;
 use crate::discover::find_cluster;
@@ -30,7 +30,22 @@ pub(crate) async fn run(args: &Credentials, output: Output) -> Result<Exit, Comm
     let (node, user) = (&view.nodes[0], &args.name);
     let default_dir = || PathBuf::from(format!("./{}-credentials", user.replace('/', "_")));
     let dir = args.dir.clone().unwrap_or_else(default_dir);
-    let issued = issue(node, args, &dir).await?;
+    let IssueCredentialsResponse {
+        certificate,
+        serial,
+        password,
+    } = issue(node, args, &dir).await?;
+    let issued = certificate.unwrap_or_default();
+    let serial = (serial != 0).then(|| format_serial(serial));
+    if !password.is_empty() {
+        write_new(&dir.join(PASSWORD_FILE), &password)?;
+    }
+    if serial.is_none() {
+        output::eprint_line(
+            "warning: until every member is upgraded, a new certificate is not listed, and a new \
+             user's password does not expire",
+        );
+    }
     let roles = node.user_roles(user).await?;
     let hosts: Vec<String> = view
         .members()
@@ -48,6 +63,7 @@ pub(crate) async fn run(args: &Credentials, output: Output) -> Result<Exit, Comm
     if output.is_json() {
         output::print_line(json!({
             "user": user,
+            "serial": serial,
             "roles": roles,
             "dir": dir.to_string_lossy(),
             "hosts": hosts,
@@ -61,6 +77,11 @@ pub(crate) async fn run(args: &Credentials, output: Output) -> Result<Exit, Comm
         dir.display(),
         relative_time(issued.expires_s),
     ));
+    if let Some(serial) = serial {
+        output::print_line(format_args!(
+            "To revoke them: hstore-server certificate revoke {serial}"
+        ));
+    }
     let cluster = &view.description.cluster_name;
     output::print_line(usage(user, cluster, &dir, &hosts, has_password));
     if roles.is_empty() {
@@ -73,44 +94,88 @@ pub(crate) async fn run(args: &Credentials, output: Output) -> Result<Exit, Comm
     Ok(Exit::Ok)
 }
 
-/// Prepares the directory and the user, and returns the certificate.
+/// Prepares the directory and the user, and returns the credentials.
 async fn issue(
     node: &AdminClient,
     args: &Credentials,
     dir: &Path,
-) -> Result<IssueCertificateResponse, CommandError> {
-    let user = &args.name;
+) -> Result<IssueCredentialsResponse, CommandError> {
+    let (user, ttl) = (&args.name, args.ttl);
+    let request = async |is_upgraded: bool| {
+        if is_upgraded {
+            return node.issue_credentials(user, ttl, !args.no_password).await;
+        }
+        Ok(IssueCredentialsResponse {
+            certificate: Some(node.issue_certificate(user, ttl).await?),
+            ..IssueCredentialsResponse::default()
+        })
+    };
     // Asking first leaves nothing behind if the cluster cannot issue certificates.
-    let existing = match node.issue_certificate(user, args.ttl).await {
+    let first = request(true).await;
+    let is_upgraded = !matches!(&first, Err(error) if error.code == ErrorCode::Unsupported);
+    let existing = match if is_upgraded {
+        first
+    } else {
+        request(false).await
+    } {
         Ok(issued) => Some(issued),
         Err(error) if error.code == ErrorCode::UserNotFound => None,
         Err(error) => return Err(error.into()),
     };
-    prepare_dir(dir, existing.is_some())?;
-    if existing.is_none() {
-        let password = format!("{:016x}{:016x}", random_nonzero(), random_nonzero());
-        let password = Zeroizing::new(password);
-        if node.ensure_user(user, &password).await? {
-            write_new(&dir.join(PASSWORD_FILE), &password)?;
+    let (user_exists, had_dir) = (existing.is_some(), dir.exists());
+    let mut is_created = false;
+    let result = async {
+        prepare_dir(dir, user_exists && !is_upgraded)?;
+        is_created = !user_exists && create_user(node, args, dir, is_upgraded).await?;
+        for role in &args.roles {
+            node.grant_role(user, role).await?;
         }
+        match existing.clone() {
+            Some(issued) => Ok(issued),
+            None => Ok(request(is_upgraded).await?),
+        }
+    };
+    let result: Result<_, CommandError> = result.await;
+    if result.is_err() && is_upgraded {
+        // No secret has been saved, so whatever this cannot undo grants no access.
+        let _undone = match existing {
+            Some(unused) => node.revoke_credentials(Target::Serial(unused.serial)).await,
+            None if is_created => node.delete_user(user).await,
+            None => Ok(()),
+        };
+        let _removed = (!had_dir).then(|| fs::remove_dir(dir));
     }
-    for role in &args.roles {
-        node.grant_role(user, role).await?;
-    }
-    match existing {
-        Some(issued) => Ok(issued),
-        None => Ok(node.issue_certificate(user, args.ttl).await?),
-    }
+    result
 }
 
-/// Creates a private directory, or accepts an empty one. If the user exists, it may also hold the
-/// password that a failed run saved.
-fn prepare_dir(dir: &Path, user_exists: bool) -> Result<(), CommandError> {
+/// Creates the user, and returns `false` if it exists.
+async fn create_user(
+    node: &AdminClient,
+    args: &Credentials,
+    dir: &Path,
+    is_upgraded: bool,
+) -> Result<bool, CommandError> {
+    if is_upgraded || args.no_password {
+        return Ok(node.ensure_user_without_password(&args.name).await?);
+    }
+    let password = format!("{:016x}{:016x}", random_nonzero(), random_nonzero());
+    let password = Zeroizing::new(password);
+    let is_created = node.ensure_user(&args.name, &password).await?;
+    // It is saved before any further request, so a failed run can be repeated.
+    if is_created {
+        write_new(&dir.join(PASSWORD_FILE), &password)?;
+    }
+    Ok(is_created)
+}
+
+/// Creates a private directory, or accepts an empty one. With `keeps_password`, it may also hold
+/// the password that a failed run saved.
+fn prepare_dir(dir: &Path, keeps_password: bool) -> Result<(), CommandError> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.io_context(dir.display())?;
     for entry in fs::read_dir(dir).io_context(dir.display())? {
         let name = entry.io_context(dir.display())?.file_name();
-        if !(user_exists && name == PASSWORD_FILE) {
+        if !(keeps_password && name == PASSWORD_FILE) {
             let error = command_error!(Conflict, "{} is not empty", dir.display());
             return Err(error.hint("move it away, or choose another directory with --dir"));
         }

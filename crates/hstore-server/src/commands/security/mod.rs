@@ -1,5 +1,6 @@
-//! The commands that manage a cluster's CA: `token`, `credentials` and `tls`.
+//! The commands that manage a cluster's CA: `token`, `credentials`, `certificate` and `tls`.
 
+pub(super) mod certificate;
 pub(super) mod credentials;
 mod rollout;
 pub(super) mod tls;
@@ -27,4 +28,9 @@ fn relative_time(time_s: i64) -> String {
         Ok(left) => format!("in {}", output::duration(left)),
         Err(past) => format!("{} ago", output::duration(past.duration())),
     }
+}
+
+/// Formats a serial number as openssl does.
+fn format_serial(serial: u64) -> String {
+    format!("{serial:016X}")
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use hstore_client::AdminClient;
+use hstore_client::{AdminClient, AdminError};
 use hstore_core::error::ErrorCode;
 use hstore_proto::hstore::v1::change_trust_request::Step;
 use hstore_proto::hstore::v1::{GetTrustResponse, Member};
@@ -57,7 +57,8 @@ impl Members {
     /// Takes a step, and returns once it is in effect on every member.
     pub(super) async fn take(&mut self, step: Step, limit: Duration) -> Result<(), CommandError> {
         let deadline = Instant::now() + limit;
-        let (node, version) = self.submit(step, deadline).await?;
+        let request = async |node: &AdminClient| node.change_trust(step).await;
+        let (node, version) = self.submit(request, deadline).await?;
         // A node may have joined since the previous step.
         if let Ok(description) = node.describe().await {
             let rows = description.members.into_iter();
@@ -66,16 +67,16 @@ impl Members {
         self.wait_for(version, deadline).await
     }
 
-    /// Sends a step to each member in turn until one confirms it. Steps are safe to repeat.
-    async fn submit(
+    /// Sends a request that is safe to repeat to each member in turn, until one confirms it.
+    pub(super) async fn submit<T>(
         &self,
-        step: Step,
+        request: impl AsyncFn(&AdminClient) -> Result<T, AdminError>,
         deadline: Instant,
-    ) -> Result<(AdminClient, u64), CommandError> {
+    ) -> Result<(AdminClient, T), CommandError> {
         for member in self.members.iter().cycle() {
             let error = match connect(&member.client_address).await {
-                Ok(node) => match node.change_trust(step).await {
-                    Ok(version) => return Ok((node, version)),
+                Ok(node) => match request(&node).await {
+                    Ok(response) => return Ok((node, response)),
                     Err(error) if is_transient(error.code) => error.into(),
                     Err(error) => return Err(error.into()),
                 },

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use hstore_api::TLS_MIGRATION;
+use hstore_client::AdminClient;
 use hstore_proto::hstore::v1::change_trust_request::Step;
 use hstore_proto::hstore::v1::{CertificateInfo, GetTrustResponse, TlsMode};
-use hstore_term::{CommandError, Exit, Table, command_error, output};
+use hstore_term::{CommandError, ErrorCode, Exit, Table, command_error, output};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -34,12 +35,12 @@ const REQUIRED: &str = "Every connection needs TLS, and every client must authen
 const AFTER_BEGIN: &str = "\
 Every member uses the new CA, and still trusts the previous one. Next:
   1. hstore-server credentials USER --dir DIR    for each client
-  2. Give each client its new credentials. Password clients need the new ca.pem too.
+  2. Give each client its new credentials. One with its own password needs only the new ca.pem.
   3. hstore-server tls rotate-ca --finish        stops trusting the previous CA";
 
 const FINISH_WARNING: &str = "\
-warning: certificates and join tokens of the previous CA stop working now, as do clients that \
-trust only that CA";
+warning: certificates, generated passwords and join tokens of the previous CA stop working now, as \
+do clients that trust only that CA";
 
 pub(crate) async fn run(command: TlsCommand, output: Output) -> Result<Exit, CommandError> {
     let mut members = Members::find(command.selector()).await?;
@@ -50,8 +51,7 @@ pub(crate) async fn run(command: TlsCommand, output: Output) -> Result<Exit, Com
             enable(&mut members, rollout.timeout, output).await?,
         ),
         TlsCommand::Require(rollout) => {
-            let step = Step::Mode(TlsMode::Required.into());
-            members.take(step, rollout.timeout).await?;
+            require(&mut members, rollout.timeout).await?;
             ("required", REQUIRED)
         }
         TlsCommand::RotateCa { finish, rollout } if finish => {
@@ -100,6 +100,25 @@ async fn enable(
         }
     }
     Ok(AFTER_ENABLE)
+}
+
+async fn require(members: &mut Members, limit: Duration) -> Result<(), CommandError> {
+    members
+        .take(Step::Mode(TlsMode::Required.into()), limit)
+        .await?;
+    // The key and its tokens may have been sent in plaintext, which no member accepts any more.
+    let rotate = async |node: &AdminClient| node.rotate_signing_key().await;
+    output::eprint_line(match members.submit(rotate, Instant::now() + limit).await {
+        Ok(_rotated) => {
+            "All login tokens have ended. Change every password that was sent in plaintext."
+        }
+        Err(error) if error.code == ErrorCode::Unsupported => {
+            "warning: login tokens that were sent in plaintext still work. Upgrade every member, \
+             run hstore-cli auth rotate-key, and change every password that was sent in plaintext"
+        }
+        Err(error) => return Err(error),
+    });
+    Ok(())
 }
 
 async fn finish_rotation(

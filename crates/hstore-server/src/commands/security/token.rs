@@ -15,7 +15,11 @@ use crate::discover::find_cluster;
 
 pub(crate) async fn run(command: TokenCommand, output: Output) -> Result<Exit, CommandError> {
     match command {
-        TokenCommand::Create { ttl, selector } => create(ttl, &selector, output).await?,
+        TokenCommand::Create {
+            ttl,
+            single_use,
+            selector,
+        } => create(ttl, single_use, &selector, output).await?,
         TokenCommand::List(selector) => list(&selector, output).await?,
         TokenCommand::Revoke { id, selector } => revoke(&id, &selector, output).await?,
     }
@@ -24,21 +28,33 @@ pub(crate) async fn run(command: TokenCommand, output: Output) -> Result<Exit, C
 
 async fn create(
     ttl: Duration,
+    is_single_use: bool,
     selector: &ClusterSelector,
     output: Output,
 ) -> Result<(), CommandError> {
     let view = find_cluster(selector, None).await?;
     let created = view
-        .on_first_reachable(async |node| node.create_token(ttl).await)
+        .on_first_reachable(async |node| {
+            if is_single_use {
+                node.create_single_use_token(ttl).await
+            } else {
+                node.create_token(ttl).await
+            }
+        })
         .await?;
     let (token, TokenInfo { id, expires_s }) = (created.token, created.info.unwrap_or_default());
     if output.is_json() {
         output::print_line(json!({ "token": token, "id": id, "expires_s": expires_s }));
     } else {
         output::eprint_line(format_args!(
-            "token {id} expires in {}. Keep it secret: it gives full control of the cluster. On \
+            "token {id} expires in {}{}. Keep it secret: it gives full control of the cluster. On \
              the new machine, run:",
-            output::duration(ttl)
+            output::duration(ttl),
+            if is_single_use {
+                ", and admits one node"
+            } else {
+                ""
+            }
         ));
         output::print_line(format_args!("hstore-server join --token {token}"));
     }

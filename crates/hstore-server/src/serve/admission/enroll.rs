@@ -127,7 +127,11 @@ impl NodeCredentials<'_> {
 
     fn dialer(&self) -> Result<Option<Tls>, CommandError> {
         Ok(match (self.token, self.security.secret()) {
-            (Some(token), _) => Some(token.dialer().map_err(security_error)?),
+            (Some(token), _) => Some(
+                token
+                    .dialer_with(self.security.protocol())
+                    .map_err(security_error)?,
+            ),
             (None, Some(secret)) => Some(secret.dialer()),
             (None, None) => self.security.dialer(Port::Peer),
         })

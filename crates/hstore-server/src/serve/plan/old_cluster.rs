@@ -10,10 +10,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use hstore_core::id::NodeId;
 use hstore_core::membership::Membership;
+use hstore_core::trust::TrustDocument;
 use hstore_node::Identity;
 use hstore_runtime::StartRecord;
 use hstore_term::CommandError;
-use hstore_tls::Security;
+use hstore_tls::{Security, Trust};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -47,16 +48,25 @@ pub(crate) struct OldCluster {
 
 impl OldCluster {
     /// Probes the members of the cluster of `own`, and the seeds recorded in the data directory `data`.
+    /// `document` is the one in its log.
     pub(crate) async fn probe(
         data: &Path,
         own: &Identity,
         membership: &Membership,
+        document: &TrustDocument,
     ) -> Result<OldCluster, CommandError> {
         let settings = recorded_settings(data);
         // Without the node's certificate files, its peers count as unidentified.
         let security = settings.as_ref().map(security::from_settings);
         let security: Security = security.and_then(Result::ok).unwrap_or_default();
-        if let Some(stored) = certificates::load(data)? {
+        let stored = if certificates::is_erased(data) {
+            Trust::decode(&document.bytes)
+                .ok()
+                .map(|trust| (document.version, trust))
+        } else {
+            certificates::load(data)?
+        };
+        if let Some(stored) = stored {
             certificates::use_provisionally(&security, stored)?;
         }
         let seeds = settings.map(|settings| settings.seeds).unwrap_or_default();

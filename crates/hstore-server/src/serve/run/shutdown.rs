@@ -24,6 +24,7 @@ use super::server::RunningServer;
 use super::supervisor::Supervisor;
 use crate::serve::options::{ServeOptions, ServeOutcome};
 use crate::serve::progress::Progress;
+use crate::serve::security::certificates;
 
 /// Time allowed for the listeners to close after the node has stopped.
 const LISTENER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,6 +34,9 @@ const THREAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time allowed for a non-graceful stop.
 const STOP_NOW_TIMEOUT: Duration = Duration::from_millis(300);
+
+pub(crate) const REJOIN_HINT: &str = "to rejoin, use an empty data directory; keep this one if the \
+    cluster was recovered from a node with older data";
 
 enum StopCause {
     Requested(ShutdownMode),
@@ -75,6 +79,8 @@ pub(crate) async fn wait(
         };
         output::eprint_line(format_args!("\nnode {} {action}", server.member.name));
     }
+    let is_removed =
+        matches!(cause, StopCause::Failed(StopReason::Removed)) && server.node.halted().is_none();
     let (mode, result) = match cause {
         StopCause::Requested(mode) => (mode, Ok(())),
         StopCause::Signal(name) => {
@@ -115,6 +121,15 @@ pub(crate) async fn wait(
             tracing::warn!("shutdown interrupted; the next start will run recovery");
         }
         () = shut_down(server, mode) => {}
+    }
+    if is_removed {
+        match certificates::erase(&data) {
+            Ok(false) => {}
+            Ok(true) => tracing::warn!(
+                "erased the keys in tls/; the log and the store still hold the CA key"
+            ),
+            Err(error) => tracing::error!(%error, "cannot erase the keys in tls/"),
+        }
     }
     result?;
     if mode == ShutdownMode::Restart {
@@ -197,10 +212,7 @@ fn handle_node_stop(
             tracing::debug!(%error, "failed to remove registry entry");
         }
         if !server.had_leader {
-            return Err(stop_error(&name, reason).hint(
-                "to rejoin, use an empty data directory; keep this one if the cluster was \
-                 recovered from a node with older data",
-            ));
+            return Err(stop_error(&name, reason).hint(REJOIN_HINT));
         }
         output::eprint_line(format_args!(
             "node {name} was removed from the cluster; its data directory {} may be deleted, \

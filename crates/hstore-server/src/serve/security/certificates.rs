@@ -25,12 +25,20 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::{security_error, trust_error};
+use crate::serve::run::shutdown::REJOIN_HINT;
 
 const DIR: &str = "tls";
 const TRUST_FILE: &str = "trust.json";
+const ADMIN_FILE: &str = "admin.pem";
+
+/// An empty file that takes the place of a removed member's keys.
+const REMOVED_FILE: &str = "REMOVED";
 
 /// How often the clock and the operator's files are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long changed files must stay the same before they are loaded.
+const SETTLE_TIME: Duration = Duration::from_millis(200);
 
 /// The contents of `TRUST_FILE`.
 #[derive(Serialize, Deserialize)]
@@ -50,6 +58,14 @@ pub(crate) struct Certificates {
 
 /// Reads the trust document of a data directory, with its version.
 pub(crate) fn load(data: &Path) -> Result<Option<(u64, Trust)>, CommandError> {
+    if is_erased(data) {
+        let data = data.display();
+        return Err(command_error!(
+            NodeRemoved,
+            "the node in {data} was removed from its cluster"
+        )
+        .hint(REJOIN_HINT));
+    }
     let path = data.join(DIR).join(TRUST_FILE);
     let bytes = match fs::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -63,6 +79,49 @@ pub(crate) fn load(data: &Path) -> Result<Option<(u64, Trust)>, CommandError> {
         CommandError::new(error.code(), format!("{}: {error}", path.display())).hint(hint)
     })?;
     Ok(Some((stored.version, trust)))
+}
+
+/// Deletes the files with the keys of a removed member. Returns whether it had any.
+pub(crate) fn erase(data: &Path) -> io::Result<bool> {
+    let dir = data.join(DIR);
+    if !dir.join(TRUST_FILE).exists() {
+        return Ok(false);
+    }
+    // Without the marker, the node would start again in plaintext.
+    replace_file(&dir.join(REMOVED_FILE), b"")?;
+    for path in [ADMIN_FILE, TRUST_FILE].map(|name| dir.join(name)) {
+        if path.exists() {
+            fs::remove_file(path)?;
+        }
+    }
+    File::open(dir)?.sync_all().map(|()| true)
+}
+
+pub(crate) fn is_erased(data: &Path) -> bool {
+    data.join(DIR).join(REMOVED_FILE).exists()
+}
+
+/// Undoes `erase` for a recovery, with the document in the node's log.
+pub(crate) fn restore_erased(data: &Path, document: &TrustDocument) -> Result<(), CommandError> {
+    if !is_erased(data) {
+        return Ok(());
+    }
+    let (dir, trust) = (
+        data.join(DIR),
+        Trust::decode(&document.bytes).map_err(trust_error)?,
+    );
+    replace_file(
+        &dir.join(TRUST_FILE),
+        encode(document.version, &trust).as_bytes(),
+    )
+    .and_then(|()| fs::remove_file(dir.join(REMOVED_FILE)))
+    .and_then(|()| File::open(&dir)?.sync_all())
+    .io_context(dir.display())
+}
+
+fn encode(version: u64, trust: &Trust) -> String {
+    let trust = serde_json::from_slice(&trust.encode()).expect("the document is JSON");
+    serde_json::to_string_pretty(&Stored { version, trust }).expect("a JSON value serializes")
 }
 
 /// Puts a document into effect without storing it, before the node knows its names.
@@ -105,18 +164,13 @@ impl Certificates {
 
     fn save(&self, version: u64, trust: &Trust) -> Result<(), CommandError> {
         let dir = self.data.join(DIR);
-        let stored = Stored {
-            version,
-            trust: serde_json::from_slice(&trust.encode()).expect("the document is JSON"),
-        };
-        let stored = serde_json::to_string_pretty(&stored).expect("a JSON value serializes");
-        let mut files = vec![(TRUST_FILE, stored)];
+        let mut files = vec![(TRUST_FILE, encode(version, trust))];
         // Local tools use TLS once these files exist, so all members must accept it by then.
         if trust.mode() >= TlsMode::Prefer {
             let admin = trust.issue_client(ROOT_USER, self.names.lifetime);
             let admin = admin.map_err(trust_error)?;
             files.push(("ca.pem", trust.ca_pem()));
-            files.push(("admin.pem", admin.certificate_pem + &admin.key_pem));
+            files.push((ADMIN_FILE, admin.certificate_pem + &admin.key_pem));
         }
         let write = || {
             DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
@@ -162,7 +216,7 @@ impl Certificates {
     }
 }
 
-/// Reloads the operator's files whenever they change. Unusable files leave the previous
+/// Reloads the operator's files whenever they change. Unusable certificates leave the previous
 /// configuration in effect, since a certificate and its key are rarely replaced at the same instant.
 pub(crate) async fn reload(security: Security, supplied: Supplied) {
     // The files may have changed since they were loaded, so the first check always loads them.
@@ -172,10 +226,25 @@ pub(crate) async fn reload(security: Security, supplied: Supplied) {
         let (security, supplied) = (security.clone(), supplied.clone());
         let check = spawn_blocking(move || {
             let digest = supplied.digest();
-            match (seen != Some(digest)).then(|| security.set_supplied(&supplied)) {
-                Some(Err(error)) => tracing::warn!(%error, "keeping the previous certificates"),
-                Some(Ok(())) if seen.is_some() => tracing::info!("reloaded the certificates"),
-                _ => {}
+            if seen == Some(digest) {
+                return digest;
+            }
+            // An unusable revocation list refuses connections, so it must not be one that is still
+            // being written.
+            std::thread::sleep(SETTLE_TIME);
+            if let Some(seen) = seen.filter(|_| supplied.digest() != digest) {
+                return seen;
+            }
+            match security.reload_supplied(&supplied) {
+                Err(error) => tracing::warn!(%error, "keeping the previous certificates"),
+                Ok(()) if seen.is_some() => tracing::info!("reloaded the certificates"),
+                Ok(()) => {}
+            }
+            for error in security.revocation_errors() {
+                tracing::error!(
+                    error,
+                    "cannot use a revocation list; refusing new connections"
+                );
             }
             digest
         });

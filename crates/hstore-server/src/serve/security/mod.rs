@@ -31,7 +31,9 @@ pub(super) fn from_settings(settings: &Settings) -> Result<Security, CommandErro
         let message = "HSTORE_SECRET cannot be combined with certificate files";
         return Err(CommandError::new(ErrorCode::InvalidConfig, message));
     }
-    let secret = secret.map(|secret| SharedSecret::new(&secret)).transpose();
+    let secret = secret
+        .map(|secret| SharedSecret::with_protocol(&secret, &tls.protocol))
+        .transpose();
     let security = Security::new(tls.protocol.clone(), secret.map_err(security_error)?);
     if let Some(supplied) = &tls.supplied {
         security.set_supplied(supplied).map_err(security_error)?;
