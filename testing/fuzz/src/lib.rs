@@ -9,7 +9,9 @@
 //! ```
 #![allow(clippy::unwrap_used, reason = "a fuzz target fails by panicking")]
 
+pub mod etcd_snapshot;
 pub mod http2;
+pub mod json;
 mod mutation;
 pub mod peer;
 pub mod snapshot;
@@ -46,6 +48,16 @@ mod tests {
     #[test]
     fn http2_server_handles_random_input() {
         run_random(super::http2::run);
+    }
+
+    #[test]
+    fn etcd_snapshot_reader_handles_random_damage() {
+        run_random(super::etcd_snapshot::run);
+    }
+
+    #[test]
+    fn json_changes_agree_with_the_reference() {
+        run_random(super::json::run);
     }
 
     #[test]

@@ -70,7 +70,7 @@ pub fn run(input: &Input) -> bool {
     accepted
 }
 
-fn write(disk: &Arc<MemoryDisk>, value_len: usize) -> PathBuf {
+pub(crate) fn write(disk: &Arc<MemoryDisk>, value_len: usize) -> PathBuf {
     let cluster = NewCluster {
         cluster_id: ClusterId(1),
         last: LogId::default(),

@@ -19,6 +19,7 @@
 
 mod differences;
 mod http;
+mod permissions;
 mod protos;
 mod response;
 mod rpc;

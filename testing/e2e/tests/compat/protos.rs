@@ -55,6 +55,15 @@ impl Protos {
         service.methods().find(|found| found.name() == method)
     }
 
+    /// Returns the methods that the reference etcd implements.
+    pub(super) fn methods(&self) -> Vec<MethodDescriptor> {
+        let all = self
+            .services()
+            .flat_map(|service| service.methods().collect::<Vec<_>>());
+        all.filter(|method| !method.full_name().ends_with(UNSUPPORTED_BY_ETCD))
+            .collect()
+    }
+
     pub(super) fn has_method(&self, method: &str) -> bool {
         self.method(method).is_some()
     }

@@ -31,7 +31,7 @@ fn await_status(node: &Node, condition: impl Fn(&Value) -> bool) -> Value {
 
 /// Waits until `node` reports that the backup has every acknowledged write.
 #[track_caller]
-fn await_current(node: &Node) -> Value {
+pub(crate) fn await_current(node: &Node) -> Value {
     until("a linearizable read", || node.kv().count().ok());
     let applied = node.status().unwrap().log.unwrap().applied_index;
     await_status(node, |status| {
@@ -40,7 +40,7 @@ fn await_current(node: &Node) -> Value {
     })
 }
 
-fn snapshots(backup: &Path, node: &Node) -> Vec<String> {
+pub(crate) fn snapshots(backup: &Path, node: &Node) -> Vec<String> {
     let directory = backup.join(&node.record().cluster_id).join("snapshots");
     let names = fs::read_dir(directory).unwrap().flatten();
     let names = names.map(|file| file.file_name().into_string().unwrap());

@@ -36,6 +36,19 @@ impl Authority {
         }
     }
 
+    /// Returns a revocation list without entries.
+    pub(crate) fn empty_revocation_list(&self) -> String {
+        let list = rcgen::CertificateRevocationListParams {
+            this_update: date_time_ymd(2020, 1, 1),
+            next_update: date_time_ymd(2999, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: Vec::new(),
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        list.signed_by(&self.issuer).unwrap().pem().unwrap()
+    }
+
     /// Issues a certificate that is valid for a server with `names` or a client with `common_name`.
     pub(crate) fn sign(&self, world: &World, common_name: &str, names: &[&str], expired: bool) {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();

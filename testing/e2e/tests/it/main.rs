@@ -19,6 +19,7 @@
     reason = "`impl Args` accepts borrowed and owned strings"
 )]
 
+mod audit;
 mod auth;
 mod backup;
 mod bad_input;
@@ -27,9 +28,11 @@ mod catch_up;
 mod changes;
 mod cli;
 mod continuous_backup;
+mod credentials;
 mod demo;
 mod disaster;
 mod doctor;
+mod encrypted_backup;
 mod error_docs;
 mod etcd_files;
 mod etcd_mode;
@@ -63,4 +66,6 @@ mod tls_lifecycle;
 mod tls_operations;
 mod top;
 mod traces;
+mod user_text;
 mod watch;
+mod worst_input;

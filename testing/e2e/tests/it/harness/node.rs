@@ -70,6 +70,24 @@ impl Node {
             .run_with_input(&mut self.cli_command(args), input)
     }
 
+    /// Enables authentication with the users `root`, `app` and `idle`, whose passwords are their
+    /// names. `app` may use the keys under `app/`, and `idle` has no role.
+    pub(crate) fn enable_auth(&self) {
+        for user in ["root", "app", "idle"] {
+            self.cli_with_input(format!("user add {user}"), user).ok();
+        }
+        let script = "user grant root root\nrole add app\nrole grant app both app/ --prefix\n\
+                      user grant app app\nauth enable\n";
+        self.cli_with_input("", script).ok();
+    }
+
+    /// Runs `hstore-cli` as a user whose password is its name.
+    pub(crate) fn cli_as(&self, user: &str, args: impl Args) -> CommandOutput {
+        let mut command = self.cli_command(args);
+        self.world
+            .run(command.env("HSTORE_USER", format!("{user}:{user}")))
+    }
+
     /// Writes a key, which must succeed, and returns the revision.
     #[track_caller]
     pub(crate) fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> i64 {

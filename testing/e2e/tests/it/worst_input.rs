@@ -1,0 +1,347 @@
+//! Sends the most expensive input to every method and route of a node whose memory is capped.
+//!
+//! The methods are those of the protos, which a unit test keeps equal to the access table. The
+//! routes are those of the node's OpenAPI document. A new one is therefore covered without a change.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use futures::{StreamExt as _, stream};
+use prost::encoding::{WireType, encode_key, encode_varint};
+use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
+use serde_json::json;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::transport::Channel;
+use tonic::{Request, Status, Streaming};
+
+use crate::harness::*;
+
+const MEMORY_BYTES: u64 = 256 << 20;
+
+/// Just under the default request limit.
+const INPUT_BYTES: usize = 1_500_000;
+
+/// Just under the number of elements that a request may have.
+const ELEMENTS: usize = 32_000;
+
+const CONCURRENCY: usize = 8;
+
+/// If root calls these with valid input, they end the test as they should.
+const FINAL: [&str; 4] = ["stop", "kill", "restart", "disable"];
+
+fn start_capped(world: &World) -> Node {
+    let mut command = world.command("prlimit", format!("--data={MEMORY_BYTES} --core=0"));
+    command.arg(server_binary());
+    world
+        .launch_with(
+            "n1",
+            command,
+            format!("start --memory-bytes {MEMORY_BYTES}"),
+        )
+        .ready()
+}
+
+fn is_final(path: &str) -> bool {
+    FINAL.iter().any(|end| path.to_lowercase().ends_with(end))
+}
+
+/// Passes messages through unchanged.
+#[derive(Clone, Copy)]
+struct Raw;
+
+impl Codec for Raw {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Raw;
+    type Decoder = Raw;
+
+    fn encoder(&mut self) -> Raw {
+        Raw
+    }
+
+    fn decoder(&mut self) -> Raw {
+        Raw
+    }
+}
+
+impl Encoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, message: Bytes, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        out.put_slice(&message);
+        Ok(())
+    }
+}
+
+impl Decoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(bytes.copy_to_bytes(bytes.remaining())))
+    }
+}
+
+async fn open(
+    channel: Channel,
+    path: &str,
+    (name, value): (&'static str, &str),
+    message: Bytes,
+) -> Result<Streaming<Bytes>, Status> {
+    let mut request = Request::new(stream::iter([message]));
+    request.metadata_mut().insert(name, value.parse().unwrap());
+    let mut client = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
+    client
+        .ready()
+        .await
+        .map_err(|error| Status::unavailable(error.to_string()))?;
+    Ok(client
+        .streaming(request, path.parse().unwrap(), Raw)
+        .await?
+        .into_inner())
+}
+
+fn delimited(number: u32, payload: &[u8]) -> Vec<u8> {
+    let mut field = Vec::new();
+    encode_key(number, WireType::LengthDelimited, &mut field);
+    encode_varint(payload.len() as u64, &mut field);
+    [&field, payload].concat()
+}
+
+/// Returns one message with all text fields filled, and two for each repeated field at any depth:
+/// one with as many elements as fit, and one with as many as are allowed.
+fn expensive(message: &MessageDescriptor, parents: &[&str]) -> Vec<Vec<u8>> {
+    let texts = message
+        .fields()
+        .filter(|it| matches!(it.kind(), Kind::Bytes | Kind::String));
+    let texts: Vec<_> = texts.collect();
+    let text = vec![b'a'; INPUT_BYTES / texts.len().max(1)];
+    let filled = texts.iter().map(|field| delimited(field.number(), &text));
+    let mut inputs = vec![filled.collect::<Vec<_>>().concat()];
+    let parents = [parents, &[message.full_name()]].concat();
+    for field in message.fields() {
+        let wrap = |payload: &[u8]| delimited(field.number(), payload);
+        let counts = [INPUT_BYTES / 2, ELEMENTS].into_iter();
+        match field.kind() {
+            _ if field.is_packed() => inputs.extend(counts.map(|count| wrap(&vec![0; count]))),
+            _ if field.is_list() => inputs.extend(counts.map(|count| wrap(b"").repeat(count))),
+            _ => {}
+        }
+        match field.kind() {
+            Kind::Message(inner) if !parents.contains(&inner.full_name()) => {
+                inputs.extend(expensive(&inner, &parents).iter().map(|inner| wrap(inner)));
+            }
+            _ => {}
+        }
+    }
+    inputs
+}
+
+async fn call_every_method(address: &str, token: &str) {
+    let pool = DescriptorPool::decode(hstore_proto::DESCRIPTORS).unwrap();
+    let methods: Vec<_> = pool
+        .services()
+        .flat_map(|it| it.methods().collect::<Vec<_>>())
+        .collect();
+    assert!(methods.len() > 80, "only {} methods", methods.len());
+    let calls = methods.iter().flat_map(|method| {
+        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        let mut inputs = expensive(&method.input(), &[]);
+        inputs.retain(|input| !input.is_empty() && !is_final(&path));
+        // An unknown field that nests groups without end.
+        let invalid = vec![0x7b; INPUT_BYTES];
+        let inputs = inputs
+            .into_iter()
+            .chain([invalid.clone()])
+            .map(move |input| (token, input));
+        inputs
+            .chain([("", invalid)])
+            .map(move |(token, input)| (path.clone(), token, input))
+    });
+    let call = async |(path, token, input): (String, &str, Vec<u8>)| {
+        let channel = endpoint(address).connect().await.expect(&path);
+        let header = (if token.is_empty() { "unused" } else { "token" }, token);
+        let first = async {
+            open(channel, &path, header, input.into())
+                .await?
+                .message()
+                .await
+        };
+        // A valid call may wait without end, as for a lock.
+        if let Ok(Err(status)) = tokio::time::timeout(Duration::from_secs(5), first).await {
+            assert!(
+                status.message().len() < 64 << 10,
+                "{path} repeats its input"
+            );
+        }
+    };
+    stream::iter(calls)
+        .for_each_concurrent(CONCURRENCY, call)
+        .await;
+}
+
+/// Sends a request, and returns the start of the response. The node may close the connection first.
+fn send_http(address: &str, line: &str, token: &str, body: &str) -> String {
+    let mut stream = TcpStream::connect(address).expect(line);
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let head = format!(
+        "{line} HTTP/1.0\r\nauthorization: {token}\r\ncontent-length: {}\r\n\r\n",
+        body.len()
+    );
+    let _closed = stream.write_all(&[head.as_bytes(), body.as_bytes()].concat());
+    let mut start = [0; 1024];
+    let len = stream.read(&mut start).unwrap_or(0);
+    String::from_utf8_lossy(&start[..len]).into_owned()
+}
+
+/// A JSON object of small nested objects, which a tree of maps expands the most.
+fn nested_objects(bytes: usize) -> String {
+    let members: Vec<_> = (0..bytes / 34)
+        .map(|n| format!(r#""{n:05x}":{{"":{{"":{{"":{{"":0}}}}}}}}"#))
+        .collect();
+    format!("{{{}}}", members.join(","))
+}
+
+fn call_every_route(address: &str, token: &str) {
+    let document = parse_json(&http(address, "GET /openapi.json", "").1);
+    let list = |name: &str| format!(r#"{{"{name}":[{}{{}}]}}"#, "{},".repeat(INPUT_BYTES / 3));
+    let bodies = [
+        nested_objects(INPUT_BYTES),
+        list("compare"),
+        "[".repeat(INPUT_BYTES),
+    ];
+    let mut calls = Vec::new();
+    for (path, verbs) in document["paths"].as_object().unwrap() {
+        let path = path.replace("{key}", "k").replace("{id}", "1");
+        for (verb, operation) in verbs
+            .as_object()
+            .unwrap()
+            .iter()
+            .filter(|_| !is_final(&path))
+        {
+            let count = if operation["requestBody"].is_null() {
+                1
+            } else {
+                bodies.len()
+            };
+            let line = format!("{} {path}", verb.to_uppercase());
+            calls.extend(bodies[..count].iter().map(|body| (line.clone(), body)));
+        }
+    }
+    let is_called = |wanted: &str| calls.iter().any(|(line, _)| line == wanted);
+    assert!(is_called("PATCH /cluster/config") && is_called("POST /v3/kv/txn"));
+    hstore_harness::parallel::map(CONCURRENCY, &calls, |(line, body)| {
+        let response = send_http(address, line, token, body);
+        assert!(!response.contains("internal"), "{line}: {response}");
+    });
+}
+
+/// Opens long-lived streams without credentials. Returns the number that the node refused.
+async fn hold_anonymous_streams(address: &str) -> usize {
+    let padding = "p".repeat(4096);
+    let connection = async |_| {
+        let channel = endpoint(address).connect().await.unwrap();
+        let watch = |_| {
+            open(
+                channel.clone(),
+                "/grpc.health.v1.Health/Watch",
+                ("x", &padding),
+                Bytes::new(),
+            )
+        };
+        stream::iter(0..200)
+            .map(watch)
+            .buffer_unordered(50)
+            .collect::<Vec<_>>()
+            .await
+    };
+    let streams = futures::future::join_all((0..CONCURRENCY).map(connection)).await;
+    authenticate_elsewhere(address).await;
+    let errors = streams
+        .iter()
+        .flatten()
+        .filter_map(|stream| stream.as_ref().err());
+    errors
+        .filter(|status| code_of(status).1 == "overloaded")
+        .count()
+}
+
+/// Logs in on a new connection, which is anonymous until then.
+async fn authenticate_elsewhere(address: &str) {
+    let address = address.to_owned();
+    let login = tokio::task::spawn_blocking(move || authenticate(&address, "app", "app"));
+    login.await.unwrap().unwrap();
+}
+
+#[test]
+fn capped_node_survives_every_method_and_route_and_serves_others() {
+    let world = World::new();
+    let mut node = start_capped(&world);
+    node.put("app/k", "v");
+    node.enable_auth();
+    let address = node.address();
+    let [root, app] = ["root", "app"].map(|user| authenticate(&address, user, user).unwrap());
+    std::thread::scope(|scope| {
+        let attack = scope.spawn(|| {
+            let refused = runtime().block_on(hold_anonymous_streams(&address));
+            assert!(
+                refused > 1000,
+                "only {refused} anonymous streams were refused"
+            );
+            runtime().block_on(call_every_method(&address, &root));
+            call_every_route(&address, &root);
+        });
+        let mut other = node.kv();
+        while !attack.is_finished() {
+            let read = other.get_as(&app, "app/k");
+            assert_eq!(
+                read.unwrap_or_else(|error| panic!("{error}: {}", node.output()))
+                    .unwrap(),
+                "v"
+            );
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    });
+    node.kill();
+    assert_eq!(
+        start_capped(&world)
+            .kv()
+            .get_as(&app, "app/k")
+            .unwrap()
+            .unwrap(),
+        "v"
+    );
+}
+
+#[test]
+fn capped_node_patches_large_documents_and_replays_them() {
+    let world = World::new();
+    let mut node = start_capped(&world);
+    let records: Vec<_> = (0..100_000).map(|id| json!({ "id": id })).collect();
+    node.put("records", json!(records).to_string());
+    let nested = nested_objects(1_400_000);
+    for (key, kind, patch) in [
+        ("nested", "merge", nested.as_str()),
+        ("nested", "merge", nested.as_str()),
+        (
+            "records",
+            "json",
+            r#"[{"op":"replace","path":"/99999/id","value":"last"}]"#,
+        ),
+    ] {
+        let header = format!("content-type: application/{kind}-patch+json");
+        let (status, body) = http_with(
+            &node.address(),
+            &format!("PATCH /api/{key}"),
+            &[&header],
+            patch,
+        );
+        assert_eq!(status, 200, "{body:.200}");
+    }
+    node.kill();
+    let node = start_capped(&world);
+    assert!(node.get("nested") == nested && node.get("records").ends_with(br#"{"id":"last"}]"#));
+}
