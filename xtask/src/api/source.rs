@@ -162,6 +162,8 @@ impl Source {
                 ImplItem::Const(item) => &item.attrs,
                 ImplItem::Fn(item) => &item.attrs,
                 ImplItem::Type(item) => &item.attrs,
+                // The trait decides which items exist.
+                ImplItem::Macro(_) if block.trait_.is_some() => continue,
                 _ => bail!("unsupported item `{}`", item.to_token_stream()),
             };
             if is_compiled(attributes)? {
