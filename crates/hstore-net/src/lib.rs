@@ -15,3 +15,4 @@ pub mod error;
 pub mod local;
 pub mod pem;
 pub mod tls;
+pub mod x509;

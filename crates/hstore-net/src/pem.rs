@@ -10,6 +10,8 @@ use tokio_rustls::rustls::pki_types::pem::{self, PemObject as _};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{self, RootCertStore};
 
+use crate::x509::Defect;
+
 /// Maximum size of a PEM file, about four times that of a system CA bundle.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
@@ -55,6 +57,18 @@ pub enum TlsError {
         /// The error.
         cause: Box<TlsError>,
     },
+    /// None of the CA certificates can be used.
+    #[error("invalid CA certificate: {0}")]
+    UnusableCa(Defect),
+    /// The certificate to present cannot be used.
+    #[error(transparent)]
+    UnusableCertificate(#[from] Defect),
+    /// The private key is malformed or of an unsupported type.
+    #[error(
+        "the private key is malformed or unsupported. Use P-256, P-384, P-521, Ed25519, or RSA \
+         with 2048, 3072 or 4096 bits"
+    )]
+    UnsupportedKey,
 }
 
 impl TlsError {

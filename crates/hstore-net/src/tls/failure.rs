@@ -5,13 +5,21 @@ use std::{fmt, io, iter};
 use hstore_core::error::ErrorCode;
 use tokio_rustls::rustls::{self, AlertDescription, CertificateError, InvalidMessage};
 
+use crate::x509::Defect;
+
 const CHECK_CLOCKS: &str = "Check the clocks of both machines";
+const CHECK_FILES: &str = "Check the address, the certificate and its CA";
 const REISSUE: &str = "Get a new one, for example with `hstore-server credentials`";
 
 /// Returns the cause and the remedy of a client's TLS error, as two sentences, or `None` if `error`
 /// is not a TLS error.
 pub fn describe_tls_error(error: &io::Error) -> Option<String> {
     Failure::find(error).map(|failure| failure.to_string())
+}
+
+/// Returns the cause and the remedy of a server's refusal of a certificate, as two sentences.
+pub fn describe_certificate_error(error: &CertificateError) -> String {
+    certificate("remote end", error).to_string()
 }
 
 /// A TLS error that a retry on the same node cannot fix.
@@ -35,7 +43,7 @@ impl Failure {
             inner.downcast_ref::<rustls::Error>()
         })?;
         Some(match error {
-            rustls::Error::InvalidCertificate(error) => server_certificate(error),
+            rustls::Error::InvalidCertificate(error) => certificate("server", error),
             rustls::Error::AlertReceived(alert) => from_alert(*alert),
             rustls::Error::InvalidMessage(
                 InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion,
@@ -55,12 +63,16 @@ impl fmt::Display for Failure {
     }
 }
 
-fn server_certificate(error: &CertificateError) -> Failure {
+fn certificate(owner: &str, error: &CertificateError) -> Failure {
     let (problem, remedy) = match error {
         // A CA with the same name but another key yields a bad signature.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => (
             "is signed by an unknown CA".to_owned(),
             "Use the CA certificate of this cluster, and check the address",
+        ),
+        CertificateError::NotValidForNameContext { presented, .. } if presented.is_empty() => (
+            "names no host".to_owned(),
+            "Reissue it with subject alternative names; the common name does not count",
         ),
         CertificateError::NotValidForNameContext {
             expected,
@@ -80,23 +92,20 @@ fn server_certificate(error: &CertificateError) -> Failure {
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             ("is not valid yet".to_owned(), CHECK_CLOCKS)
         }
-        // rustls has no variant for this error.
-        CertificateError::Other(error) if error.to_string().contains("CaUsedAsEndEntity") => {
-            return Failure {
-                code: ErrorCode::AuthFailed,
-                cause: "the server uses a CA certificate as its server certificate".to_owned(),
-                remedy: "Give it a certificate signed by a CA; by default, `openssl req -x509` \
-                         creates a CA certificate",
-            };
-        }
-        error => (
-            format!("cannot be verified: {error}"),
-            "Check the address, the CA certificate and the server's certificate",
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => (
+            "or its CA has the wrong extended key usage".to_owned(),
+            "Reissue it with serverAuth for a server, clientAuth for a client, and both for a peer",
         ),
+        CertificateError::Revoked => ("is revoked".to_owned(), "Replace it"),
+        CertificateError::Other(other) => match Defect::find(error) {
+            Some(defect) => (format!("is refused: {}", defect.cause), defect.remedy),
+            None => (format!("is refused: {other}"), CHECK_FILES),
+        },
+        error => (format!("cannot be verified: {error}"), CHECK_FILES),
     };
     Failure {
         code: ErrorCode::AuthFailed,
-        cause: format!("the server's certificate {problem}"),
+        cause: format!("the {owner}'s certificate {problem}"),
         remedy,
     }
 }

@@ -8,7 +8,7 @@ mod http2;
 mod probe;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -19,14 +19,16 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, crypto};
+use tokio_rustls::rustls::sign::SingleCertAndKey;
+use tokio_rustls::rustls::{self, ClientConfig, crypto};
 
-pub use self::failure::{Failure, describe_tls_error};
+pub use self::failure::{Failure, describe_certificate_error, describe_tls_error};
 pub use self::http2::Http2Dial;
 pub use self::probe::{check_accepts_plaintext, is_plaintext, requires_tls};
 use crate::address::Address;
 use crate::dial::{Dial, Wire};
 use crate::pem::{self, TlsError};
+use crate::x509::{Verifier, certified_key};
 
 /// A name in every node certificate that a cluster issues itself. Verifying it instead of the host
 /// accepts any member, at any address.
@@ -48,7 +50,7 @@ impl Tls {
     /// Trusts the certificates in `ca`, or the system's if it is `None`. `identity` is a client
     /// certificate chain and its private key.
     pub fn from_pem(ca: Option<&[u8]>, identity: Option<(&[u8], &[u8])>) -> Result<Tls, TlsError> {
-        let roots = pem::roots(ca)?;
+        let roots = verifier(ca)?;
         let identity = match identity {
             Some((chain, key)) => Some((pem::certificates(chain)?, pem::private_key(key)?)),
             None => None,
@@ -157,10 +159,8 @@ struct Files {
 impl Files {
     fn load(&self) -> Result<Arc<ClientConfig>, TlsError> {
         let roots = match &self.ca {
-            Some(path) => {
-                pem::roots(Some(&pem::read(path)?)).map_err(|error| error.in_file(path))?
-            }
-            None => pem::roots(None)?,
+            Some(path) => verifier(Some(&pem::read(path)?)).map_err(|error| error.in_file(path))?,
+            None => verifier(None)?,
         };
         let Some((chain_path, key_path)) = &self.identity else {
             return client_config(roots, None);
@@ -173,25 +173,39 @@ impl Files {
         }
         pem::private_key(&bytes)
             .and_then(|key| client_config(roots, Some((chain, key))))
-            .map_err(|error| error.in_file(key_path))
+            .map_err(|error| match error {
+                TlsError::UnusableCertificate(_) => error.in_file(chain_path),
+                _ => error.in_file(key_path),
+            })
     }
 }
 
+/// Trusts the usable certificates in `ca`, or the system's if it is `None`.
+fn verifier(ca: Option<&[u8]>) -> Result<Arc<Verifier>, TlsError> {
+    static SYSTEM: LazyLock<Arc<Verifier>> = LazyLock::new(|| Arc::new(Verifier::system()));
+    let Some(ca) = ca else {
+        let system = (!SYSTEM.subjects().is_empty()).then(|| Arc::clone(&SYSTEM));
+        return system.ok_or(TlsError::NoSystemRoots);
+    };
+    let (verifier, _skipped) = Verifier::new(&pem::certificates(ca)?)?;
+    Ok(Arc::new(verifier))
+}
+
 fn client_config(
-    roots: Arc<RootCertStore>,
+    roots: Arc<Verifier>,
     identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 ) -> Result<Arc<ClientConfig>, TlsError> {
     let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("the ring provider supports the default versions")
-        .with_root_certificates(roots);
+        .dangerous()
+        .with_custom_certificate_verifier(roots);
     let mut config = match identity {
         None => builder.with_no_client_auth(),
-        Some((chain, key)) => match builder.with_client_auth_cert(chain, key) {
-            Ok(config) => config,
-            Err(rustls::Error::InconsistentKeys(_)) => return Err(TlsError::KeyMismatch),
-            Err(error) => return Err(TlsError::InvalidIdentity(error)),
-        },
+        Some((chain, key)) => {
+            let identity = SingleCertAndKey::from(certified_key(chain, &key)?);
+            builder.with_client_cert_resolver(Arc::new(identity))
+        }
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
     // A resumed session skips certificate verification, and so would outlive the certificates.

@@ -1,6 +1,7 @@
 //! Finds out whether a gRPC server uses TLS. Only the HTTP/2 preface is sent, never a request.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -9,7 +10,6 @@ use hstore_core::error::ErrorCode;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::rustls::RootCertStore;
 
 use super::{Failure, Tls, client_config};
 use crate::address::Address;
@@ -41,7 +41,7 @@ pub fn requires_tls(address: &Address) -> BoxFuture<'_, bool> {
             return Some(start == ALERT_RECORD);
         }
         // Go servers send no alert. This handshake trusts no CA, so it ends at their certificate.
-        let tls = Tls::from_config(client_config(RootCertStore::empty().into(), None).ok()?);
+        let tls = Tls::from_config(client_config(Arc::default(), None).ok()?);
         let error = tls.connect(address).await.err()?;
         Some(Failure::find(&error)?.code == ErrorCode::AuthFailed)
     };
