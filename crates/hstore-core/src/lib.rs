@@ -21,6 +21,7 @@ pub mod machine;
 pub mod membership;
 pub mod options;
 pub mod outcome;
+pub mod peer_url;
 pub mod proposal;
 pub mod range;
 mod range_set;

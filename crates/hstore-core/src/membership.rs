@@ -34,7 +34,7 @@ pub struct Member {
     pub name: String,
     /// The name the node was started with, if a setting overrides it.
     pub started_as: Option<String>,
-    /// The peer address, as `host:port`.
+    /// The peer address, as `host:port` or a [URL](crate::peer_url).
     pub peer_address: String,
     /// The client address, as `host:port`.
     pub client_address: String,

@@ -7,6 +7,7 @@ use crate::change::ChangeReply;
 use crate::error::ErrorCode;
 use crate::functions::{FUNCTIONS_MAX, MODULES_BYTES_MAX};
 use crate::id::{NodeId, Revision};
+use crate::machine::{COPIED_BYTES_MAX, RECORD_BYTES, SCANNED_BYTES_MAX};
 use crate::outcome::LeaseReply;
 use crate::range::RangeResult;
 use crate::record::Record;
@@ -83,6 +84,37 @@ pub enum Reply {
         /// One reply per operation of the executed branch.
         replies: Vec<Reply>,
     },
+}
+
+impl Reply {
+    /// Visits the stored records that a put, a delete or a transaction returns.
+    pub fn for_each_record(&mut self, visit: &mut dyn FnMut(&mut Record)) {
+        match self {
+            Reply::Delete { previous, .. } => previous.iter_mut().for_each(visit),
+            Reply::Put { previous } => previous.iter_mut().for_each(visit),
+            Reply::Range(result) => result.records.iter_mut().for_each(visit),
+            Reply::Txn { replies, .. } => {
+                for reply in replies {
+                    reply.for_each_record(visit);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the memory that the returned records take.
+    #[inline]
+    pub fn record_bytes(&self) -> usize {
+        let records: &[Record] = match self {
+            Reply::Delete { previous, .. } => previous,
+            Reply::Put { previous } => previous.as_slice(),
+            Reply::Range(result) => &result.records,
+            Reply::Txn { replies, .. } => return replies.iter().map(Reply::record_bytes).sum(),
+            _ => &[],
+        };
+        let bytes = |record: &Record| RECORD_BYTES + record.key.len() + record.value.len();
+        records.iter().map(bytes).sum()
+    }
 }
 
 macro_rules! refusals {
@@ -220,4 +252,16 @@ refusals! {
         /// The current version.
         version: u64,
     } => Conflict, "trust_changed";
+    /// The comparisons of a transaction read too much data.
+    #[error(
+        "the comparisons read more than {} MiB of records; compare fewer or smaller ranges",
+        SCANNED_BYTES_MAX >> 20
+    )]
+    TxnComparesTooMuch => RequestTooLarge, "txn_compares_too_much";
+    /// The puts of a transaction write too much stored data again.
+    #[error(
+        "the puts with ignore_value copy more than {} MiB of values; split the transaction",
+        COPIED_BYTES_MAX >> 20
+    )]
+    TxnCopiesTooMuch => RequestTooLarge, "txn_copies_too_much";
 }

@@ -16,6 +16,9 @@ impl ClusterVersion {
     /// Ties sessions and lease renewals to users, and adds credentials and key rotation (ADR 0025).
     pub const CREDENTIALS: ClusterVersion = ClusterVersion(3);
 
+    /// Keeps a reservation until its node is a member, and allows URLs as peer addresses.
+    pub const MEMBERSHIP: ClusterVersion = ClusterVersion(3);
+
     /// The highest version that this build supports. From version 2 on, every member stops at a
     /// committed command that it does not know.
     pub const SUPPORTED: ClusterVersion = ClusterVersion(3);

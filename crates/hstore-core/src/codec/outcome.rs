@@ -238,6 +238,8 @@ impl From<&Refusal> for wire::Refusal {
             Refusal::NameTaken => (43, 0),
             Refusal::CredentialNotFound => (44, 0),
             Refusal::EntryFull => (45, 0),
+            Refusal::TxnComparesTooMuch => (46, 0),
+            Refusal::TxnCopiesTooMuch => (47, 0),
         };
         wire::Refusal { kind, revision }
     }
@@ -277,6 +279,8 @@ impl TryFrom<wire::Refusal> for Refusal {
             43 => Refusal::NameTaken,
             44 => Refusal::CredentialNotFound,
             45 => Refusal::EntryFull,
+            46 => Refusal::TxnComparesTooMuch,
+            47 => Refusal::TxnCopiesTooMuch,
             number => Refusal::Auth(
                 super::auth::refusal_from_number(number)
                     .ok_or(DecodeError::Malformed("unknown refusal"))?,

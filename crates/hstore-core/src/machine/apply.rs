@@ -24,6 +24,10 @@ use crate::settings::ChangeSettings;
 use crate::trust::{ReplaceTrust, TrustDocument};
 use crate::version::ClusterVersion;
 
+/// From cluster version 3 on, a reply with more records than this is hashed without being encoded,
+/// which would double its memory on every node.
+const ENCODED_BYTES_MAX: usize = 4 * 1024 * 1024;
+
 impl Machine {
     /// Applies an encoded proposal at log position `index`, which must never decrease. Proposals
     /// that share an index must be applied in batch order.
@@ -50,7 +54,7 @@ impl Machine {
     ) -> Result<Outcome, V::Fault> {
         self.hash
             .add_proposal(index, if proposal.is_ok() { bytes } else { &[] });
-        let outcome = match proposal {
+        let mut outcome = match proposal {
             Ok(Proposal {
                 request: Some(request),
                 principal,
@@ -59,9 +63,8 @@ impl Machine {
                 let key = self.session_key(request, &principal);
                 match self.admit(&key, &principal, request, index) {
                     Admission::New => {
-                        let outcome = self.execute(view, index, &principal, command)?;
-                        let encoded = outcome.encode();
-                        self.hash.add_outcome(&encoded);
+                        let mut outcome = self.execute(view, index, &principal, command)?;
+                        let encoded = self.hash_outcome(&mut outcome);
                         // A command that must be proposed again has not been executed.
                         if !matches!(
                             outcome.result,
@@ -80,8 +83,27 @@ impl Machine {
             }) => self.execute(view, index, &principal, command)?,
             Err(_) => self.respond(Err(Refusal::Malformed)),
         };
-        self.hash.add_outcome(&outcome.encode());
+        self.hash_outcome(&mut outcome);
         Ok(outcome)
+    }
+
+    /// Adds an outcome to the state hash. Returns its encoding, or no bytes if it is too large.
+    #[inline]
+    fn hash_outcome(&mut self, outcome: &mut Outcome) -> Bytes {
+        if let Ok(reply) = &mut outcome.result
+            && reply.record_bytes() > ENCODED_BYTES_MAX
+            && self.cluster_version >= ClusterVersion::CREDENTIALS
+        {
+            self.hash.add_outcome(&outcome.revision.0.to_le_bytes());
+            reply.for_each_record(&mut |record| {
+                self.hash.add_outcome(&record.key);
+                self.hash.add_outcome(&record.value);
+            });
+            return Bytes::new();
+        }
+        let encoded = outcome.encode();
+        self.hash.add_outcome(&encoded);
+        encoded
     }
 
     fn session_key(&self, request: RequestId, principal: &Principal) -> SessionKey {
@@ -155,7 +177,9 @@ impl Machine {
                 peer_address,
             } => {
                 self.notices_version += 1;
-                let node = self.nodes.allocate(incarnation, &peer_address, index);
+                let node =
+                    self.nodes
+                        .allocate(incarnation, &peer_address, index, self.cluster_version);
                 Ok(Reply::Node(node))
             }
             Command::Auth(command) => self.change_auth(command),
@@ -248,7 +272,8 @@ impl Machine {
         let Some(next) = self.revision.0.checked_add(1).map(Revision) else {
             return Ok(Err(Refusal::RevisionsExhausted));
         };
-        let mut writer = Writer::new(view, &self.leases, next);
+        let is_bounded = self.cluster_version >= ClusterVersion::CREDENTIALS;
+        let mut writer = Writer::new(view, &self.leases, next, is_bounded);
         let mut result = run(self, &mut writer)?;
         if writer.is_response_too_large() {
             result = result.map(|_reply| Reply::TooLarge);

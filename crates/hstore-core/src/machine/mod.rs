@@ -23,6 +23,7 @@ use crate::auth::Auth;
 use crate::codec::DecodeError;
 use crate::functions::Functions;
 use crate::id::{LeaseTime, LogIndex, NodeId, Revision};
+use crate::membership::Membership;
 use crate::options::Options;
 use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
@@ -45,6 +46,7 @@ pub use read::read;
 pub use response_limit::{RECORD_BYTES, RESPONSE_BYTES_MAX};
 pub use state::STATE_BYTES_MAX;
 pub use view::View;
+pub(crate) use writer::{COPIED_BYTES_MAX, SCANNED_BYTES_MAX};
 
 mod alarms;
 mod apply;
@@ -100,7 +102,7 @@ pub struct Notices {
     pub alarms: Vec<Alarm>,
     /// The highest node ID allocated so far.
     pub newest: NodeId,
-    /// The IDs reserved for nodes that have not started yet.
+    /// The IDs reserved for nodes that are not members yet.
     pub expected: BTreeMap<NodeId, Reservation>,
     /// Nodes that stay learners until they are explicitly promoted.
     pub learners: BTreeSet<NodeId>,
@@ -178,6 +180,15 @@ impl Machine {
     /// Raises the cluster version. A lower version is ignored.
     pub fn raise_cluster_version(&mut self, version: ClusterVersion) {
         self.cluster_version = self.cluster_version.max(version);
+    }
+
+    /// Applies a membership entry, which ends the reservations of its members.
+    pub fn apply_membership(&mut self, membership: &Membership) {
+        if self.cluster_version >= ClusterVersion::MEMBERSHIP {
+            let reserved = &mut self.nodes.reserved;
+            reserved.retain(|node, _| !membership.members.contains_key(node));
+            self.notices_version += 1;
+        }
     }
 
     /// Returns the lease clock, which is the latest timestamp of any applied entry.

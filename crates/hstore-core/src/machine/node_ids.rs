@@ -5,6 +5,8 @@
 //! - Allocation is idempotent per incarnation until the allocation is evicted.
 //! - A reserved ID goes to the first new incarnation with the reserved peer address, and each
 //!   address has at most one reservation.
+//! - From [`ClusterVersion::MEMBERSHIP`] on, a reservation lasts until its node is a member. An ID
+//!   in `learners` that is neither reserved nor a member has therefore been removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +14,7 @@ use crate::command::ReserveNode;
 use crate::id::{Incarnation, LogIndex, NodeId};
 use crate::injected_bugs::{self, Bug};
 use crate::reply::Refusal;
+use crate::version::ClusterVersion;
 
 /// Maximum number of retained allocations. Beyond it the oldest is evicted, and that incarnation
 /// would get a new ID if it requested one again.
@@ -65,6 +68,7 @@ impl NodeIds {
         incarnation: Incarnation,
         peer_address: &str,
         index: LogIndex,
+        version: ClusterVersion,
     ) -> NodeId {
         if let Some(node) = self.by_incarnation.get(&incarnation) {
             return *node;
@@ -81,7 +85,7 @@ impl NodeIds {
             }
         }
         let node = self
-            .claim(peer_address)
+            .claim(peer_address, index, version)
             .unwrap_or_else(|| self.next_id(index));
         self.by_incarnation.insert(incarnation, node);
         node
@@ -92,16 +96,38 @@ impl NodeIds {
         self.last
     }
 
-    /// Consumes the reservation for `peer_address` and returns its ID.
-    fn claim(&mut self, peer_address: &str) -> Option<NodeId> {
-        let node = self.reserved_at(peer_address)?;
-        if self.reserved.remove(&node)?.learner {
-            if self.learners.len() >= LEARNERS_MAX {
-                self.learners.pop_first();
-            }
-            self.learners.insert(node);
+    /// Returns the ID of the reservation for `peer_address`.
+    fn claim(
+        &mut self,
+        peer_address: &str,
+        index: LogIndex,
+        version: ClusterVersion,
+    ) -> Option<NodeId> {
+        let mut node = self.reserved_at(peer_address)?;
+        let reservation = self.reserved.remove(&node)?;
+        if self.is_claimed(node) {
+            // The node lost its directory while joining. Two directories never share an ID.
+            self.add_learner(node);
+            node = self.next_id(index);
+        }
+        if reservation.learner {
+            self.add_learner(node);
+        }
+        if version >= ClusterVersion::MEMBERSHIP {
+            self.reserved.insert(node, reservation);
         }
         Some(node)
+    }
+
+    fn is_claimed(&self, node: NodeId) -> bool {
+        self.by_incarnation.values().any(|other| *other == node)
+    }
+
+    fn add_learner(&mut self, node: NodeId) {
+        if self.learners.len() >= LEARNERS_MAX {
+            self.learners.pop_first();
+        }
+        self.learners.insert(node);
     }
 
     fn reserved_at(&self, peer_address: &str) -> Option<NodeId> {
@@ -139,7 +165,11 @@ impl NodeIds {
 
     /// Cancels a reservation.
     pub(super) fn release(&mut self, node: NodeId) -> Result<NodeId, Refusal> {
-        let released = self.reserved.remove(&node);
-        released.map(|_| node).ok_or(Refusal::NotReserved)
+        self.reserved.remove(&node).ok_or(Refusal::NotReserved)?;
+        if self.is_claimed(node) {
+            // This marks the ID as removed, which ends the node's join.
+            self.add_learner(node);
+        }
+        Ok(node)
     }
 }

@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::writer::Writer;
+use super::writer::{COPIED_BYTES_MAX, Writer};
 use super::{View, delete, put, read};
 use crate::command::{Compare, CompareTarget, Delete, Operation, Put, Relation, Txn};
 use crate::id::Revision;
@@ -33,8 +33,14 @@ pub(super) fn txn<V: View>(
         return Ok(Err(Refusal::Malformed));
     }
     let plan = Plan::new(writer, txn)?;
+    if writer.is_response_too_large() {
+        return Ok(Err(Refusal::TxnComparesTooMuch));
+    }
     if let Err(refusal) = plan.check(writer, current, compacted) {
         return Ok(Err(refusal));
+    }
+    if writer.is_bounded && plan.copies_too_much(writer)? {
+        return Ok(Err(Refusal::TxnCopiesTooMuch));
     }
     plan.run(writer).map(Ok)
 }
@@ -87,6 +93,35 @@ impl Plan {
         })
     }
 
+    /// The index has no value sizes, so this loads the values, one at a time.
+    fn copies_too_much<V: View>(&self, writer: &Writer<'_, V>) -> Result<bool, V::Fault> {
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        self.collect_copied(&mut keys);
+        // A single value is bounded by the request that wrote it.
+        if keys.len() < 2 {
+            return Ok(false);
+        }
+        for key in keys {
+            if let Some(meta) = writer.get(key) {
+                bytes += writer.view().value(key, &meta)?.len();
+            }
+            if bytes > COPIED_BYTES_MAX {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn collect_copied<'a>(&'a self, keys: &mut Vec<&'a Bytes>) {
+        for step in &self.steps {
+            match step {
+                Step::Put(put) if put.ignore_value => keys.push(&put.key),
+                Step::Txn(plan) => plan.collect_copied(keys),
+                Step::Delete(_) | Step::Put(_) | Step::Range(_) => {}
+            }
+        }
+    }
+
     fn run<V: View>(self, writer: &mut Writer<'_, V>) -> Result<Reply, V::Fault> {
         let mut replies = Vec::with_capacity(self.steps.len());
         for step in self.steps {
@@ -126,7 +161,7 @@ fn is_within_depth(txn: &Txn, depth: usize) -> bool {
 
 fn evaluate_all<V: View>(writer: &Writer<'_, V>, compares: &[Compare]) -> Result<bool, V::Fault> {
     for compare in compares {
-        if !evaluate(writer, compare)? {
+        if !writer.may_scan() || !evaluate(writer, compare)? {
             return Ok(false);
         }
     }
@@ -170,6 +205,7 @@ fn compare_int<V: View>(
     writer.view().scan(&compare.keys, at, &mut |_, meta| {
         any = true;
         all = holds(meta);
+        writer.count_scan(1, 0);
         if all {
             ControlFlow::Continue(())
         } else {
@@ -188,6 +224,7 @@ fn compare_value<V: View>(
     while let Some(page) = writer.next_page(&mut rest) {
         for (key, meta) in &page {
             let actual = writer.view().value(key, meta)?;
+            writer.count_scan(1, actual.len());
             if !satisfies(actual.cmp(value), compare.relation) {
                 return Ok(false);
             }

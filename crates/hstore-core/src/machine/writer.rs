@@ -1,5 +1,6 @@
 //! Writes the records of one command to the store.
 
+use std::cell::Cell;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -16,6 +17,14 @@ use crate::record::{Meta, Record};
 /// The number of keys that a command lists at a time.
 const PAGE_KEYS: usize = 1024;
 
+/// The size of the values that the `ignore_value` puts of one transaction may copy. The write buffer
+/// holds all of them, because a revision is flushed as a whole.
+pub(crate) const COPIED_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// A transaction that has scanned this size of records starts no further comparison or range. It
+/// could otherwise read the whole store thousands of times while all other writes wait.
+pub(crate) const SCANNED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+
 /// Writes the records of one revision, with read-your-writes semantics.
 pub(super) struct Writer<'v, V> {
     view: &'v mut V,
@@ -27,10 +36,18 @@ pub(super) struct Writer<'v, V> {
     limit: ResponseLimit,
     /// The size of the stored values that the command has written again.
     copied: usize,
+    scanned: Cell<u64>,
+    /// Whether the limits on copies and scans apply, as they do from cluster version 3 on.
+    pub(super) is_bounded: bool,
 }
 
 impl<'v, V: View> Writer<'v, V> {
-    pub(super) fn new(view: &'v mut V, leases: &'v Leases, revision: Revision) -> Writer<'v, V> {
+    pub(super) fn new(
+        view: &'v mut V,
+        leases: &'v Leases,
+        revision: Revision,
+        is_bounded: bool,
+    ) -> Writer<'v, V> {
         Writer {
             view,
             leases,
@@ -38,6 +55,8 @@ impl<'v, V: View> Writer<'v, V> {
             written: 0,
             limit: ResponseLimit::new(),
             copied: 0,
+            scanned: Cell::new(0),
+            is_bounded,
         }
     }
 
@@ -114,7 +133,7 @@ impl<'v, V: View> Writer<'v, V> {
 
     /// Reads a range for the response. Returns an empty result if the response limit is exceeded.
     pub(super) fn read_range(&self, range: &Range, at: Revision) -> Result<RangeResult, V::Fault> {
-        if self.limit.is_exceeded() {
+        if !self.may_scan() {
             return Ok(RangeResult::default());
         }
         let view = LimitedView {
@@ -122,7 +141,10 @@ impl<'v, V: View> Writer<'v, V> {
             limit: &self.limit,
         };
         match read::read_at(&view, at, range) {
-            Ok(result) => Ok(result),
+            Ok(result) => {
+                self.count_scan(result.count, 0);
+                Ok(result)
+            }
             Err(ReadError::LimitExceeded) => Ok(RangeResult::default()),
             Err(ReadError::Storage(error)) => Err(error),
         }
@@ -131,6 +153,19 @@ impl<'v, V: View> Writer<'v, V> {
     /// Returns whether the response limit was exceeded, in which case the whole reply is dropped.
     pub(super) fn is_response_too_large(&self) -> bool {
         self.limit.is_exceeded()
+    }
+
+    pub(super) fn count_scan(&self, keys: u64, value_bytes: usize) {
+        let bytes = keys * RECORD_BYTES as u64 + value_bytes as u64;
+        self.scanned.set(self.scanned.get() + bytes);
+    }
+
+    /// Returns whether another comparison or range may start. If not, the response counts as too large.
+    pub(super) fn may_scan(&self) -> bool {
+        if self.is_bounded && self.scanned.get() > SCANNED_BYTES_MAX {
+            return self.limit.charge(usize::MAX);
+        }
+        !self.limit.is_exceeded()
     }
 
     pub(super) fn count_copy(&mut self, value: &Bytes) {

@@ -179,3 +179,44 @@ fn commands_and_state_match_golden_file() {
     lines.push(crate::golden::line("state", &store.restart()));
     crate::golden::check("credentials.txt", lines);
 }
+
+#[test]
+fn retry_across_the_upgrade_or_by_a_recreated_user_gets_no_result_and_does_not_run() {
+    let mut store = store_at(2);
+    let grant = |store: &mut Store, client: u8| {
+        let author = store.user("both");
+        let grant = with_id(request(client.into(), 1), grant_lease(client.into(), 60));
+        store.propose(grant.with(|it| it.author = author)).result
+    };
+    grant(&mut store, 1).unwrap();
+    store
+        .machine
+        .raise_cluster_version(ClusterVersion::CREDENTIALS);
+    assert_eq!(grant(&mut store, 1), Err(Refusal::OutcomeForgotten));
+    grant(&mut store, 2).unwrap();
+    for command in [user_delete("both"), user_add("both", None)] {
+        store
+            .run_as(&Principal::Node, Command::Auth(command))
+            .unwrap();
+    }
+    assert_eq!(grant(&mut store, 2), Err(Refusal::OutcomeForgotten));
+}
+
+#[test]
+fn new_password_ends_generated_ones_and_a_restore_ends_certificates() {
+    let mut store = store_at(3);
+    let (user, mut credential) = ("both".into(), Credential::new(1, 0, 100, 1));
+    credential.password = Some(hstore_core::auth::PasswordDigest::new([5; 32]));
+    store.credentials(CredentialsCommand::Add { user, credential });
+    store.put_with(Proof::CredentialPassword(1)).unwrap();
+    store
+        .run_as(
+            &Principal::Node,
+            Command::Auth(user_password("both", "new")),
+        )
+        .unwrap();
+    assert_eq!(store.put_with(Proof::CredentialPassword(1)), DENIED);
+    store.put_with(Proof::CredentialCertificate(1)).unwrap();
+    store.machine = store.machine.into_new_cluster(0, false).unwrap();
+    assert_eq!(store.put_with(Proof::CredentialCertificate(1)), DENIED);
+}

@@ -27,4 +27,5 @@ mod sessions;
 mod settings;
 mod strategies;
 mod trust;
+mod txn_limits;
 mod validate;

@@ -83,6 +83,7 @@ pub(crate) struct PackedBlock {
 #[derive(Debug)]
 pub(crate) struct Packer {
     block_bytes: usize,
+    pub(crate) compresses: bool,
     body: Vec<u8>,
     records: u32,
     first: Position,
@@ -94,6 +95,7 @@ impl Packer {
     pub(crate) fn new(block_bytes: usize) -> Packer {
         Packer {
             block_bytes,
+            compresses: true,
             body: Vec::new(),
             records: 0,
             first: Position::default(),
@@ -146,7 +148,7 @@ impl Packer {
             first: self.first,
             last: self.last,
             records: self.records,
-            bytes: encode_block(&self.body, self.records),
+            bytes: encode_block(&self.body, self.records, self.compresses),
         };
         self.body.clear();
         self.records = 0;
@@ -172,8 +174,8 @@ fn compress(body: &[u8]) -> Option<Vec<u8>> {
     try_compress(body, SAVING_MIN_DIVISOR)
 }
 
-fn encode_block(body: &[u8], records: u32) -> Bytes {
-    let compressed = compress(body);
+fn encode_block(body: &[u8], records: u32, compresses: bool) -> Bytes {
+    let compressed = compresses.then_some(body).and_then(compress);
     let (kind, stored) = match &compressed {
         Some(compressed) => (LZ4, &compressed[..]),
         None => (PLAIN, body),

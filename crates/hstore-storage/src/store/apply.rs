@@ -89,7 +89,10 @@ impl Store {
         let mut membership = None;
         match item {
             ApplyItem::Blank => {}
-            ApplyItem::Membership(new) => membership = Some(new),
+            ApplyItem::Membership(new) => {
+                machine.apply_membership(&new);
+                membership = Some(new);
+            }
             ApplyItem::Batch(bytes) => {
                 let mut slab = self.slab.lock().expect(NOT_POISONED);
                 let mut view = ApplyView {

@@ -130,6 +130,7 @@ impl Store {
     /// a new block must not overlap one that stays.
     fn merge_blocks(&self, dirty: &[BlockInfo]) -> Result<Vec<PackedBlock>, StoreFault> {
         let mut packer = Packer::new(self.setup.options.block_bytes);
+        packer.compresses = self.compresses();
         let mut merged = Vec::new();
         for (index, info) in dirty.iter().enumerate() {
             if index > 0 && self.read().directory.next_after(dirty[index - 1].last) != Some(*info) {

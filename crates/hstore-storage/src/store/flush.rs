@@ -104,6 +104,7 @@ impl Store {
         }
         step.records.extend(buffered);
         let mut packer = Packer::new(self.setup.options.block_bytes);
+        packer.compresses = self.compresses();
         for record in &step.records {
             step.blocks.extend(packer.push(record));
         }

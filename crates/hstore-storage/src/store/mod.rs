@@ -116,6 +116,7 @@ pub struct Store {
     setup: StoreSetup,
     cache: Cache,
     write_buffer_hits: AtomicU64,
+    compresses: AtomicBool,
     was_closed_cleanly: bool,
     /// The last result of `lease_count`.
     lease_count: AtomicU64,
@@ -401,6 +402,15 @@ impl Store {
         stats.cache_misses = self.cache.misses();
         stats.cache_bytes = self.cache.bytes();
         stats
+    }
+
+    /// Sets whether new blocks are compressed, which is the default.
+    pub fn set_compression(&self, compresses: bool) {
+        self.compresses.store(compresses, Ordering::Relaxed);
+    }
+
+    fn compresses(&self) -> bool {
+        self.compresses.load(Ordering::Relaxed)
     }
 
     /// Returns the engine's size on disk, including free space that it will reuse. This inspects

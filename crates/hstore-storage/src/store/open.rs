@@ -72,6 +72,7 @@ impl Store {
             cache: Cache::new(setup.options.cache_bytes),
             setup,
             write_buffer_hits: AtomicU64::new(0),
+            compresses: AtomicBool::new(true),
             was_closed_cleanly: loaded.was_closed_cleanly,
             lease_count: AtomicU64::new(machine.leases().count() as u64),
             loaded_bytes: AtomicU64::new(0),
