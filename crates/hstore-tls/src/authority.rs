@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use hstore_core::auth::CREDENTIAL_ID_MAX;
 use hstore_net::pem;
+use hstore_net::x509::certified_key;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
 };
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::sign::CertifiedKey;
 
 use crate::certificate::{Fields, hex, random, sha256};
 use crate::error::TrustError;
@@ -41,9 +43,6 @@ pub struct Issued {
     /// The expiry time, in seconds since the Unix epoch.
     pub expires_s: i64,
 }
-
-/// A certificate chain and its private key, as rustls takes them.
-pub(crate) type KeyedChain = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 impl Authority {
     /// Creates a CA with a random P-256 key.
@@ -97,10 +96,11 @@ impl Authority {
 }
 
 impl Issued {
-    pub(crate) fn parse(&self) -> Result<KeyedChain, TrustError> {
+    pub(crate) fn parse(&self) -> Result<CertifiedKey, TrustError> {
         let key = pem::private_key(self.key_pem.as_bytes());
         let key = key.map_err(|_invalid| TrustError::Damaged)?;
-        Ok((parse_certificates(&self.certificate_pem)?, key))
+        let chain = parse_certificates(&self.certificate_pem)?;
+        certified_key(chain, &key).map_err(|_invalid| TrustError::Damaged)
     }
 }
 

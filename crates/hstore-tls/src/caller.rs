@@ -8,11 +8,10 @@ use futures::stream::FuturesUnordered;
 use hstore_core::auth::Proof;
 use hstore_core::id::{ClusterId, NodeId};
 use hstore_net::tls::NODE_NAME;
+use hstore_net::x509::has_name;
 use tokio::net::lookup_host;
 use tokio::task::spawn_blocking;
-use tokio_rustls::rustls::client::verify_server_name;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::ParsedCertificate;
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::certificate::Fields;
 
@@ -47,6 +46,8 @@ pub struct Caller {
     pub access: Access,
     /// `None` for plaintext.
     pub(crate) handshake: Option<Arc<Handshake>>,
+    /// The key of its login tokens, if the node uses JSON Web Tokens.
+    pub jwt_key: Option<Arc<crate::JwtKey>>,
 }
 
 /// The result of a TLS handshake, kept to check it against later configurations.
@@ -206,14 +207,4 @@ pub(crate) fn covers(wildcard: &str, host: &str) -> bool {
     host.trim_end_matches('.')
         .to_ascii_lowercase()
         .ends_with(&suffix)
-}
-
-fn has_name(leaf: &CertificateDer<'_>, host: &str) -> bool {
-    match (
-        ParsedCertificate::try_from(leaf),
-        ServerName::try_from(host),
-    ) {
-        (Ok(leaf), Ok(name)) => verify_server_name(&leaf, &name).is_ok(),
-        _ => false,
-    }
 }

@@ -9,15 +9,16 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{
     ClientConfig, Error, RootCertStore, ServerConfig, SupportedCipherSuite,
     SupportedProtocolVersion,
 };
 
-use crate::authority::KeyedChain;
 use crate::caller::{Access, CertificateRule};
 use crate::error::SecurityError;
+use crate::presented::Capturing;
 use crate::trust::Trust;
 
 /// Everything that decides how a node accepts and opens connections. The default is plaintext.
@@ -62,12 +63,13 @@ impl Protocol {
     pub(crate) fn server(
         &self,
         verifier: Arc<dyn ClientCertVerifier>,
-        (chain, key): KeyedChain,
+        identity: CertifiedKey,
     ) -> Result<Arc<ServerConfig>, SecurityError> {
+        let verifier = Capturing::new(verifier);
         let mut config = ServerConfig::builder_with_provider(self.provider()?)
             .with_protocol_versions(&self.versions())?
             .with_client_cert_verifier(verifier)
-            .with_single_cert(chain, key)?;
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         // A resumed session skips certificate verification, so it could outlive its certificate.
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -78,14 +80,14 @@ impl Protocol {
     pub(crate) fn client(
         &self,
         verifier: Arc<dyn ServerCertVerifier>,
-        identity: Option<KeyedChain>,
+        identity: Option<CertifiedKey>,
     ) -> Result<Arc<ClientConfig>, SecurityError> {
         let builder = ClientConfig::builder_with_provider(self.provider()?)
             .with_protocol_versions(&self.versions())?
             .dangerous()
             .with_custom_certificate_verifier(verifier);
         let mut config = match identity {
-            Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
+            Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = vec![b"h2".to_vec()];

@@ -2,7 +2,7 @@
 //!
 //! [`Security`] accepts and opens a node's connections. Its configuration comes either from the
 //! cluster's own CA ([`Trust`]) or from the operator's files ([`Supplied`]), and can be replaced
-//! while the node runs. All cryptography is done by rustls, rcgen and ring.
+//! while the node runs. All cryptography is done by rustls, rcgen, ring and RustCrypto.
 //!
 //! [ADR 0018]: ../../../docs/adr/0018-tls-and-bootstrap.md
 #![allow(
@@ -17,10 +17,13 @@ mod caller;
 mod certificate;
 mod config;
 mod error;
+mod jwt_key;
 mod managed;
+mod presented;
 mod revocation;
 mod secret;
 mod security;
+mod self_signed;
 mod stream;
 mod supplied;
 #[cfg(test)]
@@ -33,9 +36,12 @@ pub use caller::{Access, Caller, member_name};
 pub use config::Protocol;
 pub use error::{SecurityError, TrustError};
 pub use hstore_proto::hstore::v1::{CertificateInfo, TlsMode, TokenInfo};
+pub use jwt_key::{JwtKey, JwtKeyError};
 pub use managed::NodeNames;
+pub use presented::Presented;
 pub use secret::SharedSecret;
 pub use security::{Port, Security};
+pub use self_signed::create_self_signed;
 pub use stream::Stream;
 pub use supplied::{PortFiles, Supplied};
 pub use token::JoinToken;

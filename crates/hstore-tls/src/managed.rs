@@ -69,7 +69,7 @@ pub(crate) fn config(
         _ => Access::Open,
     };
     let enrolling = Access::Enrolling { has_secret: false };
-    let (chain, _key) = issued.parse()?;
+    let chain = issued.parse()?.cert;
     let own = ["client-port", "peer-port"].map(|role| describe(role, "", &chain[0]));
     let authorities = roots.iter().map(|root| describe("ca", "", root));
     Ok(Config {

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use hstore_net::x509::Verifier;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
@@ -106,8 +107,8 @@ impl RevocationList {
 
 /// A verifier that also applies a revocation list.
 #[derive(Debug)]
-pub(crate) struct Checked<V: ?Sized> {
-    pub(crate) inner: Arc<V>,
+pub(crate) struct Checked {
+    pub(crate) inner: Arc<Verifier>,
     pub(crate) list: Arc<RevocationList>,
     /// The names that a peer's server certificate must have.
     pub(crate) peer_rule: Option<CertificateRule>,
@@ -140,9 +141,11 @@ macro_rules! forward_signatures {
     };
 }
 
-impl ClientCertVerifier for Checked<dyn ClientCertVerifier> {
+pub(crate) use forward_signatures;
+
+impl ClientCertVerifier for Checked {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.inner.root_hint_subjects()
+        self.inner.subjects()
     }
 
     fn verify_client_cert(
@@ -151,14 +154,15 @@ impl ClientCertVerifier for Checked<dyn ClientCertVerifier> {
         rest: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.inner.verify_client_cert(leaf, rest, now)?;
-        self.list.check(leaf, rest).map(|()| verified)
+        self.inner.verify_client(leaf, rest, now)?;
+        self.list.check(leaf, rest)?;
+        Ok(ClientCertVerified::assertion())
     }
 
     forward_signatures!();
 }
 
-impl ServerCertVerifier for Checked<dyn ServerCertVerifier> {
+impl ServerCertVerifier for Checked {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,

@@ -11,14 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::id::{ClusterId, NodeId};
+use hstore_core::peer_url;
 use hstore_net::address::Address;
-use hstore_net::tls::{NODE_NAME, Tls};
+use hstore_net::tls::{NODE_NAME, Tls, describe_certificate_error};
 use hstore_proto::hstore::v1::CertificateInfo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 use tokio_rustls::rustls::server::Acceptor;
+use tokio_rustls::rustls::{CertificateError, Error};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 use crate::authority::credential_id;
@@ -49,7 +52,8 @@ pub enum Port {
     Peer,
 }
 
-/// A node's TLS configuration, which is plaintext by default. Clones share it.
+/// A node's TLS configuration, which is plaintext by default. Clones share it, except for the
+/// public fields.
 #[derive(Clone, Debug, Default)]
 pub struct Security {
     config: watch::Sender<Arc<Config>>,
@@ -57,6 +61,14 @@ pub struct Security {
     secret: Option<SharedSecret>,
     /// Those of the client port and of the peer port.
     revocation_lists: [Arc<RevocationList>; 2],
+    /// With etcd's peer URLs, whether the scheme of the peer listeners is `https`.
+    is_peer_https: Option<bool>,
+    /// Whether the client ports and the peer ports of other nodes may present any certificate.
+    pub skips_server_verification: [bool; 2],
+    /// Whether [`Port::Client`] treats a plaintext connection as [`Port::PlainClient`] does.
+    pub also_accepts_plaintext: bool,
+    /// The key of the callers' login tokens, if the node uses JSON Web Tokens.
+    pub jwt_key: Option<Arc<crate::JwtKey>>,
 }
 
 impl Security {
@@ -70,8 +82,21 @@ impl Security {
             config: watch::Sender::new(Arc::new(config)),
             protocol: Arc::new(protocol),
             secret,
-            revocation_lists: Default::default(),
+            ..Security::default()
         }
+    }
+
+    /// Lets each peer URL select its scheme, as in etcd. Unless `is_https` is set, the peer port
+    /// accepts plaintext even with a certificate. Call this before setting certificates.
+    #[must_use]
+    pub fn with_peer_urls(mut self, is_https: bool) -> Security {
+        self.is_peer_https = Some(is_https);
+        self
+    }
+
+    /// Returns whether each peer URL selects its scheme. The cluster's own CA overrides that.
+    pub fn has_peer_urls(&self) -> bool {
+        self.is_peer_https.is_some() && self.secret.is_none() && self.trust().is_none()
     }
 
     /// Puts a trust document into effect, with a newly issued node certificate.
@@ -90,7 +115,7 @@ impl Security {
     pub fn set_supplied(&self, supplied: &Supplied) -> Result<(), SecurityError> {
         let [client, peer] = supplied.read_revoked();
         let revoked = [client?, peer?];
-        let config = supplied.load(&self.protocol, &self.revocation_lists)?;
+        let config = self.load(supplied)?;
         for (list, serials) in self.revocation_lists.iter().zip(revoked) {
             list.set(Ok(serials));
         }
@@ -104,7 +129,7 @@ impl Security {
         for (list, serials) in self.revocation_lists.iter().zip(supplied.read_revoked()) {
             list.set(serials.map_err(|error| error.to_string()));
         }
-        let loaded = supplied.load(&self.protocol, &self.revocation_lists);
+        let loaded = self.load(supplied);
         // Either way, the open connections are checked again.
         let (config, result) = match loaded {
             Ok(config) => (Arc::new(config), Ok(())),
@@ -159,13 +184,21 @@ impl Security {
     /// Returns how to reach this port of other nodes with this node's certificate, or `None` for
     /// plaintext.
     pub fn dialer(&self, port: Port) -> Option<Tls> {
-        let config = self.config.borrow();
-        let dialer = config.port(port).dialer.clone();
-        let tls = Tls::from_config(dialer.filter(|_| port != Port::PlainClient)?);
-        Some(match config.trust {
-            Some(_) => tls.with_server_name(NODE_NAME),
-            None => tls,
-        })
+        let config = self.current();
+        let dialer = match port {
+            Port::Client => config.client.dialer.clone(),
+            Port::PlainClient => None,
+            Port::Peer => self.peer_config(&config, "").ok()?,
+        };
+        Some(config.tls(dialer?))
+    }
+
+    /// Like [`Security::dialer`], for a peer address that may be a URL. It never returns `None`
+    /// for `https`.
+    pub fn peer_dialer(&self, address: &str) -> io::Result<Option<Tls>> {
+        let config = self.current();
+        let dialer = self.peer_config(&config, address)?;
+        Ok(dialer.map(|dialer| config.tls(dialer)))
     }
 
     /// Secures an outgoing peer connection. With the cluster's CA, the remote end must prove that it
@@ -178,7 +211,7 @@ impl Security {
         to: NodeId,
     ) -> io::Result<Stream<S>> {
         let (config, stream) = (self.current(), Stream::plain(stream));
-        let Some(dialer) = config.peer.dialer.clone() else {
+        let Some(dialer) = self.peer_config(&config, address)? else {
             return Ok(stream);
         };
         let name = if config.trust.is_some() {
@@ -203,11 +236,19 @@ impl Security {
     ) -> io::Result<(Stream<S>, Caller)> {
         let mut stream = Stream::plain(stream);
         let is_tls = stream.starts_with(&[TLS_HANDSHAKE]).await?;
+        let (port, jwt_key) = (self.port_of(port, is_tls), self.jwt_key.clone());
         let config = self.current();
         let server = config.port(port).server.as_ref();
         if !is_tls || port == Port::PlainClient || server.is_none() && self.secret.is_none() {
             let (access, handshake) = (config.plaintext_access(port), None);
-            return Ok((stream, Caller { access, handshake }));
+            return Ok((
+                stream,
+                Caller {
+                    access,
+                    handshake,
+                    jwt_key,
+                },
+            ));
         }
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream.buffered()).await?;
         let wants_secret = start.client_hello().server_name() == Some(secret::SERVER_NAME);
@@ -220,7 +261,7 @@ impl Security {
             Ok(stream) => stream,
             Err((error, stream)) => {
                 let _timed_out = timeout(LINGER, drain(stream)).await;
-                return Err(error);
+                return Err(explain(error));
             }
         };
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
@@ -250,7 +291,14 @@ impl Security {
             },
         };
         let handshake = Some(Arc::new(handshake));
-        Ok((Stream::tls(stream), Caller { access, handshake }))
+        Ok((
+            Stream::tls(stream),
+            Caller {
+                access,
+                handshake,
+                jwt_key,
+            },
+        ))
     }
 
     /// Resolves when the configuration no longer grants the caller its access: plaintext is now
@@ -262,6 +310,7 @@ impl Security {
         if caller.access == (Access::Enrolling { has_secret: true }) {
             return std::future::pending().await;
         }
+        let port = self.port_of(port, caller.is_tls());
         let mut configs = self.config.subscribe();
         let differs = |config: &Arc<Config>| {
             config.access(port, caller.handshake.as_deref()).as_ref() != Some(&caller.access)
@@ -271,12 +320,49 @@ impl Security {
         drop(configs.wait_for(differs).await);
     }
 
+    fn load(&self, supplied: &Supplied) -> Result<Config, SecurityError> {
+        let mut config = supplied.load(&self.protocol, &self.revocation_lists)?;
+        config.peer.rejects_plaintext &= self.is_peer_https != Some(false);
+        Ok(config.without_server_verification(self.skips_server_verification))
+    }
+
+    /// Returns how to dial the peer at `address`, or `None` for plaintext.
+    fn peer_config(&self, config: &Config, address: &str) -> io::Result<Option<Arc<ClientConfig>>> {
+        let dialer = config.peer.dialer.clone();
+        match peer_url::uses_tls(address) {
+            Some(true) if dialer.is_none() => Err(io::Error::other(format!(
+                "{address} needs TLS, but this node has no peer certificate; pass --peer-cert-file \
+                 and --peer-key-file"
+            ))),
+            scheme if self.has_peer_urls() && scheme.or(self.is_peer_https) == Some(false) => {
+                Ok(None)
+            }
+            _ => Ok(dialer),
+        }
+    }
+
+    /// Returns the kind of listener whose rules apply to a connection.
+    fn port_of(&self, listener: Port, is_tls: bool) -> Port {
+        match listener {
+            Port::Client if self.also_accepts_plaintext && !is_tls => Port::PlainClient,
+            _ => listener,
+        }
+    }
+
     fn current(&self) -> Arc<Config> {
         Arc::clone(&self.config.borrow())
     }
 }
 
 impl Config {
+    fn tls(&self, dialer: Arc<ClientConfig>) -> Tls {
+        let tls = Tls::from_config(dialer);
+        match self.trust {
+            Some(_) => tls.with_server_name(NODE_NAME),
+            None => tls,
+        }
+    }
+
     fn port(&self, port: Port) -> &PortConfig {
         match port {
             Port::Client | Port::PlainClient => &self.client,
@@ -307,6 +393,19 @@ impl Config {
             .verify_client_cert(leaf, intermediates, *time);
         verified.ok()?;
         server.with_certificate.access(leaf).ok()
+    }
+}
+
+/// Replaces the text of rustls for a refused certificate. The listener explains an unknown CA.
+fn explain(error: io::Error) -> io::Error {
+    use CertificateError::{BadSignature, UnknownIssuer};
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(Error::InvalidCertificate(cause))
+            if !matches!(cause, BadSignature | UnknownIssuer) =>
+        {
+            io::Error::new(error.kind(), describe_certificate_error(cause))
+        }
+        _ => error,
     }
 }
 

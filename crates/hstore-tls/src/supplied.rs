@@ -6,14 +6,14 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use hstore_net::pem;
+use hstore_net::pem::{self, TlsError};
+use hstore_net::x509::{Verifier, certified_key};
 use hstore_proto::hstore::v1::CertificateInfo;
-use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_rustls::rustls::{Error, InconsistentKeys};
+use tokio_rustls::rustls::sign::CertifiedKey;
 
-use crate::authority::KeyedChain;
 use crate::caller::{Access, CertificateRule, Grant};
 use crate::certificate::{describe, sha256};
 use crate::config::{Config, PortConfig, Protocol, Server};
@@ -141,26 +141,42 @@ impl PortFiles {
         let (verifier, roots) = if let Some(path) = &self.trusted_ca {
             let roots = read_certificates(path)?;
             note("ca", path, &roots);
-            let inner = protocol.client_verifier(&roots, true);
+            let (roots, skipped) = Verifier::new(&roots).map_err(|error| unusable(path, error))?;
+            for (index, reason) in skipped {
+                let (file, position) = (path.display(), index + 1);
+                tracing::warn!(%file, position, %reason, "ignoring a trusted certificate");
+            }
+            let roots = Arc::new(roots);
             let verifier: Arc<dyn ClientCertVerifier> = Arc::new(Checked {
-                inner: inner.map_err(|error| unusable(path, error))?,
+                inner: Arc::clone(&roots),
                 list: Arc::clone(list),
                 peer_rule: None,
             });
             (verifier, roots)
         } else {
             // The node's own chain is included, because a host may have no system roots.
-            let mut roots = rustls_native_certs::load_native_certs().certs;
-            roots.extend(read_certificates(&self.identity.0)?.pop());
-            (WebPkiClientVerifier::no_client_auth(), roots)
+            let mut roots = Verifier::system();
+            if let Some(last) = read_certificates(&self.identity.0)?.pop() {
+                let _unusable = roots.trust(last);
+            }
+            (WebPkiClientVerifier::no_client_auth(), Arc::new(roots))
         };
-        let own = read_identity(&self.identity)?;
-        note(role, &self.identity.0, &own.0[..1]);
-        let config = protocol.server(Arc::clone(&verifier), own);
-        let config = config.map_err(|error| key_error(&self.identity, error))?;
-        let outgoing = self.client_identity.as_ref().unwrap_or(&self.identity);
-        let identity = read_identity(outgoing)?;
-        note(role, &outgoing.0, &identity.0[..1]);
+        let mut load = |files: &(PathBuf, PathBuf)| {
+            let identity = read_identity(files)?;
+            note(role, &files.0, &identity.cert[..1]);
+            // This is not an error, because the remote ends may trust other certificates.
+            if let Some(reason) = roots.find_defect(&identity.cert, UnixTime::now()) {
+                let file = files.0.display();
+                tracing::warn!(%file, %reason, "peers and clients may refuse this certificate");
+            }
+            Ok::<_, SecurityError>(identity)
+        };
+        let own = load(&self.identity)?;
+        let outgoing = match &self.client_identity {
+            Some(files) => load(files)?,
+            None => own.clone(),
+        };
+        let config = protocol.server(Arc::clone(&verifier), own)?;
         let rule = CertificateRule {
             grant,
             common_names: self.allowed_common_names.clone(),
@@ -168,11 +184,10 @@ impl PortFiles {
             checks_address: self.checks_address,
         };
         let servers = Checked {
-            inner: protocol.server_verifier(&roots)?,
+            inner: roots,
             list: Arc::clone(list),
             peer_rule: matches!(grant, Grant::Peer).then(|| rule.clone()),
         };
-        let dialer = protocol.client(Arc::new(servers), Some(identity));
         Ok(PortConfig {
             server: Some(Server {
                 config,
@@ -180,16 +195,23 @@ impl PortFiles {
                 with_certificate: rule,
                 without_certificate,
             }),
-            dialer: Some(dialer.map_err(|error| key_error(outgoing, error))?),
+            dialer: Some(protocol.client(Arc::new(servers), Some(outgoing))?),
             rejects_plaintext: true,
         })
     }
 }
 
-fn read_identity((chain, key): &(PathBuf, PathBuf)) -> Result<KeyedChain, SecurityError> {
-    let chain = read_certificates(chain)?;
-    let parsed = pem::private_key(&read(key)?).map_err(|error| unusable(key, error))?;
-    Ok((chain, parsed))
+fn read_identity((chain, key): &(PathBuf, PathBuf)) -> Result<CertifiedKey, SecurityError> {
+    let certificates = read_certificates(chain)?;
+    let loaded = pem::private_key(&read(key)?).and_then(|key| certified_key(certificates, &key));
+    loaded.map_err(|error| match (&error, error.hint()) {
+        (TlsError::KeyMismatch, _) => {
+            unusable(key, format!("it is not the key of {}", chain.display()))
+        }
+        (TlsError::UnusableCertificate(_), _) => unusable(chain, error),
+        (_, Some(hint)) => unusable(key, format!("{error}; {hint}")),
+        (_, None) => unusable(key, error),
+    })
 }
 
 /// Returns at least one certificate.
@@ -207,19 +229,6 @@ fn read(path: &Path) -> Result<Vec<u8>, SecurityError> {
     match result.map_err(|error| unusable(path, error))? as u64 {
         FILE_BYTES_MAX => Err(unusable(path, "it is too large to be a certificate or key")),
         _ => Ok(bytes),
-    }
-}
-
-fn key_error((chain, key): &(PathBuf, PathBuf), error: SecurityError) -> SecurityError {
-    match error {
-        SecurityError::Rustls(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
-            unusable(key, format!("it is not the key of {}", chain.display()))
-        }
-        SecurityError::Rustls(Error::InvalidCertificate(error)) => unusable(
-            chain,
-            format!("{error}; it must be an X.509 version 3 certificate"),
-        ),
-        error => error,
     }
 }
 

@@ -366,6 +366,7 @@ async fn revocation_lists_fail_closed() {
     std::fs::write(&list, "not a list").unwrap();
     server.reload_supplied(&peer_only(listing.clone())).unwrap();
     assert_eq!(server.revocation_errors().len(), 1);
+    assert!(dial_peer(&server, 1, &a).await.is_err(), "outgoing");
     assert!(dial_peer(&a, 1, &server).await.is_err());
     assert!(
         !is_revoked(&server, Port::Peer, &caller),
