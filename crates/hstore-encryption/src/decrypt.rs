@@ -118,7 +118,8 @@ fn read_file(path: &Path) -> Result<Vec<x25519::Identity>, CommandError> {
                 .read_to_string(&mut text)
         })
         .map_err(|error| unusable(&error))?;
-    let lines = (1..).zip(text.lines().map(str::trim));
+    let lines = text.lines().flat_map(|line| line.split('\r'));
+    let lines = (1..).zip(lines.map(str::trim));
     let keys = lines
         .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
         .map(|(number, line)| {

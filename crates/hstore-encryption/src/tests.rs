@@ -106,6 +106,7 @@ fn invalid_keys_are_rejected_without_being_repeated() {
     for (text, reason) in [
         (&b"# only a comment"[..], "no key"),
         (b"\nhunter2", "line 2"),
+        (b"# a comment\rhunter2", "line 2"),
     ] {
         let error = read_identities(text).unwrap_err();
         assert!(error.message().contains(reason) && !error.message().contains("hunter2"));
