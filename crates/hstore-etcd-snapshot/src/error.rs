@@ -1,4 +1,4 @@
-//! Errors from reading an etcd snapshot.
+//! Errors from reading an etcd snapshot or data directory.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use hstore_core::error::ErrorCode;
 use hstore_storage::store::StoreFault;
 
-/// An error from reading or converting an etcd snapshot.
+/// An error from reading or converting an etcd snapshot or data directory.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -37,6 +37,26 @@ pub enum Error {
     /// Writing the converted snapshot failed.
     #[error(transparent)]
     Store(#[from] StoreFault),
+    /// A file in a data directory is corrupt or missing, or does not belong to the others.
+    #[error(
+        "etcd's data in {} is damaged: {reason}; use the directory of another member, or restore \
+         a snapshot",
+        path.display()
+    )]
+    #[non_exhaustive]
+    DamagedDirectory {
+        /// The path of the file or directory.
+        path: PathBuf,
+        /// A description of the damage.
+        reason: String,
+    },
+    /// Another process has locked the database of a data directory.
+    #[error("{} is locked by another process; stop etcd first", path.display())]
+    #[non_exhaustive]
+    Locked {
+        /// The path of the database.
+        path: PathBuf,
+    },
 }
 
 impl Error {
@@ -44,7 +64,8 @@ impl Error {
     pub fn code(&self) -> ErrorCode {
         match self {
             Error::Io { .. } | Error::Unsupported { .. } => ErrorCode::FileUnusable,
-            Error::Damaged { .. } => ErrorCode::DataCorrupt,
+            Error::Damaged { .. } | Error::DamagedDirectory { .. } => ErrorCode::DataCorrupt,
+            Error::Locked { .. } => ErrorCode::DataInUse,
             Error::Store(fault) => fault.code(),
         }
     }

@@ -2,8 +2,9 @@
 //!
 //! Invariants:
 //! - The file is only read, and is verified completely before anything is written.
-//! - Memory usage does not depend on the number or size of the records.
+//! - Memory usage does not depend on the number or size of the records in the file.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use hstore_core::id::{LeaseTime, Revision};
 use hstore_core::limits::{LEASE_TTL_MAX_S, LEASE_TTL_MIN_S};
 use hstore_core::machine::{Machine, STATE_BYTES_MAX};
 use hstore_core::outcome::LeaseState;
-use hstore_core::record::Record;
+use hstore_core::record::{Meta, Record};
 use hstore_storage::backup::{TRAILER_BYTES, UNIT_BYTES};
 use hstore_storage::disk::Disk;
 use hstore_storage::store::{InitialSnapshotWriter, NewCluster};
@@ -21,13 +22,13 @@ use prost::Message;
 use sha2::{Digest as _, Sha256};
 
 use crate::auth::{Accounts, etcd_verifies};
-use crate::bbolt::{self, Database, Source};
+use crate::bbolt::{self, Database, Extent, Source};
 use crate::{Error, schema};
 
-/// The read size for computing the SHA-256.
-const READ_BYTES: u64 = 256 << 10;
+/// The size of sequential reads, and the interval of progress reports.
+pub(crate) const READ_BYTES: u64 = 256 << 10;
 /// The newest value of etcd's schema version that is known.
-const STORAGE_VERSION_MAX: (u32, u32) = (3, 6);
+const STORAGE_VERSION_MAX: (u32, u32) = (3, 7);
 
 /// Returns whether `path` is a readable file in the format of etcd's database. It may be damaged.
 pub fn is_etcd_file(disk: &dyn Disk, path: &Path) -> bool {
@@ -72,12 +73,25 @@ pub struct Contents {
     pub locks_out_root: bool,
 }
 
-/// A verified snapshot of etcd 3.4 to 3.6, or a copy of its `member/snap/db`.
+/// A verified snapshot of etcd 3.4 to 3.7, a copy of its `member/snap/db`, or the result of
+/// [`EtcdDirectory::replay`](crate::EtcdDirectory::replay).
 pub struct EtcdSnapshot {
-    database: Database,
-    contents: Contents,
-    leases: Vec<(i64, LeaseState)>,
-    accounts: Accounts,
+    pub(crate) database: Database,
+    pub(crate) contents: Contents,
+    pub(crate) leases: BTreeMap<i64, schema::Lease>,
+    pub(crate) accounts: Accounts,
+    /// The records from the WAL, which follow those of the database.
+    pub(crate) replayed: Vec<(Bytes, Stored)>,
+    pub(crate) warnings: Vec<String>,
+    /// Keeps etcd from starting in the data directory while it is read.
+    pub(crate) lock: Option<std::fs::File>,
+}
+
+/// A revision of a key, whose value stays in etcd's files.
+#[derive(Clone)]
+pub(crate) struct Stored {
+    pub(crate) meta: Meta,
+    pub(crate) value: Extent,
 }
 
 impl EtcdSnapshot {
@@ -88,6 +102,23 @@ impl EtcdSnapshot {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<EtcdSnapshot, Error> {
         let database = Database::open(Source::open(disk, path)?)?;
+        let mut snapshot = EtcdSnapshot::verify(database, progress, &mut |_record, _value| ())?;
+        if snapshot.contents.sha256.is_none() {
+            snapshot.warnings.push(
+                "the file has no checksum, so damaged values cannot be detected; unless etcd was \
+                 stopped cleanly before it was copied, it may also lack the latest writes"
+                    .to_owned(),
+            );
+        }
+        Ok(snapshot)
+    }
+
+    /// Verifies a database, and visits each record with the location of its value.
+    pub(crate) fn verify(
+        database: Database,
+        progress: &mut dyn FnMut(Progress),
+        visit: &mut dyn FnMut(&Record, Extent),
+    ) -> Result<EtcdSnapshot, Error> {
         let sha256 = verify_trailer(&database.source, progress)?;
         let compacted = read_compacted(&database)?;
         let (mut revision, mut records) = (compacted.max(Revision::EMPTY), 0);
@@ -96,9 +127,10 @@ impl EtcdSnapshot {
             compacted,
             "verifying the records",
             progress,
-            |record| {
+            |record, value| {
                 revision = revision.max(record.meta.mod_revision);
                 records += u64::from(!record.key.is_empty());
+                visit(record, value);
                 Ok(())
             },
         )?;
@@ -109,18 +141,28 @@ impl EtcdSnapshot {
             revision,
             compacted,
             records,
-            leases: leases.len(),
-            users: accounts.users.len(),
-            roles: accounts.roles.len(),
-            is_auth_enabled: accounts.is_enabled,
-            locks_out_root: accounts.lacks_admin_password(etcd_verifies),
+            ..Contents::default()
         };
-        Ok(EtcdSnapshot {
+        let mut snapshot = EtcdSnapshot {
             database,
             contents,
             leases,
             accounts,
-        })
+            replayed: Vec::new(),
+            warnings: Vec::new(),
+            lock: None,
+        };
+        snapshot.summarize();
+        Ok(snapshot)
+    }
+
+    /// Updates the summary of the leases and accounts.
+    pub(crate) fn summarize(&mut self) {
+        self.contents.leases = self.leases.len();
+        self.contents.users = self.accounts.users.len();
+        self.contents.roles = self.accounts.roles.len();
+        self.contents.is_auth_enabled = self.accounts.is_enabled;
+        self.contents.locks_out_root = self.accounts.lacks_admin_password(etcd_verifies);
     }
 
     /// Returns a summary of the file.
@@ -131,7 +173,7 @@ impl EtcdSnapshot {
     /// Returns the state with the file's revisions, leases, roles and users, and warnings for the
     /// operator. `key` must be random; it signs tokens if authentication is enabled.
     pub fn machine(&self, key: TokenKey) -> Result<(Machine, Vec<String>), Error> {
-        let (source, leases) = (&self.database.source, self.leases.iter().copied());
+        let (source, leases) = (&self.database.source, self.leases.values().map(lease_state));
         let mut machine = Machine::from_import(self.contents.revision, LeaseTime(0), leases)
             .and_then(|machine| machine.with_imported_history(self.contents.compacted))
             .ok_or_else(|| too_many_leases(source))?;
@@ -140,13 +182,7 @@ impl EtcdSnapshot {
             AuthRefusal::Full => too_many_accounts(source),
             refusal => source.damaged(format!("invalid users or roles: {refusal}")),
         })?;
-        if self.contents.sha256.is_none() {
-            warnings.push(
-                "the file has no checksum, so damaged values cannot be detected; unless etcd was \
-                 stopped cleanly before it was copied, it may also lack the latest writes"
-                    .to_owned(),
-            );
-        }
+        warnings.extend_from_slice(&self.warnings);
         Ok((machine, warnings))
     }
 
@@ -167,14 +203,45 @@ impl EtcdSnapshot {
             compacted,
             "converting",
             progress,
-            |record| {
+            |record, _value| {
                 if !record.key.is_empty() {
                     writer.push(record)?;
                 }
                 Ok(())
             },
         )?;
+        let total_bytes = self
+            .replayed
+            .iter()
+            .map(|(_key, stored)| stored.value.len)
+            .sum();
+        let mut advance = reporter("converting the WAL", total_bytes, progress);
+        for (key, stored) in &self.replayed {
+            let (key, value, meta) = (key.clone(), stored.value.read()?, stored.meta);
+            writer.push(&Record { key, value, meta })?;
+            advance(stored.value.len);
+        }
         Ok(writer.finish()?.0)
+    }
+}
+
+/// Returns a function that adds up the bytes of a pass, and reports them at intervals.
+pub(crate) fn reporter(
+    step: &'static str,
+    total_bytes: u64,
+    progress: &mut dyn FnMut(Progress),
+) -> impl FnMut(u64) {
+    let (mut done_bytes, mut reported) = (0, 0);
+    move |bytes| {
+        done_bytes = total_bytes.min(done_bytes + bytes);
+        if done_bytes - reported >= READ_BYTES {
+            reported = done_bytes;
+            progress(Progress {
+                step,
+                done_bytes,
+                total_bytes,
+            });
+        }
     }
 }
 
@@ -208,27 +275,19 @@ fn for_each_record(
     compacted: Revision,
     step: &'static str,
     progress: &mut dyn FnMut(Progress),
-    mut visit: impl FnMut(&Record) -> Result<(), Error>,
+    mut visit: impl FnMut(&Record, Extent) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let source = &database.source;
-    let (mut last, mut done_bytes, mut reported) = (None, 0, 0);
-    let exists = database.for_each(schema::KEYS, |key, value| {
-        done_bytes += (key.len() + value.len()) as u64;
-        let record = schema::decode_record(&key, value, compacted);
+    let (mut last, mut advance) = (None, reporter(step, source.len, progress));
+    let exists = database.for_each_located(schema::KEYS, |key, value, extent| {
+        advance((key.len() + value.len()) as u64);
+        let record = schema::decode_record(&key, value.clone(), compacted);
         let Some(record) = record.filter(|record| last < Some(record.meta.position())) else {
             let revision = last.unwrap_or_default().revision;
             return Err(source.damaged(format!("invalid record after revision {revision}")));
         };
         last = Some(record.meta.position());
-        if done_bytes - reported >= READ_BYTES {
-            reported = done_bytes;
-            progress(Progress {
-                step,
-                done_bytes,
-                total_bytes: source.len,
-            });
-        }
-        visit(&record)
+        visit(&record, extent.locate(&value, &record.value))
     })?;
     exists.then_some(()).ok_or_else(|| not_etcd(source))
 }
@@ -244,19 +303,23 @@ fn read_compacted(database: &Database) -> Result<Revision, Error> {
             let position = position.ok_or_else(|| source.damaged("invalid compaction revision"))?;
             compacted = compacted.max(position.revision);
         } else if key == schema::STORAGE_VERSION && !value.is_empty() {
-            let version = parse_version(&value);
-            let (major, minor) =
-                version.ok_or_else(|| source.damaged("invalid storage version"))?;
-            if (major, minor) > STORAGE_VERSION_MAX {
-                return Err(source.unsupported(format!(
-                    "it is from etcd {major}.{minor}, and only 3.4 to 3.6 are supported; run \
-                     hstore-server import-etcd against a running etcd instead"
-                )));
-            }
+            check_version(source, &value)?;
         }
         Ok(())
     })?;
     exists.then_some(compacted).ok_or_else(|| not_etcd(source))
+}
+
+/// Returns the major and minor version in `text`, unless it is too new.
+pub(crate) fn check_version(source: &Source, text: &[u8]) -> Result<(u32, u32), Error> {
+    let (major, minor) = parse_version(text).ok_or_else(|| source.damaged("invalid version"))?;
+    if (major, minor) > STORAGE_VERSION_MAX {
+        return Err(source.unsupported(format!(
+            "it is from etcd {major}.{minor}, and only 3.4 to 3.7 are supported; run \
+             hstore-server import-etcd against a running etcd instead"
+        )));
+    }
+    Ok((major, minor))
 }
 
 fn parse_version(text: &[u8]) -> Option<(u32, u32)> {
@@ -264,28 +327,32 @@ fn parse_version(text: &[u8]) -> Option<(u32, u32)> {
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
-fn read_leases(database: &Database) -> Result<Vec<(i64, LeaseState)>, Error> {
+fn read_leases(database: &Database) -> Result<BTreeMap<i64, schema::Lease>, Error> {
     let source = &database.source;
-    let mut leases = Vec::new();
+    let mut leases = BTreeMap::new();
     let exists = database.for_each(schema::LEASES, |key, value| {
         let lease = schema::Lease::decode(value).ok();
         let lease = lease.filter(|lease| lease.id != 0 && key[..] == lease.id.to_be_bytes());
         let lease = lease.ok_or_else(|| source.damaged("invalid lease"))?;
-        let ttl = lease.ttl.clamp(LEASE_TTL_MIN_S, LEASE_TTL_MAX_S);
-        // As in etcd, a lease restarts with its full TTL unless it has a checkpoint.
-        let remaining = match lease.remaining_ttl {
-            ..=0 => ttl,
-            remaining => remaining.min(ttl),
-        };
-        let ends = LeaseTime(0).after_seconds(remaining);
-        leases.push((lease.id, LeaseState { ttl, ends }));
+        leases.insert(lease.id, lease);
         // This only bounds memory. The state machine enforces the exact limit.
-        if size_of_val(&leases[..]) > STATE_BYTES_MAX {
+        if leases.len() * size_of::<schema::Lease>() > STATE_BYTES_MAX {
             return Err(too_many_leases(source));
         }
         Ok(())
     })?;
     exists.then_some(leases).ok_or_else(|| not_etcd(source))
+}
+
+fn lease_state(lease: &schema::Lease) -> (i64, LeaseState) {
+    let ttl = lease.ttl.clamp(LEASE_TTL_MIN_S, LEASE_TTL_MAX_S);
+    // As in etcd, a lease restarts with its full TTL unless it has a checkpoint.
+    let remaining = match lease.remaining_ttl {
+        ..=0 => ttl,
+        remaining => remaining.min(ttl),
+    };
+    let ends = LeaseTime(0).after_seconds(remaining);
+    (lease.id, LeaseState { ttl, ends })
 }
 
 fn read_accounts(database: &Database) -> Result<Accounts, Error> {

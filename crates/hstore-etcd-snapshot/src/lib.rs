@@ -1,11 +1,13 @@
 //! Reads and writes etcd's snapshot files: a bbolt database followed by its SHA-256.
 //!
 //! [`EtcdSnapshot`] converts such a file to hstore's format, and [`Export`] converts back. Both
-//! stream. This crate is synchronous, and accesses files only through `hstore-storage`. See
+//! stream. [`EtcdDirectory`] turns the data directory of a stopped member into an [`EtcdSnapshot`].
+//! This crate is synchronous, and reads and writes files only through `hstore-storage`. See
 //! `docs/formats.md` for the mapping, and ADR 0010 for why it does not use a bbolt library.
 
 mod auth;
 mod bbolt;
+mod directory;
 mod error;
 mod export;
 mod import;
@@ -14,6 +16,7 @@ mod schema;
 #[cfg(test)]
 mod tests;
 
+pub use directory::{EtcdDirectory, Member, PendingChange, Summary, is_etcd_directory};
 pub use error::Error;
 pub use export::{EtcdStream, Export};
 pub use import::{Contents, EtcdSnapshot, Progress, is_etcd_file};

@@ -18,6 +18,11 @@ pub fn hash(password: &str, salt: [u8; 16]) -> Option<PasswordHash> {
     if password.len() > PASSWORD_BYTES_MAX {
         return None;
     }
+    hash_truncated(password, salt)
+}
+
+/// Hashes the first [`PASSWORD_BYTES_MAX`] bytes of a password.
+pub(crate) fn hash_truncated(password: &str, salt: [u8; 16]) -> Option<PasswordHash> {
     let parts = bcrypt::hash_with_salt(password, COST, salt).ok()?;
     Some(PasswordHash::new(&parts.format_for_version(Version::TwoA)))
 }

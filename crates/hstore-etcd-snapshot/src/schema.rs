@@ -16,13 +16,23 @@ pub(crate) const LEASES: &str = "lease";
 pub(crate) const AUTH: &str = "auth";
 pub(crate) const USERS: &str = "authUsers";
 pub(crate) const ROLES: &str = "authRoles";
+/// The active alarms, encoded as keys.
+pub(crate) const ALARMS: &str = "alarm";
+pub(crate) const CLUSTER: &str = "cluster";
+/// The members as JSON, by hexadecimal ID.
+pub(crate) const MEMBERS: &str = "members";
+pub(crate) const REMOVED_MEMBERS: &str = "members_removed";
 /// The buckets that describe the old cluster. etcd needs them to exist.
-pub(crate) const CLUSTER_BUCKETS: [&str; 4] = ["alarm", "cluster", "members", "members_removed"];
+pub(crate) const CLUSTER_BUCKETS: [&str; 4] = [ALARMS, CLUSTER, MEMBERS, REMOVED_MEMBERS];
 
 /// The keys in [`META`] of the last completed and the last requested compaction, in key order.
 pub(crate) const COMPACTION_KEYS: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
 /// The key in [`META`] of the schema version, which exists since etcd 3.6.
 pub(crate) const STORAGE_VERSION: &str = "storageVersion";
+/// The keys in [`META`] of the last applied entry. The term exists since etcd 3.5.
+pub(crate) const APPLIED_INDEX: &str = "consistent_index";
+pub(crate) const APPLIED_TERM: &str = "term";
+pub(crate) const CLUSTER_VERSION: &str = "clusterVersion";
 pub(crate) const AUTH_ENABLED: &str = "authEnabled";
 pub(crate) const AUTH_REVISION: &str = "authRevision";
 

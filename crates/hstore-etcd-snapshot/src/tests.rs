@@ -29,10 +29,10 @@ const KEY: TokenKey = TokenKey([7; 32]);
 
 /// The contents of a database, by bucket and key.
 #[derive(Clone)]
-struct Buckets(BTreeMap<&'static str, BTreeMap<Vec<u8>, Vec<u8>>>);
+pub(crate) struct Buckets(BTreeMap<&'static str, BTreeMap<Vec<u8>, Vec<u8>>>);
 
 impl Buckets {
-    fn new(records: &[Record]) -> Buckets {
+    pub(crate) fn new(records: &[Record]) -> Buckets {
         let names = [
             schema::META,
             schema::LEASES,
@@ -46,7 +46,12 @@ impl Buckets {
         Buckets(buckets)
     }
 
-    fn with(mut self, bucket: &'static str, key: impl Into<Vec<u8>>, value: Vec<u8>) -> Buckets {
+    pub(crate) fn with(
+        mut self,
+        bucket: &'static str,
+        key: impl Into<Vec<u8>>,
+        value: Vec<u8>,
+    ) -> Buckets {
         self.0.entry(bucket).or_default().insert(key.into(), value);
         self
     }
@@ -94,7 +99,7 @@ impl Buckets {
     }
 
     /// Returns a file without a checksum.
-    fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let run = |meta| {
             let mut pages = Pages::new(meta);
             let roots = self.0.iter().map(|(name, pairs)| {
@@ -123,7 +128,7 @@ fn put(revision: i64, key: &str, value_bytes: usize) -> Record {
     }
 }
 
-fn puts(count: i64, value_bytes: usize) -> Vec<Record> {
+pub(crate) fn puts(count: i64, value_bytes: usize) -> Vec<Record> {
     (2..count + 2)
         .map(|n| put(n, &format!("key-{n}"), value_bytes))
         .collect()
@@ -165,7 +170,11 @@ fn assert_rejected(file: &[u8], code: ErrorCode, reason: &str) {
 
 /// Converts a file to hstore's format, raising its revision by `bump`.
 fn restore(file: &[u8], bump: u64) -> SnapshotReader {
-    let (snapshot, disk) = (open(file).unwrap(), Arc::new(MemoryDisk::new()));
+    convert(&open(file).unwrap(), bump)
+}
+
+pub(crate) fn convert(snapshot: &EtcdSnapshot, bump: u64) -> SnapshotReader {
+    let disk = Arc::new(MemoryDisk::new());
     let machine = snapshot.machine(KEY).unwrap().0;
     let machine = machine.into_new_cluster(bump, false).unwrap();
     let cluster = NewCluster {
@@ -183,7 +192,7 @@ fn restore(file: &[u8], bump: u64) -> SnapshotReader {
     SnapshotReader::open(&*disk, &path.unwrap()).unwrap()
 }
 
-fn contents(snapshot: &SnapshotReader) -> (Machine, Vec<Record>) {
+pub(crate) fn contents(snapshot: &SnapshotReader) -> (Machine, Vec<Record>) {
     let (machine, mut reader) = RecordReader::open(snapshot).unwrap();
     let blocks = std::iter::from_fn(|| reader.next_block().unwrap());
     (machine, blocks.flatten().collect())
@@ -432,7 +441,7 @@ fn cyclic_shared_and_missing_pages_are_rejected() {
 #[test]
 fn unsupported_database_is_rejected() {
     let version = |text: &str| sample().with(schema::META, schema::STORAGE_VERSION, text.into());
-    assert!(open(&version("3.6.0").encode()).is_ok());
+    assert!(open(&version("3.7.0").encode()).is_ok());
     let unusable = ErrorCode::FileUnusable;
     assert_rejected(&version("3.10.0").encode(), unusable, "from etcd 3.10");
     let other = Buckets(BTreeMap::new()).with("logs", "a", vec![1]);

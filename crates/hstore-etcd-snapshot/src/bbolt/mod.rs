@@ -9,7 +9,7 @@ mod writer;
 
 use bytes::{Buf as _, BufMut as _};
 
-pub(crate) use reader::{Database, Source, has_magic};
+pub(crate) use reader::{Database, Extent, PAIR_BYTES_MAX, Source, has_magic, io_error};
 pub(crate) use writer::{PAGE_BYTES, Pages, TreeBuilder};
 
 const MAGIC: u32 = 0xED0C_DAED;

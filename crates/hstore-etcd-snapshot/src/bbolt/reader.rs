@@ -22,7 +22,7 @@ use crate::Error;
 /// Every branch has at least two children, so no real tree is this deep.
 const DEPTH_MAX: usize = 64;
 /// The largest key and value that are read. Both must fit in one of hstore's blocks.
-const PAIR_BYTES_MAX: u64 = 47 << 20;
+pub(crate) const PAIR_BYTES_MAX: u64 = 47 << 20;
 /// A node up to this size is read at once. Of a larger one, values are read individually.
 const NODE_BUFFER_BYTES: u64 = 256 << 10;
 
@@ -64,7 +64,33 @@ impl Source {
     }
 }
 
-fn io_error(path: &Path, source: io::Error) -> Error {
+/// The location of bytes in a file, which saves holding them in memory.
+#[derive(Clone)]
+pub(crate) struct Extent {
+    pub(crate) source: Arc<Source>,
+    pub(crate) offset: u64,
+    pub(crate) len: u64,
+}
+
+impl Extent {
+    pub(crate) fn read(&self) -> Result<Bytes, Error> {
+        self.source.read(self.offset, self.len)
+    }
+
+    /// Locates `field`, which prost has decoded from `message`, the contents of this extent.
+    pub(crate) fn locate(&self, message: &Bytes, field: &Bytes) -> Extent {
+        let start = field
+            .first()
+            .map_or(Some(0), |first| message.element_offset(first));
+        Extent {
+            source: self.source.clone(),
+            offset: self.offset + start.expect("prost slices `Bytes` without copying") as u64,
+            len: field.len() as u64,
+        }
+    }
+}
+
+pub(crate) fn io_error(path: &Path, source: io::Error) -> Error {
     let path = path.to_owned();
     Error::Io { path, source }
 }
@@ -77,18 +103,19 @@ pub(crate) fn has_magic(source: &Source) -> bool {
 
 /// A bbolt file whose meta pages are verified.
 pub(crate) struct Database {
-    pub(crate) source: Source,
+    pub(crate) source: Arc<Source>,
     meta: Meta,
 }
 
 /// The root node of a bucket.
 enum Root {
     Page(u64),
-    Inline(Bytes),
+    /// The node and its offset in the file.
+    Inline(Bytes, u64),
 }
 
-/// A key with its value, and whether the value is a bucket.
-type Visit<'a> = dyn FnMut(Bytes, Bytes, bool) -> Result<(), Error> + 'a;
+/// A key with its value, the value's offset in the file, and whether the value is a bucket.
+type Visit<'a> = dyn FnMut(Bytes, Bytes, u64, bool) -> Result<(), Error> + 'a;
 
 impl Database {
     pub(crate) fn open(source: Source) -> Result<Database, Error> {
@@ -107,6 +134,7 @@ impl Database {
             let len = source.len;
             return Err(source.damaged(format!("it is truncated to {len} of {bytes} bytes")));
         }
+        let source = Arc::new(source);
         Ok(Database { source, meta })
     }
 
@@ -116,28 +144,63 @@ impl Database {
         bucket: &str,
         mut visit: impl FnMut(Bytes, Bytes) -> Result<(), Error>,
     ) -> Result<bool, Error> {
-        let invalid = || self.source.damaged(format!("invalid bucket {bucket}"));
-        let mut root = None;
-        self.walk(Root::Page(self.meta.root), &mut |name, value, is_bucket| {
-            if !is_bucket || value.len() < BUCKET_BYTES {
-                return Err(self.source.damaged("invalid root bucket"));
-            }
-            if name == bucket {
-                root = Some(match (&value[..]).get_u64_le() {
-                    0 => Root::Inline(value.slice(BUCKET_BYTES..)),
-                    page => Root::Page(page),
-                });
+        self.for_each_located(bucket, |key, value, _extent| visit(key, value))
+    }
+
+    /// Looks up a key in a small bucket.
+    pub(crate) fn get(&self, bucket: &str, key: &str) -> Result<Option<Bytes>, Error> {
+        let mut found = None;
+        self.for_each(bucket, |name, value| {
+            if name == key {
+                found = Some(value);
             }
             Ok(())
         })?;
+        Ok(found)
+    }
+
+    /// Like [`Database::for_each`], with the location of each value.
+    pub(crate) fn for_each_located(
+        &self,
+        bucket: &str,
+        mut visit: impl FnMut(Bytes, Bytes, Extent) -> Result<(), Error>,
+    ) -> Result<bool, Error> {
+        let invalid = || self.source.damaged(format!("invalid bucket {bucket}"));
+        let mut root = None;
+        self.walk(
+            Root::Page(self.meta.root),
+            &mut |name, value, offset, is_bucket| {
+                if !is_bucket || value.len() < BUCKET_BYTES {
+                    return Err(self.source.damaged("invalid root bucket"));
+                }
+                if name == bucket {
+                    root = Some(match (&value[..]).get_u64_le() {
+                        0 => {
+                            Root::Inline(value.slice(BUCKET_BYTES..), offset + BUCKET_BYTES as u64)
+                        }
+                        page => Root::Page(page),
+                    });
+                }
+                Ok(())
+            },
+        )?;
         let Some(root) = root else {
             return Ok(false);
         };
-        self.walk(root, &mut |key, value, is_bucket| {
+        self.walk(root, &mut |key, value, offset, is_bucket| {
             if is_bucket {
                 return Err(invalid());
             }
-            visit(key, value)
+            let (source, len) = (self.source.clone(), value.len() as u64);
+            visit(
+                key,
+                value,
+                Extent {
+                    source,
+                    offset,
+                    len,
+                },
+            )
         })?;
         Ok(true)
     }
@@ -150,10 +213,10 @@ impl Database {
         };
         let node = match root {
             Root::Page(page) => walk.load(page)?,
-            Root::Inline(bytes) => Node {
+            Root::Inline(bytes, offset) => Node {
                 source: &self.source,
                 page: self.meta.root,
-                offset: 0,
+                offset,
                 len: bytes.len() as u64,
                 start: bytes,
             },
@@ -250,7 +313,7 @@ impl<'a> Walk<'a> {
                 return Err(node.damaged("has keys out of order"));
             }
             self.last_key = key.clone();
-            visit(key, pair, flags != 0)?;
+            visit(key, pair, node.offset + offset + key_bytes, flags != 0)?;
         }
         Ok(())
     }
@@ -259,7 +322,7 @@ impl<'a> Walk<'a> {
 struct Node<'a> {
     source: &'a Source,
     page: u64,
-    /// The position in the file, unless the node is inline.
+    /// The position in the file.
     offset: u64,
     len: u64,
     /// The first bytes of the node, or all of them if it is inline or small.

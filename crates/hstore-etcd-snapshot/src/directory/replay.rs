@@ -1,0 +1,386 @@
+//! Applies the log entries that etcd's database does not include yet.
+//!
+//! The log also holds the requests that etcd rejected, so each must be decided exactly as in etcd.
+//! hstore's state machine has its own limits and authorization, and is therefore not used. The
+//! directory records only the minor version, so permissions follow its latest patch release.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use hstore_core::id::Revision;
+use hstore_core::limits::LEASE_TTL_MAX_S;
+use hstore_core::record::Meta;
+use hstore_proto::authpb::permission::Type;
+use hstore_proto::etcdserverpb::alarm_request::AlarmAction;
+use hstore_proto::etcdserverpb::request_op::Request as Op;
+use hstore_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, PutRequest, TxnRequest};
+use prost::Message as _;
+
+use super::accounts::Hasher;
+use super::keys::Keys;
+use super::wal::{Entry, Kind};
+use super::wire::{Caller, Operation, Request};
+use super::{EtcdDirectory, read_u64};
+use crate::bbolt::Extent;
+use crate::import::{Stored, reporter};
+use crate::{Error, EtcdSnapshot, Progress, schema};
+
+pub(super) fn run(
+    directory: EtcdDirectory,
+    salt: u128,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<EtcdSnapshot, Error> {
+    let EtcdDirectory {
+        lock,
+        database,
+        log,
+        summary,
+    } = directory;
+    let entries = log.split(summary.applied_index).1.iter();
+    let entries = entries.filter(|entry| entry.kind == Kind::Request);
+    let total_bytes = entries.clone().map(|entry| entry.data.len).sum();
+    let (mut keys, mut alarms) = (Keys::default(), BTreeSet::new());
+    database.for_each(schema::ALARMS, |key, _value| {
+        let alarm =
+            AlarmMember::decode(key).map_err(|_| database.source.damaged("invalid alarm"))?;
+        alarms.insert((alarm.alarm(), alarm.member_id));
+        Ok(())
+    })?;
+    let mut replay = Replay {
+        auth_revision: read_u64(&database, schema::AUTH, schema::AUTH_REVISION)?.max(1),
+        state: EtcdSnapshot::verify(database, progress, &mut |record, value| {
+            // A clean shutdown usually leaves nothing to replay, and then no index is needed.
+            if total_bytes > 0 {
+                let meta = record.meta;
+                keys.insert(&record.key, Stored { meta, value });
+            }
+        })?,
+        keys,
+        enforced: most_severe(&alarms),
+        alarms,
+        skips_auth: false,
+        denied_txns: 0,
+        version: summary.cluster_version.unwrap_or_default(),
+        salt,
+    };
+    let mut advance = reporter("replaying the WAL", total_bytes, progress);
+    for entry in entries {
+        replay.apply(entry)?;
+        advance(entry.data.len);
+    }
+    let mut state = replay.state;
+    if most_severe(&replay.alarms) == AlarmType::Corrupt {
+        return Err(state.database.source.unsupported(
+            "etcd has raised a CORRUPT alarm; replace the member that etcdctl alarm list names, \
+             and run etcdctl alarm disarm",
+        ));
+    }
+    if log.is_torn {
+        let index = summary.last_index;
+        state.warnings.push(format!(
+            "the WAL ends in an incomplete record after entry {index}, which was ignored"
+        ));
+    }
+    if let count @ 1.. = replay.denied_txns {
+        state.warnings.push(format!(
+            "transactions in the WAL that were rejected for permissions or an alarm: {count}; \
+             older patch releases of etcd check less, and may have applied some of them"
+        ));
+    }
+    state.lock = Some(lock);
+    state.summarize();
+    Ok(state)
+}
+
+struct Replay {
+    /// Its revision advances only at the end of an entry.
+    state: EtcdSnapshot,
+    keys: Keys,
+    /// A request that was authenticated at an older auth revision may not access keys.
+    auth_revision: u64,
+    /// The active alarms with their member IDs.
+    alarms: BTreeSet<(AlarmType, u64)>,
+    /// The alarm that restricts requests.
+    enforced: AlarmType,
+    skips_auth: bool,
+    denied_txns: u64,
+    version: (u32, u32),
+    salt: u128,
+}
+
+impl Replay {
+    fn apply(&mut self, entry: &Entry) -> Result<(), Error> {
+        let data = entry.data.read()?;
+        let Ok(Request {
+            caller,
+            operation: Some(operation),
+        }) = Request::decode(data.clone())
+        else {
+            return Err(entry.unsupported());
+        };
+        let (is_corrupt, count) = (
+            self.enforced == AlarmType::Corrupt,
+            self.state.replayed.len(),
+        );
+        match operation {
+            Operation::Put(put) => self.execute(&Op::RequestPut(put), &caller, entry, &data)?,
+            Operation::DeleteRange(delete) => {
+                self.execute(&Op::RequestDeleteRange(delete), &caller, entry, &data)?;
+            }
+            Operation::Txn(mut txn) => {
+                // Before 3.7, a member without a waiting client drops the outermost reads
+                // unchecked, so they cannot fail the transaction.
+                if self.version < (3, 7) {
+                    for branch in [&mut txn.success, &mut txn.failure] {
+                        branch.retain(|op| !matches!(op.request, Some(Op::RequestRange(_))));
+                    }
+                }
+                self.execute(&Op::RequestTxn(txn), &caller, entry, &data)?;
+            }
+            Operation::Compaction(compaction) => {
+                let (contents, revision) =
+                    (&mut self.state.contents, Revision(compaction.revision));
+                if !is_corrupt && revision <= contents.revision {
+                    contents.compacted = contents.compacted.max(revision);
+                }
+            }
+            Operation::LeaseGrant(grant) => {
+                let (id, ttl) = (grant.id, grant.ttl);
+                if self.enforced == AlarmType::None && id != 0 && ttl <= LEASE_TTL_MAX_S {
+                    self.state.leases.entry(id).or_insert(schema::Lease {
+                        id,
+                        ttl,
+                        remaining_ttl: 0,
+                    });
+                }
+            }
+            Operation::LeaseRevoke(revoke) => {
+                if !is_corrupt
+                    && self.may_use_lease(&caller, revoke.id)
+                    && self.state.leases.remove(&revoke.id).is_some()
+                {
+                    self.delete(self.keys.attached_to(revoke.id).cloned().collect(), entry);
+                }
+            }
+            Operation::LeaseCheckpoint(checkpoints) => {
+                for checkpoint in checkpoints.leases {
+                    let lease = self.state.leases.entry(checkpoint.id);
+                    lease.and_modify(|lease| lease.remaining_ttl = checkpoint.remaining_ttl);
+                }
+            }
+            Operation::Alarm(alarm) => self.alarm(alarm),
+            operation => {
+                let hasher = Hasher {
+                    salt: self.salt ^ u128::from(entry.id.index),
+                    hashes_empty_password: self.version < (3, 5),
+                };
+                if self.is_admin(&caller) && self.state.accounts.apply(operation, hasher).is_some()
+                {
+                    self.auth_revision = self.auth_revision.saturating_add(1);
+                }
+            }
+        }
+        self.state.contents.revision.0 += i64::from(self.state.replayed.len() > count);
+        if self.state.contents.revision.0 == i64::MAX {
+            return Err(entry.data.source.damaged("the revision overflows"));
+        }
+        Ok(())
+    }
+
+    /// Applies an operation that was decoded from `data`, unless etcd rejects it.
+    fn execute(
+        &mut self,
+        op: &Op,
+        caller: &Caller,
+        entry: &Entry,
+        data: &Bytes,
+    ) -> Result<(), Error> {
+        // etcd 3.4 and most releases of 3.5 overlook the puts of nested transactions.
+        let depth = if self.version < (3, 6) { 1 } else { u32::MAX };
+        let lacks_space = self.enforced == AlarmType::Nospace && has_put(op, depth);
+        if lacks_space || self.enforced == AlarmType::Corrupt || !self.admits(caller, op) {
+            self.denied_txns += u64::from(matches!(op, Op::RequestTxn(_)));
+            return Ok(());
+        }
+        let mut selected = Vec::new();
+        self.select(op, &mut selected)?;
+        if !selected.iter().all(|op| self.can_succeed(op)) {
+            return Ok(());
+        }
+        for op in selected {
+            match op {
+                Op::RequestPut(put) => {
+                    let value = entry.data.locate(data, &put.value);
+                    self.put(put, value).ok_or_else(|| entry.unsupported())?;
+                }
+                Op::RequestDeleteRange(delete) => {
+                    let range = self.keys.range(&delete.key, &delete.range_end);
+                    self.delete(range.map(|(key, _stored)| key.clone()).collect(), entry);
+                }
+                Op::RequestRange(_) | Op::RequestTxn(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the permissions, in both branches of a transaction.
+    fn admits(&self, caller: &Caller, op: &Op) -> bool {
+        let may_read = |key, end| self.permits(caller, Type::Read, key, end);
+        let may_write = |key, end, reads: bool| {
+            self.permits(caller, Type::Write, key, end) && (!reads || may_read(key, end))
+        };
+        match op {
+            Op::RequestRange(range) => may_read(&range.key, &range.range_end),
+            Op::RequestDeleteRange(delete) => {
+                may_write(&delete.key, &delete.range_end, delete.prev_kv)
+            }
+            Op::RequestPut(put) => {
+                may_write(&put.key, &NO_END, put.prev_kv) && self.may_use_lease(caller, put.lease)
+            }
+            Op::RequestTxn(txn) => {
+                let mut ops = branch(txn, true).chain(branch(txn, false));
+                txn.compare.iter().all(|c| may_read(&c.key, &c.range_end))
+                    && ops.all(|op| self.admits(caller, op))
+            }
+        }
+    }
+
+    /// Collects the operations that run. Even nested comparisons see the state before any write.
+    fn select<'a>(&self, op: &'a Op, selected: &mut Vec<&'a Op>) -> Result<(), Error> {
+        let Op::RequestTxn(txn) = op else {
+            selected.push(op);
+            return Ok(());
+        };
+        branch(txn, self.keys.satisfy(&txn.compare)?).try_for_each(|op| self.select(op, selected))
+    }
+
+    fn can_succeed(&self, op: &Op) -> bool {
+        match op {
+            Op::RequestPut(put) => {
+                (put.lease == 0 || self.state.leases.contains_key(&put.lease))
+                    && (!(put.ignore_value || put.ignore_lease)
+                        || self.keys.get(&put.key).is_some())
+            }
+            Op::RequestRange(range) if range.revision != 0 => {
+                // etcd's compaction revision starts at -1.
+                let oldest = match self.state.contents.compacted.0 {
+                    0 => -1,
+                    compacted => compacted,
+                };
+                (oldest..=self.state.contents.revision.0).contains(&range.revision)
+            }
+            _ => true,
+        }
+    }
+
+    /// Returns `None` for a put that etcd cannot apply either.
+    fn put(&mut self, put: &PutRequest, mut value: Extent) -> Option<()> {
+        let (previous, mut meta) = (self.keys.get(&put.key), self.next_meta());
+        (meta.create_revision, meta.version) = match previous {
+            Some(old) => (old.meta.create_revision, old.meta.version.checked_add(1)?),
+            None => (meta.mod_revision, 1),
+        };
+        meta.lease = if put.ignore_lease {
+            previous?.meta.lease
+        } else {
+            put.lease
+        };
+        if put.ignore_value {
+            value = previous?.value.clone();
+        }
+        (!put.key.is_empty()).then(|| self.write(&put.key, Stored { meta, value }))
+    }
+
+    fn delete(&mut self, keys: Vec<Bytes>, entry: &Entry) {
+        for key in keys {
+            let (meta, mut value) = (self.next_meta(), entry.data.clone());
+            value.len = 0;
+            self.write(&key, Stored { meta, value });
+        }
+    }
+
+    /// Returns the metadata of a tombstone at the next position.
+    fn next_meta(&self) -> Meta {
+        let mod_revision = Revision(self.state.contents.revision.0 + 1);
+        let sub = match self.state.replayed.last() {
+            Some((_key, last)) if last.meta.mod_revision == mod_revision => last.meta.sub + 1,
+            _ => 0,
+        };
+        Meta {
+            mod_revision,
+            sub,
+            ..Meta::default()
+        }
+    }
+
+    fn write(&mut self, key: &[u8], stored: Stored) {
+        let key = self.keys.insert(key, stored.clone());
+        self.state.replayed.push((key, stored));
+        self.state.contents.records += 1;
+    }
+
+    fn alarm(&mut self, request: AlarmRequest) {
+        let (kind, member_id) = (request.alarm(), request.member_id);
+        let is_active = |alarms: &BTreeSet<(AlarmType, u64)>| alarms.iter().any(|a| a.0 == kind);
+        let was_active = is_active(&self.alarms);
+        match request.action() {
+            _ if kind == AlarmType::None => return,
+            AlarmAction::Get => return,
+            AlarmAction::Activate => self.alarms.insert((kind, member_id)),
+            AlarmAction::Deactivate => self.alarms.remove(&(kind, member_id)),
+        };
+        if self.version >= (3, 6) {
+            self.enforced = most_severe(&self.alarms);
+        } else if is_active(&self.alarms) != was_active {
+            // Before 3.6, a new alarm replaces all other checks, even those of permissions, and
+            // clearing one kind of alarm also lifts the other.
+            self.enforced = if was_active { AlarmType::None } else { kind };
+            self.skips_auth = !was_active;
+        }
+    }
+
+    fn checks_auth(&self) -> bool {
+        self.state.accounts.is_enabled && !self.skips_auth
+    }
+
+    fn is_admin(&self, caller: &Caller) -> bool {
+        !self.checks_auth() || self.state.accounts.is_admin(&caller.user)
+    }
+
+    fn permits(&self, caller: &Caller, access: Type, key: &Bytes, end: &Bytes) -> bool {
+        let is_current = caller.auth_revision >= self.auth_revision;
+        !self.checks_auth()
+            || (is_current && self.state.accounts.permits(&caller.user, access, key, end))
+    }
+
+    fn may_use_lease(&self, caller: &Caller, lease: i64) -> bool {
+        let may_write = |key| self.permits(caller, Type::Write, key, &NO_END);
+        self.is_admin(caller) || self.keys.attached_to(lease).all(may_write)
+    }
+}
+
+/// The range end that selects a single key.
+static NO_END: Bytes = Bytes::new();
+
+fn branch(txn: &TxnRequest, succeeded: bool) -> impl Iterator<Item = &Op> {
+    let ops = if succeeded {
+        &txn.success
+    } else {
+        &txn.failure
+    };
+    ops.iter().filter_map(|op| op.request.as_ref())
+}
+
+fn has_put(op: &Op, depth: u32) -> bool {
+    match op {
+        Op::RequestTxn(txn) if depth > 0 => {
+            let mut ops = branch(txn, true).chain(branch(txn, false));
+            ops.any(|op| has_put(op, depth - 1))
+        }
+        _ => matches!(op, Op::RequestPut(_)),
+    }
+}
+
+fn most_severe(alarms: &BTreeSet<(AlarmType, u64)>) -> AlarmType {
+    alarms.last().map_or(AlarmType::None, |alarm| alarm.0)
+}
