@@ -50,7 +50,7 @@ pub use env::{
 pub use error::{AcceptError, Halt, NodeError, StartError, StopReason};
 pub use fuzz::fuzz_peer_frame;
 pub use identity::{Identity, IdentityError, Stage};
-pub use node::{Backup, Node, PendingClaim};
+pub use node::{Backup, HealthStats, Node, PendingClaim, Roster};
 pub use peer::RoundTrips;
 pub use raft::CommittedEntry;
 pub use raft::{Replay, ReplayError, ReplayTarget, encoded_proposals, without_signing_keys};

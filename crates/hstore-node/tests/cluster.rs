@@ -5,6 +5,8 @@
 
 #[path = "cluster/changes.rs"]
 mod changes;
+#[path = "cluster/members.rs"]
+mod members;
 #[path = "cluster/quota.rs"]
 mod quota;
 #[path = "cluster/repair.rs"]

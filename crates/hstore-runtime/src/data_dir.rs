@@ -21,6 +21,9 @@ use crate::start_record::StartRecord;
 /// The parent of the default data directories, relative to the working directory.
 pub(crate) const ROOT: &str = "hstore-data";
 
+/// The subdirectory that keeps etcd's files after a takeover.
+pub const ETCD_KEPT: &str = "before-hstore";
+
 /// The command that starts a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StartMode {
@@ -202,17 +205,17 @@ pub(crate) fn for_new_node(
 /// directory in which an hstore node has already run stays usable.
 pub fn check_not_etcd(data: &Path) -> Result<(), CommandError> {
     let has = |path| data.join(path).exists();
-    if !(has("member/snap") || has("member/wal")) || has(StartRecord::FILE) {
+    if !(has("member/snap") || has("member/wal") || has(ETCD_KEPT)) || has(StartRecord::FILE) {
         return Ok(());
     }
     Err(command_error!(
         DataUnusable,
-        "{} is an etcd data directory, which hstore cannot read; nothing was changed",
+        "{} is an etcd data directory; nothing was changed",
         data.display()
     )
     .hint(
-        "stop etcd and run hstore-server restore DIR/member/snap/db --data NEW_DIR, or copy a \
-         running etcd with hstore-server import-etcd HOST:PORT --data NEW_DIR",
+        "start hstore-server with etcd's flags to take it over, or copy it with hstore-server \
+         restore DIR --data NEW_DIR",
     ))
 }
 
@@ -450,7 +453,7 @@ mod tests {
                 fixture.choose("data='old'", &JOIN, &[]).err(),
                 for_new_node(cwd, &fixture.registry, Some(Path::new("old")), None).err(),
             ] {
-                assert!(error.unwrap().hint_text().unwrap().contains("import-etcd"));
+                assert!(error.unwrap().hint_text().unwrap().contains("take it over"));
             }
         }
     }

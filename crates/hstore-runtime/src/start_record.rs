@@ -10,6 +10,22 @@ use hstore_storage::os::replace_file;
 use hstore_term::{CommandError, IoContext as _};
 use serde::{Deserialize, Serialize};
 
+/// The settings that etcd's command line can imply, and that release 0.1.0 would refuse in the record
+/// after a rollback. They are stored in a table of their own, which it ignores.
+const LATER_SETTINGS: [&str; 3] = [
+    "auth-token-idle-timeout",
+    "etcd-peer-urls",
+    "max-concurrent-streams",
+];
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    #[serde(flatten)]
+    record: StartRecord,
+    #[serde(default, skip_serializing_if = "toml::Table::is_empty")]
+    later_settings: toml::Table,
+}
+
 /// Describes how a node was last started. Stored in its data directory.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StartRecord {
@@ -55,7 +71,14 @@ impl StartRecord {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         };
-        record.io_context(path.display())
+        let merge = |Stored {
+                         mut record,
+                         later_settings,
+                     }| {
+            record.settings.extend(later_settings);
+            record
+        };
+        Ok(record.io_context(path.display())?.map(merge))
     }
 
     /// Durably writes the record to a data directory.
@@ -65,7 +88,16 @@ impl StartRecord {
     }
 
     fn replace(&self, data: &Path) -> io::Result<()> {
-        let body = toml::to_string(self).map_err(io::Error::other)?;
+        let mut record = self.clone();
+        let later = LATER_SETTINGS
+            .iter()
+            .filter_map(|key| record.settings.remove_entry(*key));
+        let later_settings = later.collect();
+        let body = toml::to_string(&Stored {
+            record,
+            later_settings,
+        })
+        .map_err(io::Error::other)?;
         let text = format!(
             "# Written by hstore-server at each start: how this node was started.\n\
              # Changes made here last until the next start; use flags or --config instead.\n\n{body}"
@@ -82,4 +114,19 @@ impl StartRecord {
     pub fn rename(&mut self, name: &str) {
         self.renamed = (name != self.name).then(|| name.to_owned());
     }
+}
+
+#[test]
+fn later_settings_are_hidden_from_the_previous_release() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = toml::from_str("name = 'a'\netcd-peer-urls = true").unwrap();
+    let record = StartRecord {
+        settings,
+        ..StartRecord::default()
+    };
+    record.write(dir.path()).unwrap();
+    let text = fs::read_to_string(dir.path().join(StartRecord::FILE)).unwrap();
+    let released: StartRecord = toml::from_str(&text).unwrap();
+    assert!(released.settings.keys().eq(["name"]), "{text}");
+    assert_eq!(StartRecord::read(dir.path()).unwrap(), Some(record));
 }

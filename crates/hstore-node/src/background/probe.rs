@@ -43,6 +43,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 record(shared, peer, sent, result, &mut unreachable).await;
             }
             () = changes.next() => due = now,
+            () = shared.monitor.demand.requested.notified() => due = now,
             () = sleep_until(due) => {}
         }
     }

@@ -18,6 +18,7 @@
 //! - The threshold for clearing is below the one for raising, so that the alarm does not flap.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hstore_core::alarm::{Alarm, AlarmChange, AlarmKind};
@@ -85,7 +86,7 @@ fn changes(shared: &Shared) -> Vec<AlarmChange> {
     let mut changes = Vec::new();
     changes.extend(own_change(quota, bytes, own_alarm).map(|raise| {
         let kind = AlarmKind::NoSpace;
-        let (node, automatic) = (me, true);
+        let (node, automatic) = (me, !shared.has_strict_quota.load(Ordering::Relaxed));
         if raise {
             AlarmChange::Raise(Alarm {
                 kind,

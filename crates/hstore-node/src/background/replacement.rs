@@ -18,7 +18,7 @@ use hstore_core::auth::Principal;
 use hstore_core::id::Incarnation;
 use hstore_core::membership::Member;
 use hstore_core::proposal::Command;
-use hstore_core::settings::{ChangeSettings, SettingChange};
+use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValue};
 use hstore_storage::disk::Disk;
 use tokio::time::{Instant, sleep};
 
@@ -168,6 +168,13 @@ async fn take_over(shared: &Shared, deadline: Instant) -> Result<(), NodeError> 
         changes.extend(
             inherited.map(|(_, setting)| SettingChange::set(Some(id), setting.value.clone())),
         );
+        if settings.node_type(old).is_none()
+            && !membership.is_voter(old)
+            && shared.store().notices().learners.contains(&old)
+        {
+            let learner = SettingValue::Type(NodeType::Learner);
+            changes.push(SettingChange::set(Some(id), learner));
+        }
         if !changes.is_empty() {
             let command = Command::ChangeSettings(ChangeSettings {
                 expected: None,

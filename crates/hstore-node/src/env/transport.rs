@@ -46,7 +46,7 @@ pub trait Transport: Send + Sync {
 pub struct PeerAddress {
     /// The peer's ID.
     pub node: NodeId,
-    /// The address, as `host:port`.
+    /// The address, as `host:port` or a [URL](hstore_core::peer_url).
     pub address: String,
 }
 

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::membership::{Member, Membership};
+use hstore_core::peer_url::{host_port, is_url};
 use hstore_core::settings::NodeType;
+use hstore_core::version::ClusterVersion;
 use tokio::time::{Instant, timeout};
 
 use super::op::{LeaderOp, OpError, OpReply};
@@ -64,7 +66,7 @@ impl Members {
     /// Performs the next step of a node's join.
     async fn advance_join(&self, node: NodeId, member: Member) -> Result<JoinProgress, OpError> {
         let membership = self.stable_membership()?;
-        let member = self.apply_name(node, member);
+        let member = self.apply_name(node, self.apply_url(&membership, node, member));
         self.check_name(&membership, node, &member)?;
         let Some(known) = membership.members.get(&node) else {
             self.check_not_removed(&membership, node)?;
@@ -84,7 +86,10 @@ impl Members {
         }
         self.reject_outdated(&membership, node).await?;
         match self.consensus.replication_lag(node) {
-            Some(_) if self.is_ready(node) && self.stays_learner(node) => Ok(JoinProgress::Waits),
+            Some(_) if self.is_ready(node) && self.stays_learner(node) => {
+                self.remove_old_ids(&membership, node, &member).await?;
+                Ok(JoinProgress::Waits)
+            }
             Some(behind) if self.is_ready(node) => {
                 self.make_voter(&membership, node, &member).await?;
                 // The next step reports the node as a voter.
@@ -123,7 +128,7 @@ impl Members {
     }
 
     /// Returns whether a node remains a learner until it is explicitly promoted.
-    fn stays_learner(&self, node: NodeId) -> bool {
+    pub(crate) fn stays_learner(&self, node: NodeId) -> bool {
         match self.consensus.settings().borrow().node_type(node) {
             Some(NodeType::Learner) => true,
             Some(NodeType::Voter) => false,
@@ -136,6 +141,22 @@ impl Members {
         let settings = self.consensus.settings();
         let settings = settings.borrow();
         member.with_name_override(settings.name(node).map(AsRef::as_ref))
+    }
+
+    /// Replaces an advertised peer address with the URL that an operator has assigned, if any.
+    fn apply_url(&self, membership: &Membership, node: NodeId, mut member: Member) -> Member {
+        let notices = self.consensus.store().notices();
+        let recorded = membership
+            .members
+            .get(&node)
+            .map(|known| &known.peer_address);
+        let reserved = notices.expected.get(&node).map(|known| &known.peer_address);
+        if let Some(url) = recorded.or(reserved).filter(|address| is_url(address))
+            && !is_url(&member.peer_address)
+        {
+            member.peer_address.clone_from(url);
+        }
+        member
     }
 
     async fn make_voter(
@@ -193,30 +214,38 @@ impl Members {
         }
     }
 
-    /// Checks that an ID can be reserved for a new member. As in etcd, all voters must respond and
-    /// enough of the previously added members must have started.
+    /// Checks that an ID can be reserved for a new member. As in etcd, the responding voters
+    /// must be a majority of the enlarged cluster, even if the new member is a learner.
     fn check_add(&self, peer_address: &str, learner: bool) -> Result<(), OpError> {
         let membership = self.stable_membership()?;
         let mut members = membership.members.iter();
-        if let Some((holder, _)) = members.find(|(_, known)| known.peer_address == peer_address) {
+        if let Some((holder, _)) =
+            members.find(|(_, known)| host_port(&known.peer_address) == host_port(peer_address))
+        {
             return Err(NodeError::AddressTaken(*holder).into());
         }
         let voters: Vec<NodeId> = membership.voters.iter().flatten().copied().collect();
         let notices = self.consensus.store().notices();
-        let expected = notices
+        // Unstarted voters are not part of the quorum, so they do not hold back a learner.
+        let unstarted = notices
             .expected
             .values()
-            .filter(|reserved| !reserved.learner);
-        let (started, all) = (voters.len(), voters.len() + expected.count() + 1);
-        // A single voter may always add a second one.
-        let alone = started == 1 && all == 2;
-        if !learner && !alone && started < all / 2 + 1 {
+            .filter(|reserved| !reserved.learner && !learner);
+        let all = voters.len() + unstarted.count() + 1;
+        // A single voter may always add a second member.
+        if all == 2 {
+            return Ok(());
+        }
+        if voters.len() <= all / 2 {
             return Err(
                 NodeError::TooFewStarted("previously added members have not started yet").into(),
             );
         }
-        if self.count_responsive(&voters) < voters.len() {
-            return Err(NodeError::Unhealthy("not all voters are responding").into());
+        if self.count_responsive(&voters) <= all / 2 {
+            return Err(NodeError::Unhealthy(
+                "the responding voters would not form a majority with another member",
+            )
+            .into());
         }
         Ok(())
     }
@@ -247,6 +276,8 @@ impl Members {
 
     /// Prevents a retried join from re-adding a removed node, even after a leader change.
     fn check_not_removed(&self, newest: &Membership, node: NodeId) -> Result<(), OpError> {
+        let store = self.consensus.store();
+        let (version, notices) = (store.cluster_version(), store.notices());
         let applied = self.consensus.applied();
         let applied = applied.borrow();
         if applied.removed.contains(&node) {
@@ -255,6 +286,13 @@ impl Members {
         if applied.membership.log_id != newest.log_id {
             // The newest membership may be the one that removes it.
             return Err(OpError::Retry);
+        }
+        // The member was removed after it had obtained its reserved ID.
+        if version >= ClusterVersion::MEMBERSHIP
+            && notices.learners.contains(&node)
+            && !notices.expected.contains_key(&node)
+        {
+            return Err(NodeError::MemberRemoved(node).into());
         }
         Ok(())
     }
@@ -272,14 +310,16 @@ impl Members {
         Err(NodeError::Invalid("this node ID was not allocated by this cluster").into())
     }
 
-    /// Removes the former IDs of a wiped node.
+    /// Removes the former IDs of a wiped node. Only a voter replaces a voter.
     async fn remove_old_ids(
         &self,
         membership: &Membership,
         node: NodeId,
         member: &Member,
     ) -> Result<(), OpError> {
-        let Some(old) = same_name_ids(membership, node, member).pop_first() else {
+        let mut old_ids = same_name_ids(membership, node, member).into_iter();
+        let Some(old) = old_ids.find(|old| membership.is_voter(node) || !membership.is_voter(*old))
+        else {
             return Ok(());
         };
         tracing::info!(%node, %old, name = member.name, "removing a wiped node's old ID");
@@ -330,7 +370,7 @@ impl Members {
     async fn update(&self, node: NodeId, member: Member) -> Result<(), OpError> {
         let membership = self.stable_membership()?;
         let known = find_member(&membership, node)?;
-        let member = self.apply_name(node, member);
+        let member = self.apply_name(node, self.apply_url(&membership, node, member));
         check_incarnation(known, &member)?;
         if *known == member {
             return Ok(());

@@ -57,6 +57,11 @@ impl Node {
         self.shared.propose_as(principal, command, deadline).await
     }
 
+    /// Stops or resumes this node's lease clock. Pause it while no client can renew a lease.
+    pub fn pause_leases(&self, is_paused: bool) {
+        self.shared.consensus.lease_clock().set_paused(is_paused);
+    }
+
     /// Returns a lease, optionally with its keys, or `None` if it does not exist or has expired.
     pub async fn lease(
         &self,

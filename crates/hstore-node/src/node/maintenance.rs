@@ -1,6 +1,7 @@
 //! Administrative operations: alarms, hashing and defragmentation.
 
 use std::ops::ControlFlow::{Break, Continue};
+use std::sync::atomic::Ordering;
 
 use hstore_core::alarm::{Alarm, AlarmChange};
 use hstore_core::auth::Principal;
@@ -78,6 +79,15 @@ impl Node {
     pub fn defragment(&self) {
         self.shared.store().request_full_reclaim();
         self.shared.wake_compaction.notify_one();
+    }
+
+    /// Sets whether the quota works as in etcd: new data counts with its uncompressed size, and an
+    /// alarm lasts until it is disarmed.
+    pub fn set_strict_quota(&self, is_strict: bool) {
+        self.shared
+            .has_strict_quota
+            .store(is_strict, Ordering::Relaxed);
+        self.shared.store().set_compression(!is_strict);
     }
 
     /// Waits until the history compacted up to `revision` has been removed from this node's disk.

@@ -3,19 +3,17 @@
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
-use hstore_core::command::ReserveNode;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, Incarnation, NodeId};
 use hstore_core::membership::Member;
-use hstore_core::proposal::Command;
-use hstore_core::reply::Reply;
+use hstore_core::peer_url::{uses_tls, with_scheme};
 use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValue};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Node;
 use crate::error::{NodeError, StopReason};
-use crate::membership::op::{LeaderOp, NewMember, OpReply};
+use crate::membership::op::{LeaderOp, OpReply};
 use crate::status::{Allocation, JoinProgress};
 
 /// The capacity of a join's progress channel. The join waits while it is full.
@@ -115,29 +113,8 @@ impl Node {
         self.shared.directory.fence_cluster(cluster);
     }
 
-    /// Reserves a node ID for a member that will start at `peer_address`.
-    pub async fn reserve_member(
-        &self,
-        principal: &Principal,
-        peer_address: String,
-        learner: bool,
-        deadline: Instant,
-    ) -> Result<NodeId, NodeError> {
-        let op = LeaderOp::CheckAdd(NewMember {
-            peer_address: peer_address.clone(),
-            learner,
-        });
-        self.shared.run_op(&op, deadline).await?;
-        let reserve = ReserveNode {
-            node: None,
-            peer_address,
-            learner,
-        };
-        self.reserve(principal, reserve, deadline).await
-    }
-
-    /// Changes a member's peer address. A running member overrides it by reporting its actual
-    /// address.
+    /// Changes a member's peer address. A running member overrides it with the one that it
+    /// advertises, unless it is or replaces a [URL](hstore_core::peer_url).
     pub async fn update_member(
         &self,
         principal: &Principal,
@@ -145,30 +122,29 @@ impl Node {
         peer_address: String,
         deadline: Instant,
     ) -> Result<(), NodeError> {
-        self.caught_up(deadline).await?;
-        let membership = self.shared.consensus.membership();
-        let mut others = membership.members.iter().filter(|(id, _)| **id != node);
-        if let Some((holder, _)) = others.find(|(_, other)| other.peer_address == peer_address) {
-            return Err(NodeError::AddressTaken(*holder));
+        self.check_address(Some(node), &peer_address, deadline)
+            .await?;
+        if self.roster().reserved.contains_key(&node) {
+            match self
+                .reserve(principal, Some(node), &peer_address, false, deadline)
+                .await
+            {
+                // The member may have joined in the meantime.
+                Err(error) if error.code() == ErrorCode::NodeNotFound => {
+                    self.caught_up(deadline).await?;
+                }
+                result => return result.map(drop),
+            }
         }
-        if let Some(known) = membership.members.get(&node) {
-            let moved = Member {
-                peer_address,
-                ..known.clone()
-            };
-            let op = LeaderOp::Update(node, moved);
-            return self.shared.run_op(&op, deadline).await;
-        }
-        if !self.notices().expected.contains_key(&node) {
-            return Err(NodeError::MemberNotFound(node));
-        }
-        let reserve = ReserveNode {
-            node: Some(node),
-            peer_address,
-            learner: false,
+        let member = self.roster().membership.members.remove(&node);
+        let mut member = member.ok_or(NodeError::MemberNotFound(node))?;
+        member.peer_address = match uses_tls(&peer_address).or(uses_tls(&member.peer_address)) {
+            Some(uses_tls) => with_scheme(&peer_address, uses_tls),
+            None => peer_address,
         };
-        let reserved = self.reserve(principal, reserve, deadline).await;
-        reserved.map(|_node| ())
+        self.shared
+            .run_op(&LeaderOp::Update(node, member), deadline)
+            .await
     }
 
     /// Promotes a learner to a voter. Fails instead of waiting if the learner is not ready.
@@ -194,17 +170,18 @@ impl Node {
     /// Removes a member from the cluster.
     pub async fn remove_member(&self, node: NodeId, deadline: Instant) -> Result<(), NodeError> {
         self.shared.check_alive()?;
-        if self.notices().expected.contains_key(&node) {
-            return self.release(node, deadline).await;
-        }
+        let is_reserved = || self.notices().expected.contains_key(&node);
+        let is_released = is_reserved() && self.release(node, deadline).await?;
+        // The leader may have added a joining member just before or after that.
         let op = LeaderOp::Remove(node);
         match self.shared.run_op(&op, deadline).await {
             Ok(()) => Ok(()),
+            Err(_not_found) if is_released => Ok(()),
             // The ID may just have been reserved through another node.
             Err(error) if error.code() == ErrorCode::NodeNotFound => {
                 self.caught_up(deadline).await?;
-                if self.notices().expected.contains_key(&node) {
-                    return self.release(node, deadline).await;
+                if is_reserved() && self.release(node, deadline).await? {
+                    return Ok(());
                 }
                 Err(error)
             }
@@ -255,32 +232,6 @@ impl Node {
                 () = changes.next() => {}
                 () = sleep(POLL_INTERVAL) => {}
             }
-        }
-    }
-
-    async fn reserve(
-        &self,
-        principal: &Principal,
-        reserve: ReserveNode,
-        deadline: Instant,
-    ) -> Result<NodeId, NodeError> {
-        let command = Command::ReserveNode(reserve);
-        match self.shared.execute(principal, command, deadline).await? {
-            Reply::Node(node) => Ok(node),
-            _other => Err(NodeError::Invalid("unexpected reply to an ID reservation")),
-        }
-    }
-
-    /// Releases the ID reserved for a member that has not started.
-    async fn release(&self, node: NodeId, deadline: Instant) -> Result<(), NodeError> {
-        // Membership changes are authorized by the API layer.
-        let command = Command::ReleaseNode { node };
-        let released = self.shared.execute(&Principal::Node, command, deadline);
-        match released.await {
-            Err(error) if error.code() == ErrorCode::NodeNotFound => {
-                Err(NodeError::MemberNotFound(node))
-            }
-            result => result.map(drop),
         }
     }
 }

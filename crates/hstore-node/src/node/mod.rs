@@ -11,12 +11,14 @@ mod archive;
 mod backup;
 mod change;
 mod concurrency;
+mod health;
 mod lease;
 mod maintenance;
 mod membership;
 mod peer_server;
 mod read;
 mod repair;
+mod reservation;
 mod settings;
 mod start;
 mod status;
@@ -26,6 +28,8 @@ mod write;
 
 pub use backup::Backup;
 pub use concurrency::PendingClaim;
+pub use health::HealthStats;
+pub use reservation::Roster;
 
 use std::sync::Arc;
 

@@ -130,6 +130,10 @@ async fn handle_rpc(
             response.ok_or_else(Rejection::malformed)
         }
         kind::PROBE => Ok(shared.respond_to_probe(from, &body)),
+        kind::PROBE_NOW => {
+            shared.monitor.demand.requested.notify_one();
+            Ok(Bytes::new())
+        }
         kind::STATUS => Ok(encode_report(&shared.member_report())),
         kind::ARCHIVE => Ok(shared.archive.respond(from, &body)),
         kind::CONSENT => repair::respond_with_consent(shared),

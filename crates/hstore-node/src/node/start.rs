@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use hstore_core::id::Revision;
+use hstore_core::peer_url::host_port;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 
@@ -139,6 +140,8 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
         fast_failover: FastFailover::new(consensus.clone(), rpc.clone()),
         started: Instant::now(),
         stopping: AtomicBool::new(false),
+        has_strict_quota: AtomicBool::new(false),
+        failed_read_indexes: 0.into(),
         sessions: Arc::new(Semaphore::new(SESSIONS_MAX)),
         readers: ReadPool::new(env.lanes.clone(), POOLED_READS_MAX),
         responses: ResponsePool::new(config.answer_bytes_max),
@@ -181,7 +184,8 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
     shared
         .directory
         .set_membership(&shared.consensus.membership());
-    if shared.recorded_address(identity.node).as_ref() != Some(&shared.config.peer_address) {
+    let recorded = shared.recorded_address(identity.node);
+    if recorded.as_deref().map(host_port) != Some(shared.config.peer_address.as_str()) {
         // Check before this process can campaign or serve requests as that member.
         shared.halt_if_duplicate().await;
         if shared.shutdown.reason().is_some() {

@@ -16,6 +16,7 @@ use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, LogIndex, NodeId};
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::membership::{Member, Membership};
+use hstore_core::peer_url::{host_port, is_url, uses_tls, with_scheme};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -53,7 +54,7 @@ struct State {
     fenced_clusters: Vec<ClusterId>,
 }
 
-/// An unconfirmed new address of a member.
+/// Another address at which a member may be listening.
 struct Hint {
     address: String,
     /// The hint applies only while the membership records this address.
@@ -63,6 +64,37 @@ struct Hint {
 }
 
 impl State {
+    /// Keeps a member reachable from the time that it is assigned `url` until it restarts there.
+    /// Otherwise an election in between could find no quorum.
+    fn keep_previous_address(&mut self, node: NodeId, url: &str) {
+        let is_changed = |known: &Member| is_url(url) && known.peer_address != url;
+        if self.members.get(&node).is_some_and(is_changed)
+            && let Some(previous) = self.address_of(node)
+        {
+            let hint = Hint {
+                address: match uses_tls(url) {
+                    Some(true) => with_scheme(previous, true),
+                    _ => previous.clone(),
+                },
+                recorded: url.to_owned(),
+                is_preferred: true,
+            };
+            self.hints.insert(node, hint);
+        }
+    }
+
+    fn record_dial(&mut self, peer: &PeerAddress, is_connected: bool) {
+        let Some(hint) = self.hints.get_mut(&peer.node) else {
+            return;
+        };
+        if !is_connected {
+            // A wrong hint must not hide a member that is at its recorded address.
+            hint.is_preferred = peer.address != hint.address;
+        } else if peer.address == hint.recorded && is_url(&peer.address) {
+            self.hints.remove(&peer.node);
+        }
+    }
+
     fn address_of(&self, node: NodeId) -> Option<&String> {
         if let Some((overridden, address)) = &self.overridden
             && *overridden == node
@@ -116,6 +148,11 @@ impl Directory {
     pub(crate) fn set_membership(&self, newest: &Membership) {
         let mut state = self.state.lock();
         if state.members != newest.members {
+            for (node, member) in &newest.members {
+                if *node != self.local.node {
+                    state.keep_previous_address(*node, &member.peer_address);
+                }
+            }
             state.members = newest.members.clone();
             state
                 .hints
@@ -125,7 +162,9 @@ impl Directory {
     }
 
     pub(crate) fn set_member(&self, node: NodeId, member: &Member) {
-        self.state.lock().members.insert(node, member.clone());
+        let mut state = self.state.lock();
+        state.keep_previous_address(node, &member.peer_address);
+        state.members.insert(node, member.clone());
     }
 
     /// Sets the address of one peer, for a node that can no longer learn it from the log.
@@ -134,12 +173,14 @@ impl Directory {
     }
 
     /// Records a possible new address of another member. This node's own ID is ignored, because the
-    /// duplicate check must dial the recorded address.
-    pub(crate) fn hint_address(&self, node: NodeId, address: String) {
+    /// duplicate check must dial the recorded address. A hint never selects a scheme.
+    pub(crate) fn hint_address(&self, node: NodeId, mut address: String) {
         let mut state = self.state.lock();
         if node != self.local.node
             && let Some(member) = state.members.get(&node)
+            && !is_url(&member.peer_address)
         {
+            address.drain(..address.len() - host_port(&address).len());
             let hint = Hint {
                 address,
                 recorded: member.peer_address.clone(),
@@ -200,12 +241,9 @@ impl Directory {
             }
         };
         let result = timeout(CONNECT_TIMEOUT, connecting).await;
-        if !matches!(result, Ok(Ok(_)))
-            && let Some(hint) = self.state.lock().hints.get_mut(&to)
-        {
-            // A wrong hint must not hide a member that is still at its recorded address.
-            hint.is_preferred = peer.address != hint.address;
-        }
+        self.state
+            .lock()
+            .record_dial(&peer, matches!(result, Ok(Ok(_))));
         match result {
             Ok(Err(TransportError::Refused { code, reason })) => {
                 if code == ErrorCode::NodeRemoved {

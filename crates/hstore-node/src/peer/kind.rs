@@ -28,6 +28,8 @@ pub(crate) const CHECK_TYPE: u32 = 14;
 pub(crate) const SET_TYPE: u32 = 15;
 /// Tests the link and requests the peer's version and connectivity.
 pub(crate) const PROBE: u32 = 16;
+/// Asks the peer to send its next probes at once.
+pub(crate) const PROBE_NOW: u32 = 30;
 /// Requests the state of continuous backup.
 pub(crate) const ARCHIVE: u32 = 20;
 /// Requests the hashes of the peer's data, for a scrub.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use hstore_core::id::NodeId;
 use hstore_core::version::ClusterVersion;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use super::directory::REDIAL;
@@ -83,6 +84,17 @@ pub(crate) struct Monitor {
     peers: Arc<Mutex<BTreeMap<NodeId, Peer>>>,
     /// The silence after which a peer is unreachable.
     timeout: Duration,
+    pub(crate) demand: Arc<Demand>,
+}
+
+/// The state of the probes that health checks request.
+pub(crate) struct Demand {
+    /// Held by the one check that asks the peers. Concurrent checks share its result.
+    pub(crate) asking: Semaphore,
+    /// Notified when a peer asks for a probe.
+    pub(crate) requested: Notify,
+    /// Notified when a peer's probe arrives.
+    pub(crate) received: Notify,
 }
 
 impl Monitor {
@@ -90,6 +102,11 @@ impl Monitor {
         Monitor {
             peers: Arc::default(),
             timeout,
+            demand: Arc::new(Demand {
+                asking: Semaphore::new(1),
+                requested: Notify::new(),
+                received: Notify::new(),
+            }),
         }
     }
 
@@ -121,6 +138,7 @@ impl Monitor {
     pub(crate) fn record_inbound(&self, node: NodeId) {
         if let Some(peer) = self.peers.lock().get_mut(&node) {
             Streak::extend(&mut peer.inbound, self.timeout);
+            self.demand.received.notify_waiters();
         }
     }
 

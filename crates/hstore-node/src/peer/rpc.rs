@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -65,6 +66,7 @@ pub(crate) struct RpcClient {
     directory: Directory,
     tasks: Tasks,
     channels: Arc<Mutex<BTreeMap<NodeId, Channel>>>,
+    pub(crate) failed_heartbeats: Arc<AtomicU64>,
 }
 
 /// A handle to the task that owns the connection to one peer.
@@ -81,6 +83,7 @@ impl RpcClient {
             directory,
             tasks,
             channels: Arc::default(),
+            failed_heartbeats: Arc::default(),
         }
     }
 
@@ -116,6 +119,8 @@ impl RpcClient {
             .unwrap_or(Err(CallError::Timeout));
         if kind == TIMED_KIND && result.is_ok() {
             channel.histogram.record(started_at.elapsed());
+        } else if kind == kind::HEARTBEAT {
+            self.failed_heartbeats.fetch_add(1, Ordering::Relaxed);
         }
         result
     }

@@ -43,10 +43,14 @@ struct Anchor {
     active_at: Option<Instant>,
     /// The newest timestamp that this node issued or adopted.
     last_stamp: LeaseTime,
+    is_paused: bool,
 }
 
 impl Anchor {
     fn read(self) -> LeaseTime {
+        if self.is_paused {
+            return self.time;
+        }
         let now = Instant::now();
         let counted = self
             .active_at
@@ -81,6 +85,7 @@ impl LeaseClock {
                 at,
                 active_at,
                 last_stamp: time,
+                is_paused: false,
             })),
             runs,
             next_expiry: watch::Sender::new(next_expiry),
@@ -97,6 +102,13 @@ impl LeaseClock {
         } else {
             anchor.time
         }
+    }
+
+    /// Stops or resumes the clock at its current reading.
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        let mut anchor = self.anchor.lock();
+        (anchor.time, anchor.at) = (self.read(*anchor), Instant::now());
+        anchor.is_paused = is_paused;
     }
 
     /// Returns the timestamp for a batch that is about to be appended.
@@ -146,6 +158,16 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn time_during_a_pause_does_not_count() {
+        let clock = LeaseClock::new(LeaseTime(0), None, true);
+        for is_paused in [false, true, false] {
+            clock.set_paused(is_paused);
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        assert_eq!(clock.now(), LeaseTime(2000));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn clock_adopts_foreign_timestamps_but_does_not_rewind_to_its_own() {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use hstore_core::id::{LogIndex, NodeId};
 use hstore_core::membership::{Member, Membership};
+use hstore_core::peer_url::is_url;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use openraft::metrics::RaftDataMetrics;
@@ -135,6 +136,17 @@ impl Consensus {
             }
             Err(RaftError::Fatal(_)) => Err(ChangeError::Unknown),
         }
+    }
+
+    /// Returns the peer URL that an operator has assigned to this node, if any.
+    pub(crate) fn assigned_url(&self) -> Option<String> {
+        let server = self.raft.server_metrics();
+        let server = server.borrow_watched();
+        let address = &server
+            .membership_config
+            .get_node(&self.node.0)?
+            .peer_address;
+        is_url(address).then(|| address.clone())
     }
 
     /// Returns whether this node is running a membership change.

@@ -26,6 +26,7 @@ mod open;
 mod pacer;
 mod read_index;
 mod replay;
+mod reply_budget;
 mod snapshot;
 mod state_machine;
 #[cfg(test)]

@@ -26,6 +26,7 @@ use super::lease_clock::LeaseClock;
 use super::log::Log;
 use super::log_writer::{LogWriter, wal_code};
 use super::network::Network;
+use super::reply_budget::ReplyBudget;
 use super::snapshot::{SnapshotFiles, SnapshotInbox, snapshot_code};
 use super::state_machine::{AppliedState, OpenRaft, StateMachine};
 use crate::config::NodeConfig;
@@ -149,10 +150,12 @@ impl ConsensusBuilder<'_> {
                 last,
                 membership: Arc::new(membership),
                 removed: BTreeSet::new(),
+                slow_chunks: 0,
             }),
             settings: watch::Sender::new(store.settings()),
             trust: watch::Sender::new(store.trust()),
             auth: watch::Sender::new(store.auth()),
+            replies: ReplyBudget::new(self.config.answer_bytes_max),
             clock: LeaseClock::new(time, next_expiry, self.config.lease_clock_runs),
             store,
             shutdown: shutdown(),

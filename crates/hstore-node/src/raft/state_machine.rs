@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{io, vec};
 
 use futures::{Stream, StreamExt};
@@ -25,10 +26,12 @@ use hstore_storage::store::{ApplyItem, Store};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::codec::{self, Body};
 use super::lease_clock::LeaseClock;
 use super::log_writer::LogWriter;
+use super::reply_budget::ReplyBudget;
 use super::snapshot::{Builder, Meta, Snapshot, SnapshotData, SnapshotFiles};
 use super::types::{
     Entry, RaftLogId, StoredMembership, TypeConfig, core_log_id, core_membership,
@@ -45,6 +48,9 @@ const CHUNK_ENTRIES_MAX: usize = 64;
 /// A chunk also ends once its commands have loaded this much, which their outcomes and writes hold.
 const CHUNK_LOADED_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
+/// etcd's threshold for a slow apply.
+const SLOW_CHUNK: Duration = Duration::from_millis(100);
+
 /// The progress of the state machine, published to waiting tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AppliedState {
@@ -52,6 +58,8 @@ pub(crate) struct AppliedState {
     pub(crate) membership: Arc<Membership>,
     /// The members removed since this process started.
     pub(crate) removed: BTreeSet<NodeId>,
+    /// The chunks that took longer than `SLOW_CHUNK` since then.
+    pub(crate) slow_chunks: u64,
 }
 
 impl AppliedState {
@@ -74,6 +82,7 @@ pub(crate) struct StateMachine {
     pub(super) settings: watch::Sender<Arc<Settings>>,
     pub(super) trust: watch::Sender<TrustDocument>,
     pub(super) auth: watch::Sender<Arc<Auth>>,
+    pub(super) replies: ReplyBudget,
     pub(super) clock: LeaseClock,
     pub(super) node: NodeId,
     pub(super) shutdown: Shutdown,
@@ -86,6 +95,7 @@ impl StateMachine {
         &self,
         chunk: &mut vec::IntoIter<io::Result<EntryResponder<TypeConfig>>>,
     ) -> io::Result<()> {
+        let started_at = Instant::now();
         self.flush_if_full().await?;
         let mut responses = Vec::with_capacity(chunk.len());
         let mut last = None;
@@ -98,13 +108,23 @@ impl StateMachine {
             own &= is_own || !matches!(entry.payload, EntryPayload::Normal(_));
             self.timeline.committed(id.index);
             last = Some(id.index);
-            let outcomes = self.apply_one(entry).await?;
+            let mut outcomes = self.apply_one(entry).await?;
+            let loaded = self.store.loaded_bytes() - loaded_before;
             if let Some(responder) = responder {
+                if loaded > 0 {
+                    self.replies.charge(&mut outcomes);
+                }
                 responses.push((responder, outcomes));
             }
-            if self.store.loaded_bytes() - loaded_before > CHUNK_LOADED_BYTES_MAX {
+            if loaded > CHUNK_LOADED_BYTES_MAX {
                 break;
             }
+        }
+        if started_at.elapsed() > SLOW_CHUNK {
+            self.applied.send_if_modified(|applied| {
+                applied.slow_chunks += 1;
+                false
+            });
         }
         let current = self.applied.borrow().membership.log_id;
         let (applied, membership) = self.store.applied_since(current);

@@ -125,10 +125,12 @@ impl Shared {
     /// its old address knows no leader, so it then sends the report to every member.
     pub(crate) async fn report_addresses(
         &self,
-        member: Member,
+        mut member: Member,
         deadline: Instant,
     ) -> Result<(), NodeError> {
         let node = self.identity.node;
+        // An assigned URL in this node's log may be outdated. The leader keeps the current one.
+        member.peer_address.clone_from(&self.config.peer_address);
         let op = LeaderOp::Update(node, member);
         if self.consensus.leader().is_some() {
             return self.run_on_leader(&op, deadline).await.map(|_reply| ());

@@ -15,7 +15,7 @@ mod write;
 
 use std::fmt;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -69,6 +69,9 @@ pub(crate) struct Shared {
     pub(crate) leader_state: watch::Receiver<LeaderState>,
     pub(crate) started: Instant,
     pub(crate) stopping: AtomicBool,
+    /// See `Node::set_strict_quota`.
+    pub(crate) has_strict_quota: AtomicBool,
+    pub(crate) failed_read_indexes: AtomicU64,
     /// Limits the number of incoming peer connections.
     pub(crate) sessions: Arc<Semaphore>,
     pub(crate) closed: watch::Receiver<bool>,

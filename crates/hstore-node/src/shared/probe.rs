@@ -8,6 +8,7 @@ use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::membership::Member;
+use hstore_core::peer_url::host_port;
 use hstore_core::version::ClusterVersion;
 use tokio::time::Instant;
 
@@ -19,7 +20,7 @@ impl Shared {
     /// Probes the process at a member's recorded address.
     pub(crate) async fn probe(&self, peer: NodeId) -> Result<Report, CallError> {
         let deadline = Instant::now() + self.consensus.timing().lease;
-        let request = encode(&self.config.peer_address);
+        let request = encode(&self.peer_address());
         match self.rpc.call(peer, kind::PROBE, request, deadline).await {
             Ok(body) => decode(&body).ok_or(CallError::Disconnected),
             Err(CallError::Rejected(rejection)) if rejection.code == ErrorCode::Unsupported => {
@@ -82,10 +83,10 @@ impl Shared {
     /// catches a copy that cannot reach the original itself.
     pub(crate) async fn check_moved(&self, node: NodeId, to: &Member) -> Result<(), NodeError> {
         if let Some(address) = self.recorded_address(node)
-            && address != to.peer_address
+            && host_port(&address) != to.peer_address
             && !self.monitor.is_unreachable(node)
             && let Ok(report) = self.probe(node).await
-            && report.peer_address == address
+            && report.peer_address == host_port(&address)
         {
             let reason = Halt::Duplicate(address).to_string();
             return Err(NodeError::refused(ErrorCode::DataInUse, reason));

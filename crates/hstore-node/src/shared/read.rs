@@ -1,6 +1,7 @@
 //! Reads the store with the requested consistency, from memory or on the read pool.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use hstore_core::auth::Principal;
 use hstore_core::outcome::Refusal;
@@ -108,7 +109,10 @@ impl Shared {
                     Err(NodeError::NoQuorum)
                 }
                 result => result.inspect(|()| self.mark_recovered(Recovered::Everything)),
-            },
+            }
+            .inspect_err(|_error| {
+                self.failed_read_indexes.fetch_add(1, Ordering::Relaxed);
+            }),
         }
     }
 

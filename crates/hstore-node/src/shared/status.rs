@@ -16,11 +16,17 @@ impl Shared {
         let member = Member {
             name: self.own_name().to_string(),
             started_as: None,
-            peer_address: self.config.peer_address.clone(),
+            peer_address: self.peer_address(),
             client_address: self.config.client_address.clone(),
             incarnation: self.identity.incarnation,
         };
         member.with_name_override(Some(&self.effective().name))
+    }
+
+    /// Returns the address at which peers dial this node.
+    pub(crate) fn peer_address(&self) -> String {
+        let assigned = self.consensus.assigned_url();
+        assigned.unwrap_or_else(|| self.config.peer_address.clone())
     }
 
     pub(crate) fn header(&self, revision: Revision) -> Header {

@@ -44,6 +44,11 @@ impl Hub {
         &self.limits
     }
 
+    /// Returns whether half the budget is in use. Sending a part takes further copies of it.
+    pub(super) fn is_memory_low(&self) -> bool {
+        self.queued_bytes.load(Ordering::Relaxed) >= self.limits.node_bytes_max / 2
+    }
+
     /// Opens a stream and returns its ID and outbox. Fails if there are too many streams.
     pub(super) fn open_stream(&self) -> Result<(u64, Arc<Outbox>), NodeError> {
         let mut state = self.state.lock();

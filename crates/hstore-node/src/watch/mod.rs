@@ -14,8 +14,8 @@
 //! - Apply never waits for watches; the tail follows the store.
 //! - A live watcher has received every event below the tail's cursor, and one that is behind every
 //!   event below its own revision.
-//! - All events of a revision are in one delivery, unless the watch allows fragments and the
-//!   previous values are large.
+//! - All events of a revision are in one delivery, unless the previous values are large, and the
+//!   watch allows fragments or the node's budget runs low.
 //! - Queued events are bounded per watcher, stream and node. A slow watcher only costs a later read
 //!   of its history.
 //! - A progress notification is queued after every event it covers.

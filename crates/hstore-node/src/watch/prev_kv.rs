@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! - The parts contain each event of the delivery once, in order.
-//! - A full part ends at the next revision boundary. If the watch allows fragments it ends
-//!   immediately, and its last event is marked as continued.
+//! - A full part ends at the next revision boundary. If the watch allows fragments, or the node's
+//!   budget runs low, it ends immediately, and its last event is marked as continued.
 //! - Previous values are held for one stream and one part only, not by other watchers of the same
 //!   event.
 
@@ -89,7 +89,7 @@ impl PrevKvLoader {
     }
 
     /// Extends the current part with the loaded values, and returns it once it is complete.
-    pub(super) fn next_part(&mut self) -> Option<Delivery> {
+    pub(super) fn next_part(&mut self, is_memory_low: bool) -> Option<Delivery> {
         if self.part.is_empty() {
             self.bytes = 0;
         }
@@ -104,6 +104,8 @@ impl PrevKvLoader {
             event.previous = previous.map(Box::new);
             self.bytes += event_bytes(&event);
             let is_full = self.bytes >= self.bytes_max;
+            // Once a revision must be split, the rest of the delivery follows in small parts.
+            self.fragment |= is_full && is_memory_low && !ends_revision;
             event.is_continued = is_full && self.fragment && !ends_revision;
             let is_complete = is_last || event.is_continued || is_full && ends_revision;
             self.part.push(Arc::new(event));

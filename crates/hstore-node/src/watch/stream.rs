@@ -74,7 +74,7 @@ impl WatchStream {
     pub async fn next(&mut self) -> Result<Delivery, NodeError> {
         loop {
             if let Some(loader) = &mut self.loader {
-                let part = loader.next_part();
+                let part = loader.next_part(self.hub.is_memory_low());
                 self.charge.set(loader.bytes());
                 if let Some(part) = part {
                     if loader.is_done() {

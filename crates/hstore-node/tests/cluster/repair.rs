@@ -212,6 +212,34 @@ async fn leader_with_wrong_data_or_no_intact_copy_gets_that_of_its_peers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn repaired_learner_still_needs_a_promotion() {
+    let (hosts, nodes) = filled(1).await;
+    let (leader, incarnation) = (&nodes[0], Incarnation(4));
+    let reserving = leader.reserve_member(&Principal::Node, "d".to_owned(), true, deadline());
+    let old = reserving.await.unwrap();
+    leader
+        .allocate(&Principal::Node, incarnation, "d", deadline())
+        .await
+        .unwrap();
+    let identity = Identity::unassigned(incarnation).join(CLUSTER, "test".to_owned(), old);
+    let host = Host::new(&hosts[0].network, "d", &identity);
+    let join = async |node: &Node| {
+        let status = node.status();
+        let mut steps = leader.add_member(status.node, status.member, deadline());
+        while steps.recv().await.transpose().unwrap().is_some() {}
+    };
+    let mut node = host.start("d").await;
+    join(&node).await;
+    host.restart(&mut node).await;
+    host.change_block(1, false);
+    host.damage("snapshots");
+    host.scrub(&mut node).await;
+    until(|| !leader.roster().membership.members.contains_key(&old)).await;
+    join(&node).await;
+    assert_eq!(voters(leader).len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_keeps_its_data_without_an_intact_majority() {
     type Damage = fn(&[Host], &[Node]);
     let both_copies: Damage = |hosts, _| {

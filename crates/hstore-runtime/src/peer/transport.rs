@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hstore_core::error::ErrorCode;
+use hstore_core::peer_url::host_port;
 use hstore_net::dial::{Dial, Wire};
 use hstore_net::tls::describe_tls_error;
 use hstore_node::{Duplex, Hello, PeerAddress, Transport, TransportError};
@@ -72,10 +73,10 @@ impl Transport for PeerTransport {
         async move {
             let opening = async {
                 let socket = match &dial {
-                    None => connect_tcp(&to.address, source)
+                    None => connect_tcp(host_port(&to.address), source)
                         .await
                         .map(|tcp| Box::new(tcp) as _),
-                    Some(dial) => dial.dial(&to.address).await,
+                    Some(dial) => dial.dial(host_port(&to.address)).await,
                 };
                 let socket = socket.map_err(|error| connect_error(&error))?;
                 let secured = security.connect_peer(socket, &to.address, hello.cluster, to.node);

@@ -5,7 +5,7 @@ use hstore_node::JoinProgress;
 use crate::support::*;
 
 async fn reserve(node: &Node, address: String, learner: bool) -> Result<NodeId, NodeError> {
-    node.reserve_member(&Principal::Node, address, learner, soon())
+    node.reserve_member(&Principal::Nobody, address, learner, soon())
         .await
 }
 

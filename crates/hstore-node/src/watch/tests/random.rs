@@ -122,7 +122,11 @@ impl TestClient {
                     assert!(event.record.meta.mod_revision <= revision);
                     log.records.push(event.record.clone());
                 }
-                log.last = revision;
+                // The small budget of this test splits revisions, which must be marked.
+                log.last = match events.last().filter(|event| event.is_continued) {
+                    Some(event) => Revision(event.record.meta.mod_revision.0 - 1),
+                    None => revision,
+                };
             }
             Delivery::Canceled { id, reason, .. } => {
                 let mut log = self.active.remove(&id).unwrap();

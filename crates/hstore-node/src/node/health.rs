@@ -1,0 +1,68 @@
+//! The inputs of health checks and of the metrics that indicate trouble.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use hstore_core::id::NodeId;
+use tokio::time::{Instant, timeout_at};
+
+use super::Node;
+use crate::peer::kind;
+
+/// A node's connectivity, and its failures since it started.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HealthStats {
+    /// The peers with recent contact in both directions.
+    pub linked_peers: BTreeSet<NodeId>,
+    /// The heartbeats that a peer did not acknowledge.
+    pub failed_heartbeats: u64,
+    /// The linearizable reads that could not be confirmed.
+    pub failed_read_indexes: u64,
+    /// The groups of entries that took more than 100 ms to apply.
+    pub slow_applies: u64,
+}
+
+impl Node {
+    /// Returns the current statistics.
+    pub fn health_stats(&self) -> HealthStats {
+        let shared = &self.shared;
+        HealthStats {
+            linked_peers: shared.monitor.links(),
+            failed_heartbeats: shared.rpc.failed_heartbeats.load(Ordering::Relaxed),
+            failed_read_indexes: shared.failed_read_indexes.load(Ordering::Relaxed),
+            slow_applies: shared.consensus.applied().borrow().slow_chunks,
+        }
+    }
+
+    /// Returns whether a peer reaches this node before the deadline, or there is no other voter.
+    /// A linearizable read does not show this, because it uses only outgoing connections.
+    pub async fn is_reachable(&self, deadline: Instant) -> bool {
+        let (shared, demand) = (&self.shared, &self.shared.monitor.demand);
+        let membership = shared.consensus.membership();
+        let mut voters: Vec<NodeId> = membership.members.keys().copied().collect();
+        voters.retain(|node| *node != shared.identity.node && membership.is_voter(*node));
+        if voters.is_empty() {
+            return true;
+        }
+        // A peer that does not know this request still sends its periodic probes.
+        let ask = async {
+            let _turn = demand.asking.acquire().await;
+            let call = |node| {
+                shared
+                    .rpc
+                    .call(node, kind::PROBE_NOW, Bytes::new(), deadline)
+            };
+            join_all(voters.into_iter().map(call)).await;
+            std::future::pending::<bool>().await
+        };
+        tokio::select! {
+            // Once a probe has arrived, there is no need to ask.
+            biased;
+            received = timeout_at(deadline, demand.received.notified()) => received.is_ok(),
+            never = ask => never,
+        }
+    }
+}
