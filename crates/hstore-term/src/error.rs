@@ -72,7 +72,11 @@ impl CommandError {
 
     /// Prints the error to stderr.
     pub fn print(&self, json: bool) {
-        if json {
+        if output::is_logged() && tracing::enabled!(tracing::Level::ERROR) {
+            tracing::error!(code = self.code.as_str(), hint = self.hint_text(), "{self}");
+            return;
+        }
+        if json || output::is_logged() {
             let object = serde_json::json!({
                 "error": {
                     "code": self.code.as_str(),
@@ -81,7 +85,7 @@ impl CommandError {
                     "exit": self.exit as u8,
                 }
             });
-            output::eprint_line(format_args!("{object}"));
+            output::eprint_text(format_args!("{object}\n"));
             return;
         }
         let use_color = output::color_enabled(std::io::stderr().is_terminal());

@@ -7,10 +7,23 @@
 
 use std::fmt;
 use std::io::{self, Write as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use hstore_proto::hstore::v1::Role;
 
 use crate::escape;
+
+static IS_LOGGED: AtomicBool = AtomicBool::new(false);
+
+/// Turns later errors and lines of [`eprint_line`] into log events, so that stderr has one format.
+pub fn redirect_to_log() {
+    IS_LOGGED.store(true, Ordering::Relaxed);
+}
+
+/// Returns whether [`redirect_to_log`] was called.
+pub fn is_logged() -> bool {
+    IS_LOGGED.load(Ordering::Relaxed)
+}
 
 /// Prints a line to stdout.
 pub fn print_line(line: impl fmt::Display) {
@@ -19,7 +32,17 @@ pub fn print_line(line: impl fmt::Display) {
 
 /// Prints a line to stderr.
 pub fn eprint_line(line: impl fmt::Display) {
-    eprint_styled(&escape::lines(&line.to_string()));
+    eprint_or_log(&line.to_string());
+}
+
+fn eprint_or_log(line: &str) {
+    if !is_logged() {
+        eprint_styled(&escape::lines(line));
+    } else if let Some(warning) = line.strip_prefix("warning: ") {
+        tracing::warn!("{warning}");
+    } else {
+        tracing::info!("{}", line.trim());
+    }
 }
 
 /// Prints a line with colors to stderr. The caller escapes the text in it.

@@ -1,6 +1,7 @@
 //! Configures the log format and destination: stderr, or a file if the node does not own the
 //! terminal. Data is never written to the log.
 
+mod etcd;
 mod file;
 mod filter;
 mod recent;
@@ -15,6 +16,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::reload::Handle;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+use self::etcd::EtcdFormat;
 pub use self::file::LogFile;
 use self::recent::CaptureLayer;
 pub use self::recent::{LogPage, LogRecord, RECENT, RecentLogs};
@@ -36,8 +38,23 @@ pub fn is_filter(text: &str) -> bool {
     filter::parse(text).is_some()
 }
 
-/// Initializes logging to `file`, or to stderr if there is none. Call once per process.
+/// Initializes logging to `file`, or to stderr if there is none. Later calls have no effect.
 pub fn start(configured: &str, format: LogFormat, file: Option<LogFile>) {
+    start_as(configured, Some(format), file);
+}
+
+/// Like [`start`], with etcd's JSON format. Messages for the terminal become log events too.
+pub fn start_like_etcd(configured: &str, file: Option<LogFile>) {
+    start_as(configured, None, file);
+}
+
+fn start_as(configured: &str, own_format: Option<LogFormat>, file: Option<LogFile>) {
+    if SET_LEVEL.get().is_some() {
+        return;
+    }
+    if own_format.is_none() && file.is_none() {
+        output::redirect_to_log();
+    }
     let is_valid = is_filter(configured);
     let level = if is_valid { configured } else { "info" }.to_owned();
     let filter = filter::parse(&level).expect("the level was validated");
@@ -50,13 +67,18 @@ pub fn start(configured: &str, format: LogFormat, file: Option<LogFile>) {
         .with_env_filter(filter)
         .with_writer(writer)
         .with_ansi(ansi);
-    let started = match format {
-        LogFormat::Text => {
+    let started = match own_format {
+        None => {
+            let builder = builder.event_format(EtcdFormat).with_filter_reloading();
+            register_reload(builder.reload_handle(), level);
+            builder.finish().with(CaptureLayer).try_init()
+        }
+        Some(LogFormat::Text) => {
             let builder = builder.with_filter_reloading();
             register_reload(builder.reload_handle(), level);
             builder.finish().with(CaptureLayer).try_init()
         }
-        LogFormat::Json => {
+        Some(LogFormat::Json) => {
             let builder = builder.json().flatten_event(true).with_filter_reloading();
             register_reload(builder.reload_handle(), level);
             builder.finish().with(CaptureLayer).try_init()
