@@ -177,6 +177,22 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    async fn request_in_flight_protects_only_an_authorized_connection() {
+        let (slots, pools) = (ConnectionSlots::new(), crate::memory::Pools::new(None, 0));
+        for is_authorized in [false, true] {
+            let (slot, account) = (slots.register(), Arc::new(pools.account()));
+            slot.set_account(&account);
+            if is_authorized {
+                account.trust();
+            }
+            let _request = slot.begin_request();
+            advance(IDLE_MIN).await;
+            slots.evict_idle();
+            assert_eq!(slot.eviction().is_cancelled(), !is_authorized);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn evicts_longest_idle_connection_and_never_a_busy_one() {
         let slots = ConnectionSlots::new();
         let (busy, first, second) = (slots.register(), slots.register(), slots.register());

@@ -11,6 +11,18 @@ use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Code, Status};
 
+use crate::grpc::{KEEP_ALIVE_PATH, WATCH_PATH};
+
+/// Returns the error of a node that will serve `path` soon. etcd's clients would give up their
+/// watches and keep-alives on the usual text, "no leader", and reconnect on any other.
+pub(crate) fn not_serving_yet(path: &str, reason: &str) -> Status {
+    if [WATCH_PATH, KEEP_ALIVE_PATH].contains(&path) {
+        let text = "hstore: the member is not ready";
+        return status::failure_as(ErrorCode::NoQuorum, Code::Unavailable, text, reason);
+    }
+    status::failure(ErrorCode::NoQuorum, reason)
+}
+
 /// The prefix of tonic's error message for an undecodable request.
 const MESSAGE_MALFORMED: &str = "failed to decode Protobuf message";
 

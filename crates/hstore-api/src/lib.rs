@@ -32,6 +32,8 @@ pub use grpc::{
     ApiContext, Lifecycle, StartSetting, StartSettings, TLS_MIGRATION, enable_authentication,
 };
 pub use host_probe::HostProbe;
-pub use listener::{Api, Listen, ThreadedListener, serve_clients, serve_peers, serve_waiting};
+pub use listener::{
+    Api, Listen, ThreadedListener, WaitingApi, serve_clients, serve_peers, serve_waiting,
+};
 pub use options::{ApiOptions, Keepalive};
-pub use web::{HostGuard, Problem, check_origin};
+pub use web::{Forwarder, HostGuard, Problem, check_origin};

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use hstore_tls::Security;
 
-/// The reason that a cluster rejects requests before it has reached its expected size.
-pub(crate) const FORMING: &str = "the cluster is waiting for the expected members";
+/// The reason that a cluster rejects requests while [`ApiOptions::forming`] is set.
+pub(crate) const FORMING: &str =
+    "the cluster is waiting for the expected members, or one of them belongs to another cluster";
 
 /// The options of an [`Api`](crate::Api). The default serves plaintext.
 #[derive(Clone, Debug, Default)]

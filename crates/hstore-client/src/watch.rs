@@ -274,7 +274,10 @@ impl Watch {
             Some(result) if result.is_ok() || mismatch.get().is_none() => result?,
             _ => return Err(cluster_replaced()),
         };
-        self.cluster = Some(cluster_of(&opened.created));
+        // hstore continues etcd's history under a new cluster ID. Only etcd's member IDs are random.
+        let header = opened.created.header.as_ref();
+        let is_etcd = header.is_some_and(|header| header.member_id > u32::MAX.into());
+        self.cluster = (!is_etcd).then(|| cluster_of(&opened.created));
         let created_at = revision(opened.created.header.as_ref())?;
         if self.request.start_revision == 0 {
             self.request.start_revision = created_at.0 + 1;

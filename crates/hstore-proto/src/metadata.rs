@@ -31,6 +31,9 @@ pub const SNAPSHOT_ENCRYPTION: &str = "hstore-snapshot-encryption";
 /// Enroll request metadata: a random value that lets a node repeat its use of a single-use token.
 pub const ENROLL_NONCE: &str = "hstore-enroll-nonce";
 
+/// Probe metadata on the peer port, with which members form a cluster (docs/formats.md).
+pub const FORMATION: &str = "hstore-formation-bin";
+
 /// Request metadata from etcd clients: fail immediately if there is no leader.
 pub const HAS_LEADER: &str = "hasleader";
 

@@ -2,7 +2,8 @@
 //!
 //! Each module has an `Input` and a `run` function, which panics if a property is violated and
 //! returns whether the parser accepted the input. Inputs describe mostly valid data, so no seed
-//! corpus is needed. The tests run fixed random inputs. For a coverage-guided run:
+//! corpus is needed. The tests run fixed random inputs, or others from the seed in `FUZZ_SEED` on.
+//! For a coverage-guided run:
 //!
 //! ```text
 //! cargo fuzz run --fuzz-dir testing/fuzz --features libfuzzer --sanitizer none wal
@@ -30,7 +31,8 @@ mod tests {
 
     fn run_random<I: for<'a> Arbitrary<'a> + Debug + RefUnwindSafe>(run: fn(&I) -> bool) {
         let mut accepted = 0;
-        for seed in 0..RUNS {
+        let first: u64 = std::env::var("FUZZ_SEED").map_or(0, |seed| seed.parse().unwrap());
+        for seed in first..first + RUNS {
             let mut bytes = [0; 1024];
             StdRng::seed_from_u64(seed).fill_bytes(&mut bytes);
             let input = I::arbitrary_take_rest(Unstructured::new(&bytes)).unwrap();

@@ -1,12 +1,13 @@
-//! Extracts from a request the fields that say what it changes.
+//! Extracts from a request the fields that say what it concerns.
 //!
 //! Invariant: only the fields in `RECORDED` are copied, so a new secret field cannot leak.
 
 use bytes::Bytes;
+use prost::Message as _;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value as Field};
 use serde_json::{Map, Value};
 
-/// The names of the recorded fields, at any depth. `value` is that of a setting.
+/// The names of the recorded fields, at any depth.
 const RECORDED: &[&str] = &[
     "ID",
     "action",
@@ -14,10 +15,14 @@ const RECORDED: &[&str] = &[
     "begin_rotation",
     "changes",
     "client_address",
+    "compare",
+    "failure",
     "finish_rotation",
     "id",
     "isLearner",
     "key",
+    "leader",
+    "lease",
     "member",
     "memberID",
     "mode",
@@ -28,12 +33,16 @@ const RECORDED: &[&str] = &[
     "perm",
     "permType",
     "range_end",
+    "request_delete_range",
+    "request_put",
+    "request_range",
+    "request_txn",
     "role",
     "serial",
+    "success",
     "targetID",
     "ttl_s",
     "user",
-    "value",
     "with_password",
 ];
 
@@ -41,38 +50,62 @@ const RECORDED: &[&str] = &[
 const TEXT_BYTES_MAX: usize = 512;
 const ITEMS_MAX: usize = 32;
 
-pub(super) fn of_request(kind: &MessageDescriptor, request: &Bytes) -> Map<String, Value> {
-    let message = DynamicMessage::decode(kind.clone(), request.clone());
-    message.as_ref().map(of_message).unwrap_or_default()
+/// Returns the fields of `request`, as far as it can be decoded. `value` is included only
+/// `with_settings`, since a put has a field of that name too.
+pub(super) fn of_request(
+    kind: &MessageDescriptor,
+    request: &Bytes,
+    with_settings: bool,
+) -> Map<String, Value> {
+    let mut message = DynamicMessage::new(kind.clone());
+    let _truncated = message.merge(request.clone());
+    let mut extractor = Extractor {
+        with_settings,
+        items_left: ITEMS_MAX,
+    };
+    extractor.message(&message)
 }
 
-fn of_message(message: &DynamicMessage) -> Map<String, Value> {
-    let fields = message
-        .fields()
-        .filter(|(field, _)| RECORDED.contains(&field.name()));
-    fields
-        .map(|(field, value)| (field.name().to_owned(), convert(&field, value)))
-        .collect()
+struct Extractor {
+    with_settings: bool,
+    /// Shared by all lists, which a transaction nests.
+    items_left: usize,
 }
 
-fn convert(field: &FieldDescriptor, value: &Field) -> Value {
-    match (value, field.kind()) {
-        (Field::Bool(flag), _) => (*flag).into(),
-        (Field::String(string), _) => text(string.as_bytes()),
-        (Field::Bytes(bytes), _) => text(bytes),
-        (Field::U64(serial), _) if field.name() == "serial" => format!("{serial:016X}").into(),
-        // Some JSON parsers cannot represent every 64-bit number.
-        (Field::U64(number), _) => number.to_string().into(),
-        (Field::EnumNumber(number), Kind::Enum(kind)) => kind
-            .get_value(*number)
-            .map_or((*number).into(), |known| known.name().into()),
-        (Field::Message(message), _) => of_message(message).into(),
-        (Field::List(items), _) => items
-            .iter()
-            .take(ITEMS_MAX)
-            .map(|item| convert(field, item))
-            .collect(),
-        _ => Value::Null,
+impl Extractor {
+    fn message(&mut self, message: &DynamicMessage) -> Map<String, Value> {
+        let mut fields = Map::new();
+        for (field, value) in message.fields() {
+            let name = field.name();
+            if RECORDED.contains(&name) || self.with_settings && name == "value" {
+                fields.insert(name.to_owned(), self.convert(&field, value));
+            }
+        }
+        fields
+    }
+
+    fn convert(&mut self, field: &FieldDescriptor, value: &Field) -> Value {
+        match (value, field.kind()) {
+            (Field::Bool(flag), _) => (*flag).into(),
+            (Field::String(string), _) => text(string.as_bytes()),
+            (Field::Bytes(bytes), _) => text(bytes),
+            (Field::U64(serial), _) if field.name() == "serial" => format!("{serial:016X}").into(),
+            // Some JSON parsers cannot represent every 64-bit number.
+            (Field::U64(number), _) => number.to_string().into(),
+            (Field::I64(number), _) => number.to_string().into(),
+            (Field::EnumNumber(number), Kind::Enum(kind)) => kind
+                .get_value(*number)
+                .map_or((*number).into(), |known| known.name().into()),
+            (Field::Message(message), _) => self.message(message).into(),
+            (Field::List(items), _) => items
+                .iter()
+                .map_while(|item| {
+                    self.items_left = self.items_left.checked_sub(1)?;
+                    Some(self.convert(field, item))
+                })
+                .collect(),
+            _ => Value::Null,
+        }
     }
 }
 

@@ -7,14 +7,14 @@
 //!   another. Failures, which need no credentials, are also limited in rate.
 //! - Records that are left out are counted in the next line of their file.
 
+mod denials;
 mod fields;
 mod files;
 mod writes;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use bytes::Bytes;
 use hstore_core::auth::{Identity, Principal, Proof};
 use hstore_core::error::ErrorCode;
 use hstore_core::settings::Settings;
@@ -27,6 +27,7 @@ use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 use tonic::{Response, Status};
 
+pub(crate) use self::denials::{RequestSlot, Target, is_denial, name_lease};
 pub(crate) use self::files::AuditLog;
 use self::files::Kind;
 use crate::auth::access::{ACCESS_TABLE, AccessLevel, only_inspects};
@@ -90,20 +91,6 @@ impl Auditor {
         })
     }
 
-    /// Records `error` if it is a denial.
-    pub(crate) fn denied(&self, action: &str, headers: &HeaderMap, error: &Status) {
-        let code = status::read(error).code;
-        if is_denial(code) && self.log.admit_failure() {
-            self.record(
-                Kind::Access,
-                &self.principal(headers),
-                action,
-                code.as_str(),
-                Map::new(),
-            );
-        }
-    }
-
     /// Records a call that ends the process, and waits for the line to be written.
     pub(crate) async fn record_exit(&self, action: &str, headers: HeaderMap) {
         self.record(
@@ -149,7 +136,8 @@ impl Auditor {
             method,
             token: token_header(headers).cloned(),
             // The call may end the credentials that it uses.
-            recorded: is_recorded.then(|| (self.principal(headers), Arc::default())),
+            recorded: is_recorded.then(|| self.principal(headers)),
+            request: Arc::default(),
         }
     }
 
@@ -209,14 +197,14 @@ pub(crate) struct PendingCall {
     auditor: Arc<Auditor>,
     method: usize,
     token: Option<HeaderValue>,
-    /// For a method whose every call is recorded: the caller, and the request once it is read.
-    recorded: Option<(Principal, Arc<OnceLock<Bytes>>)>,
+    /// The caller, if every call of the method is recorded.
+    recorded: Option<Principal>,
+    request: RequestSlot,
 }
 
 impl PendingCall {
-    /// Returns the place for the request message, if it is needed.
-    pub(crate) fn request_slot(&self) -> Option<Arc<OnceLock<Bytes>>> {
-        self.recorded.as_ref().map(|(_, slot)| Arc::clone(slot))
+    pub(crate) fn request_slot(&self) -> RequestSlot {
+        Arc::clone(&self.request)
     }
 
     /// Records the result, given the headers of the response.
@@ -228,17 +216,18 @@ impl PendingCall {
         ) && let Some(error) = error
         {
             let (path, _) = ACCESS_TABLE[self.method];
+            let target = Target::in_slot(self.method, &self.request);
             self.auditor
-                .denied(path, &token_only(self.token.take()), &error);
+                .denied(path, &token_only(self.token.take()), &error, target);
         }
     }
 
     /// Returns `false` if the method is not recorded, or the request was refused before it was read.
     fn record_request(&mut self, error: Option<ErrorCode>, response: &HeaderMap) -> bool {
-        let Some((mut principal, slot)) = self.recorded.take() else {
+        let Some(mut principal) = self.recorded.take() else {
             return false;
         };
-        let Some(request) = slot.get() else {
+        let Some(request) = self.request.get() else {
             return false;
         };
         let (path, level) = ACCESS_TABLE[self.method];
@@ -246,8 +235,8 @@ impl PendingCall {
         if is_failure && !self.auditor.log.admit_failure() {
             return true;
         }
-        let mut details = fields::of_request(input_type(self.method), request);
-        if path == ALARM && !details.contains_key("action") {
+        let mut details = fields::of_request(input_type(self.method), request, !is_failure);
+        if path == ALARM && !is_failure && !details.contains_key("action") {
             // This lists the alarms.
             return true;
         }
@@ -292,12 +281,4 @@ impl Drop for PendingCall {
     fn drop(&mut self) {
         self.record_request(Some(ErrorCode::OutcomeUnknown), &HeaderMap::new());
     }
-}
-
-fn is_denial(code: ErrorCode) -> bool {
-    use ErrorCode::{AuthFailed, AuthRevisionOld, InvalidAuthToken, PermissionDenied, UserEmpty};
-    matches!(
-        code,
-        AuthFailed | AuthRevisionOld | InvalidAuthToken | PermissionDenied | UserEmpty
-    )
 }

@@ -22,7 +22,7 @@ use tonic::Status;
 use tonic::codegen::http::HeaderMap;
 
 use super::identity::{
-    TokenError, credential, has_newer_token, identify, now_s, parse, token_header,
+    TokenError, credential, has_newer_token, identify, identify_as, now_s, parse, token_header,
 };
 use crate::auth::access::{AccessLevel, is_diagnostic};
 use crate::deadline::{TIMEOUT_DEFAULT, deadlines};
@@ -164,7 +164,7 @@ pub(crate) async fn require_root(
 }
 
 /// Resolves to an error once the caller of an authorized request no longer has `level`. That
-/// includes the expiry of its token or credential, but not the idle timeout.
+/// includes the expiry of its token or credential, but neither that of a JWT nor the idle timeout.
 pub(crate) async fn access_lost(
     node: Node,
     level: AccessLevel,
@@ -177,7 +177,7 @@ pub(crate) async fn access_lost(
     loop {
         changes.mark_unchanged();
         let auth = node.auth();
-        let principal = match identify(&caller, &headers, node.cluster_id(), &auth) {
+        let principal = match identify_as(&caller, &headers, node.cluster_id(), &auth, true) {
             Ok(principal) => principal,
             Err(error) => return error.status(),
         };

@@ -11,6 +11,7 @@ use tonic::Status;
 use tonic::codegen::http::header::AUTHORIZATION;
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
 
+use super::jwt::Payload;
 use super::token::Token;
 use crate::errors::with_remedy;
 
@@ -60,6 +61,18 @@ pub(crate) fn identify(
     cluster: ClusterId,
     auth: &Auth,
 ) -> Result<Principal, TokenError> {
+    identify_as(caller, headers, cluster, auth, false)
+}
+
+/// Like [`identify`]. As in etcd, a call that `is_established` outlives its JSON Web Token, which
+/// typically lasts only minutes.
+pub(super) fn identify_as(
+    caller: &Caller,
+    headers: &HeaderMap,
+    cluster: ClusterId,
+    auth: &Auth,
+    is_established: bool,
+) -> Result<Principal, TokenError> {
     let access = &caller.access;
     match access {
         Access::Peer => return Ok(Principal::Node),
@@ -83,7 +96,18 @@ pub(crate) fn identify(
             _ => Err(TokenError::Missing),
         };
     };
-    let token = parse(value).ok_or(TokenError::Invalid)?;
+    let Some(token) = parse(value) else {
+        let key = caller.jwt_key.as_deref().ok_or(TokenError::Invalid)?;
+        let claims = Payload::verify(text(value), key)
+            .filter(|claims| is_established || claims.is_valid_at(now_s()))
+            .ok_or(TokenError::Invalid)?;
+        // A later revision would outlast password changes. Only an outside issuer may choose that.
+        if claims.revision() > auth.revision() && key.can_sign() {
+            return Err(TokenError::FutureRevision);
+        }
+        let proof = Proof::Password(claims.revision());
+        return admit(auth, Identity::new(claims.username.into(), proof));
+    };
     if token.claimed_revision() > auth.revision() {
         return Err(TokenError::FutureRevision);
     }
@@ -91,8 +115,15 @@ pub(crate) fn identify(
         .verify(&key, cluster, now_s())
         .ok_or(TokenError::Invalid)?;
     let credential = claims.origin.and_then(|origin| origin.credential);
+    if caller.jwt_key.is_some() && credential.is_none() {
+        return Err(TokenError::Invalid);
+    }
     let proof = credential.map_or(Proof::Password(claims.revision), Proof::CredentialPassword);
-    let identity = Identity::new(claims.name, proof);
+    admit(auth, Identity::new(claims.name, proof))
+}
+
+/// Checks the identity in a verified token against the current users.
+fn admit(auth: &Auth, identity: Identity) -> Result<Principal, TokenError> {
     if has_ended(auth, &identity) {
         return Err(TokenError::Invalid);
     }
@@ -123,8 +154,11 @@ fn has_ended(auth: &Auth, identity: &Identity) -> bool {
 /// If authentication is disabled locally, this implies that it has since been enabled: disabling it
 /// would have advanced the revision past that of every earlier token.
 pub(crate) fn has_newer_token(headers: &HeaderMap, auth: &Auth) -> bool {
-    let token = token_header(headers).and_then(parse);
-    token.is_some_and(|token| token.claimed_revision() >= auth.revision())
+    let claimed = token_header(headers).and_then(|value| match parse(value) {
+        Some(token) => Some(token.claimed_revision()),
+        None => Some(Payload::unverified(text(value))?.revision()),
+    });
+    claimed >= Some(auth.revision())
 }
 
 pub(crate) fn has_token(headers: &HeaderMap) -> bool {
@@ -132,8 +166,12 @@ pub(crate) fn has_token(headers: &HeaderMap) -> bool {
 }
 
 pub(crate) fn parse(value: &HeaderValue) -> Option<Token> {
-    let text = value.to_str().ok()?;
-    Token::parse(text.strip_prefix("Bearer ").unwrap_or(text))
+    Token::parse(text(value))
+}
+
+fn text(value: &HeaderValue) -> &str {
+    let text = value.to_str().unwrap_or_default();
+    text.strip_prefix("Bearer ").unwrap_or(text)
 }
 
 /// Returns headers that hold only a token, for identifying the caller again later.

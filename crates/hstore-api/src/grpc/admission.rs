@@ -17,7 +17,7 @@ use hstore_tls::{Access, Caller, Port};
 use tonic::Status;
 
 use crate::auth::access::{AccessLevel, controls_access, is_diagnostic, only_inspects};
-use crate::errors::{not_enrolled, tls_required, with_remedy};
+use crate::errors::{not_enrolled, not_serving_yet, tls_required, with_remedy};
 use crate::options::{ApiOptions, FORMING};
 
 const DISCOVERY: &str = "/hstore.v1.Discovery/";
@@ -60,7 +60,7 @@ pub(super) fn check(
         && level != AccessLevel::Anyone
         && !is_diagnostic(path)
     {
-        return Err(status::failure(ErrorCode::NoQuorum, FORMING));
+        return Err(not_serving_yet(path, FORMING));
     }
     Ok(())
 }

@@ -39,15 +39,15 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
-use super::call::{CallContext, RpcResult};
+use super::call::{CallContext, RpcResult, connection};
 use super::propose::propose;
 use super::render;
 use super::settings::StartSettings;
 use crate::auth::authorize::auth_error;
-use crate::auth::identity;
 use crate::auth::password::PasswordHasher;
 use crate::auth::throttle::Throttle;
 use crate::auth::token::{Claims, Origin};
+use crate::auth::{identity, jwt};
 use crate::deadline::deadlines;
 use crate::errors::{invalid_request, node_error};
 
@@ -241,6 +241,7 @@ impl Auth for AuthService {
         let call = CallContext::anonymous(&request)?;
         let client_ip = remote_ip(&request);
         let (deadline, _) = deadlines(request.metadata().as_ref(), LOGIN_TIMEOUT);
+        let jwt_key = connection(&request)?.caller.jwt_key.clone();
         let AuthenticateRequest { name, password } = request.into_inner();
         let password = Zeroizing::new(password);
         // Verify against the latest password, and bind the token to that auth revision.
@@ -263,9 +264,14 @@ impl Auth for AuthService {
             origin: Some(origin)
                 .filter(|_| self.node.cluster_version() >= ClusterVersion::CREDENTIALS),
         };
+        // etcd's claims cannot name a credential, whose revocation must end the token.
+        let token = match jwt_key.filter(|_| credential.is_none()) {
+            Some(key) => jwt::issue(&claims, key).await?,
+            None => claims.sign(&key, self.node.cluster_id()),
+        };
         let mut response = Response::new(AuthenticateResponse {
             header: Some(header),
-            token: claims.sign(&key, self.node.cluster_id()),
+            token,
         });
         if let Some(credential) = credential {
             crate::audit::name_credential(&mut response, credential.id);

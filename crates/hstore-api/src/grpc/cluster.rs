@@ -18,13 +18,16 @@ use hstore_proto::hstore::v1::{
     TransferLeaderRequest, TransferLeaderResponse, add_member_progress,
 };
 use hstore_proto::status;
+use hstore_tls::Security;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
+use super::allocation::allocate;
 use super::call::{CallContext, RpcResult};
+use super::peer_urls::PeerUrls;
 use super::render;
 use super::survey::{MEMBER_REPORT_TIMEOUT, describe};
 use crate::auth::authorize::require_root;
@@ -39,6 +42,7 @@ const DESCRIBE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(super) struct ClusterService {
     pub(super) node: Node,
+    pub(super) security: Security,
 }
 
 #[tonic::async_trait]
@@ -77,16 +81,8 @@ impl Cluster for ClusterService {
         self.check_names(&request, incarnation, call.deadline)
             .await?;
         validate::address(&request.peer_address).map_err(invalid_request)?;
-        let allocation = self
-            .node
-            .allocate(
-                &call.principal,
-                incarnation,
-                &request.peer_address,
-                call.deadline,
-            )
-            .await
-            .map_err(node_error)?;
+        let (node, security) = (&self.node, &self.security);
+        let allocation = Box::pin(allocate(PeerUrls { node, security }, &request, &call)).await?;
         Ok(Response::new(AllocateNodeResponse {
             cluster_id: allocation.cluster.0,
             cluster_name: allocation.cluster_name,

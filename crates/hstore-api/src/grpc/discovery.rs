@@ -8,7 +8,7 @@
 //! - Enroll decides on state that includes everything committed before the request arrived.
 
 use std::net::SocketAddr;
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 
 use hstore_core::auth::{Principal, ROOT_USER};
 use hstore_core::error::ErrorCode;
@@ -19,25 +19,27 @@ use hstore_proto::{metadata, status};
 use hstore_tls::{Access, Trust, TrustError};
 use tonic::{Request, Response, Status};
 
-use super::call::{CallContext, Credentials, RpcResult};
+use super::call::{CallContext, Credentials, RpcResult, connection};
+use super::lifecycle::{Lifecycle, formation_reply};
 use super::trust::{State, update};
 use crate::auth::identity::has_token;
 use crate::errors::{node_error, tls_required, with_remedy};
 use crate::options::ApiOptions;
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct DiscoveryService {
+    pub(super) lifecycle: Arc<dyn Lifecycle>,
     pub(super) node: Node,
     pub(super) options: ApiOptions,
 }
 
 #[tonic::async_trait]
 impl Discovery for DiscoveryService {
-    async fn probe(&self, _request: Request<ProbeRequest>) -> RpcResult<ProbeResponse> {
+    async fn probe(&self, request: Request<ProbeRequest>) -> RpcResult<ProbeResponse> {
         let status = self.node.status();
         let foreign_seeds = self.options.foreign_seeds.lock();
         let foreign_seeds = foreign_seeds.unwrap_or_else(PoisonError::into_inner);
-        Ok(Response::new(ProbeResponse {
+        let mut response = Response::new(ProbeResponse {
             incarnation: status.incarnation.0,
             cluster_id: status.cluster.0,
             cluster_name: status.cluster_name,
@@ -49,7 +51,13 @@ impl Discovery for DiscoveryService {
             observed: Vec::new(),
             forming: self.options.is_forming(),
             foreign_seeds: foreign_seeds.clone(),
-        }))
+        });
+        *response.metadata_mut() = formation_reply(
+            &*self.lifecycle,
+            &connection(&request)?.caller,
+            request.metadata(),
+        );
+        Ok(response)
     }
 
     async fn enroll(&self, request: Request<EnrollRequest>) -> RpcResult<EnrollResponse> {

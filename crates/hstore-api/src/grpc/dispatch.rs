@@ -2,14 +2,16 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_node::{Node, RequestTrace};
 use hstore_proto::status;
 use hstore_telemetry::otlp::{self, TracedCall};
 use hstore_tls::{Access, Caller, Port};
+use http_body_util::BodyExt as _;
+use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codegen::http::{self, HeaderMap};
 use tonic::{Code, Status};
@@ -24,7 +26,7 @@ use super::response_future::ResponseFuture;
 use super::services::{ApiContext, REFLECTION_PATH, ServiceFuture, Services};
 use super::stream_guard::guard;
 use super::{admission, cluster_id, gzip};
-use crate::audit::{AuditLog, Auditor};
+use crate::audit::{AuditLog, Auditor, RequestSlot, Target, is_denial};
 use crate::auth::access::{self, AccessLevel};
 use crate::auth::authorize::{Verdict, access_lost, check, check_method, recheck};
 use crate::auth::identity::{self, TokenError};
@@ -51,10 +53,14 @@ const CLIENT_STREAMS: [&str; 4] = [
 
 pub(crate) const KEEP_ALIVE_PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-pub(super) const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
+pub(crate) const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
 
 /// The unary methods that wait for as long as the client likes.
 const WAITING_CALLS: [&str; 2] = ["/v3electionpb.Election/Campaign", "/v3lockpb.Lock/Lock"];
+
+/// The size and time limits for reading a denied request, which only the audit log needs.
+const DENIED_BYTES_MAX: usize = 16 * 1024;
+const DENIED_WAIT: Duration = Duration::from_millis(100);
 
 /// The method that never responds.
 const KILL_PATH: &str = "/hstore.v1.Node/Kill";
@@ -124,10 +130,14 @@ impl Dispatcher {
             purpose: Purpose::Http,
             shared: Arc::new(Shared {
                 idle_tokens: settings.token_idle_timeout.map(IdleTokens::new),
+                kv: KvService {
+                    node,
+                    limits,
+                    memory_bytes: settings.memory_bytes,
+                },
                 services: Services::new(context, &options, stats_history, audit_log),
                 options,
                 pools,
-                kv: KvService { node, limits },
                 message_bytes_max,
                 body_bytes_max,
             }),
@@ -153,10 +163,22 @@ impl Dispatcher {
         headers: &HeaderMap,
         action: &str,
     ) -> Result<(), Status> {
+        self.authorize_http_for(level, headers, action, Target::Unknown)
+            .await
+    }
+
+    /// Like [`Dispatcher::authorize_http`], but the record of a denial names `target`.
+    pub(crate) async fn authorize_http_for(
+        &self,
+        level: AccessLevel,
+        headers: &HeaderMap,
+        action: &str,
+        target: Target<'_>,
+    ) -> Result<(), Status> {
         admission::check_revocation_list(self.caller(), level)?;
         let verdict = check(self.node(), level, self.caller(), headers);
         let result = self.authorize(level, headers, verdict).await;
-        result.inspect_err(|error| self.auditor().denied(action, headers, error))
+        result.inspect_err(|error| self.auditor().denied(action, headers, error, target))
     }
 
     /// Trusts the connection if the local state allows a request that requires `level`.
@@ -336,7 +358,7 @@ impl Dispatcher {
         let started = match verdict {
             Verdict::Allow => {
                 let accepted = self.accept(access::ACCESS_TABLE[method].1, request.headers());
-                accepted.and_then(|()| self.dispatch(method, request, audit.request_slot()))
+                self.dispatch(accepted, method, request, audit.request_slot())
             }
             Verdict::Defer(_) => {
                 self.dispatch_deferred(method, request, verdict, audit.request_slot())
@@ -353,7 +375,7 @@ impl Dispatcher {
         method: usize,
         request: http::Request<BodySource>,
         verdict: Verdict,
-        request_slot: Option<Arc<OnceLock<Bytes>>>,
+        request_slot: RequestSlot,
     ) -> Result<ServiceFuture, Status> {
         let charge = Charge::new(self.budget(), CALL_BYTES + header_bytes(request.headers()))?;
         let (dispatcher, (_, level)) = (self.clone(), access::ACCESS_TABLE[method]);
@@ -362,23 +384,62 @@ impl Dispatcher {
                 .authorize(level, request.headers(), verdict)
                 .await;
             drop(charge);
-            match authorized.and_then(|()| dispatcher.dispatch(method, request, request_slot)) {
+            match dispatcher.dispatch(authorized, method, request, request_slot) {
                 Ok(inner) => inner.await,
                 Err(error) => Ok(error.into_http()),
             }
         }))
     }
 
+    /// Fails an RPC. After a denial, it first reads a small request into `request_slot`.
+    fn refuse(
+        &self,
+        error: Status,
+        method: usize,
+        source: BodySource,
+        request_slot: RequestSlot,
+    ) -> Result<ServiceFuture, Status> {
+        let (path, _) = access::ACCESS_TABLE[method];
+        if !is_denial(status::read(&error).code) || CLIENT_STREAMS.contains(&path) {
+            return Err(error);
+        }
+        let Ok(charge) = Charge::new(self.budget(), CALL_BYTES) else {
+            return Err(error);
+        };
+        let limits = MessageLimits {
+            method,
+            message_bytes: DENIED_BYTES_MAX,
+            body_bytes: None,
+            elements: self.elements_max(),
+        };
+        let mut body = MessageBody::new(
+            BoundedBody::new(source),
+            limits,
+            Arc::new(charge),
+            Some(request_slot),
+        );
+        Ok(Box::pin(async move {
+            let _unread = timeout(DENIED_WAIT, body.frame()).await;
+            Ok(error.into_http())
+        }))
+    }
+
     /// Charges an authorized RPC to the budget, and routes it to the service named in its path.
     fn dispatch(
         &self,
+        authorized: Result<(), Status>,
         method: usize,
         request: http::Request<BodySource>,
-        request_slot: Option<Arc<OnceLock<Bytes>>>,
+        request_slot: RequestSlot,
     ) -> Result<ServiceFuture, Status> {
         let (path, level) = access::ACCESS_TABLE[method];
-        admission::check_management(self.node(), self.caller(), self.options(), (path, level))?;
-        let is_long = is_stream(method) || WAITING_CALLS.contains(&path);
+        let authorized = authorized.and_then(|()| {
+            admission::check_management(self.node(), self.caller(), self.options(), (path, level))
+        });
+        if let Err(error) = authorized {
+            return self.refuse(error, method, request.into_body(), request_slot);
+        }
+        let is_long = is_long(method);
         let (budget, base) = if is_long {
             (self.account().budget(Purpose::Stream), STREAM_BYTES)
         } else {
@@ -424,13 +485,20 @@ impl Dispatcher {
                 body.metered(method),
                 limits,
                 Arc::clone(&messages),
-                request_slot.filter(|_| exit.is_none()),
+                (exit.is_none() && !is_streaming).then(|| Arc::clone(&request_slot)),
             )
         });
         let mut response = self.shared.services.call(method, request);
         if let Some((lost, headers)) = guarded {
             let auditor = Arc::clone(self.auditor());
-            let on_error = Box::new(move |error: &Status| auditor.denied(path, &headers, error));
+            let on_error = Box::new(move |error: &Status| {
+                auditor.denied(
+                    path,
+                    &headers,
+                    error,
+                    Target::in_slot(method, &request_slot),
+                );
+            });
             response = guard(response, lost, Charge::empty(budget), on_error);
         }
         Ok(Box::pin(async move {
@@ -479,6 +547,11 @@ fn instrument(trace_mode: TraceMode, inner: ServiceFuture) -> ServiceFuture {
             error.map_or(Code::Ok, |status| status.code())
         })),
     }
+}
+
+/// Returns whether a call of `method` lasts as long as the client likes.
+pub(super) fn is_long(method: usize) -> bool {
+    is_stream(method) || WAITING_CALLS.contains(&access::ACCESS_TABLE[method].0)
 }
 
 fn is_served_by_learners(path: &str) -> bool {

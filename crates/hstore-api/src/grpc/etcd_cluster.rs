@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
+use hstore_core::peer_url::{host_port, is_url, with_scheme};
 use hstore_node::{Node, NodeError};
 use hstore_proto::etcdserverpb::cluster_server::Cluster;
 use hstore_proto::etcdserverpb::{
@@ -20,7 +21,8 @@ use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
 use super::call::{CallContext, RpcResult};
-use super::render;
+use super::peer_urls::PeerUrls;
+use super::{catch_up, render};
 use crate::auth::authorize::require_root;
 use crate::errors::node_error;
 
@@ -41,46 +43,32 @@ impl EtcdClusterService {
         render::header_without_revision(&self.node.status())
     }
 
-    fn scheme(&self, port: Port) -> &'static str {
-        if self.security.uses_tls(port) {
-            "https://"
-        } else {
-            "http://"
-        }
-    }
-
-    /// Formats an address as the URL that etcd clients expect.
-    fn url(&self, port: Port, address: &str) -> String {
-        format!("{}{address}", self.scheme(port))
+    fn urls(&self) -> PeerUrls<'_> {
+        let (node, security) = (&self.node, &self.security);
+        PeerUrls { node, security }
     }
 
     /// Returns all members sorted by ID, including unstarted ones.
     fn members(&self) -> Vec<Member> {
-        let membership = self.node.status().standing.membership;
+        let roster = self.node.roster();
+        let (membership, client_tls) = (&roster.membership, self.security.uses_tls(Port::Client));
         let started = membership.members.iter().map(|(node, member)| Member {
             id: node.0,
             name: member.name.clone(),
-            peer_ur_ls: vec![self.url(Port::Peer, &member.peer_address)],
-            client_ur_ls: vec![self.url(Port::Client, &member.client_address)],
+            peer_ur_ls: vec![self.urls().url(&member.peer_address)],
+            client_ur_ls: vec![with_scheme(&member.client_address, client_tls)],
             is_learner: !membership.is_voter(*node),
         });
-        let notices = self.node.notices();
-        let unstarted = notices.expected.iter().map(|(node, reserved)| Member {
+        let unstarted = roster.reserved.iter().map(|(node, reserved)| Member {
             id: node.0,
             name: String::new(),
-            peer_ur_ls: vec![self.url(Port::Peer, &reserved.peer_address)],
+            peer_ur_ls: vec![self.urls().url(&reserved.peer_address)],
             client_ur_ls: Vec::new(),
             is_learner: reserved.learner,
         });
         let mut members: Vec<Member> = started.chain(unstarted).collect();
         members.sort_by_key(|member| member.id);
         members
-    }
-
-    /// Returns whether `node` is a member, started or not.
-    fn is_member(&self, node: NodeId) -> bool {
-        let membership = self.node.status().standing.membership;
-        membership.members.contains_key(&node) || self.node.notices().expected.contains_key(&node)
     }
 
     /// Returns the members after waiting for a committed change to be applied locally. Failing to
@@ -99,20 +87,16 @@ impl Cluster for EtcdClusterService {
     async fn member_add(&self, request: Request<MemberAddRequest>) -> RpcResult<MemberAddResponse> {
         let call = CallContext::new(&request, &self.node)?;
         let request = request.into_inner();
-        let peer_address = peer_address(&request.peer_ur_ls, self.scheme(Port::Peer))?;
+        let url = peer_url(&request.peer_ur_ls)?;
+        let address = self.urls().address(&url, false)?;
         let node = self
             .node
-            .reserve_member(
-                &call.principal,
-                peer_address.clone(),
-                request.is_learner,
-                call.deadline,
-            )
+            .reserve_member(&call.principal, address, request.is_learner, call.deadline)
             .await
             .map_err(node_error)?;
         let member = Member {
             id: node.0,
-            peer_ur_ls: vec![self.url(Port::Peer, &peer_address)],
+            peer_ur_ls: vec![url],
             is_learner: request.is_learner,
             ..Member::default()
         };
@@ -150,10 +134,11 @@ impl Cluster for EtcdClusterService {
         let node = NodeId(request.id);
         require_root(&self.node, &call.principal, call.deadline).await?;
         // As in etcd, an unknown member takes precedence over invalid URLs.
-        if !self.is_member(node) {
+        if !self.node.roster().peer_addresses().contains_key(&node) {
             return Err(node_error(NodeError::MemberNotFound(node)));
         }
-        let peer_address = peer_address(&request.peer_ur_ls, self.scheme(Port::Peer))?;
+        let peer_address = self.urls().address(&peer_url(&request.peer_ur_ls)?, true)?;
+        self.urls().prepare(&peer_address, &call).await?;
         self.node
             .update_member(&call.principal, node, peer_address, call.deadline)
             .await
@@ -172,6 +157,8 @@ impl Cluster for EtcdClusterService {
         if request.into_inner().linearizable {
             let result = self.node.caught_up(call.deadline).await;
             result.map_err(node_error)?;
+        } else {
+            catch_up::wait(&self.node, call.deadline).await?;
         }
         Ok(Response::new(MemberListResponse {
             header: Some(self.header()),
@@ -196,8 +183,8 @@ impl Cluster for EtcdClusterService {
     }
 }
 
-/// Extracts `host:port` from a list that must contain exactly one peer URL with `scheme`.
-fn peer_address(urls: &[String], scheme: &str) -> Result<String, Status> {
+/// Returns the only URL of the list, in lowercase.
+fn peer_url(urls: &[String]) -> Result<String, Status> {
     let reject = |detail: &str| {
         let code = ErrorCode::InvalidArgument;
         status::failure_as(code, Code::InvalidArgument, BAD_URLS, detail)
@@ -205,10 +192,11 @@ fn peer_address(urls: &[String], scheme: &str) -> Result<String, Status> {
     let [url] = urls else {
         return Err(reject("exactly one peer URL is required"));
     };
-    let Some(address) = url.strip_prefix(scheme) else {
-        let detail = format!("the peer URL must start with {scheme}, like those of the members");
-        return Err(reject(&detail));
-    };
+    let url = url.to_ascii_lowercase();
+    if !is_url(&url) {
+        return Err(reject("the peer URL must start with http:// or https://"));
+    }
+    let address = host_port(&url);
     let has_port = address.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
     });
@@ -220,7 +208,7 @@ fn peer_address(urls: &[String], scheme: &str) -> Result<String, Status> {
             "the peer URL must have a host and a port, and no path",
         ));
     }
-    Ok(address.to_ascii_lowercase())
+    Ok(url)
 }
 
 #[cfg(test)]
@@ -229,14 +217,13 @@ mod tests {
 
     #[test]
     fn requires_one_peer_url_with_port_and_no_path() {
-        let parse = |url: &str| peer_address(&[url.to_owned()], "http://");
-        let good = [
-            ("http://127.0.0.1:2380", "127.0.0.1:2380"),
-            ("http://Host.example:1", "host.example:1"),
-            ("http://[::1]:2380", "[::1]:2380"),
-        ];
-        for (url, address) in good {
-            assert_eq!(parse(url).unwrap(), address);
+        let parse = |url: &str| peer_url(&[url.to_owned()]);
+        for url in [
+            "http://127.0.0.1:2380",
+            "https://Host.example:1",
+            "http://[::1]:2380",
+        ] {
+            assert_eq!(parse(url).unwrap(), url.to_lowercase());
         }
         let bad = [
             "",
@@ -248,7 +235,6 @@ mod tests {
             "http://a:1/",
             "http://a:1/path",
             "ftp://a:1",
-            "https://a:1",
             "http://a b:1",
         ];
         for url in bad {
@@ -256,8 +242,8 @@ mod tests {
             assert_eq!(error.code(), Code::InvalidArgument, "{url}");
             assert_eq!(error.message(), BAD_URLS, "{url}");
         }
-        assert!(peer_address(&[], "http://").is_err());
+        assert!(peer_url(&[]).is_err());
         let two = ["http://a:1".to_owned(), "http://b:1".to_owned()];
-        assert!(peer_address(&two, "http://").is_err());
+        assert!(peer_url(&two).is_err());
     }
 }

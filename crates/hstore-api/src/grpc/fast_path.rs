@@ -25,6 +25,7 @@ use super::dispatch::{Dispatcher, StartedCall, TraceMode};
 use super::framing::{self, ENCODING, PREFIX_BYTES};
 use super::functions::{CHANGE_PATH, handle_change};
 use super::kv::KvService;
+use crate::audit::Target;
 use crate::auth::access::{self, AccessLevel};
 use crate::call_metrics::{self, MeteredBody};
 use crate::deadline::TIMEOUT_DEFAULT;
@@ -37,8 +38,8 @@ pub(crate) struct FastCall {
     method: usize,
     head: Arc<RequestHead>,
     request: KvRequest,
-    /// The size of the request body, for metrics.
-    bytes: usize,
+    /// The request body, for the record of a denial.
+    body: Bytes,
     charge: Charge,
 }
 
@@ -101,63 +102,71 @@ impl FastCall {
             method: index,
             head: Arc::clone(head),
             request: decode(method, message)?,
-            bytes: body.len(),
+            body: body.clone(),
             charge,
         })
     }
 
     /// Authorizes and executes the request.
-    pub(crate) async fn execute(self) -> FastResponse {
+    pub(crate) fn execute(self) -> impl Future<Output = FastResponse> {
+        // The future of an `async fn` would hold both `self` and its parts.
         let FastCall {
             dispatcher,
             method,
             head,
             request,
-            bytes,
+            body,
             charge,
         } = self;
-        let headers = &head.headers;
-        let StartedCall {
-            call,
-            trace_mode,
-            verdict,
-        } = match dispatcher.start_call(method, headers) {
-            Ok(started) => started,
-            Err(error) => {
-                return FastResponse {
-                    call: None,
-                    result: Err(error),
-                    charge,
-                };
+        async move {
+            let headers = &head.headers;
+            let StartedCall {
+                call,
+                trace_mode,
+                verdict,
+            } = match dispatcher.start_call(method, headers) {
+                Ok(started) => started,
+                Err(error) => {
+                    return FastResponse {
+                        call: None,
+                        result: Err(error),
+                        charge,
+                    };
+                }
+            };
+            call_metrics::record_received(method, body.len());
+            // Pin the future here, or each await site would reserve space for a copy of it.
+            let handler = pin!(async {
+                dispatcher
+                    .authorize(AccessLevel::Keys, headers, verdict)
+                    .await?;
+                let kv = dispatcher.kv();
+                let call =
+                    CallContext::parse(dispatcher.caller(), headers, &kv.node, TIMEOUT_DEFAULT)?;
+                handle(request, kv, call.audited_by(dispatcher.auditor())).await
+            });
+            let result = match trace_mode {
+                TraceMode::Off | TraceMode::Stream(_) => handler.await,
+                TraceMode::Unary(traced) => {
+                    let code = |result: &Result<_, Status>| {
+                        let error = result.as_ref().err();
+                        error.map_or(Code::Ok, Status::code)
+                    };
+                    traced.run(handler, code).await
+                }
+            };
+            if let Err(error) = &result {
+                let message = body.slice(PREFIX_BYTES..);
+                let target = Target::Message(method, &message);
+                dispatcher
+                    .auditor()
+                    .denied(head.uri.path(), headers, error, target);
             }
-        };
-        call_metrics::record_received(method, bytes);
-        // Pin the future here, or each await site would reserve space for a copy of it.
-        let handler = pin!(async {
-            dispatcher
-                .authorize(AccessLevel::Keys, headers, verdict)
-                .await?;
-            let kv = dispatcher.kv();
-            let call = CallContext::parse(dispatcher.caller(), headers, &kv.node, TIMEOUT_DEFAULT)?;
-            handle(request, kv, call.audited_by(dispatcher.auditor())).await
-        });
-        let result = match trace_mode {
-            TraceMode::Off | TraceMode::Stream(_) => handler.await,
-            TraceMode::Unary(traced) => {
-                let code = |result: &Result<_, Status>| {
-                    let error = result.as_ref().err();
-                    error.map_or(Code::Ok, Status::code)
-                };
-                traced.run(handler, code).await
+            FastResponse {
+                call: Some(call),
+                charge,
+                result,
             }
-        };
-        if let Err(error) = &result {
-            dispatcher.auditor().denied(head.uri.path(), headers, error);
-        }
-        FastResponse {
-            call: Some(call),
-            charge,
-            result,
         }
     }
 }

@@ -19,7 +19,7 @@ use hstore_proto::status;
 use tonic::{Request, Response, Status};
 
 use super::call::{CallContext, RpcResult};
-use super::propose::propose;
+use super::propose::propose_within;
 use super::{chunked_range, range_stream, render};
 use crate::errors::node_error;
 
@@ -27,6 +27,7 @@ use crate::errors::node_error;
 pub(super) struct KvService {
     pub(super) node: Node,
     pub(super) limits: Limits,
+    pub(super) memory_bytes: Option<u64>,
 }
 
 impl KvService {
@@ -35,7 +36,7 @@ impl KvService {
         call: CallContext,
         command: Command,
     ) -> Result<(ResponseHeader, Reply), Status> {
-        let (header, result) = propose(&self.node, call, command).await?;
+        let (header, result) = propose_within(&self.node, self.memory_bytes, call, command).await?;
         let reply = result.map_err(|refusal| status::refused(&refusal))?;
         Ok((render::header(header), reply))
     }

@@ -107,7 +107,9 @@ impl Lease for LeaseService {
                 let charge = Charge::new(&budget, FAST_CALL_BYTES);
                 async move {
                     let _charge = charge?;
-                    keep_alive(&node, call?, message?.id).await
+                    let (call, lease) = (call?, message?.id);
+                    let renewed = keep_alive(&node, call, lease).await;
+                    renewed.map_err(|error| crate::audit::name_lease(error, lease))
                 }
             })
             .buffered(RENEWALS_MAX);

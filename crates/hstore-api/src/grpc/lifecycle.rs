@@ -5,8 +5,11 @@ use futures::future::BoxFuture;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, NodeId};
 use hstore_proto::hstore::v1::StartResponse;
+use hstore_proto::metadata::FORMATION;
 use hstore_proto::status;
+use hstore_tls::{Access, Caller};
 use tonic::Status;
+use tonic::metadata::{MetadataMap, MetadataValue};
 
 /// Controls the server process. `stop`, `kill` and `restart` only request the action and return
 /// immediately, so that the response is sent before the process exits.
@@ -37,4 +40,29 @@ pub trait Lifecycle: Send + Sync {
         let detail = "this node cannot start other nodes on its host";
         std::future::ready(Err(status::failure(ErrorCode::NodeNotFound, detail))).boxed()
     }
+
+    /// Replies to the message of a peer that is forming a cluster. The default takes no part.
+    fn formation(&self, _message: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
+
+    /// Reports a Raft request from the etcd member with `peer_urls` to a node without a cluster.
+    fn etcd_request(&self, _peer_urls: &str) {}
+}
+
+/// Returns the metadata of the response to a probe with the metadata `request`.
+pub(crate) fn formation_reply(
+    lifecycle: &dyn Lifecycle,
+    caller: &Caller,
+    request: &MetadataMap,
+) -> MetadataMap {
+    let message = request
+        .get_bin(FORMATION)
+        .filter(|_| caller.access == Access::Peer);
+    let mut response = MetadataMap::new();
+    if let Some(reply) = message.and_then(|message| lifecycle.formation(&message.to_bytes().ok()?))
+    {
+        response.insert_bin(FORMATION, MetadataValue::from_bytes(&reply));
+    }
+    response
 }

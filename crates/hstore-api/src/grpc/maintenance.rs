@@ -19,9 +19,12 @@ use tonic::{Code, Request, Response, Status};
 
 use super::call::{CallContext, RpcResult};
 use super::render::ETCD_VERSION;
-use super::{render, snapshot};
+use super::{catch_up, render, snapshot};
 use crate::auth::authorize::require_root;
 use crate::errors::node_error;
+
+/// etcd's `HashKV` of an empty store. It replaces 0, which clients take for a missing field.
+const EMPTY_HASH: u32 = 1_084_519_789;
 
 #[derive(Clone, Debug)]
 pub(super) struct MaintenanceService {
@@ -42,7 +45,10 @@ impl MaintenanceService {
     ) -> Result<(Option<ResponseHeader>, KeyHash), Status> {
         let result = self.node.hash(revision, call.deadline).await;
         let (header, result) = result.map_err(node_error)?;
-        let hash = result.map_err(|refusal| status::refused_command(&refusal))?;
+        let mut hash = result.map_err(|refusal| status::refused_command(&refusal))?;
+        if hash.hash == 0 {
+            hash.hash = EMPTY_HASH;
+        }
         Ok((Some(render::header(header)), hash))
     }
 
@@ -108,7 +114,9 @@ impl Maintenance for MaintenanceService {
         }))
     }
 
-    async fn status(&self, _request: Request<StatusRequest>) -> RpcResult<StatusResponse> {
+    async fn status(&self, request: Request<StatusRequest>) -> RpcResult<StatusResponse> {
+        let call = CallContext::anonymous(&request)?;
+        catch_up::wait(&self.node, call.deadline).await?;
         let status = self.node.status();
         let store = status.store;
         let (db_size, db_size_in_use) = db_sizes(&store);

@@ -12,14 +12,17 @@
 //! - A method that is missing from `ACCESS_TABLE` cannot be called.
 
 mod admission;
+mod allocation;
 mod auth;
 mod backup;
 mod budget;
 mod call;
+mod catch_up;
 mod chunked_range;
 mod cluster;
 mod cluster_id;
 mod credentials;
+mod delete_limit;
 mod discovery;
 mod dispatch;
 mod election;
@@ -37,6 +40,7 @@ mod lifecycle;
 mod lock;
 mod maintenance;
 mod node_service;
+mod peer_urls;
 mod propose;
 mod range_stream;
 mod reflection;
@@ -54,14 +58,16 @@ mod trust;
 mod watch;
 
 pub(crate) use budget::{BODY_TIMEOUT, BodySource, BufferedBody, StreamBuffer, timed_out};
-pub(crate) use dispatch::{Dispatcher, KEEP_ALIVE_PATH};
+pub(crate) use dispatch::{Dispatcher, KEEP_ALIVE_PATH, WATCH_PATH};
 pub(crate) use fast_path::FastCall;
 pub(crate) use kv::response_too_large;
 pub use lifecycle::Lifecycle;
+pub(crate) use lifecycle::formation_reply;
 pub(crate) use maintenance::db_sizes;
 pub(crate) use render::ETCD_VERSION;
 pub(crate) use response_future::ResponseFuture;
 pub use services::ApiContext;
 pub use settings::{StartSetting, StartSettings};
+pub(crate) use stream_guard::error_trailers;
 pub(crate) use survey::describe;
 pub use trust::{TLS_MIGRATION, enable_authentication};

@@ -10,17 +10,32 @@ use hstore_telemetry::metrics::PROPOSALS_FAILED;
 use tonic::Status;
 
 use super::call::CallContext;
+use super::delete_limit;
 use crate::errors::node_error;
 
 /// Proposes `command` and waits for its result. The header carries the revision at which the
 /// command was applied, even for a deduplicated retry.
 ///
 /// Fails with `AnswerUntold` if the command was applied but its result is too large to return.
-pub(super) async fn propose(
+pub(super) fn propose(
     node: &Node,
     call: CallContext,
     command: Command,
+) -> impl Future<Output = Result<(Header, Result<Reply, Refusal>), Status>> {
+    propose_within(node, None, call, command)
+}
+
+/// Like [`propose`], but refuses to delete more keys than `memory_bytes` allows.
+pub(super) async fn propose_within(
+    node: &Node,
+    memory_bytes: Option<u64>,
+    call: CallContext,
+    command: Command,
 ) -> Result<(Header, Result<Reply, Refusal>), Status> {
+    if !delete_limit::ranges(&command).is_empty() {
+        // Boxed, or this rare path would enlarge the future of every request.
+        Box::pin(delete_limit::check(node, memory_bytes, &call, &command)).await?;
+    }
     let audit = call.auditor.and_then(|auditor| {
         auditor
             .begin_command(&call.principal, &command)
@@ -41,8 +56,8 @@ pub(super) async fn propose(
     let (header, outcome) = submitted.map_err(proposal_failed)?;
     if matches!(outcome.result, Ok(Reply::TooLarge)) {
         let detail = format!(
-            "the request was applied at revision {}; its result exceeds {} MiB and cannot be \
-             returned",
+            "the request was applied at revision {}; its result exceeds {} MiB, the leader's memory \
+             budget or the limit on scanned records, and cannot be returned",
             outcome.revision,
             RESPONSE_BYTES_MAX >> 20
         );

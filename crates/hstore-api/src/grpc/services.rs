@@ -119,6 +119,7 @@ impl Services {
         let kv = EtcdKvServer::new(KvService {
             node: node(),
             limits,
+            memory_bytes: context.settings.memory_bytes,
         });
         let history = KvServer::new(HistoryService {
             node: node(),
@@ -137,11 +138,16 @@ impl Services {
             limits,
         });
         let lease = EtcdLeaseServer::new(LeaseService { node: node() });
+        let cluster = ClusterServer::new(ClusterService {
+            node: node(),
+            security: options.security.clone(),
+        });
         let members = EtcdClusterServer::new(EtcdClusterService {
             node: node(),
             security: options.security.clone(),
         });
         let discovery = DiscoveryServer::new(DiscoveryService {
+            lifecycle: Arc::clone(&context.lifecycle),
             node: node(),
             options: options.clone(),
         });
@@ -201,7 +207,7 @@ impl Services {
             entry!(TrustServer::new(trust), small),
             entry!(credentials, small),
             entry!(BackupServer::new(BackupService { node: node() }), small),
-            entry!(ClusterServer::new(ClusterService { node: node() }), small),
+            entry!(cluster, small),
             entry!(ScrubServer::new(ScrubService { node: node() }), small),
             entry!(node_service, small),
             entry!(ServerReflectionServer::new(ReflectionService), small),

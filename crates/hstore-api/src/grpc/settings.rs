@@ -44,6 +44,8 @@ pub struct StartSettings {
     values: Vec<StartSetting>,
     /// The node's memory limit, or `None` if unlimited.
     pub(crate) memory_bytes: Option<u64>,
+    /// A limit on the concurrent calls of each client connection, and of the whole JSON gateway.
+    pub streams_max: Option<u32>,
     /// `None` selects the default.
     pub(crate) token_lifetime: Option<Duration>,
     pub(crate) token_idle_timeout: Option<Duration>,

@@ -90,7 +90,7 @@ impl http_body::Body for GuardedBody {
     }
 }
 
-pub(super) fn error_trailers(error: &Status) -> HeaderMap {
+pub(crate) fn error_trailers(error: &Status) -> HeaderMap {
     let mut trailers = HeaderMap::new();
     let added = error.add_header(&mut trailers);
     added.expect("the status has no binary details");

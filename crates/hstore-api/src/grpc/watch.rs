@@ -47,6 +47,7 @@ use super::dispatch::WATCH_PATH;
 use super::framing::{self, ENCODING};
 use super::render;
 use super::stream_guard::error_trailers;
+use crate::audit::Target;
 use crate::auth::access::AccessLevel;
 use crate::auth::authorize::{access_lost, auth_error};
 use crate::auth::identity::{TokenError, token_header, token_only};
@@ -154,8 +155,8 @@ struct WatchSession {
     credentials: Credentials,
     requests: Streaming<WatchRequest>,
     watches: WatchStream,
-    /// The charges of the watches that the node has not confirmed, in order.
-    requested: VecDeque<Charge>,
+    /// The charges and keys of the watches that the node has not confirmed, in order.
+    requested: VecDeque<(Charge, [Bytes; 2])>,
     /// The charges of the other watches, by ID.
     created: BTreeMap<i64, Charge>,
     access_lost: BoxFuture<'static, Status>,
@@ -198,7 +199,7 @@ impl WatchSession {
                 biased;
                 lost = &mut self.leader_lost => return Err(lost),
                 lost = &mut self.access_lost => {
-                    self.audit(&lost);
+                    self.audit(&lost, Target::Unknown);
                     self.ending = Some((lost, Instant::now() + CANCELLATION_WAIT));
                 }
                 request = self.requests.message(), if may_read => match request.map_err(with_code)? {
@@ -219,11 +220,12 @@ impl WatchSession {
         match &delivery {
             Delivery::Created { id, .. } => self
                 .created
-                .extend(self.requested.pop_front().map(|charge| (*id, charge))),
+                .extend(self.requested.pop_front().map(|(charge, _)| (*id, charge))),
             Delivery::Refused { refusal, .. } => {
-                self.requested.pop_front();
-                if let WatchRefusal::Denied(denied) = refusal {
-                    self.audit(&auth_error(*denied));
+                if let Some((_, keys)) = self.requested.pop_front()
+                    && let WatchRefusal::Denied(denied) = refusal
+                {
+                    self.audit(&auth_error(*denied), Target::Keys(&keys));
                 }
             }
             Delivery::Canceled { id, reason, .. } => {
@@ -251,10 +253,10 @@ impl WatchSession {
         })
     }
 
-    fn audit(&self, error: &Status) {
+    fn audit(&self, error: &Status, target: Target<'_>) {
         self.connection
             .auditor
-            .denied(WATCH_PATH, &self.credentials.headers, error);
+            .denied(WATCH_PATH, &self.credentials.headers, error, target);
     }
 
     /// Returns the error that ends the stream in place of `error`, if a new login may rescue its
@@ -319,7 +321,8 @@ impl WatchSession {
         };
         match watch::keys(request, &self.limits) {
             Ok(keys) => {
-                self.requested.push_back(charge);
+                let range = [request.key.clone(), request.range_end.clone()];
+                self.requested.push_back((charge, range));
                 self.watches.create(NodeWatch {
                     author: principal,
                     keys,

@@ -10,6 +10,7 @@
 
 use std::convert::Infallible;
 use std::error::Error;
+use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
@@ -20,7 +21,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use hstore_node::Node;
 use hstore_runtime::peer;
-use hstore_tls::Port;
+use hstore_tls::{Caller, Port, Presented};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::{Request, Response};
@@ -30,7 +31,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::handshake::{Established, Handshaker};
+use super::handshake::{Established, Handshaker, describe};
 use super::incoming::{Connection, ConnectionLimit, Listen, incoming};
 use super::send_budget::{BudgetedBody, SendBudget};
 use super::service::Service;
@@ -87,13 +88,17 @@ impl Server {
     {
         let (slot, remote) = (connection.slot(), connection.remote_address());
         let evicted = slot.eviction();
-        let established = tokio::select! {
+        let (established, presented) = tokio::select! {
             // No request is in flight yet, so the connection can simply close.
             biased;
             () = self.shutdown.cancelled() => return Ok(()),
             () = evicted.cancelled() => return Ok(()),
-            established = self.handshaker.run(connection, remote) => established?,
+            ended = Presented::during(self.handshaker.run(connection, remote)) => ended,
         };
+        if let (Err(error), Some(certificate)) = (&established, presented) {
+            self.audit_handshake(remote, &certificate, error);
+        }
+        let established = established?;
         let (security, port) = (&self.handshaker.security, self.handshaker.port);
         let caller = established.caller.clone();
         // `FuturesUnordered` polls the future only when it is woken, not for every request.
@@ -106,6 +111,20 @@ impl Server {
                 Ok(())
             }
             served = self.serve_protocol(established, remote, slot, tasks) => served,
+        }
+    }
+
+    /// Records a failed handshake, unless the connection merely closed or timed out.
+    fn audit_handshake(&self, remote: SocketAddr, certificate: &Presented, error: &io::Error) {
+        use io::ErrorKind::{InvalidData, PermissionDenied};
+        if let Service::Node(all) | Service::Metrics(all) = &self.service
+            && matches!(error.kind(), InvalidData | PermissionDenied)
+        {
+            let port = self.handshaker.port;
+            let connection = all.for_connection(port, remote, Caller::default());
+            connection
+                .auditor()
+                .refused_certificate(port, certificate, &describe(error));
         }
     }
 
@@ -123,9 +142,12 @@ impl Server {
             stream,
             caller,
             is_http2,
+            is_etcd_peer,
         } = established;
         let port = self.handshaker.port;
-        if port == Port::Peer && !is_http2 {
+        // A waiting node reads etcd's requests to learn that etcd still runs.
+        let is_http = is_http2 || is_etcd_peer && matches!(self.service, Service::Waiting(_));
+        if port == Port::Peer && !is_http {
             if let Some(node) = &self.peers {
                 // The peer protocol has its own timeouts, and its connections are never evicted.
                 let _busy = slot.begin_request();

@@ -37,6 +37,8 @@ pub(super) struct Established<S> {
     pub(super) stream: Stream<S>,
     pub(super) caller: Caller,
     pub(super) is_http2: bool,
+    /// Whether an etcd member is dialing the peer port.
+    pub(super) is_etcd_peer: bool,
 }
 
 impl Handshaker {
@@ -60,10 +62,12 @@ impl Handshaker {
             let accepted = self.security.accept(self.port, socket, remote).await;
             let (mut stream, caller) = accepted.inspect_err(|error| self.warn(remote, error))?;
             let is_http2 = stream.starts_with(HTTP2_PREFACE).await?;
+            let is_etcd_peer = self.port == Port::Peer && stream.starts_with(b"GET /raft/").await?;
             Ok(Established {
                 stream,
                 caller,
                 is_http2,
+                is_etcd_peer,
             })
         };
         // Boxed, or the TLS state would enlarge the task for the lifetime of the connection.
@@ -89,7 +93,7 @@ impl Handshaker {
 }
 
 /// Explains a failed handshake from the server's side.
-fn describe(error: &io::Error) -> String {
+pub(super) fn describe(error: &io::Error) -> String {
     use AlertDescription::{
         BadCertificate, CertificateExpired, CertificateUnknown, DecryptError, UnknownCA,
     };

@@ -60,6 +60,8 @@ impl Listen for TcpListener {
     async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         loop {
             let (stream, remote) = TcpListener::accept(self).await?;
+            // A dual-stack socket reports an IPv4 client in IPv6 form.
+            let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
             match set_socket_options(&stream) {
                 Ok(()) => return Ok((stream, remote)),
                 Err(error) => tracing::debug!(%error, "cannot set socket options"),

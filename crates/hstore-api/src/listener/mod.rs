@@ -13,6 +13,7 @@ mod http2;
 mod incoming;
 mod send_budget;
 mod service;
+mod waiting;
 mod websocket;
 
 use std::future::Future;
@@ -20,10 +21,9 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use hstore_node::{LeaderState, Node};
-use hstore_proto::hstore::v1::ProbeResponse;
 use hstore_runtime::peer;
 use hstore_telemetry::metrics::LEADER_CHANGES;
-use hstore_tls::{Caller, Port, Security};
+use hstore_tls::{Port, Security};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -34,8 +34,9 @@ use self::incoming::{ConnectionLimit, incoming};
 pub use self::incoming::{Listen, ThreadedListener};
 use self::send_budget::SendBudget;
 use self::service::Service;
+pub use self::waiting::{WaitingApi, serve_waiting};
 use crate::grpc::ApiContext;
-use crate::options::{ApiOptions, Keepalive};
+use crate::options::ApiOptions;
 use crate::stats::{self, StatsHistory};
 use crate::web::ClientPort;
 
@@ -79,6 +80,14 @@ impl Api {
             history,
             client_limit: ConnectionLimit::new(connections_max),
         }
+    }
+
+    /// Returns the same services, for listeners that accept their connections with `security`.
+    #[must_use]
+    pub fn accepting_with(&self, security: Security) -> Api {
+        let mut api = self.clone();
+        api.options.security = security;
+        api
     }
 
     /// Serves gRPC and HTTP to clients. `port` is [`Port::Client`] or [`Port::PlainClient`].
@@ -167,27 +176,6 @@ impl Api {
             shutdown,
         }
     }
-}
-
-/// Serves a port of a node that has no cluster yet, until `shutdown` is canceled and all
-/// connections have closed. `Discovery.Probe` returns the latest `identity`, `/livez` succeeds, and
-/// everything else fails with `no_quorum`.
-pub fn serve_waiting(
-    listener: impl Listen,
-    port: Port,
-    security: Security,
-    identity: watch::Receiver<ProbeResponse>,
-    shutdown: CancellationToken,
-) -> impl Future<Output = ()> + Send + 'static {
-    let server = Server {
-        handshaker: Handshaker::new(security, port),
-        service: Service::Waiting(identity, Caller::default()),
-        peers: None,
-        keepalive: Keepalive::default(),
-        budget: SendBudget::new(0),
-        shutdown,
-    };
-    server.serve(listener, ConnectionLimit::new(MONITORING_CONNECTIONS_MAX))
 }
 
 /// Serves the peer protocol in plaintext, until `shutdown` is canceled and all connections have

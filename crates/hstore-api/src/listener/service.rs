@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hstore_http2::RequestHead;
-use hstore_proto::hstore::v1::ProbeResponse;
 use hstore_tls::{Caller, Port};
 use hyper::Request;
-use tokio::sync::watch;
 
 use crate::memory::Account;
 use crate::request_body::RequestBody;
-use crate::web::{ClientPort, FastCall, PendingResponse, waiting};
+use crate::web::waiting::WaitingPort;
+use crate::web::{ClientPort, FastCall, PendingResponse};
 
 #[derive(Clone)]
 pub(super) enum Service {
@@ -21,7 +20,7 @@ pub(super) enum Service {
     /// Only metrics and health checks.
     Metrics(ClientPort),
     /// The node has no cluster yet.
-    Waiting(watch::Receiver<ProbeResponse>, Caller),
+    Waiting(WaitingPort),
 }
 
 impl Service {
@@ -29,15 +28,23 @@ impl Service {
         match self {
             Service::Node(all) => Service::Node(all.for_connection(port, remote, caller)),
             Service::Metrics(all) => Service::Metrics(all.for_connection(port, remote, caller)),
-            Service::Waiting(identity, _) => Service::Waiting(identity.clone(), caller),
+            Service::Waiting(all) => Service::Waiting(all.for_connection(caller)),
         }
     }
 
-    /// Returns the connection's access to the memory budget, which a waiting node does not have.
+    /// Returns the connection's access to the memory budget. A waiting node has one only to forward.
     pub(super) fn account(&self) -> Option<&Arc<Account>> {
         match self {
             Service::Node(port) | Service::Metrics(port) => Some(port.account()),
-            Service::Waiting(..) => None,
+            Service::Waiting(port) => port.account(),
+        }
+    }
+
+    /// Returns the configured limit on concurrent streams.
+    pub(super) fn streams_max(&self) -> Option<u32> {
+        match self {
+            Service::Node(port) => port.streams_max(),
+            Service::Metrics(_) | Service::Waiting(..) => None,
         }
     }
 
@@ -57,7 +64,7 @@ impl Service {
         match self {
             Service::Node(port) => port.handle(request),
             Service::Metrics(port) => port.handle_monitoring(request),
-            Service::Waiting(identity, caller) => waiting::handle(identity, caller, request),
+            Service::Waiting(port) => port.handle(request),
         }
     }
 }

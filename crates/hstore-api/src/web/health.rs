@@ -13,6 +13,7 @@ use hstore_core::key::KeyRange;
 use hstore_core::range::Range;
 use hstore_node::{Consistency, Node, Role, StopReason};
 use hstore_proto::status;
+use hstore_telemetry::metrics::Counter;
 use hyper::{Response, StatusCode};
 use serde_json::json;
 use tokio::time::Instant;
@@ -27,12 +28,16 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 const NO_REVOCATION_LIST: &str = "the revocation list for clients is unusable";
 
+/// The numbers of healthy and of unhealthy responses to `GET /health`.
+pub(super) static SUCCESSES: Counter = Counter::new();
+pub(super) static FAILURES: Counter = Counter::new();
+
 /// A health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Check {
     /// No data corruption has been detected.
     DataCorruption,
-    /// The node can reach a quorum.
+    /// The node can reach a quorum, and a peer can reach the node.
     LinearizableRead,
     /// The node is not a learner.
     NonLearner,
@@ -145,6 +150,9 @@ pub(super) async fn health(
     let mut response = json_response(&body);
     if failure.is_some() {
         *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+        FAILURES.add_one();
+    } else {
+        SUCCESSES.add_one();
     }
     response
 }
@@ -192,14 +200,13 @@ async fn read(node: &Node, consistency: Consistency) -> Result<(), String> {
         count_only: true,
         ..Range::new(KeyRange::One(Bytes::from_static(&[0])))
     };
-    let read = node.range(
-        &Principal::Node,
-        probe,
-        consistency,
-        Instant::now() + CHECK_TIMEOUT,
-    );
-    match read.await {
-        Ok(_response) => Ok(()),
-        Err(error) => Err(status::text(error.code()).to_owned()),
+    let deadline = Instant::now() + CHECK_TIMEOUT;
+    let read = node.range(&Principal::Node, probe, consistency, deadline);
+    if let Err(error) = read.await {
+        return Err(status::text(error.code()).to_owned());
     }
+    if consistency == Consistency::Linearizable && !node.is_reachable(deadline).await {
+        return Err("no other member can reach this node's peer address".to_owned());
+    }
+    Ok(())
 }

@@ -115,7 +115,7 @@ impl MessageReader {
         }
     }
 
-    /// Returns the next message, or `None` if the stream ended successfully.
+    /// Returns the next message, or `None` if the stream ended successfully. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(message) = self.take_buffered() {

@@ -19,6 +19,7 @@ mod browser_guard;
 mod cluster;
 mod dashboard;
 mod etag;
+mod forward;
 mod gateway;
 mod health;
 mod local_call;
@@ -64,16 +65,18 @@ use tonic::body::Body;
 
 pub use self::browser_guard::{HostGuard, check_origin};
 use self::cluster::hub::Hub;
+pub use self::forward::Forwarder;
 use self::gateway::Gateway;
 pub(crate) use self::gateway::{MESSAGE_BYTES_MAX as WEBSOCKET_MESSAGE_BYTES_MAX, Upgrade};
 use self::params::{Params, PathParams};
 use self::problem::HttpResult;
 pub use self::problem::Problem;
 use self::request::RequestContext;
-use self::response::empty_response;
+use self::response::{empty_response, ok_response};
 use self::route::{Endpoint, Handler, Route, Verb};
 use self::router::Router;
 use self::service::LocalService;
+use crate::audit::{Auditor, Target};
 use crate::auth::access::AccessLevel;
 use crate::call_metrics::MeteredBody;
 use crate::errors::not_enrolled;
@@ -123,6 +126,7 @@ struct WebState {
     gateway: Gateway,
     router: Router,
     hub: Arc<Hub>,
+    streams_max: Option<u32>,
 }
 
 impl ClientPort {
@@ -135,8 +139,10 @@ impl ClientPort {
         let address = node.status().member.client_address;
         let hub = Hub::new(node.clone(), Arc::clone(&context.lifecycle));
         let guard = HostGuard::new(&address, &context.allowed_hosts);
+        let streams_max = context.settings.streams_max;
         let dispatcher = Dispatcher::new(context, options, history);
         let (gateway, paths) = Gateway::new();
+        let gateway = gateway.with_calls_max(streams_max);
         ClientPort {
             dispatcher,
             peer: None,
@@ -146,6 +152,7 @@ impl ClientPort {
                 gateway,
                 router: Router::new(&paths),
                 hub,
+                streams_max,
             }),
         }
     }
@@ -171,8 +178,18 @@ impl ClientPort {
         }
     }
 
+    pub(crate) fn auditor(&self) -> &Auditor {
+        self.dispatcher.auditor()
+    }
+
     pub(crate) fn account(&self) -> &Arc<Account> {
         self.dispatcher.account()
+    }
+
+    pub(crate) fn streams_max(&self) -> Option<u32> {
+        self.web
+            .streams_max
+            .filter(|_| self.dispatcher.port() != Port::Peer)
     }
 
     /// Returns a fast-path call if the request qualifies and its body has fully arrived.
@@ -221,6 +238,10 @@ impl ClientPort {
                 Err(problem) if gateway::canonical_path(request.uri().path()).is_some() => {
                     gateway::problem(problem)
                 }
+                Err(Problem {
+                    code: ErrorCode::NoSuchPath,
+                    ..
+                }) if first_segment(&request) == "v2" => no_v2_api(),
                 Err(problem) => problem.response(),
             });
             // Anonymous callers must not fill the budget of blocked responses with many streams.
@@ -363,8 +384,9 @@ impl WebState {
         if route.access != AccessLevel::Anyone {
             headers = auth::resolve_credentials(&dispatcher, &self.node, &headers, peer).await?;
             let action = format!("{} {}", route.verb.as_str(), route.path);
+            let target = Target::Path(head.uri.path());
             dispatcher
-                .authorize_http(route.access, &headers, &action)
+                .authorize_http_for(route.access, &headers, &action, target)
                 .await?;
         }
         let params = Params::parse(route.params, path_params, head.uri.query())?;
@@ -391,6 +413,16 @@ fn over_budget(is_http2: bool) -> Response<Body> {
     let code = HeaderValue::from_static(ErrorCode::Overloaded.as_str());
     response.headers_mut().insert(metadata::CODE, code);
     with_default_headers(response)
+}
+
+/// The response is plain text, because v2 clients report a JSON 404 as a missing key.
+fn no_v2_api() -> Response<Body> {
+    let text = "404 page not found: hstore does not provide etcd's v2 API; use a v3 client\n";
+    let mut response = ok_response("text/plain; charset=utf-8", text);
+    *response.status_mut() = StatusCode::NOT_FOUND;
+    let code = HeaderValue::from_static(ErrorCode::NoSuchPath.as_str());
+    response.headers_mut().insert(metadata::CODE, code);
+    response
 }
 
 fn first_segment<B>(request: &Request<B>) -> &str {

@@ -36,6 +36,24 @@ impl AdminClient {
         rpc!(self, DiscoveryClient::probe(v1::ProbeRequest {}))
     }
 
+    /// Like [`AdminClient::probe`], but also sends `message` to a peer port, and returns the node's
+    /// reply if it takes part in forming a cluster.
+    pub async fn probe_formation(
+        &self,
+        message: &[u8],
+    ) -> Result<(v1::ProbeResponse, Option<Bytes>)> {
+        let mut request = self.timed(v1::ProbeRequest {}, self.rpc_timeout);
+        let message = tonic::metadata::MetadataValue::from_bytes(message);
+        request
+            .metadata_mut()
+            .insert_bin(metadata::FORMATION, message);
+        let mut client = DiscoveryClient::new(self.channel.clone());
+        let response = self.within(self.rpc_timeout, client.probe(request)).await?;
+        let reply = response.metadata().get_bin(metadata::FORMATION);
+        let reply = reply.and_then(|reply| reply.to_bytes().ok());
+        Ok((response.into_inner(), reply))
+    }
+
     /// Fetches the trust document for a joining node. `secret` is that of a join token, or empty if
     /// the connection proves the right to join.
     pub async fn enroll(&self, secret: Bytes) -> Result<v1::EnrollResponse> {

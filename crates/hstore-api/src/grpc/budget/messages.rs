@@ -12,9 +12,13 @@ use http_body::{Body, Frame};
 use tonic::Status;
 
 use super::{BoundedBody, too_large};
+use crate::grpc::dispatch::is_long;
 use crate::grpc::framing::{PREFIX_BYTES, declared_len};
 use crate::memory::Charge;
 use crate::methods::{decoded_bytes, input_type};
+
+/// A long-lived call releases the charge of its request, so the audit log keeps only the start.
+const KEPT_BYTES_MAX: usize = 1024;
 
 /// The limits on the messages of one call.
 #[derive(Clone, Copy, Debug)]
@@ -110,7 +114,13 @@ impl MessageBody {
         )?;
         self.charge.grow_to(framed.len() + decoded)?;
         if let Some(first) = self.first.take() {
-            first.get_or_init(|| message);
+            first.get_or_init(|| {
+                if is_long(self.limits.method) {
+                    Bytes::copy_from_slice(&message[..message.len().min(KEPT_BYTES_MAX)])
+                } else {
+                    message
+                }
+            });
         }
         Ok(())
     }

@@ -90,3 +90,26 @@ impl Buffers {
 fn over_budget() -> io::Error {
     io::Error::other("the connection's buffers exceed the memory budget")
 }
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+    use crate::memory::Pools;
+
+    #[tokio::test(start_paused = true)]
+    async fn buffers_beyond_the_budget_pause_and_close_the_connection() {
+        // An anonymous connection of this node gets 1 MiB.
+        let account = Pools::new(Some(256 << 20), 0).account();
+        let mut buffers = Buffers::new(Some(Arc::new(account)));
+        let context = &mut Context::from_waker(Waker::noop());
+        assert!(buffers.poll_input(1 << 20, context).unwrap());
+        buffers.set_blocked(true).unwrap_err();
+        assert!(!buffers.poll_input(2 << 20, context).unwrap());
+        tokio::time::advance(PAUSE_MAX + RETRY_INTERVAL).await;
+        buffers.poll_input(2 << 20, context).unwrap_err();
+        assert!(buffers.poll_input(0, context).unwrap());
+        buffers.set_blocked(true).unwrap();
+    }
+}

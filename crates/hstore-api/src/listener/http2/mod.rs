@@ -93,8 +93,10 @@ where
 {
     let mut socket = BufferedSocket::new(stream);
     let account = client.service.account().cloned();
+    let streams_max = client.service.streams_max().unwrap_or(u32::MAX);
     let limits = account.as_ref().map(|account| Limits {
         out_bytes_max: account.output_bytes,
+        streams_max: streams_max.min(LIMITS.streams_max),
         ..LIMITS
     });
     let mut connection = Connection::new(limits.unwrap_or(WAITING_LIMITS));

@@ -36,7 +36,7 @@ use http_body_util::{Full, StreamBody};
 use hyper::http::uri::PathAndQuery;
 use hyper::{HeaderMap, Request, Response};
 use prost_reflect::MethodDescriptor;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
@@ -55,7 +55,7 @@ use crate::request_body::RequestBody;
 /// Requests of at least this size are parsed on a blocking thread to avoid stalling the runtime.
 const LARGE_BYTES: usize = 64 * 1024;
 
-/// How long a large request may wait for the parse lock.
+/// How long a large request may wait for the parse lock, and a call for its turn.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -64,6 +64,8 @@ pub(super) struct Gateway {
     /// Ensures that large requests are parsed one at a time. A parsed message is not charged to
     /// the budget; the limit on its list elements bounds it.
     parse_lock: Arc<Mutex<()>>,
+    /// Limits concurrent calls. In etcd they share one gRPC connection, and thus its stream limit.
+    turns: Option<Arc<Semaphore>>,
 }
 
 /// A gRPC method exposed by the gateway.
@@ -83,6 +85,7 @@ struct Call {
     headers: HeaderMap,
     peer: Option<SocketAddr>,
     parse_lock: Arc<Mutex<()>>,
+    turns: Option<Arc<Semaphore>>,
 }
 
 /// Returns the `/v3/` form of a path under one of the gateway's prefixes.
@@ -104,8 +107,14 @@ impl Gateway {
         let gateway = Gateway {
             methods,
             parse_lock,
+            turns: None,
         };
         (gateway, paths)
+    }
+
+    pub(super) fn with_calls_max(self, calls_max: Option<u32>) -> Gateway {
+        let turns = calls_max.map(|count| Arc::new(Semaphore::new(count as usize)));
+        Gateway { turns, ..self }
     }
 
     /// Handles a request for the method at `index`.
@@ -121,6 +130,7 @@ impl Gateway {
             headers: local_call::forwarded_headers(request.headers()),
             peer: request.extensions().get().copied(),
             parse_lock: Arc::clone(&self.parse_lock),
+            turns: self.turns.clone(),
         };
         if is_websocket(&request) {
             return upgrade::accept(call, &request);
@@ -138,16 +148,22 @@ impl Gateway {
 impl Call {
     /// Runs the call with all of `source` as its request.
     async fn run_on_body(self, source: BodySource) -> Result<Response<Body>, Status> {
-        self.authorize().await?;
+        let turn = match self.admit().await {
+            Ok(turn) => turn,
+            Err(status) => return Ok(self.refusal(&status)),
+        };
         let body = self.dispatcher.read_body(source).await?;
         let message = self.transcode(body).await?;
-        self.send(Body::new(Full::new(message))).await
+        self.send(Body::new(Full::new(message)), turn).await
     }
 
     /// Runs the call on the messages of `source` as they arrive. An invalid first message fails
     /// the call, and a later one ends the response stream.
     async fn run_on_messages(self, source: BodySource) -> Result<Response<Body>, Status> {
-        self.authorize().await?;
+        let turn = match self.admit().await {
+            Ok(turn) => turn,
+            Err(status) => return Ok(self.refusal(&status)),
+        };
         let start = async {
             let mut splitter = Splitter::new(self.dispatcher.buffer_stream(source)).await?;
             Ok::<_, Status>((self.next_message(&mut splitter).await?, splitter))
@@ -156,7 +172,7 @@ impl Call {
             let started = timeout(BODY_TIMEOUT, start).await;
             let (first, _) = started.map_err(|_elapsed| timed_out())??;
             let body = Full::new(first.unwrap_or_default());
-            return self.send(Body::new(body)).await;
+            return self.send(Body::new(body), turn).await;
         }
         let (first, splitter) = start.await?;
         let rest = stream::try_unfold((self.clone(), splitter), |(call, mut splitter)| async {
@@ -164,14 +180,32 @@ impl Call {
             Ok::<_, Status>(message.map(|message| (message, (call, splitter))))
         });
         let frames = stream::iter(first.map(Ok)).chain(rest).map_ok(Frame::data);
-        self.send(Body::new(StreamBody::new(frames))).await
+        self.send(Body::new(StreamBody::new(frames)), turn).await
     }
 
-    async fn authorize(&self) -> Result<(), Status> {
+    /// Authorizes the call and waits for its turn.
+    async fn admit(&self) -> Result<Option<OwnedSemaphorePermit>, Status> {
         let level = self.method.access;
         self.dispatcher
             .authorize_http(level, &self.headers, self.method.path.path())
-            .await
+            .await?;
+        let Some(turns) = self.turns.clone() else {
+            return Ok(None);
+        };
+        let Ok(turn) = timeout(LOCK_TIMEOUT, turns.acquire_owned()).await else {
+            let detail = "the gateway has as many open calls as --max-concurrent-streams allows";
+            return Err(status::failure(ErrorCode::Overloaded, detail));
+        };
+        Ok(turn.ok())
+    }
+
+    /// Renders a refusal. As in etcd, a malformed request has the unary shape even for a stream.
+    fn refusal(&self, status: &Status) -> Response<Body> {
+        if self.method.descriptor.is_server_streaming() {
+            render::refused_stream(status)
+        } else {
+            render::error(status)
+        }
     }
 
     async fn next_message(&self, splitter: &mut Splitter) -> Result<Option<Bytes>, Status> {
@@ -181,17 +215,24 @@ impl Call {
         }
     }
 
-    async fn send(&self, messages: Body) -> Result<Response<Body>, Status> {
+    async fn send(
+        &self,
+        messages: Body,
+        turn: Option<OwnedSemaphorePermit>,
+    ) -> Result<Response<Body>, Status> {
         let request = local_call::build_request(LocalCall {
             path: self.method.path.clone(),
             headers: &self.headers,
             peer: self.peer,
             messages,
         });
-        let response = local_call::send(&self.dispatcher, request).await?;
+        let response = match local_call::send(&self.dispatcher, request).await {
+            Ok(response) => response,
+            Err(status) => return Ok(self.refusal(&status)),
+        };
         let output = self.method.descriptor.output();
         if self.method.descriptor.is_server_streaming() {
-            Ok(render::stream(output, response))
+            Ok(render::stream(output, response, turn).await)
         } else {
             render::unary(output, response, self.dispatcher.node()).await
         }

@@ -1,6 +1,7 @@
 //! Renders unary, streaming and error responses in the format of etcd's gateway.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream;
@@ -8,12 +9,14 @@ use hstore_core::error::ErrorCode;
 use hstore_node::{Node, ResponsePermit};
 use hstore_proto::{metadata, status};
 use hstore_storage::store::ResponseBudget as _;
-use http_body_util::StreamBody;
+use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
 use hyper::header::{self, HeaderValue};
 use hyper::{Response, StatusCode};
 use prost_reflect::MessageDescriptor;
 use serde_json::json;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -30,6 +33,9 @@ const LARGE_BYTES: usize = 256 * 1024;
 
 /// Memory needed for a decoded message plus its JSON, as a multiple of the protobuf size.
 const JSON_FACTOR: usize = 3;
+
+/// How long the headers of a stream wait for its first message, which decides the HTTP status.
+const FIRST_MESSAGE_WAIT: Duration = Duration::from_secs(1);
 
 /// Renders a unary response, charging the transcoding memory to the response budget.
 pub(super) async fn unary(
@@ -77,18 +83,33 @@ impl AsRef<[u8]> for ChargedText {
     }
 }
 
-/// Renders a streaming response with one message per line.
-pub(super) fn stream(kind: MessageDescriptor, response: Response<MeteredBody>) -> Response<Body> {
-    let messages = MessageReader::new(response.into_body());
-    let lines = stream::unfold(Some((kind, messages)), |state| async {
-        let (kind, mut messages) = state?;
-        let line = match messages.next().await {
+/// Renders a streaming response with one message per line. `turn` is held until it ends.
+pub(super) async fn stream(
+    kind: MessageDescriptor,
+    response: Response<MeteredBody>,
+    turn: Option<OwnedSemaphorePermit>,
+) -> Response<Body> {
+    let mut messages = MessageReader::new(response.into_body());
+    let first = timeout(FIRST_MESSAGE_WAIT, messages.next()).await.ok();
+    if let Some(Err(status)) = &first {
+        return refused_stream(status);
+    }
+    let lines = stream::unfold(Some((kind, messages, first, turn)), |state| async {
+        let (kind, mut messages, first, turn) = state?;
+        let next = match first {
+            Some(first) => first,
+            None => messages.next().await,
+        };
+        let line = match next {
             Ok(None) => return None,
             Ok(Some(message)) => write(kind.clone(), message, r#"{"result":"#, "}\n").await,
             Err(status) => Err(status),
         };
         Some(match line {
-            Ok(line) => (Ok::<_, Status>(Frame::data(line)), Some((kind, messages))),
+            Ok(line) => (
+                Ok::<_, Status>(Frame::data(line)),
+                Some((kind, messages, None, turn)),
+            ),
             Err(status) => (Ok(Frame::data(stream_error(&status))), None),
         })
     });
@@ -98,14 +119,17 @@ pub(super) fn stream(kind: MessageDescriptor, response: Response<MeteredBody>) -
     response
 }
 
+/// Renders a stream that failed before its first message.
+pub(super) fn refused_stream(status: &Status) -> Response<Body> {
+    error(status).map(|_unary| Body::new(Full::new(stream_error(status))))
+}
+
 /// Renders a failed call.
 pub(super) fn error(status: &Status) -> Response<Body> {
-    let body = json!({
-        "error": status.message(),
-        "code": status.code() as i32,
-        "message": status.message(),
-    });
-    let mut response = json_response(&body);
+    // Scripts compare this as text, so the fields are in etcd's order.
+    let (message, code) = (json!(status.message()), status.code() as i32);
+    let body = format!(r#"{{"error":{message},"code":{code},"message":{message}}}"#);
+    let mut response = ok_response(JSON, body);
     *response.status_mut() = http_status(status.code());
     for name in [metadata::CODE, metadata::DETAIL, metadata::SUBCODE] {
         let value = status

@@ -130,7 +130,7 @@ async fn websocket_checks_host_origin_and_token() {
     }
     let mut socket = Socket::open(&world, "/v3/watch", &[]).await.unwrap();
     assert_eq!(
-        json(&socket.next().await)["error"],
+        json(&socket.next().await)["error"]["message"],
         "etcdserver: user name is empty"
     );
     let protocols = format!("Bearer, {root}");
@@ -155,7 +155,10 @@ async fn websocket_over_tls_has_the_identity_and_lifetime_of_its_certificate() {
         let stream = tls.dial(&address).await.unwrap();
         Socket::over(stream, "/v3/watch", &[]).await.unwrap()
     };
-    assert_eq!(json(&open("stranger").await.next().await)["code"], 7);
+    assert_eq!(
+        json(&open("stranger").await.next().await)["error"]["code"],
+        7
+    );
     let mut socket = open("root").await;
     socket.send(WATCH).await;
     secure.world.put("k", "v").await;

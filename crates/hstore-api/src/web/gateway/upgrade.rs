@@ -64,7 +64,7 @@ pub(super) fn accept<B>(mut call: Call, request: &Request<B>) -> Response<Body> 
         MESSAGE_BYTES_MAX,
     ) {
         Ok(charge) => Arc::new(charge),
-        Err(error) => return render::error(&error.into()),
+        Err(error) => return call.refusal(&error.into()),
     };
     response.extensions_mut().insert(Upgrade(call, charge));
     response

@@ -6,6 +6,7 @@
 mod backup;
 mod calls;
 mod certificates;
+mod health;
 mod node;
 mod process;
 mod scrub;
@@ -26,7 +27,9 @@ pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8"
 
 pub(super) fn metrics(node: &Node, security: &Security) -> Response<Body> {
     let mut text = TextEncoder::new();
-    node::write(&node.status(), &mut text);
+    let status = node.status();
+    node::write(&status, &mut text);
+    health::write(&status, &node.health_stats(), &mut text);
     text.gauge(
         "hstore_cluster_version",
         "The feature level that every member supports.",

@@ -50,6 +50,7 @@ pub(super) async fn watch(ctx: RequestContext) -> HttpResult {
         start_revision: start,
         prev_kv: ctx.params.flag("previous"),
         progress_notify: true,
+        fragment: true,
         ..WatchCreateRequest::default()
     };
     let mut responses = ctx.service.watch(create).await?;
@@ -139,6 +140,7 @@ fn event_stream(
     let state = WatchEvents {
         responses,
         pending: VecDeque::from([open]),
+        held: None,
         finished: false,
     };
     stream::unfold(state, |mut state| async {
@@ -151,6 +153,8 @@ struct WatchEvents {
     responses: Responses<WatchResponse>,
     /// Unsent events from the last response.
     pending: VecDeque<Event>,
+    /// The last change of a fragment. Only the next one shows whether it ends its revision.
+    held: Option<Change>,
     finished: bool,
 }
 
@@ -173,7 +177,17 @@ impl WatchEvents {
                         data: Value::Null,
                     });
                 }
-                Ok(Some(response)) => self.pending.extend(change_events(&response.events)),
+                Ok(Some(response)) => {
+                    let mut changes: Vec<_> = self
+                        .held
+                        .take()
+                        .into_iter()
+                        .chain(response.events)
+                        .collect();
+                    let ready = changes.len() - usize::from(response.fragment);
+                    self.pending.extend(change_events(&changes).take(ready));
+                    self.held = changes.pop().filter(|_| response.fragment);
+                }
                 Ok(None) => self.finished = true,
                 Err(problem) => self.end(&problem),
             }

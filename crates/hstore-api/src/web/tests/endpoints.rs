@@ -76,7 +76,7 @@ async fn unknown_path_or_method_returns_problem() {
     let world = world().await;
     for (method, path, status, code) in [
         ("GET", "/page/", 404, "no_such_path"),
-        ("GET", "/v2/keys", 404, "no_such_path"),
+        ("GET", "/v1/keys", 404, "no_such_path"),
         ("GET", "/livez/never", 404, "no_such_path"),
         ("GET", "/health/", 404, "no_such_path"),
         ("GET", "//health", 404, "no_such_path"),

@@ -1,0 +1,101 @@
+//! Serves the ports of a node that has no cluster yet.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use hstore_node::NodeConfig;
+use hstore_proto::hstore::v1::ProbeResponse;
+use hstore_tls::{Port, Security};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::connections::Server;
+use super::handshake::Handshaker;
+use super::incoming::ConnectionLimit;
+use super::send_budget::{self, SendBudget};
+use super::service::Service;
+use super::{Listen, MONITORING_CONNECTIONS_MAX};
+use crate::web::waiting::WaitingPort;
+use crate::{Forwarder, Keepalive, Lifecycle};
+
+/// The services of a node that has no cluster yet. `Discovery.Probe` returns the latest identity,
+/// liveness checks succeed, and whatever is not forwarded fails with `no_quorum`.
+#[derive(Clone)]
+pub struct WaitingApi {
+    /// The TLS configuration of the listeners that are served next.
+    pub security: Security,
+    port: WaitingPort,
+    budget: Arc<SendBudget>,
+    client_limit: Option<ConnectionLimit>,
+}
+
+impl WaitingApi {
+    /// Creates the services.
+    pub fn new(security: Security, identity: watch::Receiver<ProbeResponse>) -> WaitingApi {
+        WaitingApi {
+            security,
+            port: WaitingPort::new(identity),
+            budget: SendBudget::new(0),
+            client_limit: None,
+        }
+    }
+
+    /// Answers the probes of peers with [`Lifecycle::formation`].
+    #[must_use]
+    pub fn with_lifecycle(mut self, lifecycle: Arc<dyn Lifecycle>) -> WaitingApi {
+        self.port.lifecycle = Some(lifecycle);
+        self
+    }
+
+    /// Forwards health checks, and the requests of up to `connections_max` clients.
+    #[must_use]
+    pub fn with_forwarder(mut self, forwarder: Forwarder, connections_max: usize) -> WaitingApi {
+        let scale = |memory_bytes| NodeConfig::share(send_budget::BYTES_MAX, memory_bytes);
+        self.budget = SendBudget::new(forwarder.memory_bytes.map_or(send_budget::BYTES_MAX, scale));
+        self.client_limit = Some(ConnectionLimit::new(connections_max));
+        self.port.forwarder = Some(Arc::new(forwarder));
+        self
+    }
+
+    /// Serves a port until `shutdown` is canceled and all its connections have closed.
+    /// `is_for_clients` distinguishes a client listener from a metrics or peer listener.
+    pub fn serve(
+        &self,
+        listener: TcpListener,
+        port: Port,
+        is_for_clients: bool,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        let limit = self.client_limit.clone().filter(|_| is_for_clients);
+        let limit = limit.unwrap_or_else(|| ConnectionLimit::new(MONITORING_CONNECTIONS_MAX));
+        Box::pin(
+            self.server(port, is_for_clients, shutdown)
+                .serve(listener, limit),
+        )
+    }
+
+    fn server(&self, port: Port, is_for_clients: bool, shutdown: CancellationToken) -> Server {
+        Server {
+            handshaker: Handshaker::new(self.security.clone(), port),
+            service: Service::Waiting(self.port.for_listener(is_for_clients, shutdown.clone())),
+            peers: None,
+            keepalive: Keepalive::default(),
+            budget: Arc::clone(&self.budget),
+            shutdown,
+        }
+    }
+}
+
+/// Serves a port of a [`WaitingApi`] that forwards nothing, until `shutdown` is canceled and all
+/// connections have closed.
+pub fn serve_waiting(
+    listener: impl Listen,
+    port: Port,
+    security: Security,
+    identity: watch::Receiver<ProbeResponse>,
+    shutdown: CancellationToken,
+) -> impl Future<Output = ()> + Send + 'static {
+    let server = WaitingApi::new(security, identity).server(port, false, shutdown);
+    server.serve(listener, ConnectionLimit::new(MONITORING_CONNECTIONS_MAX))
+}
