@@ -35,7 +35,9 @@ pub(crate) fn translate(
     ] {
         if !urls.is_empty() {
             let urls: Vec<String> = urls.iter().map(Url::to_string).collect();
-            out.set(flag, urls.join(","), options.get(flag));
+            // Go listens on both address families for the IPv4 wildcard.
+            let urls = urls.join(",").replace("//0.0.0.0:", "//*:");
+            out.set(flag, urls, options.get(flag));
         }
     }
 
@@ -49,10 +51,13 @@ pub(crate) fn translate(
         }
         out.set("advertise-client", url.address, Some(value));
     }
+    out.set("etcd-peer-urls", true, None);
     let mut own_peer = None;
     if let Some(value) = options.get("initial-advertise-peer-urls") {
         let url = advertised(value, out)?;
-        check_peer_scheme(value, &url, &peers)?;
+        if !is_member {
+            check_peer_scheme(value, &url, &peers)?;
+        }
         out.set("advertise-peer", &url.address, Some(value));
         own_peer = Some(url);
     }
@@ -70,6 +75,27 @@ pub(crate) fn translate(
     start(options, &members, is_member, out)
 }
 
+impl Options {
+    /// Returns the name and the first peer URL of each member in `--initial-cluster`.
+    pub fn initial_cluster(&self) -> Vec<(String, String)> {
+        let mut members: Vec<(String, String)> = Vec::new();
+        for entry in split_list(self.text("initial-cluster").unwrap_or_default()) {
+            if let Some((name, url)) = entry.split_once('=')
+                && let Some(url) = Url::parse(url)
+                && members.iter().all(|other| other.0 != name)
+            {
+                members.push((name.to_owned(), url.to_string()));
+            }
+        }
+        members
+    }
+
+    /// Returns the cluster name that stands for `--initial-cluster-token`.
+    pub fn cluster_name(&self) -> String {
+        cluster_name(self.text("initial-cluster-token").unwrap_or("etcd-cluster"))
+    }
+}
+
 /// Chooses between bootstrapping alone, bootstrapping with others and joining.
 fn start(
     options: &Options,
@@ -78,9 +104,20 @@ fn start(
     out: &mut Translation,
 ) -> Result<(), Error> {
     let list = options.get("initial-cluster");
+    // A seed without a scheme is dialed with the scheme of this node's peer listeners.
+    let is_mixed = members
+        .iter()
+        .any(|(_, url)| url.is_tls != members[0].1.is_tls);
+    let seed = |url: &Url| {
+        if is_mixed {
+            url.to_string()
+        } else {
+            url.address.clone()
+        }
+    };
     let addresses = |except: Option<&str>| {
         let members = members.iter().filter(|(name, _)| Some(*name) != except);
-        let addresses: Vec<&str> = members.map(|(_, url)| url.address.as_str()).collect();
+        let addresses: Vec<String> = members.map(|(_, url)| seed(url)).collect();
         addresses.join(",")
     };
     match options.get("initial-cluster-state") {
@@ -103,8 +140,7 @@ fn start(
             // A restored or imported data directory keeps its own cluster name.
             if !is_member {
                 let token = options.get("initial-cluster-token");
-                let name = cluster_name(token.map_or("etcd-cluster", |token| &token.text));
-                out.set("cluster", name, token);
+                out.set("cluster", options.cluster_name(), token);
             }
         }
         _ => {}
@@ -127,10 +163,9 @@ fn members<'a>(
         let member = member.and_then(|(name, url)| Some((name, Url::parse(url)?)));
         let (name, url) = member
             .ok_or_else(|| value.invalid(format!("\"{entry}\" is not NAME=http(s)://HOST:PORT")))?;
-        check_peer_scheme(value, &url, listeners)?;
         if members
             .iter()
-            .any(|other| other.0 != name && other.1 == url)
+            .any(|other| other.0 != name && other.1.address == url.address)
         {
             return Err(value.invalid(format!("two members have the URL {url}")));
         }
@@ -150,16 +185,27 @@ fn members<'a>(
             "member {name} has the URL {listed}, but --initial-advertise-peer-urls begins with \
              {own}; make them equal"
         ))),
-        _ => Ok(members),
+        (Some((_, listed)), _) => {
+            check_peer_scheme(value, listed, listeners)?;
+            let has_certificate = options.get("peer-cert-file").is_some()
+                || options.text("peer-auto-tls") == Some("true");
+            if !listed.is_tls && !has_certificate && members.iter().any(|(_, url)| url.is_tls) {
+                return Err(value.invalid(
+                    "to reach an https member, pass --peer-cert-file and --peer-key-file",
+                ));
+            }
+            Ok(members)
+        }
     }
 }
 
-/// Prevents plaintext connections to a peer that was listed with `https`, and the reverse.
+/// Checks that this node listens with the scheme of its own peer URL.
 fn check_peer_scheme(value: &Value, url: &Url, listeners: &[Url]) -> Result<(), Error> {
     match listeners.iter().find(|other| other.is_tls != url.is_tls) {
         None => Ok(()),
         Some(listener) => Err(value.invalid(format!(
-            "all peer URLs need the same scheme, but --listen-peer-urls has {listener}"
+            "this member has the URL {url}, but --listen-peer-urls has {listener}; they need the \
+             same scheme"
         ))),
     }
 }

@@ -15,6 +15,11 @@ pub enum Error {
          flag takes its value after an equals sign, as in --client-cert-auth=false"
     )]
     UnexpectedArgument { argument: String },
+    #[error(
+        "hstore does not provide etcd {command}; connect clients to the members, or run that \
+         command with etcd's own binary, which works in front of hstore"
+    )]
+    NoProxy { command: String },
     #[error("{origin} needs a value")]
     MissingValue { origin: String },
     #[error("invalid {origin} \"{value}\": {expected}")]

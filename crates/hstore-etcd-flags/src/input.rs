@@ -69,7 +69,16 @@ pub fn is_server_variable(name: &str) -> bool {
     Flag::for_variable(name).is_some()
 }
 
+/// Returns whether `word` is the subcommand of one of etcd's proxies.
+pub fn is_proxy_command(word: &str) -> bool {
+    matches!(word, "gateway" | "grpc-proxy")
+}
+
 fn parse_flags(arguments: &[String]) -> Result<Invocation, Error> {
+    if let Some(command) = arguments.first().filter(|first| is_proxy_command(first)) {
+        let command = command.clone();
+        return Err(Error::NoProxy { command });
+    }
     let mut options = Options::default();
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
@@ -128,9 +137,19 @@ impl Options {
         self.text("data-dir").map_or_else(default, PathBuf::from)
     }
 
+    /// Returns the value of `--wal-dir`.
+    pub fn wal_dir(&self) -> Option<PathBuf> {
+        self.text("wal-dir").map(PathBuf::from)
+    }
+
     /// Returns whether `--force-new-cluster` is set.
     pub fn forces_new_cluster(&self) -> bool {
         self.text("force-new-cluster") == Some("true")
+    }
+
+    /// Returns whether `--log-format` is `console`.
+    pub fn logs_text(&self) -> bool {
+        self.text("log-format") == Some("console")
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -182,6 +201,8 @@ impl Options {
     fn report_shadowed(&mut self, value: Value, file: &str) -> Result<(), Error> {
         let default = match value.flag.row.handling {
             Handling::RefusedUnless(default) => default,
+            _ if value.flag.name == "auth-token" => "simple",
+            _ if value.flag.name == "self-signed-cert-validity" => "1",
             _ => "false",
         };
         if self.text(value.flag.name).unwrap_or(default) == value.text {

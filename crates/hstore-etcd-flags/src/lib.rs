@@ -11,13 +11,14 @@ mod config_file;
 mod error;
 mod go;
 mod input;
+mod security;
 mod table;
 #[cfg(test)]
 mod tests;
 mod translate;
 
 pub use error::Error;
-pub use input::{Invocation, Options, is_server_variable};
+pub use input::{Invocation, Options, is_proxy_command, is_server_variable};
 pub use table::help;
 pub use translate::{Setting, Start, Translation};
 

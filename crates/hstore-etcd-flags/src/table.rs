@@ -47,7 +47,7 @@ const fn security(handling: Handling, flags: &'static str, note: &'static str) -
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Row] = &[
     row(Translated, "config-file=FILE", "YAML or JSON; replaces all other flags and variables"),
-    row(Translated, "name=NAME", "up to 63 letters, digits, '.', '_' or '-' (default: default)"),
+    row(Translated, "name=NAME", "up to 253 letters, digits, '.', '_' or '-' (default: default)"),
     row(Translated, "data-dir=DIR", "the data directory (default: NAME.etcd)"),
     row(Translated, "listen-client-urls=URLS listen-peer-urls=URLS",
         "http or https URLs (default: http://localhost:2379 and http://localhost:2380)"),
@@ -69,12 +69,14 @@ pub(crate) const ROWS: &[Row] = &[
         "periodic or revision (default: no compaction)"),
     row(Translated, "max-request-bytes=N max-txn-ops=N",
         "request limits; keys have no limit of their own"),
+    row(Translated, "max-concurrent-streams=N",
+        "limits the calls of each connection, to at most 4096, and those of the whole gateway"),
     row(Translated, "[experimental-]watch-progress-notify-interval=DURATION",
         "interval between progress notifications"),
     row(Translated, "grpc-keepalive-interval=DURATION grpc-keepalive-timeout=DURATION",
         "HTTP/2 pings to clients; 0 disables them"),
     row(Translated, "log-level=LEVEL log-format=FORMAT",
-        "panic and fatal mean error; the default format is console"),
+        "panic and fatal mean error; the default format is json"),
     row(Translated, "logger=NAME log-outputs=LIST",
         "the log goes to stderr; another output causes a warning"),
     row(Translated,
@@ -91,13 +93,15 @@ pub(crate) const ROWS: &[Row] = &[
          peer-cert-allowed-cn=LIST peer-cert-allowed-hostname=LIST \
          [experimental-]peer-skip-client-san-verification",
         "TLS between peers"),
+    security(Translated, "auto-tls peer-auto-tls self-signed-cert-validity=YEARS",
+        "self-signed certificates in DATA/fixtures, which encrypt but do not authenticate"),
     security(Copied, "cipher-suites=LIST tls-min-version=VERSION tls-max-version=VERSION",
         "TLS parameters for all listeners"),
     security(Translated, "host-whitelist=LIST",
         "host names for HTTP requests, in addition to IP addresses and the node's own names \
          (default: any)"),
 
-    row(Ignored, "wal-dir=DIR", "hstore keeps its log in the data directory"),
+    row(Translated, "wal-dir=DIR", "where a takeover finds etcd's log; hstore keeps its own in the data directory"),
     row(Ignored,
         "snapshot-count=N [experimental-]snapshot-catchup-entries=N max-snapshots=N max-wals=N",
         "hstore takes snapshots and purges its log by size; see HSTORE_SNAPSHOT_LOG_BYTES"),
@@ -112,9 +116,7 @@ pub(crate) const ROWS: &[Row] = &[
         "pre-vote initial-election-tick-advance strict-reconfig-check max-learners=N \
          raft-read-timeout=DURATION raft-write-timeout=DURATION",
         "hstore's Raft implementation has no such option"),
-    row(Ignored,
-        "max-concurrent-streams=N grpc-keepalive-min-time=DURATION socket-reuse-address \
-         socket-reuse-port",
+    row(Ignored, "grpc-keepalive-min-time=DURATION socket-reuse-address socket-reuse-port",
         "hstore's listeners have no such option"),
     row(Ignored,
         "experimental-initial-corrupt-check [experimental-]corrupt-check-time=DURATION \
@@ -153,8 +155,6 @@ pub(crate) const ROWS: &[Row] = &[
         NO_DISCOVERY_SERVICE),
     security(RefusedUnless("true"), "discovery-insecure-transport", NO_DISCOVERY_SERVICE),
     security(RefusedUnless("false"), "discovery-insecure-skip-tls-verify", NO_DISCOVERY_SERVICE),
-    security(RefusedUnless("false"), "auto-tls peer-auto-tls", NO_SELF_SIGNED),
-    security(RefusedUnless("1"), "self-signed-cert-validity=YEARS", NO_SELF_SIGNED),
     security(RefusedUnless(""), "client-cert-file=FILE client-key-file=FILE",
         "hstore's HTTP gateway makes no connection that needs a certificate; remove the flag"),
     security(RefusedUnless("*"), "cors=LIST",
@@ -162,17 +162,15 @@ pub(crate) const ROWS: &[Row] = &[
     security(RefusedUnless("true"), "enable-grpc-gateway",
         "the HTTP gateway cannot be disabled; it has the same access control as gRPC, so remove \
          the flag"),
-    security(RefusedUnless("simple"), "auth-token=TYPE",
-        "hstore issues its own tokens, which all members accept; remove the flag"),
+    security(Translated, "auth-token=TYPE",
+        "simple, or jwt with the options sign-method, priv-key, pub-key and ttl"),
     security(Translated, "auth-token-ttl=SECONDS",
-        "a token ends once it has gone unused for this long (default: no limit)"),
+        "a simple token ends once it has gone unused for this long (default: no limit)"),
     security(RefusedUnless("10"), "bcrypt-cost=N",
         "new passwords are always hashed with cost 10; remove the flag"),
 ];
 
 const NO_DISCOVERY_SERVICE: &str = "hstore does not contact a discovery service; remove the flag";
-const NO_SELF_SIGNED: &str = "hstore does not use certificates that nobody can verify; supply \
-    certificate files, or let hstore-server start create a CA";
 
 /// One flag of a row.
 #[derive(Clone, Copy, Debug)]

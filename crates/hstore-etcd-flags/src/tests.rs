@@ -88,9 +88,16 @@ fn flags_and_variables_become_settings() {
         ("--log-level=fatal --log-format=console", "log-level=error; log-format=text"),
         ("--enable-distributed-tracing --distributed-tracing-sampling-rate=100", "otlp-endpoint=http://localhost:4317; trace-ratio=0.0001"),
         ("--listen-client-urls=http://:1,https://[::1]:2,http://:1 --listen-client-http-urls=http://a:3",
-         "listen-client-urls=http://0.0.0.0:1,https://[::1]:2,http://a:3; advertise-client"),
+         "listen-client-urls=http://*:1,https://[::1]:2,http://a:3; advertise-client"),
         ("--advertise-client-urls=http://b:1,http://a:1", "advertise-client=b:1"),
         ("--initial-cluster=default=http://a:1", "advertise-peer=a:1; bootstrap-expect; seeds"),
+        ("--log-format=json --max-concurrent-streams=3", "log-format=etcd; max-concurrent-streams=3"),
+        ("--max-concurrent-streams=0 --auto-tls", "max-concurrent-streams; cert-file"),
+        ("--auto-tls --listen-client-urls=https://a:1 --client-cert-auth --trusted-ca-file=c --peer-trusted-ca-file=p",
+         "key-file=default.etcd/fixtures/client/key.pem; skip-server-verification=true; trusted-ca-file; client-cert-auth; peer-trusted-ca-file=p"),
+        ("--peer-auto-tls --listen-peer-urls=https://a:1 --peer-cert-file=c --peer-trusted-ca-file=p",
+         "peer-cert-file=c; peer-trusted-ca-file=p; peer-skip-server-verification"),
+        ("--auth-token=jwt,sign-method=RS256,priv-key=k,pub-key=", "jwt-private-key-file=k; jwt-public-key-file; auth-token-lifetime=300s"),
         ("--auto-tls=0 --cors=* --auth-token=simple --proxy=off --version=false", "name=default"),
     ] {
         assert_settings(&translate(line).expect(line), expected);
@@ -114,13 +121,19 @@ fn errors_name_the_option_as_it_was_written() {
         ("--listen-peer-urls=10.0.0.1:2380", "use http://HOST:PORT"),
         ("--listen-client-urls=http://a:1/path", "use http://HOST:PORT"),
         ("--listen-client-urls=unix://a:1", "no Unix sockets"),
-        ("ETCD_AUTO_TLS=true", "ETCD_AUTO_TLS is not supported: hstore does not"),
+        ("ETCD_CORS=a", "ETCD_CORS is not supported: hstore allows no"),
+        ("--auto-tls --self-signed-cert-validity=0", "a number of years"),
+        ("--auth-token=jwt,priv-key=k", "sign-method=NAME"),
+        ("--auth-token=jwt,sign-method=HS256,ttl=5", "ttl=5m"),
+        ("--auth-token=jwt,ttl=1s,ttl=2s", "set ttl only once"),
+        ("grpc-proxy start", "does not provide etcd grpc-proxy"),
         ("--initial-cluster-state=old", "use new or existing"),
         ("--initial-cluster-state=existing", "names no other member"),
         ("--initial-cluster=a=http://a:1", "no member named default"),
         ("--initial-cluster=http://a:1", "is not NAME=http(s)://HOST:PORT"),
         ("--initial-cluster=default=http://a:1,b=http://a:1", "two members have the URL"),
-        ("--initial-cluster=default=http://a:1,b=https://b:1", "need the same scheme"),
+        ("--initial-cluster=default=https://a:1,b=http://b:1", "need the same scheme"),
+        ("--initial-cluster=default=http://a:1,b=https://b:1", "pass --peer-cert-file"),
         ("--initial-advertise-peer-urls=https://a:1", "need the same scheme"),
         ("--initial-cluster=default=http://10.0.0.1:1 --initial-advertise-peer-urls=http://10.0.0.2:1", "make them equal"),
         ("--config-file=/nonexistent/etcd.yml", "cannot use the configuration file /nonexistent"),
@@ -157,11 +170,14 @@ fn security_flag_is_honored_or_refused() {
         let text = match (flag.placeholder, flag.row.handling) {
             (None, Handling::RefusedUnless("true")) => "false",
             (None, _) => "true",
-            (Some("SECONDS"), Handling::Translated) => "77",
+            (Some("SECONDS" | "YEARS"), Handling::Translated) => "77",
+            (Some("TYPE"), _) => "jwt,sign-method=HS256",
             (Some(_), _) => "s3cret",
         };
         let argument = format!("--{}={text}", flag.name);
         match translate(&argument) {
+            // `flags_and_variables_become_settings` covers the flags whose value is not copied.
+            Ok(_) if flag.row.flags.starts_with("auto-tls") || flag.name == "auth-token" => {}
             Ok(translation) => {
                 let mut settings = translation.settings.iter();
                 assert!(settings.any(|s| s.origin.is_some() && s.value.starts_with(text)));
@@ -293,7 +309,7 @@ fn malformed_file_or_misplaced_security_key_is_an_error() {
         ("client-transport-securty:\n  cert-file: c", "misspelled security option"),
         ("cipher-suite: A", "misspelled security option"),
         ("client-transport-security:\n  allowed-cn: [a]", "allowed-cn is not supported"),
-        ("peer-transport-security:\n  auto-tls: true", "peer-transport-security.auto-tls in"),
+        ("peer-transport-security:\n  auto-tls: maybe", "peer-transport-security.auto-tls in"),
     ] {
         let message = with_file(content, "").expect_err(content).to_string();
         assert!(message.contains(expected), "{content}: {message}");

@@ -8,7 +8,7 @@ use hstore_term::units::format_duration;
 
 use crate::input::{Options, Value};
 use crate::table::Handling;
-use crate::{Error, cluster, go};
+use crate::{Error, cluster, go, security};
 
 /// The hstore equivalent of an etcd command line.
 #[derive(Debug, Default)]
@@ -68,7 +68,9 @@ impl Options {
         // Existing backup jobs verify their files with etcdutl, and may restore them into etcd.
         out.set("snapshot-format", "etcd", None);
         out.set("password-hash", "bcrypt", None);
+        out.set("ready-with-leader", true, None);
         cluster::translate(self, is_member, &mut out)?;
+        security::translate(self, &mut out)?;
         self.timing(&mut out)?;
         self.limits(&mut out)?;
         self.compaction(&mut out)?;
@@ -119,6 +121,14 @@ impl Options {
         }
         if let Some(count) = self.integer("max-txn-ops")? {
             out.set("max-txn-ops", count, self.get("max-txn-ops"));
+        }
+        let flag = "max-concurrent-streams";
+        // In etcd, both of these mean no limit.
+        if let Some(count) = self
+            .integer(flag)?
+            .filter(|count| ![0, i64::from(u32::MAX)].contains(count))
+        {
+            out.set(flag, count, self.get(flag));
         }
         if let Some(seconds) = self.integer("auth-token-ttl")? {
             // As in etcd, 0 selects the default.
@@ -213,11 +223,13 @@ impl Options {
         }
         if let Some(value) = self.get("log-format") {
             let format = match value.text.as_str() {
-                "json" => "json",
+                "json" => "etcd",
                 "console" => "text",
                 _ => return Err(value.invalid("use json or console")),
             };
             out.set("log-format", format, Some(value));
+        } else {
+            out.set("log-format", "etcd", None);
         }
         if let Some(Value { text, origin, .. }) = self.get("log-outputs")
             && split_list(text).any(|output| !["default", "stderr"].contains(&output))

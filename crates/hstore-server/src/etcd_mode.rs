@@ -5,14 +5,14 @@ use std::path::Path;
 
 use clap::{CommandFactory as _, Parser as _};
 use hstore_core::error::ErrorCode;
-use hstore_etcd_flags::{Error, Invocation, Setting, Start, Translation};
-use hstore_node::Stage;
-use hstore_runtime::data_dir::read_identity;
+use hstore_etcd_flags::{Error, Invocation, Options, Setting, Start, Translation};
+use hstore_telemetry::logging;
 use hstore_term::{CommandError, Exit, command_error, output};
 
 use crate::args::{Cli, CliCommand};
 use crate::commands;
-use crate::settings::{KEYS, Layer, Origin, Sources};
+use crate::serve::{self, EtcdStart, Listed};
+use crate::settings::{KEYS, Layer, Origin, Settings, Sources};
 
 /// Returns whether a command line, including the program name, is etcd's.
 pub(crate) fn is_requested(arguments: &[OsString]) -> bool {
@@ -23,6 +23,9 @@ pub(crate) fn is_requested(arguments: &[OsString]) -> bool {
     let Some(first) = arguments.get(1).map(|first| first.to_string_lossy()) else {
         return is_etcd;
     };
+    if hstore_etcd_flags::is_proxy_command(&first) {
+        return true;
+    }
     let command = Cli::command();
     if is_etcd {
         // A restart runs `start` with the same executable, whatever its name.
@@ -53,19 +56,59 @@ pub(crate) fn run(arguments: &[OsString]) -> Result<Exit, CommandError> {
         Invocation::Help => return Ok(print(hstore_etcd_flags::help().trim_end())),
         Invocation::Version => return Ok(print(&hstore_etcd_flags::version())),
     };
-    // `start` reports an unreadable directory.
-    let identity = read_identity(&options.data_dir()).ok().flatten();
-    let is_member = identity.is_some_and(|identity| identity.stage == Stage::Member);
+    run_node(&options).inspect_err(|_error| {
+        // An invalid option is reported before the settings of the log are known.
+        if !options.logs_text() && std::env::var_os("HSTORE_LOG_FORMAT").is_none() {
+            logging::start_like_etcd("error", None);
+        }
+    })
+}
+
+fn run_node(options: &Options) -> Result<Exit, CommandError> {
+    let is_member = serve::has_state(&options.data_dir());
     let translation = options.translate(is_member).map_err(|e| usage_error(&e))?;
+    let explain = |error: CommandError| in_etcd_terms(&error, &translation.settings);
+    let flags = native_flags(&translation)?;
+    let settings = Sources::from_process(flags.clone(), None).settings();
+    let settings = settings.map_err(|error| explain(error.into()))?;
+    settings.start_log(None);
     for warning in &translation.warnings {
         output::eprint_line(format_args!("warning: {warning}"));
     }
-    let cli = native_command(&translation)?;
-    let command = async {
-        commands::force_new_cluster(&options.data_dir(), options.forces_new_cluster()).await?;
-        commands::run(cli).await
-    };
-    crate::execute(command).map_err(|error| in_etcd_terms(&error, &translation.settings))
+    let cli = native_command(options, &translation, flags)?;
+    create_certificates(options, &translation, &settings).map_err(explain)?;
+    crate::execute(commands::run(cli)).map_err(explain)
+}
+
+/// Creates the missing files of `--auto-tls` and `--peer-auto-tls`.
+fn create_certificates(
+    options: &Options,
+    translation: &Translation,
+    settings: &Settings,
+) -> Result<(), CommandError> {
+    let (files, urls) = (
+        settings.security.supplied.clone().unwrap_or_default(),
+        &settings.urls,
+    );
+    for (key, files, urls) in [
+        ("skip-server-verification", files.client, &urls.client),
+        ("peer-skip-server-verification", files.peer, &urls.peer),
+    ] {
+        let is_automatic = translation.settings.iter().any(|set| set.key == key);
+        let Some(files) = files.filter(|_| is_automatic) else {
+            continue;
+        };
+        let hosts = urls
+            .iter()
+            .map(|url| url.endpoint.host.replace('*', "0.0.0.0"));
+        let years = options.self_signed_years().map_err(|e| usage_error(&e))?;
+        let created = hstore_tls::create_self_signed(&files.identity, hosts.collect(), years);
+        if created.map_err(|error| CommandError::new(error.code(), error.to_string()))? {
+            let file = files.identity.0.display();
+            tracing::info!(%file, years, "created a self-signed certificate");
+        }
+    }
+    Ok(())
 }
 
 /// Warns if `start` or `join` would silently drop the configuration in `ETCD_*` variables.
@@ -91,10 +134,12 @@ pub(crate) fn warn_about_variables(command: &CliCommand) {
     }
 }
 
-fn native_command(translation: &Translation) -> Result<Cli, CommandError> {
+fn native_flags(translation: &Translation) -> Result<Layer, CommandError> {
     let native = Sources::from_process(Layer::default(), None).merge()?;
     let mut flags = Layer::default();
-    for Setting { key, value, origin } in &translation.settings {
+    // The token names only a new cluster. As a setting, it would refuse a restored one.
+    let settings = translation.settings.iter().filter(|it| it.key != "cluster");
+    for Setting { key, value, origin } in settings {
         let is_overridden = native
             .get(key)
             .is_some_and(|raw| raw.origin != Origin::Default);
@@ -107,23 +152,46 @@ fn native_command(translation: &Translation) -> Result<Cli, CommandError> {
         let key = key.expect("the translation uses only known settings");
         flags.set(key, value, Origin::Etcd(origin.to_owned()));
     }
+    Ok(flags)
+}
+
+fn native_command(
+    options: &Options,
+    translation: &Translation,
+    flags: Layer,
+) -> Result<Cli, CommandError> {
     let subcommand = match translation.start {
         Start::Bootstrap => "start",
         Start::Join => "join",
     };
     let mut cli = Cli::try_parse_from(["hstore-server", subcommand])
         .map_err(|error| command_error!(InvalidArgument, "{error}"))?;
-    match &mut cli.command {
-        CliCommand::Start(launch) => launch.flags.0 = flags,
-        CliCommand::Join(join) => join.launch.flags.0 = flags,
+    let launch = match &mut cli.command {
+        CliCommand::Start(launch) => launch,
+        CliCommand::Join(join) => &mut join.launch,
         _ => unreachable!("the subcommand is start or join"),
-    }
+    };
+    let (members, is_joining) = (options.initial_cluster(), translation.start == Start::Join);
+    let listed = |(name, address)| Listed {
+        name,
+        address,
+        is_learner: false,
+    };
+    launch.flags.0 = flags;
+    launch.etcd = Some(EtcdStart {
+        token: (members.len() > 1 && !is_joining).then(|| options.cluster_name()),
+        members: members.into_iter().map(listed).collect(),
+        is_joining,
+        forces_new_cluster: options.forces_new_cluster(),
+        wal_dir: options.wal_dir(),
+    });
     Ok(cli)
 }
 
 fn usage_error(error: &Error) -> CommandError {
     let code = match error {
         Error::UnknownFlag { .. } | Error::UnexpectedArgument { .. } => ErrorCode::InvalidArgument,
+        Error::NoProxy { .. } => return command_error!(InvalidArgument, "{error}"),
         _ => return command_error!(InvalidConfig, "{error}"),
     };
     let mut start = Cli::command().find_subcommand("start").cloned().into_iter();
@@ -208,6 +276,7 @@ mod tests {
             ("/usr/bin/etcd", true),
             ("etcd --version", true),
             ("etcd grpc-proxy", true),
+            ("hstore-server gateway start", true),
             ("etcd start --recorded", false),
         ] {
             let arguments: Vec<OsString> = line.split(' ').map(Into::into).collect();

@@ -4,6 +4,7 @@
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 
 use hstore_client::CLIENT_PORT;
+use hstore_core::peer_url::host_port;
 use hstore_term::{CommandError, command_error};
 
 use crate::settings::Endpoint;
@@ -51,14 +52,15 @@ pub(crate) fn is_local(host: &str) -> bool {
 
 /// Returns whether `host` is written as a loopback address.
 pub(crate) fn is_loopback(host: &str) -> bool {
-    Endpoint::parse(host).is_some_and(|Endpoint { host, .. }| {
+    Endpoint::parse(host_port(host)).is_some_and(|Endpoint { host, .. }| {
         host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
     })
 }
 
 /// Resolves `HOST` or `HOST:PORT`, IPv4 first.
 fn addresses(host: &str) -> Vec<IpAddr> {
-    let resolved = Endpoint::parse(host).and_then(|to| (to.host, 0).to_socket_addrs().ok());
+    let resolved =
+        Endpoint::parse(host_port(host)).and_then(|to| (to.host, 0).to_socket_addrs().ok());
     let mut all: Vec<IpAddr> = resolved.into_iter().flatten().map(|to| to.ip()).collect();
     all.sort_by_key(IpAddr::is_ipv6);
     all

@@ -42,6 +42,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "hstore-runtime",
         &["hstore-encryption", "hstore-telemetry", "hstore-tls"],
     ),
+    ("hstore-malloc", &[]),
     ("hstore-backup", &["hstore-runtime"]),
     (
         "hstore-api",
@@ -63,6 +64,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "hstore-discovery",
             "hstore-etcd-flags",
             "hstore-import",
+            "hstore-malloc",
         ],
     ),
     // The checker uses only the core types, so it shares no bugs with the code it checks.

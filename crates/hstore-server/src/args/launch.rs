@@ -33,6 +33,8 @@ pub(crate) struct Launch {
     pub(crate) background: bool,
     #[command(flatten)]
     pub(crate) flags: Flags,
+    #[arg(skip)]
+    pub(crate) etcd: Option<crate::serve::EtcdStart>,
 }
 
 /// Arguments of `join`.

@@ -9,6 +9,7 @@ pub(crate) mod demo;
 mod flags;
 mod import;
 mod launch;
+mod migrate;
 mod nodes;
 mod parse;
 mod recover;
@@ -23,6 +24,7 @@ use hstore_runtime::data_dir::DataDirOptions;
 pub(crate) use self::config::{Config, ConfigCommand, ConfigGet, ConfigSources, ConfigTarget};
 pub(crate) use self::import::ImportEtcd;
 pub(crate) use self::launch::{Join, Launch, Local};
+pub(crate) use self::migrate::Migrate;
 pub(crate) use self::nodes::{List, Remove, Status, Stop, Targets};
 pub(crate) use self::recover::{BUMP_DEFAULT, Recover};
 pub(crate) use self::restore::{BackupCommand, BackupSource, Restore};
@@ -174,6 +176,9 @@ pub(crate) enum CliCommand {
     /// Turn a stopped survivor into a one-node cluster after a majority is lost for good.
     #[command(after_help = recover::AFTER_HELP)]
     Recover(Recover),
+    /// Check whether hstore can take over etcd's data directory.
+    #[command(after_help = migrate::AFTER_HELP)]
+    Migrate(Migrate),
     /// Import a running etcd into a new cluster: copy keys, revisions and leases, then replicate
     /// changes until cutover.
     #[command(after_help = import::AFTER_HELP)]

@@ -9,8 +9,8 @@ use hstore_core::id::{ClusterId, Revision};
 use super::NewDataDir;
 
 pub(super) const AFTER_HELP: &str = "\
-SOURCE is a snapshot file of hstore or etcd 3.4-3.6, or the directory or S3 URL of a
-continuous backup, from which any point can be restored:
+SOURCE is a snapshot file of hstore or etcd 3.4-3.7, the data directory of a stopped etcd, or the
+directory or S3 URL of a continuous backup, from which any point can be restored:
   hstore-server restore saved.snap
   hstore-server restore /mnt/backup --to-revision 4711
   hstore-server restore s3://bucket/prefix --to-time '10m ago'
@@ -59,6 +59,9 @@ pub(crate) struct Restore {
     pub(crate) mark_compacted: bool,
     #[command(flatten)]
     pub(crate) keys: Keys,
+    /// The flags of `etcdutl snapshot restore` that the start of the member has too.
+    #[arg(long, hide = true, aliases = ["initial-advertise-peer-urls", "initial-cluster-token"])]
+    pub(crate) initial_cluster: Vec<String>,
 }
 
 /// The keys of an encrypted backup.

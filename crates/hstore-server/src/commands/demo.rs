@@ -24,6 +24,7 @@ pub(super) async fn run(demo: &Demo, output: Output) -> Result<Exit, CommandErro
 
 pub(super) async fn run_node(node: DemoNode) -> Result<Exit, CommandError> {
     let options = ServeOptions {
+        etcd: None,
         mode: match node.join {
             Some(host) => StartMode::Join { host: Some(host) },
             None => StartMode::Start,

@@ -11,6 +11,7 @@ mod import_etcd;
 mod list;
 mod local;
 mod man;
+mod migrate;
 mod recover;
 mod remove;
 mod restart;
@@ -25,7 +26,7 @@ use hstore_term::{CommandError, Exit};
 
 use crate::args::{Cli, CliCommand};
 use crate::{admin_credentials, connect};
-pub(crate) use recover::force_new_cluster;
+pub(crate) use recover::{force_new_cluster, record_forced};
 
 pub(crate) async fn run(cli: Cli) -> Result<Exit, CommandError> {
     let output = cli.output;
@@ -44,6 +45,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Exit, CommandError> {
         CliCommand::Kill(targets) => stop::kill(&targets, output).await,
         CliCommand::Restart(targets) => restart::run(&targets, output).await,
         CliCommand::Remove(remove) => remove::run(&remove, output).await,
+        CliCommand::Migrate(args) => migrate::run(&args, output),
         CliCommand::Recover(args) => Box::pin(recover::run(&args, output)).await,
         CliCommand::Token(command) => security::token::run(command, output)
             .await

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use hstore_backup::restore::{Plan, RestorePoint, Restored, Restorer, SnapshotFile};
 use hstore_encryption::Identities;
+use hstore_etcd_snapshot::is_etcd_directory;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_term::{CommandError, Exit, command_error, output};
 use serde_json::json;
@@ -18,7 +19,13 @@ use crate::args::{Output, Restore};
 pub(super) async fn run(restore: &Restore, output: Output) -> Result<Exit, CommandError> {
     let (source, point) = (&restore.source, restore.point());
     let identities = Identities::read(&restore.keys.identity)?;
-    if source.is_dir() || is_url(source) {
+    if !restore.initial_cluster.is_empty() && !output.is_json() {
+        output::eprint_line(
+            "note: the --initial flags are ignored here; start the member with its usual flags",
+        );
+    }
+    let is_etcd = restore_etcd::is_etcd_file(source) || is_etcd_directory(source);
+    if !is_etcd && (source.is_dir() || is_url(source)) {
         let archive = open_archive(source).await?.with_identities(identities);
         for error in archive.damaged_heads() {
             output::eprint_line(format_args!("warning: {error}"));
@@ -27,7 +34,7 @@ pub(super) async fn run(restore: &Restore, output: Output) -> Result<Exit, Comma
         let fill = async |restorer: Restorer<'_>| restorer.restore_archive(&archive, plan).await;
         return build(restore, output, fill).await;
     }
-    if restore_etcd::is_etcd_file(source) {
+    if is_etcd {
         if point != RestorePoint::Latest || restore.source_cluster.is_some() {
             return Err(single_state_error(source, "an etcd snapshot"));
         }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use hstore_core::auth::TokenKey;
 use hstore_core::id::{LogIndex, Revision};
-use hstore_etcd_snapshot::{Contents, Error, EtcdSnapshot};
+use hstore_etcd_snapshot::{Contents, Error, EtcdDirectory, EtcdSnapshot};
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_storage::os::OsDisk;
 use hstore_storage::snapshot::SnapshotReader;
@@ -24,7 +24,13 @@ pub(super) fn is_etcd_file(path: &Path) -> bool {
 pub(super) fn run(path: &Path, restore: &Restore, output: Output) -> Result<Exit, CommandError> {
     let disk = OsDisk::new();
     let mut progress = progress_printer();
-    let snapshot = EtcdSnapshot::open(&disk, path, &mut progress).map_err(file_error)?;
+    let snapshot = if path.is_dir() {
+        EtcdDirectory::open(path, None, &mut progress)
+            .and_then(|it| it.replay(rand::random(), &mut progress))
+    } else {
+        EtcdSnapshot::open(&disk, path, &mut progress)
+    };
+    let snapshot = snapshot.map_err(file_error)?;
     let contents = snapshot.contents();
     let key = TokenKey(rand::random());
     let (machine, warnings) = snapshot.machine(key).map_err(file_error)?;
@@ -62,19 +68,19 @@ pub(super) fn run(path: &Path, restore: &Restore, output: Output) -> Result<Exit
     Ok(Exit::Ok)
 }
 
-fn progress_printer() -> impl FnMut(hstore_etcd_snapshot::Progress) {
+pub(super) fn progress_printer() -> impl FnMut(hstore_etcd_snapshot::Progress) {
     let (mut step, mut printer, mut done_bytes) = ("", Progress::new("", 0), 0);
     move |update| {
         if update.step != step {
             (step, done_bytes) = (update.step, 0);
             printer = Progress::new(step, update.total_bytes);
         }
-        printer.add(update.done_bytes - done_bytes);
+        printer.add(update.done_bytes.saturating_sub(done_bytes));
         done_bytes = update.done_bytes;
     }
 }
 
-fn file_error(error: Error) -> CommandError {
+pub(super) fn file_error(error: Error) -> CommandError {
     let converted = CommandError::new(error.code(), error.to_string());
     match error {
         Error::Damaged { .. } => {

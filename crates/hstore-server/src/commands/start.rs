@@ -94,6 +94,7 @@ async fn run(
     let outcome = serve::run(ServeOptions {
         mode,
         join,
+        etcd: launch.etcd,
         sources: Sources::from_process(launch.flags.0, launch.config),
         recorded: launch.recorded,
         background,

@@ -4,6 +4,8 @@
 //! - If a configured port cannot be bound, startup fails.
 //! - Without configured ports, the default pair or the next free pair is used.
 
+mod socket;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs as _};
@@ -12,7 +14,9 @@ use hstore_client::CLIENT_PORT;
 use hstore_client::local::RunningNode;
 use hstore_core::error::ErrorCode;
 use hstore_term::{CommandError, Exit, command_error};
+use hstore_tls::Security;
 
+use self::socket::{ANY_HOST, any_address, listen};
 use crate::route;
 use crate::settings::{Endpoint, ListenUrl, Settings};
 
@@ -25,14 +29,22 @@ pub(crate) struct Ports {
     pub(crate) peer: Port,
     /// The sockets of the remaining URLs.
     pub(crate) others: Vec<(Purpose, TcpListener)>,
+    /// The client addresses with both an `http://` and an `https://` URL.
+    mixed: Vec<SocketAddr>,
 }
 
 /// The use of a socket. `is_plain` is set for an `http://` URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    Client { is_plain: bool },
+    Client {
+        is_plain: bool,
+    },
+    /// A client socket with both schemes.
+    MixedClient,
     Peer,
-    Metrics { is_plain: bool },
+    Metrics {
+        is_plain: bool,
+    },
 }
 
 /// The hosts that a node is about to listen on.
@@ -130,18 +142,33 @@ impl Ports {
             .iter()
             .map(|(purpose, socket)| (*purpose, socket));
         let all = main.into_iter().chain(others);
-        all.map(|(purpose, socket)| Ok((purpose, socket.try_clone()?)))
-            .collect()
+        all.map(|(purpose, socket)| {
+            let is_mixed = self.mixed.contains(&socket.local_addr()?);
+            let purpose = if is_mixed {
+                Purpose::MixedClient
+            } else {
+                purpose
+            };
+            Ok((purpose, socket.try_clone()?))
+        })
+        .collect()
     }
 }
 
 impl Purpose {
     pub(crate) fn flag(self) -> &'static str {
         match self {
-            Purpose::Client { .. } => CLIENT_FLAG,
+            Purpose::Client { .. } | Purpose::MixedClient => CLIENT_FLAG,
             Purpose::Peer => PEER_FLAG,
             Purpose::Metrics { .. } => METRICS_FLAG,
         }
+    }
+
+    /// Returns the handle with which this socket accepts connections.
+    pub(crate) fn security(self, security: &Security) -> Security {
+        let mut security = security.clone();
+        security.also_accepts_plaintext = self == Purpose::MixedClient;
+        security
     }
 
     /// Returns the TLS configuration that applies.
@@ -151,7 +178,9 @@ impl Purpose {
             Purpose::Client { is_plain } | Purpose::Metrics { is_plain } if is_plain => {
                 hstore_tls::Port::PlainClient
             }
-            Purpose::Client { .. } | Purpose::Metrics { .. } => hstore_tls::Port::Client,
+            Purpose::Client { .. } | Purpose::MixedClient | Purpose::Metrics { .. } => {
+                hstore_tls::Port::Client
+            }
         }
     }
 }
@@ -211,10 +240,6 @@ pub(crate) fn bind(
         }
         (None, None) => bind_pair(client_ip, peer_ip, previous, &reserved)?,
     };
-    let others = hosts.others.iter().map(|(purpose, address)| {
-        let socket = bind_port(purpose.flag(), address.ip(), address.port(), None)?;
-        Ok((*purpose, socket))
-    });
     let port = |socket, host, advertised: &Option<Endpoint>| {
         let any_port = settings
             .advertise
@@ -227,11 +252,54 @@ pub(crate) fn bind(
             &hosts.neighbors,
         )
     };
-    Ok(Ports {
+    let mut ports = Ports {
         client: port(client, &hosts.client.0, &settings.advertise_client)?,
         peer: port(peer, &hosts.peer.0, &settings.advertise_peer)?,
-        others: others.collect::<Result<_, CommandError>>()?,
-    })
+        others: Vec::new(),
+        mixed: Vec::new(),
+    };
+    bind_others(&mut ports, hosts, local_nodes)?;
+    Ok(ports)
+}
+
+/// Binds the remaining URLs. Client URLs with the same address share a socket.
+fn bind_others(
+    ports: &mut Ports,
+    hosts: &ListenHosts,
+    local_nodes: &[RunningNode],
+) -> Result<(), CommandError> {
+    let is_plain = hosts.is_client_plain;
+    let mut bound = vec![
+        (Purpose::Client { is_plain }, ports.client.bound),
+        (Purpose::Peer, ports.peer.bound),
+    ];
+    for &(purpose, address) in &hosts.others {
+        let (flag, ip, port) = (purpose.flag(), address.ip(), address.port());
+        let same = bound.iter().find(|own| own.1 == address);
+        if let (Purpose::Client { .. }, Some((first @ Purpose::Client { .. }, _))) = (purpose, same)
+        {
+            ports.mixed.extend((*first != purpose).then_some(address));
+            continue;
+        }
+        let socket = listen(ip, port).map_err(|error| {
+            let overlaps = |own: SocketAddr| {
+                own == address
+                    || own.port() == port && (own.ip().is_unspecified() || ip.is_unspecified())
+            };
+            let Some((other, own)) = bound.iter().find(|own| overlaps(own.1)) else {
+                return explicit_port_error(flag, ip, port, &error, local_nodes);
+            };
+            command_error!(
+                PortInUse,
+                "{flag} {address} overlaps {} {own}",
+                other.flag()
+            )
+            .hint("remove one of them, or change its port")
+        })?;
+        bound.push((purpose, local_addr(&socket)?));
+        ports.others.push((purpose, socket));
+    }
+    Ok(())
 }
 
 impl Port {
@@ -250,11 +318,12 @@ impl Port {
                 Err(_name) if bound.ip().is_loopback() => bound.ip().to_string(),
                 Err(_name) => host.to_owned(),
             },
+            None if host == ANY_HOST => route::source_ip(None, neighbors)?.to_string(),
             None => route::source_ip(Some(bound.ip()), neighbors)?.to_string(),
         };
         let advertised = Endpoint {
             host,
-            port: port.or(Some(bound.port())),
+            port: port.filter(|port| *port != 0).or(Some(bound.port())),
         };
         Ok(Port {
             listener,
@@ -266,6 +335,9 @@ impl Port {
 
 /// Resolves a listen host.
 fn resolve(host: &str, flag: &str) -> Result<IpAddr, CommandError> {
+    if host == ANY_HOST {
+        return Ok(any_address());
+    }
     let unknown =
         |reason: String| command_error!(InvalidConfig, "cannot resolve {flag} {host}: {reason}");
     let addresses = (host, 0)
@@ -276,12 +348,6 @@ fn resolve(host: &str, flag: &str) -> Result<IpAddr, CommandError> {
     ips.sort_by_key(IpAddr::is_ipv6);
     let first = ips.first().copied();
     first.ok_or_else(|| unknown("no addresses found".to_owned()))
-}
-
-fn listen(ip: IpAddr, port: u16) -> io::Result<TcpListener> {
-    let listener = TcpListener::bind(SocketAddr::new(ip, port))?;
-    listener.set_nonblocking(true)?;
-    Ok(listener)
 }
 
 fn local_addr(listener: &TcpListener) -> Result<SocketAddr, CommandError> {

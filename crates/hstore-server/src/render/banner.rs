@@ -67,6 +67,17 @@ pub(crate) struct Banner {
     pub(crate) token: Option<String>,
 }
 
+impl Banner {
+    /// Logs the facts that the `ready` event lacks, except for the token.
+    pub(crate) fn log(&self) {
+        let (version, data) = (&self.version, self.data.display());
+        tracing::info!(version, %data, "started hstore with cluster id {}", self.cluster_id);
+        if self.insecure {
+            tracing::warn!("other machines can connect without encryption");
+        }
+    }
+}
+
 impl fmt::Display for Banner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(

@@ -2,6 +2,7 @@
 //! join, serve requests, and shut down.
 //!
 //! - `plan` chooses the data directory, the settings and the cluster, and modifies nothing.
+//! - `formation` first elects a founder, if the node has etcd's command line and no cluster.
 //! - `decision` is a pure function from the resulting facts to resume, found, join or wait.
 //! - `admission` gives the node its identity, and makes it a member.
 //! - `run` serves the started node until it stops.
@@ -15,6 +16,7 @@
 
 mod admission;
 mod decision;
+mod formation;
 mod options;
 mod plan;
 mod progress;
@@ -29,6 +31,7 @@ use hstore_term::CommandError;
 use self::run::control::ShutdownHandle;
 use self::run::shutdown;
 use self::run::supervisor::Supervisor;
+pub(crate) use formation::{EtcdData, EtcdStart, Listed, has_state};
 pub(crate) use options::{JoinOptions, ServeOptions, ServeOutcome};
 pub(crate) use plan::old_cluster::{OldCluster, Presence};
 pub(crate) use progress::Progress;
@@ -45,7 +48,7 @@ pub(crate) async fn run(options: ServeOptions) -> Result<ServeOutcome, CommandEr
     let lifecycle = async {
         // Boxed so that these large futures do not inflate the futures of the callers.
         let server = tokio::select! {
-            server = Box::pin(start::start(&options, &registry, control)) => server?,
+            server = Box::pin(start::start(&options, &registry, control, &supervisor)) => server?,
             signal = signal_to_init() => return signal.map(|_name| ServeOutcome::Stopped),
         };
         Box::pin(shutdown::wait(

@@ -9,12 +9,15 @@ use hstore_runtime::data_dir::StartMode;
 use hstore_storage::disk::Disk;
 use hstore_tls::JoinToken;
 
+use super::formation::EtcdStart;
 use super::progress::Progress;
 use crate::settings::Sources;
 
 pub(crate) struct ServeOptions {
     pub(crate) mode: StartMode,
     pub(crate) join: JoinOptions,
+    /// Set with etcd's command line.
+    pub(crate) etcd: Option<EtcdStart>,
     pub(crate) sources: Sources,
     /// Whether to reuse all settings of the previous start.
     pub(crate) recorded: bool,

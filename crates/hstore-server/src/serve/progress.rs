@@ -74,6 +74,7 @@ impl Progress {
             .take_if(|_| self != Progress::Pipe && is_stdout_logged());
         match self {
             Progress::Pipe => send(&Report::Ready(Box::new(banner))),
+            Progress::Terminal if output::is_logged() => banner.log(),
             Progress::Terminal => output::print_line(banner),
             Progress::Json => output::print_line(
                 serde_json::to_string(&banner).expect("the banner serializes to JSON"),

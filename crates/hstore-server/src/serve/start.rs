@@ -21,47 +21,59 @@ use tokio::time::Instant;
 
 use super::admission::{Admission, Admitted};
 use super::decision::decide;
+use super::formation::monitor::Monitor;
+use super::formation::{self, EtcdStart, Formation};
 use super::options::ServeOptions;
 use super::plan::preflight::Preflight;
 use super::plan::{Planner, StartPlan};
 use super::progress::Progress;
 use super::run::background::detach_terminal;
 use super::run::control::ShutdownHandle;
+use super::run::gate::{Cause, Gate};
 use super::run::listeners::Listeners;
 use super::run::server::RunningServer;
-use crate::ports;
+use super::run::supervisor::Supervisor;
+use crate::commands;
+use crate::ports::{self, Ports};
 use crate::settings::{KEYS, Layer, Settings};
 
 /// Maximum number of generated names to try when concurrently starting nodes pick the same one.
 const NAME_ATTEMPTS_MAX: usize = 20;
 
+/// With less memory, the freed memory that glibc keeps for each thread could exhaust it.
+const SHARED_ARENAS_BELOW_BYTES: u64 = 1 << 30;
+
 pub(super) async fn start(
     options: &ServeOptions,
     registry: &Registry,
     control: ShutdownHandle,
+    supervisor: &Supervisor,
 ) -> Result<RunningServer, CommandError> {
     let started_at = Instant::now();
     if options.background {
         detach_terminal()?;
     }
-    let disk = OsDisk::new();
-    let (plan, preflight, lock) = plan_and_lock(options, registry, disk).await?;
+    let formed = match &options.etcd {
+        Some(start) => {
+            Box::pin(form_cluster(options, start, registry, &control, supervisor)).await?
+        }
+        None => None,
+    };
+    let is_formed = formed.is_some();
+    let (plan, preflight, lock, ports) = match formed {
+        Some(prepared) => prepared,
+        None => prepare(options, registry).await?,
+    };
     let (settings, location) = (&plan.settings, &plan.location);
     let data = location.data.clone();
-    bootstrap::check_finished(&data)?;
-    start_logging(options, settings, &data)?;
-
     let identity = read_identity(&data)?;
     let decision = decide(plan.facts(identity.as_ref()));
     let decision = decision.map_err(|refusal| refusal.into_error(&data))?;
-    let previous = location.record.as_ref().and_then(|record| {
-        Some((
-            record.client_address.parse().ok()?,
-            record.peer_address.parse().ok()?,
-        ))
-    });
-    let local_nodes = other_local_nodes(registry, &data);
-    let ports = ports::bind(settings, &preflight.hosts, previous, &local_nodes)?;
+    let expected = settings.bootstrap_expect.map(|count| count as usize);
+    let has_members = options.etcd.is_some() || options.recorded;
+    let initial_voters = formation::initial_majority(&data)?
+        .filter(|_| has_members)
+        .or(expected);
 
     let mut record = location.record.clone().unwrap_or_default();
     record.name.clone_from(&location.name);
@@ -78,6 +90,7 @@ pub(super) async fn start(
         security: &plan.security,
         data: &data,
         name_is_generated,
+        initial_voters,
     };
     let Admitted {
         identity,
@@ -99,6 +112,19 @@ pub(super) async fn start(
     for (cluster, _node) in hstore_runtime::recovery::predecessors(&data)? {
         node.fence_cluster(cluster);
     }
+    let gate = Arc::new(Gate::default());
+    if record.forming {
+        gate.set(Cause::Forming, true);
+        node.pause_leases(true);
+    }
+    let monitor = Monitor::new(
+        &node,
+        &data,
+        &record.name,
+        options.etcd.is_some(),
+        &gate,
+        control.clone(),
+    )?;
     // Starting completes a pending replacement, which changes the node ID.
     let identity = read_identity(&data)?.unwrap_or(identity);
     member.incarnation = identity.incarnation;
@@ -124,7 +150,10 @@ pub(super) async fn start(
     };
     // Before the listeners, so that a client never sees a repair as finished during its restart.
     super::run::self_repair::start(node.clone()).await;
-    let listeners = Listeners::start(context, ports, &settings, &certificates, record.forming)?;
+    let mut listeners = Listeners::start(context, ports, &settings, &certificates, gate)?;
+    if let Some(monitor) = monitor {
+        listeners.spawn(monitor.run(security.clone(), member.peer_address.clone()));
+    }
     let archiver = tokio::spawn(hstore_backup::archive(node.clone(), data.clone()));
     Ok(RunningServer {
         settings,
@@ -133,7 +162,8 @@ pub(super) async fn start(
         identity,
         member,
         name_is_generated,
-        is_new,
+        is_new: is_new || is_formed,
+        initial_voters,
         had_leader: false,
         node,
         join,
@@ -144,6 +174,76 @@ pub(super) async fn start(
         lock,
         started_at,
     })
+}
+
+/// A plan whose directory is locked, and whose ports are bound.
+type Prepared = (StartPlan, Preflight, DirectoryLock, Ports);
+
+async fn prepare(options: &ServeOptions, registry: &Registry) -> Result<Prepared, CommandError> {
+    let (plan, preflight, lock) = plan_and_lock(options, registry, OsDisk::new()).await?;
+    bootstrap::check_finished(&plan.location.data)?;
+    configure_process(options, &plan.settings, &plan.location.data)?;
+    let ports = bind(&plan, &preflight, registry)?;
+    Ok((plan, preflight, lock, ports))
+}
+
+/// Handles `--force-new-cluster`, and a member that has no cluster yet. Returns `None` if it has one.
+async fn form_cluster(
+    options: &ServeOptions,
+    start: &EtcdStart,
+    registry: &Registry,
+    control: &ShutdownHandle,
+    supervisor: &Supervisor,
+) -> Result<Option<Prepared>, CommandError> {
+    let mut plan = StartPlan::for_etcd(&options.sources)?;
+    let (data, is_forced) = (plan.location.data.clone(), start.forces_new_cluster);
+    if !formation::is_pending(&data)? {
+        if is_forced {
+            // A recovery cannot be undone, so the start that follows it must not fail.
+            let (plan, preflight, _lock) = plan_and_lock(options, registry, OsDisk::new()).await?;
+            bind(&plan, &preflight, registry)?;
+        }
+        return commands::force_new_cluster(&data, is_forced)
+            .await
+            .map(|()| None);
+    }
+    let preflight = Preflight::check(&plan)?;
+    let lock = OsDisk::new()
+        .lock(&data)
+        .map_err(|error| lock_error(&error, registry))?;
+    bootstrap::check_finished(&data)?;
+    if !formation::is_pending(&data)? {
+        // Another process has used the directory before it was locked.
+        return Ok(None);
+    }
+    configure_process(options, &plan.settings, &data)?;
+    let mut ports = bind(&plan, &preflight, registry)?;
+    commands::record_forced(&data, is_forced)?;
+    let formation = Formation {
+        options,
+        start,
+        plan: &mut plan,
+        ports: &mut ports,
+        control,
+        supervisor,
+    };
+    formation.run().await?;
+    Ok(Some((plan, preflight, lock, ports)))
+}
+
+fn bind(
+    plan: &StartPlan,
+    preflight: &Preflight,
+    registry: &Registry,
+) -> Result<Ports, CommandError> {
+    let previous = plan.location.record.as_ref().and_then(|record| {
+        Some((
+            record.client_address.parse().ok()?,
+            record.peer_address.parse().ok()?,
+        ))
+    });
+    let local_nodes = other_local_nodes(registry, &plan.location.data);
+    ports::bind(&plan.settings, &preflight.hosts, previous, &local_nodes)
 }
 
 /// Returns the other local nodes, running or stopped.
@@ -230,7 +330,7 @@ fn start_tracing(settings: &Settings, identity: &Identity, name: &str, node: &No
     }
 }
 
-fn start_logging(
+fn configure_process(
     options: &ServeOptions,
     settings: &Settings,
     data: &Path,
@@ -242,9 +342,12 @@ fn start_logging(
     } else {
         None
     };
-    logging::start(&settings.log_level, settings.log_format, file);
+    settings.start_log(file);
     abort_on_panic();
     raise_open_file_limit();
+    if memory_bytes(options, settings).is_some_and(|bytes| bytes < SHARED_ARENAS_BELOW_BYTES) {
+        hstore_malloc::share_arenas();
+    }
     Ok(())
 }
 

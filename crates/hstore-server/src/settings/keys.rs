@@ -72,9 +72,12 @@ pub(crate) const KEYS: &[Key] = &[
     key("advertise-peer", Kind::Text, "HOST:PORT")
         .help("Peer address to advertise, if it differs in more than the host"),
     key("listen-client-urls", Kind::List, "URLS")
-        .help("Client listeners as http:// or https:// URLs, instead of --listen"),
+        .help("Client listeners as http:// or https:// URLs, instead of --listen; the host * \
+         is all IPv4 and IPv6 addresses"),
     key("listen-peer-urls", Kind::List, "URLS")
         .help("Peer listeners as http:// or https:// URLs, instead of --peer-listen"),
+    key("etcd-peer-urls", Kind::Switch, "")
+        .help("As in etcd, let each member's peer URL select its scheme, and keep updated URLs"),
     key("listen-metrics-urls", Kind::List, "URLS")
         .help("Listeners that serve only metrics and health checks, without authentication"),
     key("seeds", Kind::List, "HOSTS")
@@ -109,6 +112,7 @@ pub(crate) const KEYS: &[Key] = &[
     key("max-connections", Kind::Count, "N")
         .default_value("4096")
         .help("Maximum number of concurrent client connections; lower by default below 2GiB of memory"),
+key("max-concurrent-streams", Kind::Count, "N").help("Maximum number of calls on a client connection, and on the whole JSON gateway"),
     key("keepalive-interval", Kind::Text, "TIME")
         .default_value("30s")
         .help("Interval between HTTP/2 pings to clients, or \"off\""),
@@ -139,6 +143,9 @@ pub(crate) const KEYS: &[Key] = &[
     key("auth-token-idle-timeout", Kind::Text, "TIME")
         .default_value("off")
         .help("Time without use after which a login token ends, or \"off\""),
+key("jwt-sign-method", Kind::Text, "NAME").help("Use JSON Web Tokens for logins, with this algorithm, such as RS256"),
+key("jwt-private-key-file", Kind::Text, "FILE").help("Key that signs JSON Web Tokens (PEM), or the HMAC secret"),
+key("jwt-public-key-file", Kind::Text, "FILE").help("Key or certificate that verifies JSON Web Tokens (PEM)"),
     key("audit-log-bytes", Kind::Bytes, "SIZE")
         .default_value("96MiB")
         .help("Maximum size of the audit log in the data directory, or \"off\""),
@@ -157,6 +164,7 @@ pub(crate) const KEYS: &[Key] = &[
     key("trace-ratio", Kind::Text, "RATIO")
         .default_value("1")
         .help("Sampling ratio (0-1) for requests without a traceparent"),
+key("ready-with-leader", Kind::Switch, "").help("Report this start as ready to systemd only once the node has a leader"),
     key("stop-timeout", Kind::Text, "TIME")
         .default_value("10s")
         .help("Timeout for a graceful shutdown"),
@@ -168,7 +176,7 @@ pub(crate) const KEYS: &[Key] = &[
         ),
     key("log-format", Kind::Text, "FORMAT")
         .default_value("text")
-        .help("Log format: text or json"),
+        .help("Log format: text, json, or etcd for only JSON with etcd's field names"),
     tls_key("tls", Kind::Switch, "")
         .help("Use TLS and authentication with the cluster's own CA even on loopback"),
     tls_key("secret-file", Kind::Text, "FILE").help(
@@ -204,6 +212,8 @@ pub(crate) const KEYS: &[Key] = &[
         .help("Require peer certificates to be valid for one of these hosts"),
     tls_key("peer-skip-client-san-verification", Kind::Switch, "")
         .help("Accept a peer whose certificate does not name its source address"),
+tls_key("skip-server-verification", Kind::Switch, "").help("Accept any certificate from the client ports of other nodes"),
+tls_key("peer-skip-server-verification", Kind::Switch, "").help("Accept any certificate from the peer ports of other nodes"),
     tls_key("tls-min-version", Kind::Text, "VERSION")
         .help("Lowest TLS version: TLS1.2 or TLS1.3 [default: TLS1.2]"),
     tls_key("tls-max-version", Kind::Text, "VERSION")

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use hstore_api::Keepalive;
 use hstore_core::limits::Limits;
-use hstore_core::settings::{CACHE_BYTES, HEARTBEAT_MS};
+use hstore_core::settings::{CACHE_BYTES, HEARTBEAT_MS, NODE_NAME_BYTES_MAX, is_node_name};
 use hstore_node::{KeepHistory, NodeConfig};
 use hstore_runtime::data_dir::DataDirOptions;
 use hstore_runtime::dynamic_settings;
-use hstore_telemetry::logging::LogFormat;
+use hstore_telemetry::logging::{self, LogFile, LogFormat};
 use hstore_telemetry::otlp;
 use hstore_term::text::split_list;
 use hstore_term::units::{format_bytes, format_duration, parse_bytes};
@@ -50,6 +50,7 @@ pub(crate) struct Settings {
     pub(crate) cache_bytes: u64,
     pub(crate) limits: Limits,
     pub(crate) connections_max: usize,
+    pub(crate) streams_max: Option<u32>,
     pub(crate) heartbeat: Duration,
     /// The minimum election timeout.
     pub(crate) election: Duration,
@@ -67,9 +68,11 @@ pub(crate) struct Settings {
     pub(crate) otlp_endpoint: Option<String>,
     /// The trace sampling ratio in parts per million.
     pub(crate) trace_ratio: u32,
+    pub(crate) ready_with_leader: bool,
     pub(crate) stop_timeout: Duration,
     pub(crate) log_level: String,
-    pub(crate) log_format: LogFormat,
+    /// `None` selects etcd's format.
+    pub(crate) log_format: Option<LogFormat>,
 }
 
 impl Settings {
@@ -85,7 +88,7 @@ impl Settings {
         let [client_url, peer_url] =
             [&urls.client, &urls.peer].map(|urls| urls.first().map(|url| url.endpoint.clone()));
         let settings = Settings {
-            name: parser.optional("name", dynamic_settings::name),
+            name: parser.optional("name", node_name),
             data: parser.optional("data", path),
             cluster: parser.optional("cluster", dynamic_settings::name),
             listen: client_url.or(parser.optional("listen", endpoint)),
@@ -115,6 +118,8 @@ impl Settings {
                 ..Limits::default()
             },
             connections_max: parser.count("max-connections", 1_000_000),
+            streams_max: Some(parser.count("max-concurrent-streams", u32::MAX as usize) as u32)
+                .filter(|n| *n > 0),
             heartbeat: parser.duration("heartbeat", HEARTBEAT_MS),
             election: parser.duration("election", (50, 120_000)),
             snapshot_log_bytes: parser.bytes("snapshot-log-bytes", 64 << 10, 1 << 40),
@@ -126,15 +131,14 @@ impl Settings {
                 "off" => Ok(None),
                 _ => dynamic_settings::bytes_within(text, (1 << 20, 1 << 40)).map(Some),
             }),
-            quota_bytes: parser.value("quota-bytes", dynamic_settings::quota),
+            quota_bytes: parser.value("quota-bytes", quota),
             keep_history: parser.value("auto-compaction", dynamic_settings::history),
             otlp_endpoint: parser.optional("otlp-endpoint", collector),
             trace_ratio: parser.value("trace-ratio", ratio),
+            ready_with_leader: parser.value("ready-with-leader", switch),
             stop_timeout: parser.duration("stop-timeout", (100, 600_000)),
             log_level: parser.level(),
-            log_format: parser
-                .optional("log-format", log_format)
-                .unwrap_or(LogFormat::Text),
+            log_format: parser.value("log-format", log_format),
         };
         let mut problems = parser.problems;
         if problems.is_empty() {
@@ -149,6 +153,14 @@ impl Settings {
             data: self.data.clone(),
             name: self.name.clone(),
             cluster: self.cluster.clone(),
+        }
+    }
+
+    /// Starts the log, unless it has been started.
+    pub(crate) fn start_log(&self, file: Option<LogFile>) {
+        match self.log_format {
+            Some(format) => logging::start(&self.log_level, format, file),
+            None => logging::start_like_etcd(&self.log_level, file),
         }
     }
 
@@ -261,6 +273,27 @@ pub(super) fn path(text: &str) -> Parsed<PathBuf> {
     Ok(text.into())
 }
 
+/// Unlike a name in the cluster settings, this may be as long as a host name.
+fn node_name(text: &str) -> Parsed<String> {
+    let Some((head, tail)) = text.split_at_checked(NODE_NAME_BYTES_MAX) else {
+        return dynamic_settings::name(text);
+    };
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    if text.len() <= 253 && is_node_name(head) && tail.chars().all(is_allowed) {
+        return Ok(text.to_owned());
+    }
+    Err("use up to 253 letters, digits, '.', '_' or '-', and begin with a letter or a digit".into())
+}
+
+/// Unlike a quota in the cluster settings, this has no minimum.
+fn quota(text: &str) -> Parsed<Option<u64>> {
+    match parse_bytes(text) {
+        Some(bytes @ 1..) => Ok(Some(bytes)),
+        None if text.trim() == "off" => Ok(None),
+        _ => Err("use off, or a size such as 8GiB".into()),
+    }
+}
+
 fn endpoint(text: &str) -> Parsed<Endpoint> {
     Endpoint::parse(text).ok_or_else(|| "use HOST, HOST:PORT or [IPV6]:PORT".into())
 }
@@ -281,12 +314,13 @@ fn allowed_hosts(text: &str) -> Parsed<Vec<String>> {
 
 fn seeds(text: &str) -> Parsed<Vec<String>> {
     list(text, "HOST or HOST:PORT", |item| {
+        let item = hstore_core::peer_url::host_port(item);
         endpoint(item.strip_prefix("srv:").unwrap_or(item)).is_ok()
     })
 }
 
 fn host_and_port(text: &str) -> Parsed<Endpoint> {
-    let parsed = Endpoint::parse(text).filter(|endpoint| endpoint.port > Some(0));
+    let parsed = Endpoint::parse(text).filter(|endpoint| endpoint.port.is_some());
     parsed.ok_or_else(|| "use HOST:PORT or [IPV6]:PORT".into())
 }
 
@@ -347,10 +381,11 @@ fn is_second_of(first: &'static str, second: &'static str) -> impl Fn(&str) -> P
     }
 }
 
-fn log_format(text: &str) -> Parsed<LogFormat> {
+fn log_format(text: &str) -> Parsed<Option<LogFormat>> {
     match text {
-        "text" => Ok(LogFormat::Text),
-        "json" => Ok(LogFormat::Json),
-        _ => Err("use text or json".into()),
+        "text" => Ok(Some(LogFormat::Text)),
+        "json" => Ok(Some(LogFormat::Json)),
+        "etcd" => Ok(None),
+        _ => Err("use text, json or etcd".into()),
     }
 }

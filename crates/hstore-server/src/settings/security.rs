@@ -1,4 +1,4 @@
-//! The settings that concern TLS.
+//! The settings that concern TLS and the keys of tokens.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,6 +20,11 @@ pub(crate) struct SecuritySettings {
     pub(crate) supplied: Option<Supplied>,
     pub(crate) protocol: Protocol,
     pub(crate) certificate_lifetime: Duration,
+    /// For the client ports and for the peer ports of other nodes.
+    pub(crate) skips_server_verification: [bool; 2],
+    pub(crate) jwt_sign_method: Option<String>,
+    pub(crate) jwt_private_key: Option<PathBuf>,
+    pub(crate) jwt_public_key: Option<PathBuf>,
 }
 
 /// The names of the settings of one port.
@@ -30,6 +35,7 @@ struct PortKeys {
     crl: &'static str,
     cert_auth: &'static str,
     allowed_hosts: &'static str,
+    unverified: &'static str,
 }
 
 const CLIENT: PortKeys = PortKeys {
@@ -39,6 +45,7 @@ const CLIENT: PortKeys = PortKeys {
     crl: "client-crl-file",
     cert_auth: "client-cert-auth",
     allowed_hosts: "client-cert-allowed-hostname",
+    unverified: "skip-server-verification",
 };
 
 const PEER: PortKeys = PortKeys {
@@ -48,10 +55,15 @@ const PEER: PortKeys = PortKeys {
     crl: "peer-crl-file",
     cert_auth: "peer-client-cert-auth",
     allowed_hosts: "peer-cert-allowed-hostname",
+    unverified: "peer-skip-server-verification",
 };
 
 /// Pairs of a setting and another one without which it would have no effect.
-const NEEDS: [(&str, &str); 16] = [
+const NEEDS: [(&str, &str); 20] = [
+    ("jwt-private-key-file", "jwt-sign-method"),
+    ("jwt-public-key-file", "jwt-sign-method"),
+    (CLIENT.unverified, CLIENT.cert),
+    (PEER.unverified, PEER.cert),
     (CLIENT.cert, CLIENT.key),
     (CLIENT.key, CLIENT.cert),
     (CLIENT.trusted_ca, CLIENT.cert),
@@ -77,6 +89,18 @@ impl SecuritySettings {
                 parser.conflict(format!("{key} has no effect without {needed}"));
             }
         }
+        for PortKeys {
+            unverified,
+            trusted_ca,
+            ..
+        } in [CLIENT, PEER]
+        {
+            if parser.is_set(unverified) && parser.is_set(trusted_ca) {
+                parser.conflict(format!(
+                    "{unverified} would bypass {trusted_ca}; remove one"
+                ));
+            }
+        }
         let client = port_files(parser, &CLIENT);
         let peer = port_files(parser, &PEER).map(|files| PortFiles {
             client_identity: parser
@@ -100,6 +124,11 @@ impl SecuritySettings {
                 cipher_suites: parser.value("cipher-suites", names),
             },
             certificate_lifetime: parser.duration("certificate-lifetime", LIFETIME_MS),
+            skips_server_verification: [CLIENT, PEER]
+                .map(|keys| parser.value(keys.unverified, switch)),
+            jwt_sign_method: parser.optional("jwt-sign-method", |name| Ok(name.to_owned())),
+            jwt_private_key: parser.optional("jwt-private-key-file", path),
+            jwt_public_key: parser.optional("jwt-public-key-file", path),
         };
         if settings.protocol.without_tls12 && settings.protocol.without_tls13 {
             parser.conflict("tls-min-version is above tls-max-version".to_owned());

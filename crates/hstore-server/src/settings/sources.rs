@@ -81,6 +81,8 @@ impl Layer {
             .filter(|(_, entry)| entry.origin != Origin::Default)
             // The record's location implies the data directory, even if it was moved.
             .filter(|(key, _)| key.name != "data")
+            // etcd's command line always sets this, and release 0.1.0 refuses an unknown key.
+            .filter(|(key, _)| key.name != "ready-with-leader")
             .map(|(key, entry)| {
                 let value = toml::Value::from(portable(key.name, &entry.value));
                 (key.name.to_owned(), value)

@@ -113,6 +113,7 @@ fn invalid_value_error_includes_origin() {
     for (name, value, part) in [
         ("name", "a/b", "letters"),
         ("name", "", "empty"),
+        ("quota-bytes", "0", "use off"),
         ("cluster", "-x", "letters"),
         ("listen", "127.0.0.1:x", "HOST:PORT"),
         ("listen", "http://127.0.0.1:1", "HOST:PORT"),
@@ -134,7 +135,7 @@ fn invalid_value_error_includes_origin() {
         ("heartbeat", "100", "with its unit"),
         ("election", "1h", "with its unit"),
         ("insecure", "perhaps", "true or false"),
-        ("log-format", "xml", "text or json"),
+        ("log-format", "xml", "text, json or etcd"),
         ("otlp-endpoint", "collector:4317", "http://HOST:PORT"),
         ("trace-ratio", "2", "from 0 to 1"),
         ("trace-ratio", "half", "from 0 to 1"),

@@ -3,7 +3,7 @@
 use hstore_term::text::split_list;
 
 use super::endpoint::Endpoint;
-use super::parse::{LayerParser, Parsed};
+use super::parse::{LayerParser, Parsed, switch};
 use super::security::SecuritySettings;
 
 /// A listener, written as `http://HOST:PORT` or `https://HOST:PORT`.
@@ -18,6 +18,8 @@ pub(crate) struct ListenUrl {
 pub(crate) struct ListenUrls {
     pub(crate) client: Vec<ListenUrl>,
     pub(crate) peer: Vec<ListenUrl>,
+    /// Whether peer URLs have etcd's semantics.
+    pub(crate) has_etcd_peers: bool,
     pub(crate) metrics: Vec<ListenUrl>,
 }
 
@@ -31,6 +33,7 @@ impl ListenUrls {
         let all = ListenUrls {
             client: parser.value("listen-client-urls", urls),
             peer: parser.value("listen-peer-urls", urls),
+            has_etcd_peers: parser.value("etcd-peer-urls", switch),
             metrics: parser.value("listen-metrics-urls", urls),
         };
         let is_plaintext = |urls: &[ListenUrl]| !urls.is_empty() && !any_tls(urls);
@@ -38,9 +41,14 @@ impl ListenUrls {
             parser.conflict("listen-peer-urls mixes http and https; use one".to_owned());
         }
         let supplied = security.supplied.clone().unwrap_or_default();
+        if all.has_etcd_peers && all.peer.is_empty() {
+            parser.conflict("etcd-peer-urls needs listen-peer-urls".to_owned());
+        }
+        // A member with an http listener needs its certificate for the peers that have https.
+        let peer_files = supplied.peer.filter(|_| !all.has_etcd_peers);
         for (urls, files, listen, certificate) in [
             (&all.client, supplied.client, "client", "cert-file"),
-            (&all.peer, supplied.peer, "peer", "peer-cert-file"),
+            (&all.peer, peer_files, "peer", "peer-cert-file"),
         ] {
             if files.is_some() && is_plaintext(urls) {
                 parser.conflict(format!(

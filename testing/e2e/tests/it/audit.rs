@@ -2,9 +2,14 @@
 
 use std::fs;
 
+use bytes::Bytes;
+use prost::Message as _;
+use prost_reflect::{DescriptorPool, DynamicMessage};
 use serde_json::{Value, json};
 
 use crate::harness::*;
+use crate::import_tls::Authority;
+use crate::worst_input::open;
 
 /// Waits for a line that has the fields of `expected`, and returns it.
 #[track_caller]
@@ -89,4 +94,153 @@ fn doctor_reports_an_audit_log_that_cannot_be_written() {
     wait_for("doctor reports it", || {
         node.cli("doctor").stdout.contains("audit_log")
     });
+}
+
+/// Calls `method` with a request in protobuf's text format, and returns the first response.
+pub(crate) fn call(
+    node: &Node,
+    token: &str,
+    method: &str,
+    text: &str,
+) -> Result<Option<Bytes>, tonic::Status> {
+    let pool = DescriptorPool::decode(hstore_proto::DESCRIPTORS).unwrap();
+    let (service, name) = method.split_once('/').unwrap();
+    let services = pool.services().filter(|it| it.name() == service);
+    let mut found = services.filter_map(|it| it.methods().find(|it| it.name() == name));
+    let method = found.next().unwrap();
+    let path = format!("/{}/{name}", method.parent_service().full_name());
+    let request = DynamicMessage::parse_text_format(method.input(), text).unwrap();
+    runtime().block_on(async {
+        let channel = endpoint(&node.address()).connect_lazy();
+        open(
+            channel,
+            &path,
+            ("token", token),
+            request.encode_to_vec().into(),
+        )
+        .await?
+        .message()
+        .await
+    })
+}
+
+#[test]
+fn denials_name_their_subject_but_no_value() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    call(&node, "", "Lease/LeaseGrant", "ID: 7 TTL: 600").unwrap();
+    call(&node, "", "KV/Put", "key: 'k' lease: 7").unwrap();
+    node.enable_auth();
+    let token = authenticate(&node.address(), "app", "app").unwrap();
+    let (range, lease) = (
+        json!({ "key": "a", "range_end": "b" }),
+        json!({ "ID": "7" }),
+    );
+    let put = "success { request_put { key: 'k' value: 'secret' } }";
+    let campaign = format!("name: 'e' lease: 7 value: '{}'", "secret".repeat(1000));
+    let compares = "compare { key: 'k' value: 'secret' } ".repeat(40);
+    let setting = "changes { key: 'log-level' value: 'secret' }";
+    for (action, text, request) in [
+        ("KV/Put", "key: 'k' value: 'secret'", &json!({ "key": "k" })),
+        ("KV/Range", "key: 'a' range_end: 'b'", &range),
+        ("KV/DeleteRange", "key: 'a' range_end: 'b'", &range),
+        (
+            "KV/Txn",
+            put,
+            &json!({ "success": [{ "request_put": { "key": "k" } }] }),
+        ),
+        (
+            "KV/Txn",
+            compares.as_str(),
+            &json!({ "compare": vec![json!({ "key": "k" }); 32] }),
+        ),
+        (
+            "Watch/Watch",
+            "create_request { key: 'a' range_end: 'b' }",
+            &range,
+        ),
+        ("Lease/LeaseRevoke", "ID: 7", &lease),
+        ("Lease/LeaseKeepAlive", "ID: 7", &lease),
+        (
+            "Election/Campaign",
+            campaign.as_str(),
+            &json!({ "name": "e", "lease": "7" }),
+        ),
+        ("Election/Observe", "name: 'e'", &json!({ "name": "e" })),
+        (
+            "Auth/UserAdd",
+            "name: 'u' password: 'secret'",
+            &json!({ "name": "u" }),
+        ),
+        (
+            "Settings/Change",
+            setting,
+            &json!({ "changes": [{ "key": "log-level" }] }),
+        ),
+    ] {
+        let _denied = call(&node, &token, action, text);
+        await_line(
+            &node,
+            "access.log",
+            &json!({ "user": "app", "action": action, "request": request }),
+        );
+    }
+    http(&node.address(), "PUT /write/k?lease=7", "secret");
+    await_line(
+        &node,
+        "access.log",
+        &json!({ "request": { "path": "/write/k" } }),
+    );
+
+    let root = authenticate(&node.address(), "root", "root").unwrap();
+    call(&node, &root, "Settings/Change", setting).unwrap_err();
+    await_line(
+        &node,
+        "changes.log",
+        &json!({ "result": "invalid_config", "request": null }),
+    );
+}
+
+#[test]
+fn refused_certificates_are_recorded() {
+    require!(probe("curl --version"));
+    let world = World::new();
+    let authority = Authority::new(&world, "ca");
+    authority.sign(&world, "root", &["127.0.0.1"], false);
+    authority.sign(&world, "expired", &["127.0.0.1"], true);
+    authority.sign(&world, "misnamed", &["other.invalid"], false);
+    Authority::new(&world, "other").sign(&world, "foreign", &["127.0.0.1"], false);
+    let node = world.start(
+        "n1",
+        "--cert-file root.pem --key-file root.key --trusted-ca-file ca.pem --client-cert-auth \
+         --client-cert-allowed-hostname 127.0.0.1",
+    );
+    let connect = |name: &str| {
+        let url = format!("https://{}/", node.address());
+        world.run(&mut world.command(
+            "curl",
+            format!("-sk --cert {name}.pem --key {name}.key {url}"),
+        ));
+    };
+    let log = || fs::read_to_string(node.data.join("audit/access.log")).unwrap_or_default();
+    connect("root");
+    for (name, reason) in [
+        ("expired", "expired"),
+        ("misnamed", "allowed"),
+        ("foreign", "CA"),
+    ] {
+        connect(name);
+        let line = until(name, || {
+            log()
+                .lines()
+                .map(parse_json)
+                .find(|line| line["request"]["common_name"] == name)
+        });
+        assert_contains(line["reason"].as_str().unwrap(), reason);
+        assert!(
+            line["user"].is_null() && line["request"]["serial"] != "",
+            "{line}"
+        );
+    }
+    assert_eq!(log().lines().count(), 3);
 }

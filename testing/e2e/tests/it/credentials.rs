@@ -5,8 +5,10 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::time::Duration;
 
+use crate::audit::call;
 use crate::harness::*;
 use crate::import_tls::Authority;
+use crate::worst_input::open;
 
 /// Returns the ways to connect with the credentials in `dir`: by certificate and by password.
 fn commands(
@@ -336,4 +338,38 @@ fn unusable_revocation_list_refuses_clients_and_is_reported() {
     );
     world.file("crl.pem", list.as_bytes());
     wait_for("the node serves again", || cli("get k").code == 0);
+}
+
+#[test]
+fn unlogged_renewal_needs_permission() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    node.enable_auth();
+    let [app, idle] =
+        ["app", "idle"].map(|user| authenticate(&node.address(), user, user).unwrap());
+    call(&node, &app, "Lease/LeaseGrant", "ID: 7 TTL: 600").unwrap();
+    call(&node, &app, "KV/Put", "key: 'app/k' lease: 7").unwrap();
+    // Only the first renewal is a command.
+    for _ in 0..3 {
+        call(&node, &app, "Lease/LeaseKeepAlive", "ID: 7").unwrap();
+        let denied = call(&node, &idle, "Lease/LeaseKeepAlive", "ID: 7");
+        assert_eq!(code_of(&denied.unwrap_err()).1, "permission_denied");
+    }
+}
+
+#[test]
+fn stream_other_than_a_watch_ends_with_its_token() {
+    let world = World::new();
+    let node = world.start("n1", "--auth-token-lifetime 2s");
+    node.enable_auth();
+    let token = authenticate(&node.address(), "root", "root").unwrap();
+    let ended = runtime().block_on(async {
+        let channel = endpoint(&node.address()).connect_lazy();
+        let (path, name) = ("/v3electionpb.Election/Observe", "\n\x01e");
+        let mut stream = open(channel, path, ("token", &token), name.into()).await?;
+        tokio::time::timeout(TIMEOUT, stream.message())
+            .await
+            .unwrap()
+    });
+    assert_eq!(code_of(&ended.unwrap_err()).1, "invalid_auth_token");
 }

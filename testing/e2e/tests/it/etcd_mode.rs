@@ -15,7 +15,7 @@ const TLS: &str = "--cert-file server.pem --key-file server.key --trusted-ca-fil
     --peer-cert-allowed-cn peer";
 
 /// Returns a command that runs the server as `etcd`, with the directory and URLs of node `name`.
-fn etcd(world: &World, name: &str, scheme: &str, flags: &str) -> Command {
+pub(crate) fn etcd(world: &World, name: &str, scheme: &str, flags: &str) -> Command {
     let link = world.path("etcd");
     if !link.exists() {
         std::os::unix::fs::symlink(server_binary(), &link).unwrap();
@@ -29,7 +29,7 @@ fn etcd(world: &World, name: &str, scheme: &str, flags: &str) -> Command {
     world.command(link, flags)
 }
 
-fn client(world: &World, name: &str) -> String {
+pub(crate) fn client(world: &World, name: &str) -> String {
     world.addresses(name).client.to_string()
 }
 
@@ -38,7 +38,7 @@ fn launch_member(world: &World, name: &str) -> Process {
     launch_member_with(world, name, "")
 }
 
-fn launch_member_with(world: &World, name: &str, flags: &str) -> Process {
+pub(crate) fn launch_member_with(world: &World, name: &str, flags: &str) -> Process {
     let url = |name| format!("http://{}", world.addresses(name).peer);
     let cluster = ["a", "b", "c"].map(|name| format!("{name}={}", url(name)));
     let flags = format!(
@@ -50,13 +50,13 @@ fn launch_member_with(world: &World, name: &str, flags: &str) -> Process {
     world.spawn(name, &mut etcd(world, name, "http", &flags))
 }
 
-fn await_value(world: &World, name: &str, key: &str) {
+pub(crate) fn await_value(world: &World, name: &str, key: &str) {
     let mut kv = Kv::connect(&client(world, name));
     until("the node has the key", || kv.get(key).ok().flatten());
 }
 
 /// Creates the CA `ca` and certificates for the nodes and for root.
-fn certificates(world: &World) -> Authority {
+pub(crate) fn certificates(world: &World) -> Authority {
     let ca = Authority::new(world, "ca");
     ca.sign(world, "server", &["127.0.0.1"], false);
     ca.sign(world, "peer", &["127.0.0.1"], false);
@@ -64,11 +64,11 @@ fn certificates(world: &World) -> Authority {
     ca
 }
 
-fn peer_flags(certificate: &str) -> String {
+pub(crate) fn peer_flags(certificate: &str) -> String {
     format!("{TLS} --peer-cert-file {certificate}.pem --peer-key-file {certificate}.key")
 }
 
-fn as_user(name: &str) -> String {
+pub(crate) fn as_user(name: &str) -> String {
     format!("--cacert ca.pem --cert {name}.pem --key {name}.key")
 }
 
@@ -80,7 +80,7 @@ fn start_alone(world: &World, scheme: &str, flags: &str) -> (Process, String) {
     (process, format!("{scheme}://{}", client(world, "a")))
 }
 
-fn enable_auth(world: &World, url: &str) {
+pub(crate) fn enable_auth(world: &World, url: &str) {
     for step in [
         "user add root:secret",
         "role add root",
@@ -305,7 +305,7 @@ fn configuration_file_sets_listeners_and_watch_progress() {
 }
 
 #[test]
-fn etcd_data_is_refused_until_it_is_imported() {
+fn native_commands_refuse_etcd_data_until_it_is_imported() {
     require!(probe(ETCD));
     let world = World::new();
     let source = Etcd::start(&world, "a");
@@ -317,14 +317,13 @@ fn etcd_data_is_refused_until_it_is_imported() {
         addresses.client, addresses.peer
     );
     for output in [
-        world.run(&mut etcd(&world, "a", "http", "")),
         world.server(format!("start --data data-a {ports}")),
         world.server(format!("join {} --data data-a {ports}", closed_address())),
         world.server(format!("{import} --data data-a")),
     ] {
         output
             .failed(1, "data_unusable")
-            .stderr_has("hstore-server import-etcd");
+            .stderr_has("with etcd's flags");
     }
     assert_eq!(fs::read_dir(world.data("a")).unwrap().count(), 1);
 
@@ -346,9 +345,9 @@ fn messages_name_the_etcd_option() {
     let run = |flags| world.run(&mut etcd(&world, "a", "http", flags));
     let version = run("--version").ok();
     assert!(version.starts_with("etcd Version: 3.6.0\n") && version.contains("hstore"));
-    run("--quota-backend-bytes 1")
+    run("--max-request-bytes 1")
         .failed(2, "invalid_config")
-        .stderr_has("--quota-backend-bytes");
+        .stderr_has("--max-request-bytes");
     run("--seeds a")
         .failed(2, "invalid_argument")
         .stderr_has("hstore-server start --seeds");

@@ -64,6 +64,24 @@ fn an_isolated_leader_reports_no_quorum_and_tools_use_the_view_of_the_majority()
 }
 
 #[test]
+fn a_node_that_no_peer_can_reach_is_unhealthy_at_once() {
+    let (world, runtime, mut proxy) = (World::new(), Runtime::new().unwrap(), Proxy::new());
+    let mut addresses = Addresses::take(1, true).unwrap();
+    addresses.client_told = addresses.client;
+    world.reserve("n1", || addresses);
+    runtime
+        .block_on(async { proxy.add_node(1, &addresses) })
+        .unwrap();
+    let node = world.start("n1", &format!("--advertise-peer {}", addresses.peer_told));
+    let _peer = world.join("n2", &node, "");
+    let health = || http(&node.address(), "GET /health", "").0;
+    wait_for("the node is healthy", || health() == 200);
+    // This ends the proxy, but not the connections that the node has opened.
+    drop(runtime);
+    assert_eq!(health(), 503);
+}
+
+#[test]
 fn a_follower_whose_peers_were_killed_reports_no_quorum() {
     let world = World::new();
     let mut nodes = world.cluster(3, "");

@@ -196,19 +196,22 @@ fn import_authenticates_with_a_client_certificate() {
 }
 
 #[test]
-fn expired_or_ca_server_certificate_is_rejected() {
+fn server_certificate_may_be_the_ca_but_not_expired() {
     require!(probe(ETCD).and(probe(ETCDCTL)));
     let world = World::new();
     let ca = Authority::new(&world, "ours");
     ca.sign(&world, "server", &["127.0.0.1"], true);
-    for (name, expected) in [("server", "has expired"), ("ours", "uses a CA certificate")] {
+    let import = |name: &str| {
         let tls = format!("--cert-file {name}.pem --key-file {name}.key");
         let etcd = Etcd::spawn(&world, name, "https", &tls);
         let endpoint = format!("https://{}", etcd.address);
-        let rejected = until("etcd serves", || {
+        until("etcd serves", || {
             std::net::TcpStream::connect(&etcd.address).ok()?;
             Some(import_once(&world, &endpoint, "--cacert ours.pem"))
-        });
-        rejected.failed(1, "tls_failed").stderr_has(expected);
-    }
+        })
+    };
+    import("server")
+        .failed(1, "tls_failed")
+        .stderr_has("has expired");
+    import("ours").ok();
 }

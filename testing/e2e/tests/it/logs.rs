@@ -64,6 +64,10 @@ fn a_detached_node_rotates_its_log_and_stderr_follows() {
     });
     assert!(node.data.join("server.log.1").exists());
     assert_eq!(
+        std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap()) & 0o077,
+        0
+    );
+    assert_eq!(
         fs::read_link(format!("/proc/{}/fd/2", node.process.id())).unwrap(),
         path
     );

@@ -6,6 +6,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
+use crate::etcd_mode::etcd;
 use crate::harness::{World, server_binary, until};
 
 /// A fake supervisor. It reads continuously, because the socket may queue only ten datagrams.
@@ -116,4 +117,32 @@ fn abstract_notify_socket_works_and_missing_socket_is_ignored() {
     command.env("NOTIFY_SOCKET", world.path("nobody"));
     let mut alone = world.launch_with("n2", command, "start").ready();
     alone.stop();
+}
+
+#[test]
+fn node_with_etcd_flags_is_ready_only_with_a_leader() {
+    let world = World::new();
+    let path = world.path("notify");
+    let [a, b] = ["a", "b"].map(|name| format!("{name}=http://{}", world.addresses(name).peer));
+    let member = |name| {
+        etcd(
+            &world,
+            name,
+            "http",
+            &format!("--name {name} --initial-cluster {a},{b}"),
+        )
+    };
+    let mut nodes = ["a", "b"].map(|name| world.spawn(name, &mut member(name)));
+    for node in &mut nodes {
+        node.await_output("ready to serve client requests");
+    }
+    drop(nodes);
+    let mut supervisor = Supervisor::bind(&SocketAddr::from_pathname(&path).unwrap());
+    let mut alone = world.spawn("alone", member("a").env("NOTIFY_SOCKET", &path));
+    supervisor.wait_for("STATUS=");
+    assert_eq!(supervisor.lines[0], "STATUS=waiting for a leader");
+    assert!(!alone.output().contains("ready to serve"));
+    let _b = world.spawn("b", &mut member("b"));
+    supervisor.wait_for("READY=1");
+    alone.await_output("ready to serve client requests");
 }

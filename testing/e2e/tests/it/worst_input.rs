@@ -8,11 +8,18 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use futures::{StreamExt as _, stream};
+use http_body_util::{BodyExt as _, Full};
 use prost::encoding::{WireType, encode_key, encode_varint};
-use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
+use prost_reflect::{DescriptorPool, Kind, MessageDescriptor, MethodDescriptor};
 use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codegen::{Service as _, http};
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
@@ -31,7 +38,7 @@ const CONCURRENCY: usize = 8;
 /// If root calls these with valid input, they end the test as they should.
 const FINAL: [&str; 4] = ["stop", "kill", "restart", "disable"];
 
-fn start_capped(world: &World) -> Node {
+pub(crate) fn start_capped(world: &World) -> Node {
     let mut command = world.command("prlimit", format!("--data={MEMORY_BYTES} --core=0"));
     command.arg(server_binary());
     world
@@ -85,7 +92,7 @@ impl Decoder for Raw {
     }
 }
 
-async fn open(
+pub(crate) async fn open(
     channel: Channel,
     path: &str,
     (name, value): (&'static str, &str),
@@ -140,15 +147,20 @@ fn expensive(message: &MessageDescriptor, parents: &[&str]) -> Vec<Vec<u8>> {
     inputs
 }
 
-async fn call_every_method(address: &str, token: &str) {
+fn methods() -> Vec<(String, MethodDescriptor)> {
     let pool = DescriptorPool::decode(hstore_proto::DESCRIPTORS).unwrap();
     let methods: Vec<_> = pool
         .services()
         .flat_map(|it| it.methods().collect::<Vec<_>>())
         .collect();
     assert!(methods.len() > 80, "only {} methods", methods.len());
-    let calls = methods.iter().flat_map(|method| {
-        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+    let path =
+        |it: &MethodDescriptor| format!("/{}/{}", it.parent_service().full_name(), it.name());
+    methods.into_iter().map(|it| (path(&it), it)).collect()
+}
+
+async fn call_every_method(address: &str, token: &str) {
+    let calls = methods().into_iter().flat_map(|(path, method)| {
         let mut inputs = expensive(&method.input(), &[]);
         inputs.retain(|input| !input.is_empty() && !is_final(&path));
         // An unknown field that nests groups without end.
@@ -181,6 +193,131 @@ async fn call_every_method(address: &str, token: &str) {
     stream::iter(calls)
         .for_each_concurrent(CONCURRENCY, call)
         .await;
+}
+
+/// Returns a compressed gRPC message that expands to `count` copies of `part`.
+fn compressed(part: &[u8], count: usize) -> Bytes {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+    encoder.write_all(part).unwrap();
+    let members = encoder.finish().unwrap().repeat(count);
+    assert!(members.len() < INPUT_BYTES);
+    [&[1][..], &(members.len() as u32).to_be_bytes(), &members]
+        .concat()
+        .into()
+}
+
+/// Returns the error code in the response's headers. A stream reports its error later.
+async fn send_gzip(address: &str, path: &str, token: &str, message: Bytes) -> Option<String> {
+    let request = http::Request::post(path)
+        .header("content-type", "application/grpc")
+        .header("grpc-encoding", "gzip")
+        .header("token", token);
+    let request = request
+        .body(tonic::body::Body::new(Full::new(message)))
+        .unwrap();
+    let mut channel = endpoint(address).connect().await.expect(path);
+    std::future::poll_fn(|context| channel.poll_ready(context))
+        .await
+        .expect(path);
+    let (head, mut body) = channel.call(request).await.ok()?.into_parts();
+    let _ended = body.frame().await;
+    Status::from_header_map(&head.headers).map(|status| code_of(&status).1)
+}
+
+/// Sends every method a message that expands to the node's whole memory.
+async fn send_gzip_to_every_method(address: &str, token: &str) {
+    let bomb = compressed(&vec![0; 1 << 20], (MEMORY_BYTES >> 20) as usize);
+    for (message, code) in [
+        (bomb.clone(), "request_too_large"),
+        (
+            compressed(&[10, 0].repeat(ELEMENTS), 20),
+            "too_many_operations",
+        ),
+    ] {
+        let result = send_gzip(address, "/etcdserverpb.KV/Txn", token, message).await;
+        assert_eq!(result.as_deref(), Some(code));
+    }
+    let call = async |(path, _): (String, MethodDescriptor)| {
+        send_gzip(address, &path, token, bomb.clone()).await;
+    };
+    stream::iter(methods())
+        .for_each_concurrent(CONCURRENCY, call)
+        .await;
+}
+
+async fn open_websocket(
+    address: &str,
+    path: &str,
+    token: &str,
+) -> Option<WebSocketStream<tokio::net::TcpStream>> {
+    let mut request = format!("ws://{address}{path}")
+        .into_client_request()
+        .unwrap();
+    request
+        .headers_mut()
+        .insert("authorization", token.parse().unwrap());
+    let stream = tokio::net::TcpStream::connect(address).await.expect(path);
+    Some(
+        tokio_tungstenite::client_async(request, stream)
+            .await
+            .ok()?
+            .0,
+    )
+}
+
+/// Sends every gateway route a long list, deep nesting and a frame that declares 1 TiB. Then opens
+/// more WebSockets than fit.
+async fn call_every_websocket(address: &str, token: &str) {
+    let document = parse_json(&http(address, "GET /openapi.json", "").1);
+    let paths = document["paths"].as_object().unwrap().keys();
+    let paths: Vec<_> = paths
+        .filter(|path| path.starts_with("/v3/") && !is_final(path))
+        .collect();
+    assert!(paths.len() > 30, "only {} routes", paths.len());
+    // A mask of zeros leaves the payload unchanged.
+    let frame = |len: usize, text: &str| {
+        [
+            &[0x81, 0xff][..],
+            &(len as u64).to_be_bytes(),
+            &[0; 4],
+            text.as_bytes(),
+        ]
+        .concat()
+    };
+    let list = format!(r#"{{"compare":[{}{{}}]}}"#, "{},".repeat(ELEMENTS + 2000));
+    let nested = format!(
+        r#"{{"key":{}{}}}"#,
+        "[".repeat(ELEMENTS + 2000),
+        "]".repeat(ELEMENTS + 2000)
+    );
+    let frames = [
+        frame(list.len(), &list),
+        frame(nested.len(), &nested),
+        frame(1 << 40, ""),
+    ];
+    let calls = paths.iter().flat_map(|path| {
+        frames
+            .iter()
+            .map(move |frame| (path.as_str(), frame.as_slice()))
+    });
+    let call = async |(path, frame): (&str, &[u8])| {
+        let mut socket = open_websocket(address, path, token).await.expect(path);
+        socket.get_mut().write_all(frame).await.expect(path);
+        // A watch ignores an unknown request.
+        if let Ok(Some(Ok(reply))) =
+            tokio::time::timeout(Duration::from_secs(2), socket.next()).await
+        {
+            assert!(reply.is_close() || frame.len() > 14, "{path}: {reply}");
+        }
+    };
+    stream::iter(calls)
+        .for_each_concurrent(CONCURRENCY, call)
+        .await;
+    let mut held = Vec::new();
+    while let Some(socket) = open_websocket(address, "/v3/watch", token).await {
+        held.push(socket);
+        assert!(held.len() <= 128, "WebSockets are not charged");
+    }
 }
 
 /// Sends a request, and returns the start of the response. The node may close the connection first.
@@ -344,4 +481,46 @@ fn capped_node_patches_large_documents_and_replays_them() {
     node.kill();
     let node = start_capped(&world);
     assert!(node.get("nested") == nested && node.get("records").ends_with(br#"{"id":"last"}]"#));
+}
+
+#[test]
+fn capped_node_survives_gzip_and_websocket_input() {
+    let world = World::new();
+    let node = start_capped(&world);
+    node.enable_auth();
+    let address = node.address();
+    let root = authenticate(&address, "root", "root").unwrap();
+    runtime().block_on(send_gzip_to_every_method(&address, &root));
+    runtime().block_on(call_every_websocket(&address, &root));
+    node.kv().get_as(&root, "k").unwrap();
+}
+
+#[test]
+fn watches_and_parsed_json_are_limited() {
+    let world = World::new();
+    let node = start_capped(&world);
+    let address = node.address();
+    assert_eq!(
+        http(&address, "PATCH /cluster/config", &nested_objects(100_000)).0,
+        413
+    );
+    // The parser must stop before it reaches the missing end.
+    let list = format!(r#"{{"compare":[{}"#, "{},".repeat(2 * ELEMENTS));
+    assert_contains(&http(&address, "POST /v3/kv/txn", &list).1, "too many");
+    runtime().block_on(async {
+        let keys = [delimited(1, &[b'a'; 8000]), delimited(2, &[b'b'; 8000])];
+        let creates = stream::repeat(Bytes::from(delimited(1, &keys.concat()))).take(1100);
+        let mut client = tonic::client::Grpc::new(endpoint(&address).connect_lazy());
+        client.ready().await.unwrap();
+        let call = client.streaming(
+            Request::new(creates),
+            "/etcdserverpb.Watch/Watch".parse().unwrap(),
+            Raw,
+        );
+        let responses = call.await.unwrap().into_inner().take(1100);
+        let is_refusal = async |it: Result<Bytes, Status>| {
+            memchr::memmem::find(&it.unwrap(), b"overloaded").is_some()
+        };
+        assert!(responses.any(is_refusal).await);
+    });
 }

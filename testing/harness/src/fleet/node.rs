@@ -44,6 +44,8 @@ pub struct Node {
     pub maybe_removed: bool,
     /// The binary that the next start runs.
     pub server: PathBuf,
+    /// Further flags for every start.
+    pub flags: Vec<String>,
     number: u32,
     log: PathBuf,
     /// Whether `kill` ended the process, which is kept for its output.
@@ -81,6 +83,7 @@ impl Node {
             maybe_removed: false,
             number,
             server: config.server.clone(),
+            flags: Vec::new(),
             log: parent.join(format!("{name}.log")),
             killed: false,
             dir: parent.to_owned(),
@@ -137,6 +140,7 @@ impl Node {
         if self.uses_tls {
             certificates::add_flags(&mut command, &self.dir);
         }
+        command.args(&self.flags);
         command.args(self.config.quiet.then_some("--log-level=error"));
         if let Some((name, password)) = &self.config.credentials {
             command.env("HSTORE_USER", name);

@@ -63,12 +63,8 @@ pub(crate) async fn force_new_cluster(data: &Path, is_set: bool) -> Result<(), C
         }
         return Ok(());
     }
-    check_not_etcd(data)?;
     let _lock = lock(data)?;
-    if !is_set {
-        return fs::remove_file(&marker).io_context(marker.display());
-    }
-    if read_identity(data)?.is_some_and(|identity| identity.stage != Stage::Drawn) {
+    if is_set && read_identity(data)?.is_some_and(|identity| identity.stage != Stage::Drawn) {
         let args = Recover {
             data: data.to_owned(),
             dry_run: false,
@@ -79,6 +75,18 @@ pub(crate) async fn force_new_cluster(data: &Path, is_set: bool) -> Result<(), C
         if recover(data, &args, Output::Table).await?.is_some() {
             output::eprint_line("--force-new-cluster: this node is now a one-node cluster");
         }
+    }
+    record_forced(data, is_set)
+}
+
+/// Records whether this start has `--force-new-cluster`. The directory must be locked.
+pub(crate) fn record_forced(data: &Path, is_set: bool) -> Result<(), CommandError> {
+    let marker = data.join(FORCED);
+    if is_set == marker.exists() {
+        return Ok(());
+    }
+    if !is_set {
+        return fs::remove_file(&marker).io_context(marker.display());
     }
     let mark = File::create(&marker).and_then(|_file| OsDisk::new().sync_dir(data));
     mark.io_context(marker.display())

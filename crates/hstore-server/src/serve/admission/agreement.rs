@@ -5,24 +5,21 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use hstore_api::serve_waiting;
+use hstore_api::WaitingApi;
 use hstore_client::v1::ProbeResponse;
 use hstore_core::error::ErrorCode;
 use hstore_discovery::bootstrap::{Agreement, Decision, SeedResult};
 use hstore_runtime::data_dir::first_free;
 use hstore_term::CommandError;
 use hstore_tls::Security;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
 use super::enroll::NodeCredentials;
+use super::waiting::WaitingListeners;
 use crate::discover::ClusterView;
 use crate::ports::{Ports, Purpose};
 use crate::serve::progress::Progress;
-use crate::serve::start::resource_error;
 use crate::settings::Settings;
 
 /// The delay between rounds grows to this, as a tenth of the time spent waiting.
@@ -131,41 +128,10 @@ impl Waiter<'_> {
         &self,
         published: &watch::Sender<ProbeResponse>,
         metrics: bool,
-    ) -> Result<Listeners, CommandError> {
-        let mut listeners = Listeners::default();
-        for (purpose, socket) in self.ports.sockets(self.settings).map_err(resource_error)? {
-            if matches!(purpose, Purpose::Metrics { .. }) == metrics {
-                listeners.tasks.spawn(serve_waiting(
-                    TcpListener::from_std(socket).map_err(resource_error)?,
-                    purpose.port(),
-                    self.security.clone(),
-                    published.subscribe(),
-                    listeners.stop.clone(),
-                ));
-            }
-        }
-        Ok(listeners)
-    }
-}
-
-/// Listeners whose connections close when this is dropped.
-#[derive(Default)]
-struct Listeners {
-    tasks: JoinSet<()>,
-    stop: CancellationToken,
-}
-
-impl Listeners {
-    /// Returns once no connection can respond any more.
-    async fn shutdown(&mut self) {
-        self.stop.cancel();
-        while self.tasks.join_next().await.is_some() {}
-    }
-}
-
-impl Drop for Listeners {
-    fn drop(&mut self) {
-        self.stop.cancel();
+    ) -> Result<WaitingListeners, CommandError> {
+        let api = WaitingApi::new(self.security.clone(), published.subscribe());
+        let is_wanted = |purpose: &Purpose| matches!(purpose, Purpose::Metrics { .. }) == metrics;
+        WaitingListeners::start(&api, self.ports, self.settings, is_wanted)
     }
 }
 

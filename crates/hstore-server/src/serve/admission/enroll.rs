@@ -10,6 +10,7 @@ use futures::future::join_all;
 use hstore_client::v1::{EnrollResponse, ProbeResponse};
 use hstore_client::{AdminClient, AdminError, Tls};
 use hstore_core::error::ErrorCode;
+use hstore_core::peer_url::{host_port, is_url, uses_tls, with_scheme};
 use hstore_discovery::Candidate;
 use hstore_term::{CommandError, command_error};
 use hstore_tls::{JoinToken, Port, Security, Trust};
@@ -35,8 +36,10 @@ pub(crate) struct NodeCredentials<'a> {
 impl NodeCredentials<'_> {
     /// Probes every address of a seed, which may be a client or a peer port.
     pub(crate) async fn probe(&self, seed: &str) -> Result<Vec<Probed>, CommandError> {
-        let mut dialers = vec![self.dialer()?];
-        if self.security.is_supplied() {
+        let mut dialers = vec![self.dialer(seed)?];
+        // With etcd's peer URLs, every seed is a peer port, and no other scheme may be tried.
+        let has_urls = self.security.has_peer_urls();
+        if self.security.is_supplied() && !has_urls {
             dialers.push(self.security.dialer(Port::Client));
         }
         let probes = resolve_host(seed)
@@ -49,6 +52,12 @@ impl NodeCredentials<'_> {
                     && let Ok(response) = probe(&candidate, dialer.as_ref()).await
                 {
                     result = Ok(response);
+                }
+                if has_urls
+                    && let Ok(ProbeResponse { peer_address, .. }) = &mut result
+                    && uses_tls(peer_address) != Some(true)
+                {
+                    *peer_address = with_scheme_of(seed, peer_address);
                 }
                 let result = result.map_err(|error| self.explain(&candidate.host, error));
                 (candidate, result)
@@ -111,7 +120,8 @@ impl NodeCredentials<'_> {
         for ProbeResponse { peer_address, .. } in members {
             let attempt = async {
                 if self.token.is_some() || self.security.secret().is_some() {
-                    let member = connect_with(peer_address, self.dialer()?.as_ref()).await?;
+                    let member =
+                        connect_with(peer_address, self.dialer(peer_address)?.as_ref()).await?;
                     let secret = self.token.map(JoinToken::secret).unwrap_or_default();
                     adopt(self.security, &member.enroll(secret).await?)?;
                 }
@@ -125,7 +135,7 @@ impl NodeCredentials<'_> {
         Err(last_error)
     }
 
-    fn dialer(&self) -> Result<Option<Tls>, CommandError> {
+    fn dialer(&self, address: &str) -> Result<Option<Tls>, CommandError> {
         Ok(match (self.token, self.security.secret()) {
             (Some(token), _) => Some(
                 token
@@ -133,7 +143,7 @@ impl NodeCredentials<'_> {
                     .map_err(security_error)?,
             ),
             (None, Some(secret)) => Some(secret.dialer()),
-            (None, None) => self.security.dialer(Port::Peer),
+            (None, None) => peer_dialer(self.security, address)?,
         })
     }
 
@@ -169,8 +179,19 @@ pub(crate) async fn describe_peer(
     security: &Security,
     address: &str,
 ) -> Result<ClusterView, CommandError> {
-    let member = connect_peer(security, address).await?;
-    let description = member.describe().await?;
+    let mut member = connect_peer(security, address).await?;
+    let mut description = member.describe().await?;
+    if security.has_peer_urls() && uses_tls(address) != Some(security.uses_tls(Port::Peer)) {
+        // An address without a scheme has that of the member that lists it.
+        let rows = description.members.iter_mut();
+        let listed = rows.filter_map(|row| Some(&mut row.member.as_mut()?.peer_address));
+        for other in listed
+            .chain([&mut member.host])
+            .filter(|other| !is_url(other))
+        {
+            *other = with_scheme_of(address, other);
+        }
+    }
     // Two nodes that tried to join through each other would wait forever.
     if description.members.is_empty() {
         return Err(command_error!(
@@ -190,7 +211,20 @@ pub(crate) async fn connect_peer(
     security: &Security,
     address: &str,
 ) -> Result<AdminClient, CommandError> {
-    connect_with(address, security.dialer(Port::Peer).as_ref()).await
+    connect_with(address, peer_dialer(security, address)?.as_ref()).await
+}
+
+fn peer_dialer(security: &Security, address: &str) -> Result<Option<Tls>, CommandError> {
+    let dialer = security.peer_dialer(address);
+    dialer.map_err(|error| command_error!(TlsFailed, "{error}"))
+}
+
+/// Returns `address` with the scheme of `source`, or with none if that has none.
+fn with_scheme_of(source: &str, address: &str) -> String {
+    match uses_tls(source) {
+        Some(uses_tls) => with_scheme(address, uses_tls),
+        None => host_port(address).to_owned(),
+    }
 }
 
 async fn connect_with(host: &str, tls: Option<&Tls>) -> Result<AdminClient, CommandError> {

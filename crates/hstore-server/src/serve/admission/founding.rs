@@ -2,7 +2,6 @@
 //!
 //! Invariant: a cluster that is forming acknowledges no write, because too few nodes would have it.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hstore_api::enable_authentication;
@@ -14,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::join::RETRY_DELAY;
 use crate::serve::progress::Progress;
+use crate::serve::run::gate::Cause;
 use crate::serve::run::server::RunningServer;
 use crate::serve::security::trust_error;
 
@@ -55,7 +55,7 @@ pub(crate) async fn replicate_ca(
 
 /// Waits until the cluster has had the expected number of voters, and then admits clients.
 pub(crate) async fn wait_for_members(server: &RunningServer, progress: Progress) {
-    let expected = server.settings.bootstrap_expect.unwrap_or(1) as usize;
+    let expected = server.initial_voters.unwrap_or(1);
     let mut state = server.node.leader_state();
     loop {
         let formed = state.wait_for(|state| match &state.membership.voters[..] {
@@ -69,5 +69,6 @@ pub(crate) async fn wait_for_members(server: &RunningServer, progress: Progress)
         tracing::warn!(reason, "waiting for the cluster");
         progress.waiting(&reason);
     }
-    server.listeners.forming.store(false, Ordering::Relaxed);
+    server.node.pause_leases(false);
+    server.listeners.gate.set(Cause::Forming, false);
 }

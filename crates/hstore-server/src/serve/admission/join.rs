@@ -8,12 +8,13 @@ use std::time::Duration;
 use hstore_client::AdminClient;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, NodeId};
+use hstore_core::peer_url::{host_port, is_url, with_scheme};
 use hstore_node::Identity;
 use hstore_proto::hstore::v1::add_member_progress::Step;
 use hstore_proto::hstore::v1::{AllocateNodeRequest, Member};
 use hstore_runtime::StartRecord;
 use hstore_term::{CommandError, command_error};
-use hstore_tls::Security;
+use hstore_tls::{Port, Security};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::enroll::{connect_peer, describe_peer};
@@ -74,7 +75,7 @@ impl JoinHosts {
     pub(crate) fn without(mut self, own: &[&String]) -> JoinHosts {
         let others = self.hosts.split_off(1).into_iter();
         self.hosts
-            .extend(others.filter(|host| !own.contains(&host)));
+            .extend(others.filter(|host| own.iter().all(|own| *own != host_port(host))));
         self
     }
 
@@ -117,13 +118,22 @@ pub(crate) async fn allocate(
     view: &ClusterView,
     hosts: &mut JoinHosts,
 ) -> Result<Identity, CommandError> {
-    let deadline = Instant::now() + STALL_TIMEOUT;
+    let started_at = Instant::now();
+    // Where members have URLs, their schemes may differ, so this node states its own.
+    let has_urls = view.members().any(|member| is_url(&member.peer_address));
+    let peer_address = match &hosts.peers {
+        Some(security) if has_urls && security.has_peer_urls() => {
+            with_scheme(peer_address, security.uses_tls(Port::Peer))
+        }
+        _ => peer_address.to_owned(),
+    };
     let request = AllocateNodeRequest {
         incarnation: identity.incarnation.0,
         name: name.to_owned(),
         cluster_name: view.description.cluster_name.clone(),
-        peer_address: peer_address.to_owned(),
+        peer_address,
     };
+    let mut is_reported = false;
     loop {
         let result = async { Ok(hosts.connect().await?.allocate(request.clone()).await?) }.await;
         match result {
@@ -134,9 +144,17 @@ pub(crate) async fn allocate(
                     NodeId(response.node_id),
                 ));
             }
-            Err(error) if is_transient(&error) && Instant::now() < deadline => {
+            Err(error) if is_transient(&error) && started_at.elapsed() < STALL_TIMEOUT => {
+                let is_slow = started_at.elapsed() > REPORT_INTERVAL;
+                if (is_slow || error.code == ErrorCode::MembershipBusy) && !is_reported {
+                    tracing::warn!(%error, "cannot obtain an ID yet; retrying");
+                    is_reported = true;
+                }
                 hosts.advance();
                 sleep(RETRY_DELAY).await;
+            }
+            Err(error) if is_transient(&error) && error.code != ErrorCode::MembershipBusy => {
+                return Err(error.hint("check that a majority of the cluster's voters is running"));
             }
             Err(error) => return Err(error),
         }

@@ -10,6 +10,7 @@ pub(super) mod enroll;
 pub(super) mod founding;
 mod identity;
 pub(super) mod join;
+pub(super) mod waiting;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -42,6 +43,7 @@ pub(super) struct Admission<'a> {
     pub(super) security: &'a Security,
     pub(super) data: &'a Path,
     pub(super) name_is_generated: bool,
+    pub(super) initial_voters: Option<usize>,
 }
 
 pub(super) struct Admitted {
@@ -62,7 +64,7 @@ impl Admission<'_> {
     ) -> Result<Admitted, CommandError> {
         record.route_to.clone_from(&self.preflight.route_to);
         // Dropping --bootstrap-expect releases a cluster that can never reach its size.
-        record.forming &= self.settings.bootstrap_expect.is_some();
+        record.forming &= self.initial_voters.is_some();
         let mut admitted = match decision {
             Decision::Resume(identity) => self.resume(identity, None, record)?,
             Decision::Found => self.found(record)?,

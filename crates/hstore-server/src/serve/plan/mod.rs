@@ -20,7 +20,7 @@ use hstore_core::error::ErrorCode;
 use hstore_node::{Identity, Stage};
 use hstore_runtime::StartRecord;
 use hstore_runtime::data_dir::{self, NodeLocation, SearchContext, StartMode};
-use hstore_term::{CommandError, command_error};
+use hstore_term::{CommandError, IoContext as _, command_error};
 use hstore_tls::{JoinToken, Security};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -67,6 +67,26 @@ pub(super) struct StartPlan {
 }
 
 impl StartPlan {
+    /// Plans a start with etcd's command line from the settings alone.
+    pub(super) fn for_etcd(sources: &Sources) -> Result<StartPlan, CommandError> {
+        let settings = sources.settings()?;
+        let given = settings.data.clone().zip(settings.name.clone());
+        let (data, name) = given.expect("etcd's command line has defaults for both");
+        let data = std::path::absolute(&data).io_context(data.display())?;
+        Ok(StartPlan {
+            security: security::from_settings(&settings)?,
+            settings,
+            layer: sources.merge()?,
+            location: NodeLocation {
+                data,
+                name,
+                record: None,
+            },
+            join: None,
+            host_cluster: None,
+        })
+    }
+
     /// Returns the facts for the startup decision. `identity` is that of the data directory.
     pub(super) fn facts<'a>(&'a self, identity: Option<&'a Identity>) -> Facts<'a> {
         let record = self.location.record.as_ref();

@@ -13,6 +13,7 @@ use hstore_tls::JoinToken;
 
 use crate::admin_credentials;
 use crate::render::Banner;
+use crate::serve::formation;
 use crate::serve::progress::{Progress, wait_until_ready};
 
 /// Spawns a background node and waits until it is ready, or returns `None` if it has to wait for
@@ -86,7 +87,15 @@ pub(crate) fn reexec(data: &Path, background: bool, shell: bool, json: bool) -> 
         Err(err) => return err,
     };
     let mut command = Command::new(program);
-    command.args(restart_args(data));
+    if formation::is_leaving(data) {
+        // Only etcd's command line lists the members to join.
+        let mut arguments = std::env::args_os();
+        command
+            .arg0(arguments.next().unwrap_or_default())
+            .args(arguments);
+    } else {
+        command.args(restart_args(data));
+    }
     admin_credentials::pass_to_child(&mut command);
     if background {
         command.arg("--background");

@@ -3,6 +3,8 @@
 //! The first request determines the outcome. A later, more forceful request can speed up the
 //! shutdown but never cancels it.
 
+use std::sync::Arc;
+
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hstore_core::id::{ClusterId, NodeId};
@@ -11,6 +13,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::local_nodes;
+use crate::serve::formation::Exchange;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ShutdownMode {
@@ -29,12 +32,20 @@ const CHANNEL_CAPACITY: usize = 8;
 #[derive(Clone, Debug)]
 pub(crate) struct ShutdownHandle {
     sender: mpsc::Sender<ShutdownMode>,
+    /// Answers the peers that are forming a cluster.
+    pub(crate) exchange: Arc<Exchange>,
 }
 
 impl ShutdownHandle {
     pub(crate) fn new() -> (ShutdownHandle, mpsc::Receiver<ShutdownMode>) {
         let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
-        (ShutdownHandle { sender }, receiver)
+        (
+            ShutdownHandle {
+                sender,
+                exchange: Arc::default(),
+            },
+            receiver,
+        )
     }
 
     /// Requests a shutdown without waiting for it.
@@ -59,6 +70,14 @@ impl hstore_api::Lifecycle for ShutdownHandle {
 
     fn restart(&self) {
         self.request(ShutdownMode::Restart);
+    }
+
+    fn formation(&self, message: &[u8]) -> Option<Vec<u8>> {
+        self.exchange.respond(message)
+    }
+
+    fn etcd_request(&self, peer_urls: &str) {
+        self.exchange.record_etcd(peer_urls);
     }
 
     fn is_stopped_here(&self, cluster: ClusterId, node: NodeId) -> bool {

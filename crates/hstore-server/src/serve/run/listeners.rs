@@ -1,7 +1,6 @@
 //! Serves a started node's ports, and runs the tasks that keep it reachable.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use hstore_api::{Api, ApiContext, ApiOptions, ThreadedListener};
 use hstore_discovery::Advertisement;
@@ -11,7 +10,8 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::seeds;
+use super::gate::Gate;
+use super::seeds::{self, SplitGuard};
 use crate::ports::{Ports, Purpose};
 use crate::serve::security::certificates::{self, Certificates};
 use crate::serve::start::resource_error;
@@ -24,22 +24,22 @@ pub(crate) struct Listeners {
     /// Stops the peer and metrics listeners.
     pub(crate) peers: CancellationToken,
     pub(crate) tasks: JoinSet<()>,
-    /// While set, client requests are rejected.
-    pub(crate) forming: Arc<AtomicBool>,
+    pub(crate) gate: Arc<Gate>,
 }
 
 impl Listeners {
     pub(crate) fn start(
-        context: ApiContext,
+        mut context: ApiContext,
         ports: Ports,
         settings: &Settings,
         certificates: &Certificates,
-        is_forming: bool,
+        gate: Arc<Gate>,
     ) -> Result<Listeners, CommandError> {
         let (node, security) = (context.node.clone(), certificates.security.clone());
+        let guard = SplitGuard::new(&node, settings, &certificates.data, Arc::clone(&gate))?;
         let options = ApiOptions {
             security: security.clone(),
-            forming: Arc::new(is_forming.into()),
+            forming: Arc::clone(&gate.is_closed),
             keepalive: settings.keepalive,
             sends_etcd_snapshots: settings.sends_etcd_snapshots,
             uses_bcrypt: settings.uses_bcrypt,
@@ -50,15 +50,17 @@ impl Listeners {
             clients: CancellationToken::new(),
             peers: CancellationToken::new(),
             tasks: JoinSet::new(),
-            forming: Arc::clone(&options.forming),
+            gate,
         };
+        context.settings.streams_max = settings.streams_max;
         let api = Api::new(context, options.clone(), settings.connections_max);
         let threads = ConnectionThreads::start(workers()).map_err(resource_error)?;
         for (purpose, socket) in ports.sockets(settings).map_err(resource_error)? {
             let listener = TcpListener::from_std(socket).map_err(resource_error)?;
             let (port, tasks, peers) = (purpose.port(), &mut this.tasks, this.peers.clone());
             match purpose {
-                Purpose::Client { .. } => {
+                Purpose::Client { .. } | Purpose::MixedClient => {
+                    let api = api.accepting_with(purpose.security(&security));
                     let threads = threads.clone();
                     let listener = ThreadedListener { listener, threads };
                     tasks.spawn(api.serve_tcp_clients(listener, port, this.clients.clone()))
@@ -89,12 +91,19 @@ impl Listeners {
         }
         if !settings.seeds.is_empty() {
             let seeds = settings.seeds.clone();
-            this.spawn(seeds::monitor(node, security, seeds, options.foreign_seeds));
+            this.spawn(seeds::monitor(
+                node,
+                security,
+                seeds,
+                options.foreign_seeds,
+                guard,
+            ));
         }
         Ok(this)
     }
 
-    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+    /// Runs `task` until the client listeners stop.
+    pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         let task = self.clients.clone().run_until_cancelled_owned(task);
         self.tasks.spawn(async move {
             task.await;

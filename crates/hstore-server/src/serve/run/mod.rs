@@ -2,6 +2,7 @@
 
 pub(super) mod background;
 pub(super) mod control;
+pub(super) mod gate;
 pub(super) mod listeners;
 mod live_settings;
 mod local_nodes;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use hstore_client::local::{Registry, RunningNode};
 use hstore_core::error::ErrorCode;
 use hstore_core::membership::Membership;
+use hstore_core::peer_url::{is_url, with_scheme};
 use hstore_core::version::ClusterVersion;
 use hstore_node::{JoinProgress, Stage};
 use hstore_runtime::data_dir;
@@ -44,6 +45,7 @@ pub(super) async fn become_ready(
     options: &ServeOptions,
     registry: &Registry,
 ) -> Result<RunningNode, CommandError> {
+    warn_about_peer_url(server);
     let joined = server.join.is_some();
     let wants_token = server.settings.bootstrap_expect.is_none();
     let token = founding::replicate_ca(server, wants_token).await?;
@@ -88,6 +90,25 @@ pub(super) async fn become_ready(
     );
     options.progress.ready(&banner);
     Ok(running)
+}
+
+fn warn_about_peer_url(server: &RunningServer) {
+    let uses_tls = server.security.uses_tls(Port::Peer);
+    let supplied = server.settings.security.supplied.as_ref();
+    if !uses_tls && supplied.is_some_and(|files| files.peer.is_some()) {
+        tracing::warn!(
+            "the peer port accepts plaintext without a certificate until --listen-peer-urls has https"
+        );
+    }
+    let assigned = server.node.status().member.peer_address;
+    let configured = with_scheme(&server.member.peer_address, uses_tls);
+    if is_url(&assigned) && assigned != configured {
+        tracing::warn!(
+            assigned,
+            configured,
+            "peers use the URL in the member list; change it with member update"
+        );
+    }
 }
 
 /// Joins the cluster. If another node took the same generated name, picks a new one.
@@ -204,8 +225,10 @@ pub(super) async fn sync_addresses(server: &RunningServer, registry: &Registry) 
     loop {
         let membership = state.borrow_and_update().membership.clone();
         let known = membership.members.get(&server.identity.node);
+        // A node with an assigned URL stays reachable, and reports its client address itself.
         let moved = known.is_some_and(|known| {
             known.incarnation == server.member.incarnation
+                && !is_url(&known.peer_address)
                 && (known.client_address != server.member.client_address
                     || known.peer_address != server.member.peer_address)
         });

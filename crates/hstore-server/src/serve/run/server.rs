@@ -28,6 +28,8 @@ pub(crate) struct RunningServer {
     pub(crate) name_is_generated: bool,
     /// Whether the data directory had no identity before this start.
     pub(crate) is_new: bool,
+    /// The number of voters that a new cluster needs before it serves clients.
+    pub(crate) initial_voters: Option<usize>,
     /// Whether the node saw a leader during startup.
     pub(crate) had_leader: bool,
     pub(crate) node: Node,

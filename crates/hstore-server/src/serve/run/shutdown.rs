@@ -186,12 +186,18 @@ async fn run_until_stop(
             std::future::pending::<()>().await;
         }
     };
+    let report = async {
+        if server.settings.ready_with_leader {
+            supervisor.wait_until_serving(&node).await;
+        }
+        supervisor.report_status(leader_state, cluster).await;
+    };
     tokio::select! {
         biased;
         cause = &mut shutdown => cause,
         () = sync_addresses(server, registry) => unreachable!("never returns"),
         () = live_settings::apply_changes(server, registry, running) => unreachable!("never returns"),
-        () = supervisor.report_status(leader_state, cluster) => unreachable!("never returns"),
+        () = report => unreachable!("never returns"),
         () = shell => StopCause::ShellExited,
     }
 }

@@ -17,16 +17,19 @@ use std::os::unix::net::{self, SocketAddr};
 use std::time::Duration;
 
 use hstore_core::id::NodeId;
-use hstore_node::{LeaderState, Role};
+use hstore_node::{LeaderState, Node, Role};
 use tokio::net::UnixDatagram;
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
 /// Variables that hold the watchdog timeout in microseconds and the process that it applies to.
 const WATCHDOG_USEC: &str = "WATCHDOG_USEC";
 const WATCHDOG_PID: &str = "WATCHDOG_PID";
+
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(crate) struct Supervisor {
@@ -56,6 +59,17 @@ impl Supervisor {
         }
     }
 
+    /// Reports readiness during a takeover, so that the next member can be replaced.
+    pub(crate) async fn forwarding(&self) {
+        let lines = "READY=1\nSTATUS=forwarding clients to etcd";
+        if let Some(socket) = &self.socket
+            && let Ok(sent) =
+                tokio::time::timeout(Duration::from_secs(5), socket.send(lines.as_bytes())).await
+        {
+            log_send_error(sent, lines);
+        }
+    }
+
     pub(crate) fn stopping(&self) {
         self.try_notify("STOPPING=1\nSTATUS=stopping");
     }
@@ -77,6 +91,15 @@ impl Supervisor {
             ticker.tick().await;
             self.try_notify("WATCHDOG=1");
         }
+    }
+
+    /// Waits until the node has caught up with a leader, and logs etcd's readiness line.
+    pub(crate) async fn wait_until_serving(&self, node: &Node) {
+        while node.caught_up(Instant::now() + READ_TIMEOUT).await.is_err() {
+            self.try_notify("STATUS=waiting for a leader");
+            sleep(READ_RETRY_DELAY).await;
+        }
+        tracing::info!("ready to serve client requests");
     }
 
     /// Sends `READY=1`, then the node's status on every change. Waits if the queue is full, because

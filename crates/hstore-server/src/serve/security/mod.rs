@@ -14,7 +14,7 @@ use std::path::Path;
 use hstore_core::error::ErrorCode;
 use hstore_term::decode::Decoder;
 use hstore_term::{CommandError, command_error};
-use hstore_tls::{JoinToken, Port, Security, SecurityError, SharedSecret, TrustError};
+use hstore_tls::{JoinToken, JwtKey, Port, Security, SecurityError, SharedSecret, TrustError};
 use zeroize::Zeroizing;
 
 use crate::ports::{ListenHosts, Purpose};
@@ -34,7 +34,20 @@ pub(super) fn from_settings(settings: &Settings) -> Result<Security, CommandErro
     let secret = secret
         .map(|secret| SharedSecret::with_protocol(&secret, &tls.protocol))
         .transpose();
-    let security = Security::new(tls.protocol.clone(), secret.map_err(security_error)?);
+    let mut security = Security::new(tls.protocol.clone(), secret.map_err(security_error)?);
+    if settings.urls.has_etcd_peers {
+        security = security.with_peer_urls(any_tls(&settings.urls.peer));
+    }
+    security.skips_server_verification = tls.skips_server_verification;
+    if let Some(method) = &tls.jwt_sign_method {
+        let key = JwtKey::load(
+            method,
+            tls.jwt_private_key.as_deref(),
+            tls.jwt_public_key.as_deref(),
+        );
+        let unusable = |error| command_error!(InvalidConfig, "cannot use JWT: {error}");
+        security.jwt_key = Some(key.map_err(unusable)?.into());
+    }
     if let Some(supplied) = &tls.supplied {
         security.set_supplied(supplied).map_err(security_error)?;
     }

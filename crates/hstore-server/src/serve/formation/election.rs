@@ -1,0 +1,309 @@
+//! Elects the member that founds a cluster. It does no I/O and reads no clock.
+//!
+//! A member votes for the best candidate that it sees, unless it is better itself. A candidate that
+//! has not voted is elected by the votes of a majority, counting itself. The caller stores each
+//! step before it publishes the result.
+//!
+//! Invariants:
+//! - A vote is withdrawn only once its candidate can no longer be elected, so at most one member of
+//!   a list is. Responses may be arbitrarily old.
+//! - No member votes for a shorter log of etcd, or before its directory is fenced. The founder
+//!   therefore has every entry that etcd committed (Raft thesis, section 3.6.1).
+//! - A member without data neither votes in a takeover, nor founds a cluster beside one with data.
+
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::state::{Candidate, Cluster, Peer, Source, State};
+
+/// What a member without a cluster does next.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step<'a> {
+    /// Makes the directory unusable for etcd.
+    Fence,
+    /// Votes for another member, or records its own election.
+    Vote(Candidate),
+    /// Takes back its vote, and becomes a new candidate.
+    Withdraw,
+    Found,
+    /// Joins a cluster through one of these members.
+    Join(Vec<&'a Peer>),
+    Wait(String),
+}
+
+pub(super) fn next_step<'a>(own: &State, peers: &'a [Peer]) -> Step<'a> {
+    if own.is_elected() {
+        return Step::Found;
+    }
+    existing_cluster(own, peers)
+        .or_else(|| other_data(own, peers))
+        .or_else(|| pending_vote(own, peers))
+        .unwrap_or_else(|| elect(own, peers))
+}
+
+/// Returns whether a majority of the members that `own` lists is ready to vote.
+pub(super) fn reaches_majority(own: &State, peers: &[Peer]) -> bool {
+    is_voter(own) && count(own, electorate(own, peers)) >= own.majority()
+}
+
+/// Returns the members that run in a cluster that has not been dissolved.
+pub(super) fn running<'a>(own: &State, peers: &'a [Peer]) -> Vec<(&'a Peer, &'a Cluster)> {
+    let states = peers.iter().map(|peer| &peer.state).chain([own]);
+    let dissolved: Vec<u64> = states.filter_map(|state| state.dissolved).collect();
+    let members = peers
+        .iter()
+        .filter_map(|peer| Some((peer, peer.state.cluster.as_ref()?)));
+    members
+        .filter(|(_, cluster)| !dissolved.contains(&cluster.id))
+        .collect()
+}
+
+fn existing_cluster<'a>(own: &State, peers: &'a [Peer]) -> Option<Step<'a>> {
+    let mut members = running(own, peers);
+    // A stray node must not hold up a takeover, since etcd has already lost its majority by then.
+    members.retain(|(peer, _)| !is_takeover(own) || peer.state.source == own.source);
+    let &(peer, cluster) = members.first()?;
+    let found = format!(
+        "{} belongs to cluster {} ({:016x})",
+        peer.address, cluster.name, cluster.id
+    );
+    let is_restored = |state: &State| matches!(state.source, Source::Snapshot { .. });
+    // A member that joined with hstore's own commands does not know the source.
+    let started_from = |source| members.iter().any(|(peer, _)| peer.state.source == source);
+    let started_empty = members
+        .iter()
+        .all(|(peer, _)| peer.state.source == Source::Empty);
+    let reason = if let Some((other, _)) = members.iter().find(|(_, it)| it.id != cluster.id) {
+        format!(
+            "{found}, and {} to another; stop the members of the unwanted one",
+            other.address
+        )
+    } else if cluster.is_unused
+        && (is_restored(own) || waiting(peers).any(|it| is_restored(&it.state)))
+    {
+        format!("{found}, which is empty; waiting for it to make way for the restored data")
+    } else if own.source != Source::Empty && !started_from(own.source) {
+        format!(
+            "this member has {}, but {found}, which has other data. To join that cluster, empty \
+             this member's directory. To replace it, stop its members and empty theirs",
+            own.source
+        )
+    } else if is_takeover(own) && own.etcd.commit_index > cluster.etcd_index {
+        format!(
+            "{found}, which lacks writes that etcd committed. To keep them, stop its members and \
+             empty their directories. To discard them, empty this member's"
+        )
+    } else if started_empty
+        && own
+            .token
+            .as_ref()
+            .is_some_and(|token| *token != cluster.name)
+    {
+        format!("{found}; correct --initial-cluster or --initial-cluster-token")
+    } else {
+        let ready: Vec<_> = members
+            .iter()
+            .map(|(peer, _)| *peer)
+            .filter(|it| it.state.is_ready)
+            .collect();
+        if !ready.is_empty() {
+            return Some(Step::Join(ready));
+        }
+        format!("waiting for {} to start", peer.address)
+    };
+    Some(Step::Wait(reason))
+}
+
+/// Waits while the election would discard the data of a member.
+fn other_data(own: &State, peers: &[Peer]) -> Option<Step<'static>> {
+    if is_takeover(own) {
+        return None;
+    }
+    let states = || waiting(peers).map(|peer| &peer.state).chain([own]);
+    let mut with_data = states().filter(|state| state.source != Source::Empty);
+    let first = with_data.next()?;
+    let reason = match with_data.find(|state| state.source != first.source) {
+        Some(other) => format!(
+            "{} has {}, but {} has {}; restore the same snapshot on both, or empty the directory \
+             of one",
+            first.own.name, first.source, other.own.name, other.source
+        ),
+        None if is_takeover(first) => "waiting for the members with etcd's data".to_owned(),
+        None => return None,
+    };
+    Some(Step::Wait(reason))
+}
+
+fn pending_vote(own: &State, peers: &[Peer]) -> Option<Step<'static>> {
+    let states = || peers.iter().map(|peer| &peer.state);
+    let elected = electorate(own, peers).find(|peer| peer.state.is_elected());
+    let awaited = own.vote.as_ref().or(elected.map(|peer| &peer.state.own))?;
+    let has_ended = |state: &State| match &state.cluster {
+        // The cluster is one that this member cannot join.
+        Some(_) => true,
+        None => state.own != *awaited || state.vote.as_ref().is_some_and(|vote| vote != awaited),
+    };
+    let mut named = states()
+        .filter(|state| state.own.name == awaited.name)
+        .peekable();
+    Some(
+        if own.vote.is_some() && named.peek().is_some() && named.all(has_ended) {
+            Step::Withdraw
+        } else {
+            Step::Wait(format!(
+                "waiting for {} to found the cluster; if it has lost its data, start it with an empty \
+             directory",
+                awaited.name
+            ))
+        },
+    )
+}
+
+fn elect(own: &State, peers: &[Peer]) -> Step<'static> {
+    if is_takeover(own) && own.etcd.last.is_none() {
+        let may_fence = own.is_ready && reaches_majority(own, peers);
+        return if may_fence {
+            Step::Fence
+        } else {
+            Step::Wait(wait_reason(own, peers))
+        };
+    }
+    let has_data = |state: &State| state.source != Source::Empty;
+    let needs_data = !own.may_found || waiting(peers).any(|peer| has_data(&peer.state));
+    let may_win =
+        |state: &State| state.may_found && state.vote.is_none() && (has_data(state) || !needs_data);
+    let candidates = electorate(own, peers).map(|peer| &peer.state);
+    let candidates = candidates.filter(|state| may_win(state) && state.reaches_majority);
+    if let Some(best) = candidates.max_by_key(|state| rank(state))
+        && rank(best) > rank(own)
+    {
+        return Step::Vote(best.own.clone());
+    }
+    let supporters = electorate(own, peers).filter(|it| it.state.vote.as_ref() == Some(&own.own));
+    if own.is_ready && is_voter(own) && may_win(own) && count(own, supporters) >= own.majority() {
+        return Step::Vote(own.own.clone());
+    }
+    Step::Wait(wait_reason(own, peers))
+}
+
+/// Orders the candidates. With kubeadm, each member lists only those that were added before it, so
+/// their majorities overlap only if the shortest list wins.
+fn rank(state: &State) -> impl Ord + '_ {
+    let has_data = state.source != Source::Empty;
+    (
+        has_data,
+        state.etcd.last,
+        Reverse(state.listed_voters),
+        Reverse(&state.own.name),
+    )
+}
+
+/// Says why there is no founder yet.
+fn wait_reason(own: &State, peers: &[Peer]) -> String {
+    if own.may_found && reaches_majority(own, peers) {
+        let mut states = electorate(own, peers).map(|peer| &peer.state);
+        return match states.find(|state| !state.reaches_majority) {
+            Some(other) => format!(
+                "{} does not reach a majority of the members that it lists",
+                other.own.name
+            ),
+            None => "the members are electing the founder of the cluster".to_owned(),
+        };
+    }
+    let (found, voters) = (count(own, electorate(own, peers)), own.listed_voters);
+    if is_takeover(own) {
+        let too_few = || {
+            format!(
+                "{found} of etcd's {voters} voters run hstore; the takeover needs {}",
+                own.majority()
+            )
+        };
+        return peers
+            .iter()
+            .find_map(|peer| takeover_conflict(own, peer))
+            .unwrap_or_else(too_few);
+    }
+    match waiting(peers).find(|peer| !has_same_token(own, &peer.state)) {
+        Some(other) => format!("{} has another --initial-cluster-token", other.address),
+        None if !own.may_found => "no listed member belongs to a cluster yet".to_owned(),
+        None => format!(
+            "found {found} of {voters} members; a new cluster needs {}",
+            own.majority()
+        ),
+    }
+}
+
+/// Says why `peer` cannot take over together with `own`, if that needs a remedy.
+fn takeover_conflict(own: &State, Peer { address, state, .. }: &Peer) -> Option<String> {
+    if state.cluster.is_some() {
+        Some(format!(
+            "{address} runs a cluster with other data; start it with etcd's directory"
+        ))
+    } else if state.source != own.source {
+        None
+    } else if state.etcd.member == own.etcd.member {
+        Some(format!(
+            "this member and {address} have the directory of the same etcd member; give each its own"
+        ))
+    } else {
+        (state.etcd.voters != own.etcd.voters).then(|| {
+            format!(
+                "this member and {} disagree about etcd's voters; run etcd on both until they have \
+             caught up, and replace them again",
+                state.own.name
+            )
+        })
+    }
+}
+
+fn waiting(peers: &[Peer]) -> impl Iterator<Item = &Peer> {
+    peers.iter().filter(|peer| peer.state.cluster.is_none())
+}
+
+/// Returns the peers that take part in the same election as `own`.
+fn electorate<'a>(own: &'a State, peers: &'a [Peer]) -> impl Iterator<Item = &'a Peer> {
+    waiting(peers).filter(move |Peer { state, .. }| {
+        let is_same = if is_takeover(own) || is_takeover(state) {
+            state.source == own.source && state.etcd.voters == own.etcd.voters
+        } else {
+            has_same_token(own, state)
+        };
+        is_same && state.is_ready && is_voter(state)
+    })
+}
+
+/// Counts `own` and the listed `peers`. Two addresses may lead to one member, and two members may
+/// have copies of one etcd directory.
+fn count<'a>(own: &'a State, peers: impl Iterator<Item = &'a Peer>) -> usize {
+    let states = peers
+        .filter(|peer| peer.is_listed)
+        .map(|peer| &peer.state)
+        .chain([own]);
+    let id = |state: &State| {
+        if is_takeover(state) {
+            state.etcd.member
+        } else {
+            state.own.id
+        }
+    };
+    states
+        .filter(|state| is_voter(state))
+        .map(id)
+        .collect::<BTreeSet<_>>()
+        .len()
+}
+
+fn has_same_token(own: &State, other: &State) -> bool {
+    own.token.is_none() || other.token.is_none() || own.token == other.token
+}
+
+fn is_takeover(state: &State) -> bool {
+    matches!(state.source, Source::Etcd { .. })
+}
+
+fn is_voter(state: &State) -> bool {
+    !is_takeover(state) || state.etcd.voters.contains(&state.etcd.member)
+}

@@ -1,0 +1,261 @@
+//! Checks, fences and converts the files that etcd left in a data directory.
+//!
+//! Invariants:
+//! - Until the fence, etcd's files are only read, under a lock that keeps etcd from starting.
+//! - From the fence on, etcd refuses the directory. It must not look empty at any step, or etcd
+//!   would start a new cluster in it.
+//! - None of etcd's files is changed or deleted.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use hstore_core::auth::TokenKey;
+use hstore_core::id::LogIndex;
+use hstore_core::machine::Machine;
+use hstore_etcd_snapshot::{
+    Contents, Error, EtcdDirectory, EtcdSnapshot, Progress, Summary, is_etcd_directory,
+};
+use hstore_runtime::StartRecord;
+use hstore_runtime::bootstrap::DataDirBuilder;
+use hstore_runtime::data_dir::{DataDirOptions, ETCD_KEPT, same_dir};
+use hstore_storage::os::replace_file;
+use hstore_term::{CommandError, IoContext as _, command_error, output};
+
+use super::record::move_entries;
+
+/// etcd 3.4 to 3.7 refuse a directory that has both of these entries, so creating one file fences it.
+const MEMBER: &str = "member";
+const FENCE: &str = "proxy";
+
+const FENCE_TEXT: &str = "hstore has taken over this directory, and this file keeps etcd from \
+    starting in it.\nTo return to etcd, follow hstore's migration guide.\n";
+
+const STAGING: &str = "convert.tmp";
+
+/// A node needs a snapshot and a store of the data, and this much for its log.
+const LOG_BYTES: u64 = 256 << 20;
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The files of a stopped etcd member.
+pub(crate) struct EtcdData {
+    data: PathBuf,
+    /// Whether `--wal-dir` is where hstore keeps its own log.
+    has_wal_in_the_way: bool,
+    pub(crate) summary: Summary,
+    /// `None` once it is verified.
+    directory: Option<EtcdDirectory>,
+    verified: Option<(EtcdSnapshot, Machine)>,
+}
+
+impl EtcdData {
+    /// Returns whether `data` has etcd's files, in their original place or set aside.
+    pub(super) fn exists_in(data: &Path) -> bool {
+        is_etcd_directory(data) || is_fenced(data) && is_etcd_directory(&data.join(ETCD_KEPT))
+    }
+
+    /// Reads the membership and the log, but no keys.
+    pub(crate) fn open(data: &Path, wal_dir: Option<&Path>) -> Result<EtcdData, CommandError> {
+        let kept = data.join(ETCD_KEPT);
+        if is_etcd_directory(data) && kept.join(MEMBER).exists() {
+            return Err(mixed_directory(data));
+        }
+        let root = if is_etcd_directory(data) { data } else { &kept };
+        let has_wal_in_the_way = wal_dir.is_some_and(|dir| {
+            dir.ends_with("wal") && dir.parent().is_some_and(|parent| same_dir(parent, data))
+        });
+        let moved_wal = Some(kept.join("wal")).filter(|dir| has_wal_in_the_way && dir.exists());
+        let wal_dir = moved_wal.as_deref().or(wal_dir);
+        let directory = EtcdDirectory::open(root, wal_dir, &mut log_progress()).map_err(refuse)?;
+        Ok(EtcdData {
+            data: data.to_owned(),
+            has_wal_in_the_way,
+            summary: directory.summary().clone(),
+            directory: Some(directory),
+            verified: None,
+        })
+    }
+
+    /// Returns whether no leader has written to the log, as after `etcdutl snapshot restore`.
+    pub(super) fn is_restored(&self) -> bool {
+        self.summary.last_term == 1
+    }
+
+    /// Returns the contents, once they are verified.
+    pub(crate) fn contents(&self) -> Option<&Contents> {
+        self.verified
+            .as_ref()
+            .map(|(snapshot, _)| snapshot.contents())
+    }
+
+    /// Checks that the members can take over together.
+    pub(crate) fn check_members(&self) -> Result<(), CommandError> {
+        if !self.summary.pending_changes.is_empty() {
+            return Err(command_error!(
+                DataUnusable,
+                "etcd stopped during a change of its members"
+            )
+            .hint("run etcd on this member until it is healthy, and replace it again"));
+        }
+        let mut names = BTreeSet::new();
+        let mut started = self
+            .summary
+            .members
+            .iter()
+            .filter(|member| !member.name.is_empty());
+        match started.find(|member| !names.insert(&member.name)) {
+            None => Ok(()),
+            Some(member) => Err(command_error!(
+                DataUnusable,
+                "several of etcd's members have the name {}",
+                member.name
+            )
+            .hint("restart etcd with a different --name on each member first")),
+        }
+    }
+
+    /// Checks that the files can be fenced and converted. Returns warnings about what changes.
+    pub(crate) fn verify(&mut self) -> Result<Vec<String>, CommandError> {
+        let Some(directory) = self.directory.take() else {
+            return Ok(Vec::new());
+        };
+        self.check_disk()?;
+        let snapshot = directory
+            .replay(rand::random(), &mut log_progress())
+            .map_err(refuse)?;
+        let (machine, warnings) = snapshot.machine(TokenKey(rand::random())).map_err(refuse)?;
+        let machine = machine
+            .into_new_cluster(0, false)
+            .expect("the revision is unchanged");
+        self.verified = Some((snapshot, machine));
+        Ok(warnings)
+    }
+
+    fn check_disk(&self) -> Result<(), CommandError> {
+        let (data, shown) = (&self.data, self.data.display());
+        if is_fenced(data) {
+            return Ok(());
+        }
+        let metadata = |name: &str| fs::symlink_metadata(data.join(name)).io_context(&shown);
+        for name in self.entries() {
+            if metadata(name)?.dev() != metadata(".")?.dev() {
+                return Err(command_error!(
+                    DataUnusable,
+                    "{shown}/{name} is a mount point, so it cannot be set aside"
+                )
+                .hint("mount the volume on the data directory, or restore a snapshot instead"));
+            }
+        }
+        let disk = rustix::fs::statvfs(data)
+            .map_err(std::io::Error::from)
+            .io_context(&shown)?;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let needed = 2 * metadata("member/snap/db")?.len() + LOG_BYTES;
+        if free < needed {
+            let (free, needed) = (output::bytes(free), output::bytes(needed));
+            return Err(command_error!(
+                DiskFull,
+                "the conversion needs {needed}, but {shown} has {free} free"
+            )
+            .hint("free disk space, or shrink the database with etcdctl defrag"));
+        }
+        Ok(())
+    }
+
+    /// Returns the entries to set aside. `MEMBER` is last, because it shows that some are left.
+    fn entries(&self) -> &'static [&'static str] {
+        if self.has_wal_in_the_way {
+            &["wal", MEMBER]
+        } else {
+            &[MEMBER]
+        }
+    }
+
+    /// Durably makes the directory unusable for etcd, and sets its files aside.
+    pub(super) fn fence(&self) -> Result<(), CommandError> {
+        let write = |name| {
+            let path = self.data.join(name);
+            replace_file(&path, FENCE_TEXT.as_bytes()).io_context(path.display())
+        };
+        write(FENCE)?;
+        if is_etcd_directory(&self.data) {
+            let kept = self.data.join(ETCD_KEPT);
+            move_entries(&self.data, &kept, self.entries())?;
+            tracing::info!(kept = %kept.display(), "fenced the directory; etcd can no longer start in it");
+        }
+        write(MEMBER)
+    }
+
+    /// Writes the files of the first node of a new cluster. The directory must be fenced.
+    pub(super) fn convert(
+        mut self,
+        record: &StartRecord,
+        cluster: Option<String>,
+    ) -> Result<(), CommandError> {
+        self.verify()?;
+        let (snapshot, machine) = self.verified.as_ref().expect("the data was verified");
+        let staging = self.data.join(STAGING);
+        // An interrupted attempt may have left either.
+        for dir in [&staging, &self.data.join("snapshots")]
+            .into_iter()
+            .filter(|dir| dir.exists())
+        {
+            fs::remove_dir_all(dir).io_context(dir.display())?;
+        }
+        let options = DataDirOptions {
+            data: Some(staging.clone()),
+            name: Some(record.name.clone()),
+            cluster,
+        };
+        let builder = DataDirBuilder::create(&options, "the conversion", "of etcd's data")?;
+        let (initial, dir) = (builder.initial_cluster(LogIndex(1)), builder.snapshot_dir());
+        snapshot
+            .restore(builder.disk(), &dir, &initial, machine, &mut log_progress())
+            .map_err(refuse)?;
+        builder.write_identity(&initial)?;
+        drop(builder);
+        record.write(&self.data)?;
+        // The identity completes the conversion.
+        move_entries(&staging, &self.data, &["snapshots", "identity"])?;
+        tracing::info!(revision = machine.revision().0, "converted etcd's data");
+        fs::remove_dir_all(&staging).io_context(staging.display())
+    }
+}
+
+pub(super) fn is_fenced(data: &Path) -> bool {
+    data.join(FENCE).is_file()
+}
+
+/// The error for a restore that replaced only `member/`, which hstore must not ignore.
+pub(super) fn mixed_directory(data: &Path) -> CommandError {
+    command_error!(
+        DataUnusable,
+        "{} has both hstore's files and a new member/ of etcd",
+        data.display()
+    )
+    .hint(
+        "to start from member/, move everything else out of the directory; otherwise move member/",
+    )
+}
+
+#[allow(clippy::needless_pass_by_value, reason = "it is passed to map_err")]
+fn refuse(error: Error) -> CommandError {
+    CommandError::new(error.code(), error.to_string())
+}
+
+fn log_progress() -> impl FnMut(Progress) {
+    let mut reported = Instant::now();
+    move |update| {
+        if reported.elapsed() >= REPORT_INTERVAL {
+            reported = Instant::now();
+            let (done, total) = (
+                output::bytes(update.done_bytes),
+                output::bytes(update.total_bytes),
+            );
+            tracing::info!(%done, %total, "{}", update.step);
+        }
+    }
+}

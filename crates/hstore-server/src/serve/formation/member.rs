@@ -1,0 +1,285 @@
+//! A member without a cluster: its data, and the durable steps of the election.
+
+use std::path::{Path, PathBuf};
+
+use hstore_api::Forwarder;
+use hstore_client::Address;
+use hstore_core::id::{ClusterId, Incarnation};
+use hstore_core::peer_url::host_port;
+use hstore_node::Identity;
+use hstore_runtime::StartRecord;
+use hstore_runtime::data_dir::write_identity;
+use hstore_runtime::random::{random_cluster_name, random_nonzero};
+use hstore_storage::os::OsDisk;
+use hstore_storage::snapshot::newest_unverified;
+use hstore_term::{CommandError, command_error};
+use hstore_tls::Security;
+
+use super::etcd_data::{EtcdData, is_fenced};
+use super::record::Record;
+use super::state::{Candidate, EtcdLog, Listed, Source, State};
+use super::{EtcdStart, has_node};
+
+/// Invariant: a change of `state` that others rely on is durable when the method returns.
+pub(super) struct Member {
+    data: PathBuf,
+    pub(super) state: State,
+    pub(super) record: Record,
+    etcd: Option<EtcdData>,
+}
+
+impl Member {
+    /// Reads the locked directory `data`.
+    pub(super) fn open(data: &Path, name: &str, start: &EtcdStart) -> Result<Member, CommandError> {
+        let new = || Record {
+            id: random_nonzero(),
+            ..Record::default()
+        };
+        let mut record = Record::read(data)?.unwrap_or_else(new);
+        record.finish_leaving(data)?;
+        record.listed = start
+            .members
+            .iter()
+            .filter(|it| it.name != name)
+            .cloned()
+            .collect();
+        let mut member = Member {
+            data: data.to_owned(),
+            state: State {
+                own: Candidate {
+                    name: name.to_owned(),
+                    id: record.id,
+                },
+                token: start.token.clone(),
+                is_ready: true,
+                vote: record.vote.clone(),
+                dissolved: record.dissolved,
+                ..State::default()
+            },
+            record,
+            etcd: None,
+        };
+        if has_node(data)? {
+            member.state.source = restored_source(data)?;
+        } else if EtcdData::exists_in(data) {
+            member.open_etcd(start)?;
+        }
+        let Member { state, record, .. } = &mut member;
+        state.may_found = state.source != Source::Empty || !start.is_joining && !record.has_left;
+        if start.forces_new_cluster && state.source != Source::Empty {
+            record.listed.clear();
+            state.etcd.voters = vec![state.etcd.member];
+        }
+        state.listed_voters = match state.source {
+            Source::Etcd { .. } => state.etcd.voters.len(),
+            _ => record.listed.len() + 1,
+        };
+        Ok(member)
+    }
+
+    fn open_etcd(&mut self, start: &EtcdStart) -> Result<(), CommandError> {
+        let etcd = EtcdData::open(&self.data, start.wal_dir.as_deref())?;
+        let (summary, is_restored) = (etcd.summary.clone(), etcd.is_restored());
+        self.etcd = Some(etcd);
+        if !is_fenced(&self.data) {
+            // A vote from before etcd's files were put here does not concern them.
+            self.reset_candidacy();
+        }
+        // Without flags, etcdutl lists one member whatever the cluster. A new member lists none.
+        if summary.members.len() > usize::from(is_restored) {
+            let others = summary
+                .members
+                .iter()
+                .filter(|member| member.id != summary.member_id);
+            let listed = others.filter_map(|member| {
+                let address = member.peer_urls.first()?.clone();
+                // etcd has no name for a member that has not started.
+                let flagged = start
+                    .members
+                    .iter()
+                    .find(|it| member.name.is_empty() && it.address == address);
+                Some(Listed {
+                    name: flagged.map_or(&member.name, |it| &it.name).clone(),
+                    address,
+                    is_learner: member.is_learner,
+                })
+            });
+            self.record.listed = listed.collect();
+        }
+        if is_restored {
+            self.verify(start)?;
+            let contents = self.etcd.as_ref().and_then(EtcdData::contents);
+            let revision = contents.expect("the data was verified").revision.0;
+            self.state.source = Source::Snapshot { revision };
+            return Ok(());
+        }
+        let voters = summary.members.iter().filter(|member| !member.is_learner);
+        self.state.is_ready = false;
+        self.state.source = Source::Etcd {
+            cluster: summary.cluster_id,
+        };
+        self.state.etcd = EtcdLog {
+            member: summary.member_id,
+            voters: voters.map(|member| member.id).collect(),
+            commit_index: summary.commit_index,
+            last: None,
+        };
+        if is_fenced(&self.data) {
+            self.fence()
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns the peer address under which etcd's other members know this one. After
+    /// `member update`, the flags may still have an earlier one.
+    pub(super) fn etcd_address(&self) -> Option<String> {
+        let summary = &self
+            .etcd
+            .as_ref()
+            .filter(|_| !self.record.listed.is_empty())?
+            .summary;
+        let own = summary
+            .members
+            .iter()
+            .find(|member| member.id == summary.member_id)?;
+        own.peer_urls
+            .first()
+            .filter(|_| summary.members.len() > 1)
+            .map(|url| host_port(url).to_owned())
+    }
+
+    /// Checks that the member could found the cluster.
+    pub(super) fn verify(&mut self, start: &EtcdStart) -> Result<(), CommandError> {
+        if let Some(etcd) = &mut self.etcd {
+            if !start.forces_new_cluster {
+                etcd.check_members()?;
+            }
+            for warning in etcd.verify()? {
+                tracing::warn!("{warning}");
+            }
+        }
+        self.state.is_ready = true;
+        Ok(())
+    }
+
+    /// Returns the forwarder to the voters that may still run etcd.
+    pub(super) fn forwarder(
+        &self,
+        security: &Security,
+        memory_bytes: Option<u64>,
+    ) -> Option<Forwarder> {
+        let etcd = self
+            .etcd
+            .as_ref()
+            .filter(|etcd| !etcd.is_restored() && !self.record.listed.is_empty())?;
+        let members = etcd.summary.members.iter();
+        let voters = members.filter(|it| it.id != etcd.summary.member_id && !it.is_learner);
+        let urls = voters.flat_map(|member| &member.client_urls);
+        let urls: Vec<Address> = urls.filter_map(|url| url.parse().ok()).collect();
+        let has_users = etcd.contents()?.is_auth_enabled;
+        Some(Forwarder::new(
+            urls,
+            security.clone(),
+            has_users,
+            memory_bytes,
+        ))
+    }
+
+    pub(super) fn fence(&mut self) -> Result<(), CommandError> {
+        if let Some(etcd) = &self.etcd {
+            etcd.fence()?;
+            let last = (etcd.summary.last_term, etcd.summary.last_index);
+            self.state.etcd.last = Some(last).filter(|_| !etcd.is_restored());
+        }
+        Ok(())
+    }
+
+    pub(super) fn vote(&mut self, candidate: Candidate) -> Result<(), CommandError> {
+        self.fence()?;
+        self.record.vote = Some(candidate.clone());
+        self.record.source = self.state.source;
+        self.record.etcd_index = self.state.etcd.last.map_or(0, |(_term, index)| index);
+        self.record.majority = self.state.majority();
+        if candidate == self.state.own && has_node(&self.data)? {
+            // A restored node is complete, so it starts as the founder once the vote is stored.
+            self.start_record().write(&self.data)?;
+        }
+        self.record.write(&self.data)?;
+        tracing::info!(
+            founder = candidate.name,
+            "voted for the founder of the cluster"
+        );
+        self.state.vote = Some(candidate);
+        Ok(())
+    }
+
+    pub(super) fn withdraw(&mut self) -> Result<(), CommandError> {
+        self.reset_candidacy();
+        self.record.write(&self.data)
+    }
+
+    fn reset_candidacy(&mut self) {
+        (self.record.id, self.record.vote) = (random_nonzero(), None);
+        (self.state.own.id, self.state.vote) = (self.record.id, None);
+    }
+
+    /// Creates the first node of the cluster, unless a restore has.
+    pub(super) fn found(&mut self, cluster: Option<String>) -> Result<StartRecord, CommandError> {
+        let record = self.start_record();
+        if let Some(etcd) = self.etcd.take() {
+            etcd.convert(&record, cluster)?;
+        } else if self.state.source == Source::Empty {
+            let name = cluster.unwrap_or_else(random_cluster_name);
+            let identity = Identity::bootstrap(
+                ClusterId(random_nonzero()),
+                name,
+                Incarnation(random_nonzero()),
+            );
+            record.write(&self.data)?;
+            write_identity(&identity, &self.data)?;
+        }
+        Ok(record)
+    }
+
+    /// Sets this member's data aside, to join the cluster of `other`.
+    pub(super) fn prepare_join(&mut self, other: &State) -> Result<StartRecord, CommandError> {
+        let cluster = other.cluster.clone().unwrap_or_default();
+        self.fence()?;
+        self.record.source = other.source;
+        self.record.etcd_index = cluster.etcd_index;
+        self.record.majority = cluster.awaited_voters;
+        if has_node(&self.data)? {
+            self.record.leave(&self.data)?;
+            self.record.finish_leaving(&self.data)?;
+        }
+        self.record.write(&self.data)?;
+        // Clients would not retry the errors of a learner, which a joining node is at first.
+        Ok(StartRecord {
+            forming: true,
+            ..self.start_record()
+        })
+    }
+
+    fn start_record(&self) -> StartRecord {
+        StartRecord {
+            name: self.state.own.name.clone(),
+            forming: self.record.majority > 1,
+            ..StartRecord::default()
+        }
+    }
+}
+
+fn restored_source(data: &Path) -> Result<Source, CommandError> {
+    let dir = data.join("snapshots");
+    let newest = newest_unverified(&OsDisk::new(), &dir)
+        .ok()
+        .and_then(|newest| newest.snapshot);
+    let (_path, header) = newest.ok_or_else(|| {
+        command_error!(DataCorrupt, "{} has no readable snapshot", dir.display())
+            .hint("restore it again")
+    })?;
+    Ok(Source::Snapshot {
+        revision: header.revision.0,
+    })
+}

@@ -1,0 +1,163 @@
+//! The `formation` file: a member's vote, and how its cluster began (docs/formats.md).
+
+use std::path::Path;
+use std::{fs, io};
+
+use hstore_runtime::StartRecord;
+use hstore_runtime::random::random_nonzero;
+use hstore_storage::os::replace_file;
+use hstore_term::{CommandError, IoContext as _, command_error};
+use serde::{Deserialize, Serialize};
+
+use super::state::{Candidate, Listed, Source};
+
+const FILE: &str = "formation";
+const VERSION: u32 = 1;
+
+/// The entries of a data directory that belong to a node's cluster.
+const NODE_ENTRIES: [&str; 7] = [
+    "identity",
+    StartRecord::FILE,
+    "snapshots",
+    "store",
+    "wal",
+    "last-scrub",
+    "replacement",
+];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    /// The ID of this member's candidacy.
+    pub(super) id: u64,
+    pub(super) vote: Option<Candidate>,
+    /// The data from which the cluster started.
+    pub(super) source: Source,
+    /// The index of the last entry that the cluster took over from etcd.
+    pub(super) etcd_index: u64,
+    /// The number of voters that the cluster needs before it first serves clients.
+    pub(super) majority: usize,
+    /// The other initial members.
+    pub(super) listed: Vec<Listed>,
+    /// Whether the founder has added `listed` to the member list.
+    pub(super) has_reserved: bool,
+    /// Whether the member has given up its data for another cluster, and so must not found one.
+    pub(super) has_left: bool,
+    /// Whether it refuses clients because a larger cluster lists it.
+    pub(super) is_listed_elsewhere: bool,
+    /// The unused cluster that it has left.
+    pub(super) dissolved: Option<u64>,
+    /// The subdirectory to which the node's files are being moved.
+    pub(super) moving_to: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Stored<T> {
+    version: u32,
+    record: T,
+}
+
+impl Record {
+    pub(super) fn read(data: &Path) -> Result<Option<Record>, CommandError> {
+        let path = data.join(FILE);
+        let bytes = match fs::read(&path) {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) =>
+            {
+                return Ok(None);
+            }
+            bytes => bytes.io_context(path.display())?,
+        };
+        match serde_json::from_slice(&bytes) {
+            Ok(Stored {
+                version: VERSION,
+                record,
+            }) => Ok(Some(record)),
+            _ => Err(command_error!(
+                DataCorrupt,
+                "{} is damaged or has a newer format",
+                path.display()
+            )
+            .hint("if the cluster has already served clients, delete the file")),
+        }
+    }
+
+    pub(super) fn write(&self, data: &Path) -> Result<(), CommandError> {
+        let json = serde_json::to_vec(&Stored {
+            version: VERSION,
+            record: self,
+        });
+        let path = data.join(FILE);
+        replace_file(&path, &json.expect("the record serializes")).io_context(path.display())
+    }
+
+    pub(super) fn is_elected(&self) -> bool {
+        self.vote.as_ref().is_some_and(|vote| vote.id == self.id)
+    }
+
+    /// Commits the member to giving up its node's files, which [`Record::finish_leaving`] moves.
+    pub(super) fn leave(&mut self, data: &Path) -> Result<(), CommandError> {
+        self.has_left = true;
+        self.moving_to = Some(format!("before-join-{:016x}", random_nonzero()));
+        self.write(data)
+    }
+
+    /// Sets the node's files aside, if that is pending. The node must not be running.
+    pub(super) fn finish_leaving(&mut self, data: &Path) -> Result<(), CommandError> {
+        let Some(kept) = self.moving_to.take().map(|name| data.join(name)) else {
+            return Ok(());
+        };
+        move_entries(data, &kept, &NODE_ENTRIES)?;
+        tracing::info!(dir = %kept.display(), "set the previous files aside; they may be deleted");
+        self.write(data)
+    }
+}
+
+/// Durably moves those of `names` that exist to the directory `to`, in order.
+pub(super) fn move_entries(from: &Path, to: &Path, names: &[&str]) -> Result<(), CommandError> {
+    let sync = |dir| fs::File::open(dir)?.sync_all();
+    let move_all = || -> io::Result<()> {
+        fs::create_dir_all(to)?;
+        for name in names.iter().filter(|name| from.join(name).exists()) {
+            fs::rename(from.join(name), to.join(name))?;
+            sync(to)?;
+            sync(from)?;
+        }
+        Ok(())
+    };
+    move_all().io_context(format!(
+        "cannot move files from {} to {}",
+        from.display(),
+        to.display()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_is_stable_and_others_are_refused() {
+        let golden = concat!(
+            r#"{"version":1,"record":{"id":5,"vote":{"name":"a","id":5},"#,
+            r#""source":{"etcd":{"cluster":7}},"etcd_index":9,"majority":2,"#,
+            r#""listed":[{"name":"b","address":"b:2380","is_learner":false}],"#,
+            r#""has_reserved":true,"has_left":false,"is_listed_elsewhere":false,"#,
+            r#""dissolved":null,"moving_to":null}}"#
+        );
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FILE);
+        fs::write(&path, golden).unwrap();
+        let record = Record::read(dir.path()).unwrap().unwrap();
+        assert!(record.is_elected());
+        fs::remove_file(&path).unwrap();
+        record.write(dir.path()).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), golden);
+        for text in [&golden.replace(":1,", ":2,"), &golden[..40]] {
+            fs::write(&path, text).unwrap();
+            assert!(Record::read(dir.path()).is_err());
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! What the members tell each other while they form a cluster. It travels as JSON in the metadata
+//! of `Discovery.Probe` (docs/formats.md).
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A member that `--initial-cluster` or etcd's directory lists.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Listed {
+    /// Empty if the member has never started.
+    pub(crate) name: String,
+    /// The peer URL.
+    pub(crate) address: String,
+    pub(crate) is_learner: bool,
+}
+
+/// The data from which a cluster starts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Source {
+    #[default]
+    Empty,
+    /// A restored snapshot that no cluster has written to.
+    Snapshot { revision: i64 },
+    /// The log of an etcd cluster, of which each member has its own part.
+    Etcd { cluster: u64 },
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Source::Empty => f.write_str("no data"),
+            Source::Snapshot { revision } => write!(f, "a snapshot of revision {revision}"),
+            Source::Etcd { cluster } => write!(f, "the data of etcd cluster {cluster:x}"),
+        }
+    }
+}
+
+/// Identifies a candidacy. A member that loses its directory or withdraws its vote gets a new `id`,
+/// which voids the votes for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Candidate {
+    pub(super) name: String,
+    pub(super) id: u64,
+}
+
+/// A member's place in etcd's cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct EtcdLog {
+    pub(super) member: u64,
+    /// The sorted IDs of etcd's voters.
+    pub(super) voters: Vec<u64>,
+    pub(super) commit_index: u64,
+    /// The term and index of the last entry. It is set only once the directory is fenced.
+    pub(super) last: Option<(u64, u64)>,
+}
+
+/// The cluster of a running member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Cluster {
+    pub(super) id: u64,
+    pub(super) name: String,
+    pub(super) voters: usize,
+    /// The number of voters that it still waits for before it serves clients, or 0.
+    pub(super) awaited_voters: usize,
+    /// The index of the last entry that it took over from etcd.
+    pub(super) etcd_index: u64,
+    /// Whether it was founded without data, and has no keys, leases or users.
+    pub(super) is_unused: bool,
+}
+
+/// A member's response to a probe.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct State {
+    pub(super) own: Candidate,
+    /// The name that a cluster without data must have, if there is one.
+    pub(super) token: Option<String>,
+    /// The member's data, or the data from which its cluster started.
+    pub(super) source: Source,
+    pub(super) etcd: EtcdLog,
+    /// The number of voters that the member lists, including itself.
+    pub(super) listed_voters: usize,
+    /// Whether its data has been verified or, if it runs, whether others can join through it.
+    pub(super) is_ready: bool,
+    pub(super) may_found: bool,
+    /// Whether it can reach a majority, and so could count their votes.
+    pub(super) reaches_majority: bool,
+    /// A vote for `own` means that the member has been elected.
+    pub(super) vote: Option<Candidate>,
+    pub(super) cluster: Option<Cluster>,
+    /// An unused cluster that accepts no more writes, and that its members must leave.
+    pub(super) dissolved: Option<u64>,
+}
+
+impl State {
+    pub(super) fn is_elected(&self) -> bool {
+        self.vote.as_ref() == Some(&self.own)
+    }
+
+    pub(super) fn majority(&self) -> usize {
+        self.listed_voters / 2 + 1
+    }
+}
+
+/// The latest response of another member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Peer {
+    pub(super) address: String,
+    pub(super) state: State,
+    /// Whether this node lists the peer.
+    pub(super) is_listed: bool,
+    /// Whether the peer lists this node, by name and address.
+    pub(super) lists_this_node: bool,
+}

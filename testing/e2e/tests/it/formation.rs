@@ -1,0 +1,509 @@
+//! Forms clusters from empty, restored and etcd's own directories, with etcd's command line.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use hstore_harness::tools;
+
+use crate::etcd_mode::{as_user, await_value, certificates, client, enable_auth, etcd, peer_flags};
+use crate::harness::*;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// The command lines of three members.
+struct Members<'a> {
+    world: &'a World,
+    scheme: &'a str,
+    flags: String,
+    /// Whether each member lists only itself and the earlier ones.
+    is_kubeadm: bool,
+}
+
+impl Members<'_> {
+    fn new(world: &World) -> Members<'_> {
+        Members {
+            world,
+            scheme: "http",
+            flags: String::new(),
+            is_kubeadm: false,
+        }
+    }
+
+    fn of_kubeadm(world: &World) -> Members<'_> {
+        Members {
+            is_kubeadm: true,
+            ..Members::new(world)
+        }
+    }
+
+    /// Returns the flags that a restore takes too.
+    fn initial(&self, name: &str) -> String {
+        let url = |name| format!("{}://{}", self.scheme, self.world.addresses(name).peer);
+        let listed = NAMES
+            .into_iter()
+            .filter(|other| !self.is_kubeadm || *other <= name);
+        let listed: Vec<_> = listed.map(|name| format!("{name}={}", url(name))).collect();
+        format!(
+            "--name {name} --initial-advertise-peer-urls {} --initial-cluster {}",
+            url(name),
+            listed.join(",")
+        )
+    }
+
+    fn command(&self, name: &str) -> Command {
+        let state = if self.is_kubeadm && name != "a" {
+            "existing"
+        } else {
+            "new"
+        };
+        let flags = format!(
+            "{} --initial-cluster-state {state} {}",
+            self.initial(name),
+            self.flags
+        );
+        etcd(self.world, name, self.scheme, &flags)
+    }
+
+    fn start(&self, name: &str) -> Process {
+        self.world.spawn(name, &mut self.command(name))
+    }
+
+    fn etcd_command(&self, program: &Path, name: &str) -> Command {
+        let mut command = self.world.command(program, "");
+        command.args(self.command(name).get_args());
+        command
+    }
+
+    fn start_etcd(&self, program: &Path, name: &str) -> Process {
+        self.world.spawn(
+            &format!("etcd-{name}"),
+            &mut self.etcd_command(program, name),
+        )
+    }
+
+    fn restore(&self, name: &str) {
+        self.world
+            .server(format!(
+                "restore saved.db --data-dir data-{name} {}",
+                self.initial(name)
+            ))
+            .ok();
+    }
+
+    fn url(&self, name: &str) -> String {
+        format!("{}://{}", self.scheme, client(self.world, name))
+    }
+
+    /// Runs etcdctl until it succeeds.
+    fn etcdctl(&self, name: &str, line: &str) -> String {
+        let run = || self.world.etcdctl(&self.url(name), line);
+        until(line, || Some(run()).filter(|output| output.code == 0)).stdout
+    }
+}
+
+/// Writes `saved.db`, which has the key `saved`.
+fn save_snapshot(world: &World) {
+    let node = world.start("source", "");
+    node.put("saved", "v");
+    node.cli("snapshot save saved.db --format etcd").ok();
+}
+
+fn put(world: &World, name: &str, key: &'static str) {
+    let mut kv = Kv::connect(&client(world, name));
+    until("a write succeeds", || kv.put(key, "v").ok());
+}
+
+fn assert_one_cluster_with(world: &World, key: &str) {
+    for name in NAMES {
+        await_value(world, name, key);
+    }
+    let ids = NAMES.map(|name| status(&client(world, name)).unwrap().cluster_id);
+    assert_eq!(BTreeSet::from(ids).len(), 1);
+    wait_for("all members vote", || {
+        members(&client(world, "a"))
+            .is_some_and(|all| all.iter().filter(|it| it.voter).count() == 3)
+    });
+}
+
+fn assert_refuses_clients(world: &World, name: &str) {
+    let error = Kv::connect(&client(world, name))
+        .put("refused", "v")
+        .unwrap_err();
+    assert_eq!(code_of(&error).1, "no_quorum");
+    assert_eq!(http(&client(world, name), "GET /health", "").0, 503);
+}
+
+/// Returns the length and modification time of each file.
+fn listing(dir: &Path) -> Vec<(u64, std::time::SystemTime)> {
+    let files = files_under(dir)
+        .into_iter()
+        .map(|file| file.metadata().unwrap());
+    files
+        .map(|file| (file.len(), file.modified().unwrap()))
+        .collect()
+}
+
+#[test]
+fn majority_bootstraps_and_lists_the_missing_member() {
+    require!(probe(ETCDCTL));
+    let world = World::new();
+    let cluster = Members::new(&world);
+    let mut c = cluster.start("c");
+    c.await_output("found 1 of 3 members");
+    assert_refuses_clients(&world, "c");
+    let _b = cluster.start("b");
+    put(&world, "c", "k");
+    assert_eq!(
+        cluster
+            .etcdctl("b", "member list")
+            .matches("unstarted")
+            .count(),
+        1
+    );
+    let _a = cluster.start("a");
+    assert_one_cluster_with(&world, "k");
+    assert_eq!(cluster.etcdctl("a", "member list").lines().count(), 3);
+
+    // A member whose URL was never updated follows its flags.
+    drop(c);
+    let moved = format!("http://{}", world.addresses("moved").peer);
+    let mut command = cluster.command("c");
+    command.args([
+        "--listen-peer-urls",
+        &moved,
+        "--initial-advertise-peer-urls",
+        &moved,
+    ]);
+    let _c = world.spawn("c", &mut command);
+    wait_for("the member has moved", || {
+        cluster.etcdctl("a", "member list").contains(&moved)
+    });
+}
+
+#[test]
+fn restoring_on_every_member_forms_one_cluster() {
+    let etcdutl = require!(tools::find("etcd", "etcdutl"));
+    for (is_kubeadm, uses_etcdutl) in [(false, false), (false, true), (true, false), (true, true)] {
+        let world = World::new();
+        save_snapshot(&world);
+        let cluster = Members {
+            is_kubeadm,
+            ..Members::new(&world)
+        };
+        for name in NAMES {
+            if uses_etcdutl {
+                let flags = if is_kubeadm {
+                    String::new()
+                } else {
+                    cluster.initial(name)
+                };
+                let line = format!("snapshot restore saved.db --data-dir data-{name} {flags}");
+                world.run(&mut world.command(&etcdutl, line)).ok();
+            } else {
+                cluster.restore(name);
+            }
+        }
+        let _nodes = ["c", "b", "a"].map(|name| cluster.start(name));
+        assert_one_cluster_with(&world, "saved");
+    }
+}
+
+#[test]
+fn empty_cluster_makes_way_for_a_restored_member() {
+    for is_kubeadm in [false, true] {
+        let world = World::new();
+        save_snapshot(&world);
+        let cluster = Members {
+            is_kubeadm,
+            ..Members::new(&world)
+        };
+        let mut empty = ["a", "c"].map(|name| cluster.start(name));
+        for node in &mut empty {
+            node.await_output("beginning");
+        }
+        cluster.restore("b");
+        let _b = cluster.start("b");
+        assert_one_cluster_with(&world, "saved");
+    }
+}
+
+#[test]
+fn restored_member_does_not_serve_beside_a_used_cluster() {
+    let world = World::new();
+    save_snapshot(&world);
+    let cluster = Members::of_kubeadm(&world);
+    let _a = cluster.start("a");
+    put(&world, "a", "newer");
+    cluster.restore("b");
+    let mut b = cluster.start("b");
+    b.await_output("which has other data");
+    assert_refuses_clients(&world, "b");
+    put(&world, "a", "still");
+    await_value(&world, "a", "newer");
+}
+
+#[test]
+fn first_member_of_kubeadm_never_serves_apart_from_the_others() {
+    let world = World::new();
+    let cluster = Members::of_kubeadm(&world);
+    let [a, b, c] = NAMES.map(|name| cluster.start(name));
+    put(&world, "a", "k");
+    assert_one_cluster_with(&world, "k");
+    drop(a);
+    fs::remove_dir_all(world.data("a")).unwrap();
+    let mut a = cluster.start("a");
+    a.await_output("beginning");
+    assert_one_cluster_with(&world, "k");
+
+    // While the others are down, it cannot know of them.
+    drop((a, b, c));
+    fs::remove_dir_all(world.data("a")).unwrap();
+    let mut a = cluster.start("a");
+    put(&world, "a", "apart");
+    let others = ["b", "c"].map(|name| cluster.start(name));
+    a.await_output("a larger cluster lists this node");
+    assert_refuses_clients(&world, "a");
+    put(&world, "b", "k");
+
+    // The refusal survives a restart, and ends only some time after the others have stopped.
+    let is_stored = || {
+        fs::read_to_string(world.data("a").join("formation"))
+            .unwrap()
+            .contains(r#"elsewhere":true"#)
+    };
+    wait_for("the refusal is stored", is_stored);
+    drop((a, others));
+    let mut a = cluster.start("a");
+    a.await_output("beginning");
+    assert_refuses_clients(&world, "a");
+    put(&world, "a", "alone");
+}
+
+#[test]
+fn no_cluster_is_founded_beside_an_etcd_that_lists_the_member() {
+    require!(probe(ETCD));
+    let world = World::new();
+    let etcd = Members::new(&world).start_etcd(Path::new("etcd"), "c");
+    let port = std::net::TcpListener::bind(world.addresses("a").peer).unwrap();
+    port.set_nonblocking(true).unwrap();
+    until("etcd dials its peers", || port.accept().ok());
+    drop(port);
+    let mut a = Members::of_kubeadm(&world).start("a");
+    a.await_output("stop that etcd");
+    assert_refuses_clients(&world, "a");
+    drop(etcd);
+    put(&world, "a", "k");
+}
+
+#[test]
+fn second_restore_of_a_snapshot_waits_for_the_first_cluster_to_stop() {
+    require!(probe(ETCDCTL));
+    let world = World::new();
+    save_snapshot(&world);
+    let cluster = Members::new(&world);
+    let restore = |name| {
+        drop(fs::remove_dir_all(world.data(name)));
+        cluster.restore(name);
+        cluster.start(name)
+    };
+    let [a, b] = ["a", "b"].map(restore);
+    put(&world, "a", "undone");
+    let c = restore("c");
+    assert_one_cluster_with(&world, "undone");
+    drop(a);
+    let mut a = restore("a");
+    a.await_output("its former cluster still runs");
+    drop((b, c));
+    let _b = restore("b");
+    await_value(&world, "a", "saved");
+    assert_eq!(cluster.etcdctl("a", "get undone"), "");
+}
+
+#[test]
+fn listed_members_of_different_clusters_refuse_clients() {
+    let world = World::new();
+    for name in ["a", "b"] {
+        world.start(name, "").put("k", name);
+    }
+    let cluster = Members::new(&world);
+    let [mut a, mut b] = ["a", "b"].map(|name| cluster.start(name));
+    for (node, name) in [(&mut a, "a"), (&mut b, "b")] {
+        node.await_output("a seed belongs to another cluster");
+        assert_refuses_clients(&world, name);
+    }
+    drop(b);
+    put(&world, "a", "k");
+}
+
+#[test]
+fn single_etcd_is_taken_over_only_by_a_valid_command_line() {
+    require!(probe(ETCD));
+    for program in [PathBuf::from("etcd"), require!(tools::find("etcd", "etcd"))] {
+        let world = World::new();
+        let flags = "--wal-dir data-a/wal --backend-batch-interval 1h".to_owned();
+        let cluster = Members {
+            flags,
+            ..Members::of_kubeadm(&world)
+        };
+        let check = || world.server("migrate --check data-a --wal-dir data-a/wal");
+        let source = cluster.start_etcd(&program, "a");
+        put(&world, "a", "k");
+        check().failed(4, "data_in_use").stderr_has("stop etcd");
+        drop(source);
+        let before = listing(&world.data("a").join("member"));
+        assert_contains(&check().ok(), "revision 2");
+        let assert_fails_early = || {
+            let _taken = std::net::TcpListener::bind(client(&world, "a")).unwrap();
+            assert_ne!(
+                world
+                    .run(cluster.command("a").arg("--force-new-cluster"))
+                    .code,
+                0
+            );
+        };
+        assert_fails_early();
+        assert_eq!(listing(&world.data("a").join("member")), before);
+
+        for _start in ["takeover", "resume"] {
+            let node = cluster.start("a");
+            await_value(&world, "a", "k");
+            // A recovery would have raised the revision.
+            assert!(Kv::connect(&client(&world, "a")).put("k", "v").unwrap() < 10);
+            drop(node);
+            assert_fails_early();
+        }
+        assert_eq!(
+            listing(&world.data("a").join("before-hstore/member")),
+            before
+        );
+        world
+            .run(&mut cluster.etcd_command(&program, "a"))
+            .stderr_has("invalid datadir");
+
+        // A restore that replaces only etcd's subdirectory must not go unnoticed.
+        fs::remove_file(world.data("a").join("member")).unwrap();
+        fs::create_dir_all(world.data("a").join("member/snap")).unwrap();
+        world
+            .run(&mut cluster.command("a"))
+            .stderr_has("a new member/ of etcd");
+    }
+}
+
+#[test]
+fn rolling_takeover_keeps_writes_and_watches_and_can_be_undone_early() {
+    require!(probe(ETCDCTL));
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
+    let cluster = Members::new(&world);
+    let [a, b, c] = NAMES.map(|name| cluster.start_etcd(&program, name));
+    put(&world, "a", "w/direct");
+    drop(a);
+    let a = cluster.start("a");
+    put(&world, "a", "w/forwarded");
+    assert_eq!(http(&client(&world, "a"), "GET /health", "").0, 200);
+    assert_contains(
+        &http(
+            &client(&world, "a"),
+            "POST /v3/kv/range",
+            r#"{"key":"dy9kaXJlY3Q="}"#,
+        )
+        .1,
+        "kvs",
+    );
+    drop(a);
+    let a = cluster.start_etcd(&program, "a");
+    await_value(&world, "a", "w/forwarded");
+    drop(a);
+
+    let _a = cluster.start("a");
+    put(&world, "a", "w/missed-by-a");
+    let cli = format!("-h {} watch w/ --prefix", client(&world, "a"));
+    let mut watchers = [
+        world.spawn(
+            "etcdctl",
+            &mut world.etcdctl_command(&cluster.url("a"), "watch w/ --prefix"),
+        ),
+        world.spawn("cli", &mut world.command(cli_binary(), cli)),
+    ];
+    wait_for("both watch", || {
+        put(&world, "a", "w/before");
+        watchers
+            .iter()
+            .all(|watcher| watcher.output().contains("w/before"))
+    });
+    drop(b);
+    let _b = cluster.start("b");
+    put(&world, "a", "w/after");
+    for watcher in &mut watchers {
+        watcher.await_output("w/after");
+    }
+    drop(c);
+    let _c = cluster.start("c");
+    assert_one_cluster_with(&world, "w/missed-by-a");
+}
+
+#[test]
+fn forwarding_member_never_lends_its_certificate() {
+    require!(probe(ETCDCTL));
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
+    certificates(&world).sign(&world, "alice", &[], false);
+    let cluster = Members {
+        scheme: "https",
+        flags: peer_flags("peer"),
+        ..Members::new(&world)
+    };
+    let [a, b, _c] = NAMES.map(|name| cluster.start_etcd(&program, name));
+    let (root, alice) = (as_user("root"), as_user("alice"));
+    cluster.etcdctl("a", &format!("{root} put k secret"));
+    drop(a);
+    let _a = cluster.start("a");
+    assert_eq!(
+        cluster.etcdctl("a", &format!("{alice} get k")),
+        "k\nsecret\n"
+    );
+
+    // The forwarding member's own certificate gets full access, after it has read its directory.
+    enable_auth(&world, &cluster.url("b"));
+    for line in [
+        "user add server --no-password",
+        "user grant-role server root",
+    ] {
+        cluster.etcdctl("b", &format!("{root} {line}"));
+    }
+    cluster.etcdctl("c", &format!("{root} get k"));
+    let refused = world.etcdctl(&cluster.url("a"), format!("{alice} put k stolen"));
+    refused.stderr_has("no leader");
+    let with_password = format!("{alice} --user root:secret get k");
+    assert_eq!(cluster.etcdctl("a", &with_password), "k\nsecret\n");
+
+    drop(b);
+    let _b = cluster.start("b");
+    assert_eq!(
+        cluster.etcdctl("a", &format!("{root} get k")),
+        "k\nsecret\n"
+    );
+    assert_eq!(cluster.etcdctl("a", &with_password), "k\nsecret\n");
+    world
+        .etcdctl(&cluster.url("a"), format!("{alice} get k"))
+        .stderr_has("permission denied");
+}
+
+#[test]
+fn founder_serves_nothing_until_a_majority_has_joined() {
+    let world = World::new();
+    let cluster = Members::new(&world);
+    // The member can vote, but cannot store the identity that it needs to join.
+    fs::create_dir_all(world.data("b").join("identity.tmp")).unwrap();
+    let [a, mut b] = ["a", "b"].map(|name| cluster.start(name));
+    b.await_output("data_unusable");
+    assert_refuses_clients(&world, "a");
+    drop((a, b));
+    let _a = cluster.start("a");
+    until("the founder runs", || status(&client(&world, "a")));
+    assert_refuses_clients(&world, "a");
+    let _c = cluster.start("c");
+    put(&world, "a", "k");
+}
