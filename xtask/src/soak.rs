@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use crate::shell;
 
 /// Arguments of `cargo xtask`, one run per entry. Each tool tests that it accepts its entries.
-pub const RUNS: [&str; 9] = [
+pub const RUNS: [&str; 10] = [
     "sim --seeds 5000",
     "sim --scenario all --seeds 20",
     "sim replay --seed 1 --seeds 100",
@@ -16,6 +16,7 @@ pub const RUNS: [&str; 9] = [
     "chaos --duration 30m",
     "chaos --duration 10m --nodes 5",
     "kubernetes --rounds 10",
+    "takeover --rounds 100",
     "upgrade --hold 1m",
 ];
 

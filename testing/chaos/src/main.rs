@@ -31,6 +31,8 @@ enum Task {
     Failover(failover::Options),
     /// Run kube-apiserver on three nodes through crashes, a partition and slow links.
     Kubernetes(kubernetes::Options),
+    /// Replace the members of an etcd cluster one at a time, under load and with random kills.
+    Takeover(chaos::takeover::Options),
     /// Upgrade three nodes from a release, one at a time and under load.
     Upgrade(chaos::upgrade::Options),
 }
@@ -41,6 +43,7 @@ fn main() -> ExitCode {
         Task::Cluster(options) => cluster::run(&options),
         Task::Failover(options) => failover::run(&options),
         Task::Kubernetes(options) => kubernetes::run(&options),
+        Task::Takeover(options) => chaos::takeover::run(&options),
         Task::Upgrade(options) => chaos::upgrade::run(&options),
     })
 }

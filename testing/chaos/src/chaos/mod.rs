@@ -21,6 +21,7 @@ mod recovery;
 mod rounds;
 mod schedule;
 mod summary;
+pub(crate) mod takeover;
 pub(crate) mod upgrade;
 mod users;
 

@@ -67,7 +67,7 @@ impl Summary {
     }
 
     /// Describes every failure of the run.
-    fn findings(&self) -> Vec<String> {
+    pub(super) fn findings(&self) -> Vec<String> {
         let mut findings: Vec<String> = Vec::new();
         let mut violations = self.report.violations.clone();
         violations.join(self.auth.violations.clone());

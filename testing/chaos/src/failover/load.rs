@@ -16,17 +16,17 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use tonic::transport::Channel;
 
 /// Time between writes, which is also the resolution of the measurement.
-pub(super) const WRITE_INTERVAL: Duration = Duration::from_millis(2);
+pub(crate) const WRITE_INTERVAL: Duration = Duration::from_millis(2);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A write load that runs until it is dropped.
-pub(super) struct Load {
+pub(crate) struct Load {
     times: Arc<Mutex<Vec<Instant>>>,
     task: JoinHandle<()>,
 }
 
 impl Load {
-    pub(super) fn start(nodes: &[NodeConnection]) -> Load {
+    pub(crate) fn start(nodes: &[NodeConnection]) -> Load {
         let channels = nodes.iter().map(NodeConnection::channel).collect();
         let times = Arc::new(Mutex::new(Vec::new()));
         let task = tokio::spawn(write(channels, Arc::clone(&times)));
@@ -34,14 +34,14 @@ impl Load {
     }
 
     /// Counts the writes acknowledged during the last `window`.
-    pub(super) fn count_within(&self, window: Duration) -> usize {
+    pub(crate) fn count_within(&self, window: Duration) -> usize {
         let times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
         let recent = |time: &&Instant| time.elapsed() < window;
         times.iter().rev().take_while(recent).count()
     }
 
     /// Returns the longest gap between acknowledgments that contains or follows `from`, up to `to`.
-    pub(super) fn gap(&self, from: Instant, to: Instant) -> Duration {
+    pub(crate) fn gap(&self, from: Instant, to: Instant) -> Duration {
         let times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
         longest_gap(&times, from, to)
     }

@@ -6,7 +6,7 @@
 //! - The output states which measurements could not be run.
 
 mod events;
-mod load;
+pub(crate) mod load;
 mod table;
 
 use std::path::PathBuf;

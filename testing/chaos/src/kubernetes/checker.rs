@@ -96,6 +96,11 @@ impl Checker {
         Ok(())
     }
 
+    /// Returns whether the watch has had to start from a new list.
+    pub(super) fn has_relisted(&self) -> bool {
+        self.skipped.len() > 1
+    }
+
     pub(super) fn record_event(&mut self, object: Object) -> Result<()> {
         let previous = std::mem::replace(&mut self.watch_version, object.version);
         ensure!(

@@ -15,23 +15,32 @@ use hstore_harness::fleet::eventually;
 use hstore_harness::process::Process;
 use hstore_harness::{http, launch, shell, tools};
 use hyper::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use yaml_rust2::{Yaml, YamlLoader};
 
 use super::DEADLINE;
 
-/// kubeadm rejects a loopback address. This one is reserved for documentation.
-const NODE_IP: &str = "192.0.2.10";
+/// kubeadm rejects a loopback address. These are reserved for documentation.
+pub(super) const NODE_IPS: [&str; 3] = ["192.0.2.10", "192.0.2.11", "192.0.2.12"];
+/// The phases of `kubeadm init` for the first node. A dry run writes no file to /etc/kubernetes.
+pub(super) const INIT_PHASES: [&str; 3] = [
+    "certs all",
+    "etcd local --dry-run",
+    "control-plane apiserver --dry-run",
+];
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// Runs `test` in a new network namespace.
+/// Runs `test` and the takeover in a new network namespace.
 pub(super) fn run_in_namespace(server: &Path) -> Result<()> {
     if !shell::succeeds("unshare", &["--net", "ip", "link"]) {
         tools::skip("kubeadm", "it needs root, unshare and ip");
         return Ok(());
     }
-    let script = format!("ip link set lo up; ip address add {NODE_IP} dev lo; exec \"$@\"");
+    let addresses = NODE_IPS
+        .map(|ip| format!("ip address add {ip} dev lo;"))
+        .concat();
+    let script = format!("ip link set lo up; {addresses} exec \"$@\"");
     shell::run(
         Command::new("unshare")
             .args(["--net", "sh", "-ec", &script, "sh"])
@@ -42,21 +51,14 @@ pub(super) fn run_in_namespace(server: &Path) -> Result<()> {
 }
 
 pub(super) async fn test(server: &Path, apiserver: &Path, logs: &Path) -> Result<()> {
-    TcpListener::bind((NODE_IP, 0)).context("not in the test's network namespace")?;
+    TcpListener::bind((NODE_IPS[0], 0)).context("not in the test's network namespace")?;
     let scratch = TempDir::with_prefix("hstore-kubeadm-")?;
     let dir = scratch.path();
-    generate(dir)?;
+    generate(dir, 0, &INIT_PHASES, |_| {})?;
     let etcd = container(&dir.join("manifests/etcd.yaml"))?;
     let log = logs.join("kubeadm-etcd.log");
     fs::write(&log, "")?;
-    let start = || {
-        let mut words = command_line(&etcd);
-        let mut command = launch::isolated(server, dir);
-        command
-            .arg0(words.next().context("no command")?)
-            .args(words);
-        Process::start_detached(&mut command, &log)
-    };
+    let start = || Process::start_detached(&mut command(server, &etcd, dir)?, &log);
     let mut node = start()?;
     eventually(DEADLINE, || check_probes(&etcd)).await?;
 
@@ -79,8 +81,17 @@ pub(super) async fn test(server: &Path, apiserver: &Path, logs: &Path) -> Result
     Ok(())
 }
 
-/// Writes the certificates and the static pod manifests to `dir`.
-fn generate(dir: &Path) -> Result<()> {
+pub(super) fn node_name(index: usize) -> String {
+    format!("control-plane-{}", index + 1)
+}
+
+/// Writes the certificates and the static pod manifests of one node to `dir`.
+pub(super) fn generate(
+    dir: &Path,
+    index: usize,
+    phases: &[&str],
+    configure: fn(&mut Value),
+) -> Result<()> {
     let kubeadm = tools::find("kubernetes", "kubeadm")?;
     // Without a version, kubeadm would look up the latest one.
     let version = shell::read(Command::new(&kubeadm).args(["version", "--output=short"]))?;
@@ -88,26 +99,22 @@ fn generate(dir: &Path) -> Result<()> {
     let init = json!({
         "apiVersion": api,
         "kind": "InitConfiguration",
-        "localAPIEndpoint": {"advertiseAddress": NODE_IP},
-        "nodeRegistration": {"name": "control-plane", "criSocket": "unix:///nonexistent"},
+        "localAPIEndpoint": {"advertiseAddress": NODE_IPS[index]},
+        "nodeRegistration": {"name": node_name(index), "criSocket": "unix:///nonexistent"},
     });
-    let cluster = json!({
+    let mut cluster = json!({
         "apiVersion": api,
         "kind": "ClusterConfiguration",
         "kubernetesVersion": version.trim(),
         "certificatesDir": dir.join("pki"),
         "etcd": {"local": {"dataDir": dir.join("data")}},
     });
+    configure(&mut cluster);
     fs::write(
         dir.join("kubeadm.yaml"),
         format!("{init}\n---\n{cluster}\n"),
     )?;
-    // A dry run writes the manifests to this directory instead of /etc/kubernetes.
-    for phase in [
-        "certs all",
-        "etcd local --dry-run",
-        "control-plane apiserver --dry-run",
-    ] {
+    for phase in phases {
         let mut command = Command::new(&kubeadm);
         command
             .env_clear()
@@ -119,19 +126,29 @@ fn generate(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn container(manifest: &Path) -> Result<Yaml> {
+pub(super) fn container(manifest: &Path) -> Result<Yaml> {
     let documents = YamlLoader::load_from_str(&fs::read_to_string(manifest)?)?;
     let pod = documents.first().context("the manifest is empty")?;
     Ok(pod["spec"]["containers"][0].clone())
 }
 
-fn command_line(container: &Yaml) -> impl Iterator<Item = &str> {
+/// Returns the container's command, with `program` as its binary.
+pub(super) fn command(program: &Path, container: &Yaml, dir: &Path) -> Result<Command> {
+    let mut words = command_line(container);
+    let mut command = launch::isolated(program, dir);
+    command
+        .arg0(words.next().context("no command")?)
+        .args(words);
+    Ok(command)
+}
+
+pub(super) fn command_line(container: &Yaml) -> impl Iterator<Item = &str> {
     let words = container["command"].as_vec().into_iter().flatten();
     words.filter_map(Yaml::as_str)
 }
 
 /// Sends the requests that the kubelet would send.
-async fn check_probes(container: &Yaml) -> Result<()> {
+pub(super) async fn check_probes(container: &Yaml) -> Result<()> {
     let port = &container["ports"][0];
     let number = port["containerPort"].as_i64().context("no probe port")?;
     for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {

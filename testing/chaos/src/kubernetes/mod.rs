@@ -2,19 +2,19 @@
 //!
 //! The run fails on a lost object, a stale read, a missed or reordered watch event, or if requests
 //! stop succeeding while a majority of the nodes is connected. It also checks kubeadm's command
-//! line, and a migration from etcd and back.
+//! line, and a rolling takeover from etcd.
 
 mod checker;
 mod kubeadm;
 mod load;
 mod manifest;
-mod migration;
+mod takeover;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use hstore_harness::apiserver::ApiServer;
+use hstore_harness::apiserver::{ApiServer, Client};
 use hstore_harness::fleet::{Fleet, FleetConfig, StartMode, eventually};
 use hstore_harness::{interrupt, shell, tools};
 use hstore_links::{LinkFault, between};
@@ -23,6 +23,9 @@ use tokio::time::sleep;
 use self::load::Workload;
 
 const NODES: [u32; 3] = [1, 2, 3];
+const RESOURCES: [&str; 2] = ["configmaps", "secrets"];
+/// Secrets bypass the watch cache, which could hide a stale read from the store.
+const UNCACHED_SECRETS: &str = "--watch-cache-sizes=secrets#0";
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(150);
 /// Progress counts only after a fault has lasted this long. Before that, requests may succeed on a
 /// leader lease that predates the fault.
@@ -51,55 +54,47 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     std::fs::create_dir_all(&logs)?;
     let failure = || format!("the Kubernetes test failed (logs: {})", logs.display());
     if options.kubeadm_child {
-        let test = interrupt::cancel_on_signal(kubeadm::test(&server, &program, &logs));
-        return hstore_harness::runtime()?.block_on(test);
+        return hstore_harness::runtime()?.block_on(interrupt::cancel_on_signal(async {
+            kubeadm::test(&server, &program, &logs).await?;
+            takeover::test(&server, &program, &logs).await
+        }));
     }
-    kubeadm::run_in_namespace(&server).with_context(failure)?;
     let config = FleetConfig {
         proxied: true,
         ..FleetConfig::new(server, NODES.len() as u32)
     };
-    hstore_harness::runtime()?.block_on(interrupt::cancel_on_signal(async {
-        let migration = migration::test(&config.server, &program, &logs);
-        migration.await.with_context(failure)?;
+    let faults = interrupt::cancel_on_signal(async {
         let fleet = Fleet::start(&config).await?;
         let result = test(&fleet, &program, &logs, options.rounds).await;
         fleet.save_logs(&logs).await?;
-        result.with_context(failure)
-    }))
+        result
+    });
+    // Both parts spend most of their time waiting.
+    std::thread::scope(|scope| {
+        let child = scope.spawn(|| kubeadm::run_in_namespace(&config.server));
+        hstore_harness::runtime()?.block_on(faults)?;
+        child.join().expect("the kubeadm test can run here")
+    })
+    .with_context(failure)?;
+    println!("kubernetes: passed");
+    Ok(())
 }
 
 async fn test(fleet: &Fleet, program: &Path, logs: &Path, rounds: u32) -> Result<()> {
     let urls = fleet.endpoints.iter().map(|node| format!("http://{node}"));
     let store = format!("--etcd-servers={}", urls.collect::<Vec<_>>().join(","));
-    // Secrets bypass the watch cache, which could hide a stale read from the store.
     let log = logs.join("apiserver.log");
-    let server =
-        ApiServer::start(program, &[&store, "--watch-cache-sizes=secrets#0"], &log).await?;
+    let server = ApiServer::start(program, &[&store, UNCACHED_SECRETS], &log).await?;
     manifest::validate(&server.client).await?;
-    let workloads = ["configmaps", "secrets"].map(Workload::new);
-    let load = workloads
-        .iter()
-        .map(|workload| workload.run(&server.client));
+    let workloads = RESOURCES.map(Workload::new);
     let faults = async {
         check_progress(&workloads, "no fault").await?;
         for _ in 0..rounds {
             inject_faults(fleet, &workloads).await?;
         }
-        for workload in &workloads {
-            let version = workload.checker().newest_version();
-            eventually(DEADLINE, || async {
-                workload.checker().check_watched(version)
-            })
-            .await?;
-        }
-        anyhow::Ok(())
+        Ok(())
     };
-    tokio::select! {
-        // The load ends only on a violation.
-        Err(violation) = futures::future::try_join_all(load) => return Err(violation),
-        result = faults => result?,
-    }
+    run_under_load(&workloads, &server.client, faults).await?;
 
     // Only an API server without a cache proves that every object is still in the store.
     drop(server);
@@ -110,8 +105,32 @@ async fn test(fleet: &Fleet, program: &Path, logs: &Path, rounds: u32) -> Result
         list.check(&workload.checker().acknowledged)?;
         println!("kubernetes: {workload}");
     }
-    println!("kubernetes: passed");
     Ok(())
+}
+
+/// Runs the workloads until `scenario` has ended and the watches have delivered its writes.
+async fn run_under_load<T>(
+    workloads: &[Workload],
+    client: &Client,
+    scenario: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let load = workloads.iter().map(|workload| workload.run(client));
+    let watched = async {
+        let value = scenario.await?;
+        for workload in workloads {
+            let version = workload.checker().newest_version();
+            eventually(DEADLINE, || async {
+                workload.checker().check_watched(version)
+            })
+            .await?;
+        }
+        Ok(value)
+    };
+    tokio::select! {
+        // The load ends only on a violation.
+        Err(violation) = futures::future::try_join_all(load) => Err(violation),
+        result = watched => result,
+    }
 }
 
 async fn inject_faults(fleet: &Fleet, workloads: &[Workload]) -> Result<()> {

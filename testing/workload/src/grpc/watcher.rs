@@ -215,7 +215,8 @@ impl Watcher {
     }
 }
 
-fn event(change: Change) -> Event {
+/// Converts a change to its form in a history.
+pub fn event(change: Change) -> Event {
     let deleted = change.deleted;
     let mut record = record(change.pair);
     if deleted {
