@@ -59,6 +59,12 @@ const TOOLS: &[(&str, &str, &str)] = &[
         "Measure resource usage by key count",
     ),
     ("sim", "hstore-sim-driver", "Run simulator seeds"),
+    (
+        "suites",
+        "hstore-interop",
+        "Run etcd's and Kubernetes' tests",
+    ),
+    ("takeover", "hstore-chaos", "Replace etcd members in place"),
     ("tls-cost", "hstore-bench", "Measure the CPU cost of TLS"),
     ("upgrade", "hstore-chaos", "Upgrade from a release"),
 ];

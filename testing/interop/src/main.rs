@@ -1,4 +1,4 @@
-//! Tests with the third-party clients and tools in `clients/`, run through `cargo xtask`.
+//! Tests with third-party clients, tools and test suites, run through `cargo xtask`.
 //!
 //! No process outlives the task that started it.
 #![allow(
@@ -12,6 +12,7 @@
 mod clients;
 mod page_check;
 mod rest_check;
+mod suites;
 
 use std::process::ExitCode;
 
@@ -27,6 +28,8 @@ enum Task {
     PageCheck(page_check::Options),
     /// Fuzz the REST API with valid and invalid requests generated from its OpenAPI document.
     RestCheck(rest_check::Options),
+    /// Run etcd's end-to-end tests and Kubernetes' storage tests.
+    Suites(suites::Options),
 }
 
 fn main() -> ExitCode {
@@ -34,5 +37,6 @@ fn main() -> ExitCode {
         Task::Clients(options) => clients::run(&options),
         Task::PageCheck(options) => page_check::run(&options),
         Task::RestCheck(options) => rest_check::run(&options),
+        Task::Suites(options) => suites::run(&options),
     })
 }
