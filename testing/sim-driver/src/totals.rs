@@ -23,7 +23,8 @@ const INVALID_ALLOWANCE: usize = 3;
 const SEARCH_RUNS_MIN: usize = 50;
 
 /// Minimum batch size in which every scheduled kind of fault must take effect at least once.
-const COVERAGE_RUNS_MIN: usize = 500;
+/// The rarest kind does so about 30 times in such a batch.
+const COVERAGE_RUNS_MIN: usize = 150;
 
 /// For each kind of result, the percentage that may be unchecked in a batch of any size, and an
 /// allowance for random variation in a small one.
@@ -256,7 +257,7 @@ mod tests {
     #[test]
     fn ineffective_fault_fails_a_large_batch() {
         let batch = |runs| problem(&[("swarm", runs, json!({"struck": {"crash": 9, "full": 0}}))]);
-        assert_eq!(batch(499), "");
-        assert_eq!(batch(500), "full had no effect in 500 seeds");
+        assert_eq!(batch(149), "");
+        assert_eq!(batch(150), "full had no effect in 150 seeds");
     }
 }
