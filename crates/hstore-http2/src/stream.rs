@@ -222,6 +222,19 @@ impl Responder {
         self.0.shared.update(|core| core.reset(stream, reason));
     }
 
+    /// Polls while the client is still sending a body that the handler has dropped.
+    pub fn poll_discarded(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        match self.0.shared.lock().streams.get(self.0.stream) {
+            Some(entry)
+                if entry.recv.is_discarding && !entry.recv.is_ended && entry.error.is_none() =>
+            {
+                entry.recv.reader = Some(context.waker().clone());
+                Poll::Pending
+            }
+            _ => Poll::Ready(()),
+        }
+    }
+
     /// Polls until the stream is reset or the connection closes.
     pub fn poll_reset(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let stream = self.0.stream;

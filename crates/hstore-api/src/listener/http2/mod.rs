@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use hstore_http2::{Connection, Ended, IncomingRequest, Limits, Reason};
-use hyper::{Method, Request, Version};
+use hyper::{Method, Request, Version, header};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -206,6 +206,10 @@ fn serve_call(
 ) -> impl Future<Output = ()> + Send + use<> {
     let (head, body, responder) = incoming.into_parts();
     let is_head = head.method == Method::HEAD;
+    // The client can finish such a body without anything from the server.
+    let fits_window = |bytes: u64| bytes <= u64::from(LIMITS.stream_window_bytes);
+    let awaits_body =
+        head.content_length.is_some_and(fits_window) && !head.headers.contains_key(header::EXPECT);
     let mut request = Request::new(RequestBody::Http2(Http2Body::new(
         body,
         head.content_length,
@@ -219,7 +223,7 @@ fn serve_call(
     let budget = Arc::clone(&client.budget);
     async move {
         let _guard = in_flight;
-        response::await_and_send(response, responder, is_head, budget).await;
+        response::await_and_send(response, responder, is_head, awaits_body, budget).await;
     }
 }
 
@@ -373,6 +377,26 @@ mod tests {
         within(remote.read_exact(&mut acknowledgments))
             .await
             .unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rejection_waits_briefly_for_the_rest_of_the_request() {
+        let (local, remote) = duplex(4096);
+        spawn_server(local).await;
+        let (mut sender, connection) = h2::client::handshake(remote).await.unwrap();
+        drop(TaskTracker::new().spawn(connection));
+        let second = Duration::from_secs(1);
+        for (sends_body, limit) in [(true, second), (false, 10 * second)] {
+            let request = Request::put("http://localhost/nowhere").header("content-length", 1);
+            let request = request.body(()).unwrap();
+            let (mut response, mut body) = sender.send_request(request, false).unwrap();
+            assert!(timeout(second, &mut response).await.is_err());
+            if sends_body {
+                body.send_data("x".into(), true).unwrap();
+            }
+            let response = timeout(limit, response).await.unwrap();
+            assert_eq!(response.unwrap().status(), 404);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -7,14 +7,14 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::{Buf as _, Bytes};
 use hstore_http2::{Reason, Responder};
 use http_body::Body as _;
 use hyper::header::{self, HeaderValue};
 use hyper::{HeaderMap, Response};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::super::incoming::WRITE_TIMEOUT;
 use super::super::send_budget::{SendBudget, SendPermit};
@@ -25,11 +25,18 @@ use crate::web::PendingResponse;
 /// so a slow trickle cannot keep it alive.
 const PROGRESS_BYTES_MIN: usize = 64 * 1024;
 
+/// How long a response waits for the rest of a request body that its handler did not read.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Awaits the response and sends it, unless the client cancels the request.
+///
+/// A response that precedes the end of its request is followed by `RST_STREAM`, for which curl 7
+/// reports a stream error instead of the response. `awaits_body` avoids that.
 pub(super) async fn await_and_send(
     response: PendingResponse,
     mut responder: Responder,
     is_head: bool,
+    awaits_body: bool,
     budget: Arc<SendBudget>,
 ) {
     let mut response = pin!(response);
@@ -43,6 +50,10 @@ pub(super) async fn await_and_send(
     let Some(Ok(response)) = result.await else {
         return;
     };
+    if awaits_body {
+        let discarded = poll_fn(|context| responder.poll_discarded(context));
+        let _timed_out = timeout(DISCARD_TIMEOUT, discarded).await;
+    }
     send(response, responder, is_head, budget).await;
 }
 
