@@ -58,6 +58,16 @@ impl KeyRange {
         }
     }
 
+    /// Returns the range with `start` as its lower bound. A single key stays as it is.
+    #[must_use]
+    pub fn starting_at(&self, start: Bytes) -> KeyRange {
+        match self.clone() {
+            KeyRange::Span { end, .. } => KeyRange::Span { start, end },
+            KeyRange::From(_) => KeyRange::From(start),
+            one @ KeyRange::One(_) => one,
+        }
+    }
+
     /// Returns whether `key` is in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {

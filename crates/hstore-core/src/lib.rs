@@ -22,6 +22,7 @@ pub mod membership;
 pub mod options;
 pub mod outcome;
 pub mod peer_url;
+pub mod prepared;
 pub mod proposal;
 pub mod range;
 mod range_set;

@@ -7,6 +7,7 @@ use crate::command::{Compact, Delete, GrantLease, Operation, Put, RequestId, Res
 use crate::functions::SetFunction;
 use crate::id::{Incarnation, NodeId};
 use crate::options::ChangeOptions;
+use crate::prepared::PreparedTxn;
 use crate::renewals::{LeaderId, LogRenewals};
 use crate::settings::ChangeSettings;
 use crate::trust::ReplaceTrust;
@@ -132,6 +133,8 @@ commands! {
     TakeOverLeases(LeaderId) since 2,
     /// Issues or revokes credentials, or replaces the signing key. Replies like [`Command::Auth`].
     Credentials(Box<CredentialsCommand>) since 3,
+    /// Runs a transaction whose node does its large scans.
+    PreparedTxn(Box<PreparedTxn>) since 3,
 }
 
 impl Command {
@@ -144,6 +147,7 @@ impl Command {
             Command::ExpireLeases | Command::RevokeLease { .. } | Command::TakeOverLeases(_) => {
                 true
             }
+            Command::PreparedTxn(prepared) => prepared.txn.is_broad(),
             Command::Txn(txn) => txn.is_broad(),
             _ => false,
         }
@@ -155,6 +159,7 @@ impl Command {
         match self {
             Command::Delete(delete) => delete.prev_kv,
             Command::Put(put) => put.prev_kv || put.ignore_value,
+            Command::PreparedTxn(prepared) => loads_records(&prepared.txn),
             Command::Txn(txn) => loads_records(txn),
             _ => false,
         }

@@ -9,7 +9,7 @@ use crate::functions::{FUNCTIONS_MAX, MODULES_BYTES_MAX};
 use crate::id::{NodeId, Revision};
 use crate::machine::{COPIED_BYTES_MAX, RECORD_BYTES, SCANNED_BYTES_MAX};
 use crate::outcome::LeaseReply;
-use crate::range::RangeResult;
+use crate::range::{Range, RangeResult};
 use crate::record::Record;
 use crate::settings::SettingsVersion;
 
@@ -43,6 +43,9 @@ pub enum Reply {
     Change(ChangeReply),
     /// The history was compacted.
     Compact,
+    /// An authorized read of a prepared transaction, at a fixed revision. The node that responds to
+    /// the client replaces it with the [`Reply::Range`].
+    DeferredRange(Box<Range>),
     /// Keys were deleted.
     Delete {
         /// The number of deleted keys.
@@ -99,6 +102,18 @@ impl Reply {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Returns every [`Reply::DeferredRange`] in a transaction's reply.
+    pub fn deferred_ranges(&mut self) -> Vec<&mut Reply> {
+        match self {
+            Reply::DeferredRange(_) => vec![self],
+            Reply::Txn { replies, .. } => replies
+                .iter_mut()
+                .flat_map(Reply::deferred_ranges)
+                .collect(),
+            _ => Vec::new(),
         }
     }
 

@@ -19,6 +19,9 @@ impl ClusterVersion {
     /// Keeps a reservation until its node is a member, and allows URLs as peer addresses.
     pub const MEMBERSHIP: ClusterVersion = ClusterVersion(3);
 
+    /// Lets the large scans of a transaction run outside the state machine (ADR 0028).
+    pub const PREPARED_TXN: ClusterVersion = ClusterVersion(3);
+
     /// The highest version that this build supports. From version 2 on, every member stops at a
     /// committed command that it does not know.
     pub const SUPPORTED: ClusterVersion = ClusterVersion(3);

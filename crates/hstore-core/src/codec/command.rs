@@ -146,6 +146,9 @@ impl From<&Command> for wire::Command {
                 wire::Command::EvaluatedCall(Box::new(call.as_ref().into()))
             }
             Command::LogRenewals(command) => wire::Command::LogRenewals(command.into()),
+            Command::PreparedTxn(prepared) => {
+                wire::Command::PreparedTxn(Box::new(prepared.as_ref().into()))
+            }
             Command::ReplaceTrust(replace) => wire::Command::ReplaceTrust(replace.into()),
             Command::SetFunction(set) => wire::Command::SetFunction(FunctionMessage {
                 name: set.name.clone(),
@@ -204,6 +207,9 @@ impl TryFrom<wire::Command> for Command {
                 Command::EvaluatedCall(Box::new((*call).try_into()?))
             }
             wire::Command::LogRenewals(command) => Command::LogRenewals(command.try_into()?),
+            wire::Command::PreparedTxn(prepared) => {
+                Command::PreparedTxn(Box::new((*prepared).try_into()?))
+            }
             wire::Command::ReplaceTrust(trust) => Command::ReplaceTrust(trust.try_into()?),
             wire::Command::SetFunction(FunctionMessage { name, module, .. }) => {
                 Command::SetFunction(SetFunction { name, module })
@@ -336,7 +342,7 @@ impl From<&Txn> for wire::Txn {
     }
 }
 
-fn txn_from_wire(txn: wire::Txn, depth: usize) -> Result<Txn, DecodeError> {
+pub(super) fn txn_from_wire(txn: wire::Txn, depth: usize) -> Result<Txn, DecodeError> {
     let Some(depth) = depth.checked_sub(1) else {
         return Err(DecodeError::Malformed("transactions nested too deeply"));
     };

@@ -37,6 +37,7 @@ mod fast_path;
 pub(crate) mod frame;
 mod membership;
 mod outcome;
+mod prepared;
 mod range;
 mod record;
 mod registry;

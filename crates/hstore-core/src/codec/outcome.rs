@@ -118,6 +118,9 @@ impl From<&Reply> for wire::Reply {
                 previous: Some((&change::change_reply_record(reply)).into()),
             }),
             Reply::Compact => wire::ReplyKind::Compact(wire::CompactReply {}),
+            Reply::DeferredRange(range) => {
+                wire::ReplyKind::DeferredRange(Box::new(range.as_ref().into()))
+            }
             Reply::Delete { deleted, previous } => wire::ReplyKind::Delete(wire::DeleteReply {
                 deleted: *deleted,
                 previous: previous.iter().map(wire::Record::from).collect(),
@@ -172,6 +175,9 @@ impl TryFrom<wire::Reply> for Reply {
                 ),
                 wire::ReplyKind::Auth(wire::AuthReply {}) => Reply::Auth,
                 wire::ReplyKind::Compact(wire::CompactReply {}) => Reply::Compact,
+                wire::ReplyKind::DeferredRange(range) => {
+                    Reply::DeferredRange(Box::new((*range).try_into()?))
+                }
                 wire::ReplyKind::Delete(delete) => Reply::Delete {
                     deleted: delete.deleted,
                     previous: delete.previous.into_iter().map(Record::from).collect(),

@@ -104,10 +104,6 @@ impl From<reply::Reply> for Reply {
                 succeeded,
                 replies: replies.into_iter().map(Self::from).collect(),
             },
-            #[allow(
-                clippy::match_wildcard_for_single_variants,
-                reason = "later replies are also applied without a result that this type can hold"
-            )]
             _too_large => Self::Untold,
         }
     }

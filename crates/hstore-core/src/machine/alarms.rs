@@ -97,6 +97,7 @@ fn changes_data(command: &Command) -> bool {
         | Command::GrantLease(_)
         | Command::Put(_)
         | Command::RevokeLease { .. }
+        | Command::PreparedTxn(_)
         | Command::Txn(_) => true,
         Command::Alarm(_)
         | Command::AllocateNode { .. }
@@ -121,6 +122,7 @@ fn needs_space(command: &Command) -> bool {
         | Command::EvaluatedCall(_)
         | Command::GrantLease(_)
         | Command::Put(_) => true,
+        Command::PreparedTxn(prepared) => contains_put(&prepared.txn),
         Command::Txn(txn) => contains_put(txn),
         Command::Delete(_) => injected_bugs::is_enabled(Bug::DeletionsNeedRoom),
         _ => false,

@@ -18,6 +18,7 @@ use crate::id::{LogIndex, Revision};
 use crate::injected_bugs::{self, Bug, ExtensionBug};
 use crate::options::SetOption;
 use crate::outcome::LeaseReply;
+use crate::prepared::PreparedTxn;
 use crate::proposal::{Command, Proposal};
 use crate::reply::{Outcome, Refusal, Reply};
 use crate::settings::ChangeSettings;
@@ -211,9 +212,8 @@ impl Machine {
             }
             Command::RevokeLease { .. } => Err(Refusal::LeaseNotFound),
             Command::Put(put) => self.write(view, |_, writer| put::check_and_put(writer, put))?,
-            Command::Txn(txn) => self.write(view, |machine, writer| {
-                txn::txn(writer, machine.revision, machine.compacted, txn)
-            })?,
+            Command::Txn(txn) => self.run_txn(view, PreparedTxn::new(txn, Revision(0)))?,
+            Command::PreparedTxn(prepared) => self.run_txn(view, *prepared)?,
             Command::Change(command) => self.execute_change(view, &command)?.map(Reply::Change),
             Command::ChangeOptions(command) => {
                 self.change_settings(command.settings, command.options)
@@ -235,6 +235,16 @@ impl Machine {
             }
         };
         Ok(self.respond(result))
+    }
+
+    fn run_txn<V: View>(
+        &mut self,
+        view: &mut V,
+        prepared: PreparedTxn,
+    ) -> Result<Result<Reply, Refusal>, V::Fault> {
+        self.write(view, |machine, writer| {
+            txn::txn(writer, machine.revision, machine.compacted, prepared)
+        })
     }
 
     fn change_auth(&mut self, command: AuthCommand) -> Result<Reply, Refusal> {

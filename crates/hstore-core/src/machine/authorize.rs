@@ -45,6 +45,7 @@ pub(super) fn check<V: View>(
             checker.lease_keys(*lease)
         }
         Command::GrantLease(_) | Command::RenewLease { .. } => auth.check_user(principal),
+        Command::PreparedTxn(prepared) => checker.txn(&prepared.txn),
         Command::Put(put) => checker.put(put),
         Command::RevokeLease { lease } => checker.lease_keys(*lease),
         Command::Txn(txn) => checker.txn(txn),

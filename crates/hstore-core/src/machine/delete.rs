@@ -3,6 +3,7 @@
 use super::View;
 use super::writer::Writer;
 use crate::command::Delete;
+use crate::id::Revision;
 use crate::reply::Reply;
 
 /// Writes a tombstone for every live key of the range, in key order.
@@ -12,7 +13,7 @@ pub(super) fn delete<V: View>(
 ) -> Result<Reply, V::Fault> {
     let (mut deleted, mut previous) = (0, Vec::new());
     let mut rest = Some(request.keys.clone());
-    while let Some(page) = writer.next_page(&mut rest) {
+    while let Some(page) = writer.next_page(&mut rest, Revision(0)) {
         for (key, meta) in page {
             if request.prev_kv {
                 previous.extend(writer.load_for_response(key.clone(), meta)?);

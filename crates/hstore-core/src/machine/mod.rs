@@ -46,12 +46,14 @@ pub use read::read;
 pub use response_limit::{RECORD_BYTES, RESPONSE_BYTES_MAX};
 pub use state::STATE_BYTES_MAX;
 pub use view::View;
-pub(crate) use writer::{COPIED_BYTES_MAX, SCANNED_BYTES_MAX};
+pub(crate) use writer::COPIED_BYTES_MAX;
+pub use writer::SCANNED_BYTES_MAX;
 
 mod alarms;
 mod apply;
 mod authorize;
 mod change;
+mod compare;
 mod delete;
 mod entry_work;
 mod hash;

@@ -6,20 +6,15 @@
 //! - Each operation sees the writes of earlier operations.
 //! - A transaction and its nested transactions share one revision.
 
-use std::cmp::Ordering;
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 
 use super::writer::{COPIED_BYTES_MAX, Writer};
-use super::{View, delete, put, read};
-use crate::command::{Compare, CompareTarget, Delete, Operation, Put, Relation, Txn};
+use super::{View, compare, delete, put, read};
+use crate::command::{Delete, Operation, Put, Txn};
 use crate::id::Revision;
-use crate::injected_bugs::{self, Bug};
-use crate::key::KeyRange;
 use crate::limits::TXN_DEPTH_CEILING;
+use crate::prepared::PreparedTxn;
 use crate::range::Range;
-use crate::record::Meta;
 use crate::reply::{Refusal, Reply};
 
 /// Runs a transaction on a store at revision `current`.
@@ -27,10 +22,18 @@ pub(super) fn txn<V: View>(
     writer: &mut Writer<'_, V>,
     current: Revision,
     compacted: Revision,
-    txn: Txn,
+    prepared: PreparedTxn,
 ) -> Result<Result<Reply, Refusal>, V::Fault> {
+    let mut txn = prepared.txn;
     if !is_within_depth(&txn, TXN_DEPTH_CEILING) {
         return Ok(Err(Refusal::Malformed));
+    }
+    if !prepared.verified.is_empty() {
+        for (comparison, verified) in txn.range_comparisons().into_iter().zip(prepared.verified) {
+            if writer.may_scan() {
+                compare::narrow(writer, comparison, verified, prepared.revision)?;
+            }
+        }
     }
     let plan = Plan::new(writer, txn)?;
     if writer.is_response_too_large() {
@@ -42,7 +45,37 @@ pub(super) fn txn<V: View>(
     if writer.is_bounded && plan.copies_too_much(writer)? {
         return Ok(Err(Refusal::TxnCopiesTooMuch));
     }
-    plan.run(writer).map(Ok)
+    let mut deferral = Deferral {
+        is_enabled: prepared.defers_ranges,
+        previous: current,
+        writes_left: plan.writes(),
+    };
+    plan.run(writer, &mut deferral).map(Ok)
+}
+
+/// Decides which reads are left to the node that responds.
+struct Deferral {
+    is_enabled: bool,
+    /// The revision before the transaction.
+    previous: Revision,
+    /// The number of puts and deletes that have not run yet.
+    writes_left: usize,
+}
+
+impl Deferral {
+    /// Returns a revision that will always show what `range` would read now. There is none between
+    /// two writes, because they share a revision.
+    fn revision<V: View>(&self, writer: &Writer<'_, V>, range: &Range) -> Option<Revision> {
+        if !self.is_enabled || range.keys.is_one() {
+            None
+        } else if range.revision > Revision(0) {
+            Some(range.revision)
+        } else if writer.has_written() {
+            (self.writes_left == 0).then(|| writer.revision())
+        } else {
+            Some(self.previous)
+        }
+    }
 }
 
 /// A transaction with all of its branches selected.
@@ -60,7 +93,7 @@ enum Step {
 
 impl Plan {
     fn new<V: View>(writer: &Writer<'_, V>, txn: Txn) -> Result<Plan, V::Fault> {
-        let succeeded = evaluate_all(writer, &txn.compare)?;
+        let succeeded = compare::evaluate_all(writer, &txn.compare)?;
         let branch = if succeeded { txn.then } else { txn.otherwise };
         let steps = branch.into_iter().map(|operation| {
             Ok(match operation {
@@ -122,9 +155,23 @@ impl Plan {
         }
     }
 
-    fn run<V: View>(self, writer: &mut Writer<'_, V>) -> Result<Reply, V::Fault> {
+    fn writes(&self) -> usize {
+        let writes = self.steps.iter().map(|step| match step {
+            Step::Delete(_) | Step::Put(_) => 1,
+            Step::Range(_) => 0,
+            Step::Txn(plan) => plan.writes(),
+        });
+        writes.sum()
+    }
+
+    fn run<V: View>(
+        self,
+        writer: &mut Writer<'_, V>,
+        deferral: &mut Deferral,
+    ) -> Result<Reply, V::Fault> {
         let mut replies = Vec::with_capacity(self.steps.len());
         for step in self.steps {
+            deferral.writes_left -= usize::from(matches!(step, Step::Delete(_) | Step::Put(_)));
             replies.push(match step {
                 Step::Delete(request) => delete::delete(writer, &request)?,
                 Step::Put(request) => put::put(writer, request)?,
@@ -136,9 +183,14 @@ impl Plan {
                     } else {
                         range.revision
                     };
-                    Reply::Range(writer.read_range(&range, at)?)
+                    match deferral.revision(writer, &range) {
+                        Some(revision) => {
+                            Reply::DeferredRange(Box::new(Range { revision, ..range }))
+                        }
+                        None => Reply::Range(writer.read_range(&range, at)?),
+                    }
                 }
-                Step::Txn(plan) => plan.run(writer)?,
+                Step::Txn(plan) => plan.run(writer, deferral)?,
             });
         }
         Ok(Reply::Txn {
@@ -157,89 +209,4 @@ fn is_within_depth(txn: &Txn, depth: usize) -> bool {
         Operation::Delete(_) | Operation::Put(_) | Operation::Range(_) => true,
         Operation::Txn(txn) => is_within_depth(txn, depth),
     })
-}
-
-fn evaluate_all<V: View>(writer: &Writer<'_, V>, compares: &[Compare]) -> Result<bool, V::Fault> {
-    for compare in compares {
-        if !writer.may_scan() || !evaluate(writer, compare)? {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// Returns whether a comparison holds for every key in its range. An empty range compares like one
-/// key with all-zero metadata, but fails every value comparison because a missing value differs
-/// from an empty one.
-fn evaluate<V: View>(writer: &Writer<'_, V>, compare: &Compare) -> Result<bool, V::Fault> {
-    match &compare.target {
-        CompareTarget::CreateRevision(n)
-            if *n > 0 && injected_bugs::is_enabled(Bug::FenceNotCompared) =>
-        {
-            Ok(true)
-        }
-        CompareTarget::CreateRevision(n) => Ok(compare_int(writer, compare, *n, |meta| {
-            meta.create_revision.0
-        })),
-        CompareTarget::Lease(n) => Ok(compare_int(writer, compare, *n, |meta| meta.lease)),
-        CompareTarget::ModRevision(n) => {
-            Ok(compare_int(writer, compare, *n, |meta| meta.mod_revision.0))
-        }
-        CompareTarget::Value(value) => compare_value(writer, compare, value),
-        CompareTarget::Version(n) => Ok(compare_int(writer, compare, *n, |meta| meta.version)),
-    }
-}
-
-fn compare_int<V: View>(
-    writer: &Writer<'_, V>,
-    compare: &Compare,
-    number: i64,
-    field: impl Fn(&Meta) -> i64,
-) -> bool {
-    let holds = |meta: &Meta| satisfies(field(meta).cmp(&number), compare.relation);
-    if let KeyRange::One(key) = &compare.keys {
-        return holds(&writer.get(key).unwrap_or_default());
-    }
-    let (mut any, mut all) = (false, true);
-    let at = writer.revision();
-    writer.view().scan(&compare.keys, at, &mut |_, meta| {
-        any = true;
-        all = holds(meta);
-        writer.count_scan(1, 0);
-        if all {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
-    });
-    all && (any || holds(&Meta::default()))
-}
-
-fn compare_value<V: View>(
-    writer: &Writer<'_, V>,
-    compare: &Compare,
-    value: &Bytes,
-) -> Result<bool, V::Fault> {
-    let (mut any, mut rest) = (false, Some(compare.keys.clone()));
-    while let Some(page) = writer.next_page(&mut rest) {
-        for (key, meta) in &page {
-            let actual = writer.view().value(key, meta)?;
-            writer.count_scan(1, actual.len());
-            if !satisfies(actual.cmp(value), compare.relation) {
-                return Ok(false);
-            }
-            any = true;
-        }
-    }
-    Ok(any)
-}
-
-fn satisfies(ordering: Ordering, relation: Relation) -> bool {
-    match relation {
-        Relation::Equal => ordering.is_eq(),
-        Relation::Greater if injected_bugs::is_enabled(Bug::CompareOffByOne) => ordering.is_ge(),
-        Relation::Greater => ordering.is_gt(),
-        Relation::Less => ordering.is_lt(),
-        Relation::NotEqual => ordering.is_ne(),
-    }
 }

@@ -24,6 +24,22 @@ pub trait View {
         visit: &mut dyn FnMut(&Bytes, &Meta) -> ControlFlow<()>,
     );
 
+    /// Like `scan`, but visits only the records that were written after revision `since`.
+    fn scan_written(
+        &self,
+        keys: &KeyRange,
+        since: Revision,
+        at: Revision,
+        visit: &mut dyn FnMut(&Bytes, &Meta) -> ControlFlow<()>,
+    ) {
+        self.scan(keys, at, &mut |key, meta| {
+            if meta.mod_revision > since {
+                visit(key, meta)?;
+            }
+            ControlFlow::Continue(())
+        });
+    }
+
     /// Returns the number of live records in `keys` at revision `at`.
     fn count(&self, keys: &KeyRange, at: Revision) -> u64 {
         let mut count = 0;

@@ -23,7 +23,7 @@ pub(crate) const COPIED_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// A transaction that has scanned this size of records starts no further comparison or range. It
 /// could otherwise read the whole store thousands of times while all other writes wait.
-pub(crate) const SCANNED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+pub const SCANNED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
 /// Writes the records of one revision, with read-your-writes semantics.
 pub(super) struct Writer<'v, V> {
@@ -81,29 +81,28 @@ impl<'v, V: View> Writer<'v, V> {
         self.view.get(key, self.revision)
     }
 
-    /// Returns the first live keys in `rest` with their current metadata, and removes their range
-    /// from `rest`. It becomes `None` after the last page.
-    pub(super) fn next_page(&self, rest: &mut Option<KeyRange>) -> Option<Vec<(Bytes, Meta)>> {
+    /// Returns the first live keys in `rest` that were written after `since`, with their current
+    /// metadata, and removes their range from `rest`. It becomes `None` after the last page.
+    pub(super) fn next_page(
+        &self,
+        rest: &mut Option<KeyRange>,
+        since: Revision,
+    ) -> Option<Vec<(Bytes, Meta)>> {
         let keys = rest.take()?;
         if let KeyRange::One(key) = keys {
-            return self.get(&key).map(|meta| vec![(key, meta)]);
+            let meta = self.get(&key).filter(|meta| meta.mod_revision > since);
+            return meta.map(|meta| vec![(key, meta)]);
         }
         let mut page = Vec::new();
-        self.view.scan(&keys, self.revision, &mut |key, meta| {
-            if page.len() < PAGE_KEYS {
-                page.push((key.clone(), *meta));
-                return ControlFlow::Continue(());
-            }
-            let start = key.clone();
-            *rest = Some(match &keys {
-                KeyRange::Span { end, .. } => KeyRange::Span {
-                    start,
-                    end: end.clone(),
-                },
-                _ => KeyRange::From(start),
+        self.view
+            .scan_written(&keys, since, self.revision, &mut |key, meta| {
+                if page.len() < PAGE_KEYS {
+                    page.push((key.clone(), *meta));
+                    return ControlFlow::Continue(());
+                }
+                *rest = Some(keys.starting_at(key.clone()));
+                ControlFlow::Break(())
             });
-            ControlFlow::Break(())
-        });
         Some(page)
     }
 

@@ -18,6 +18,7 @@ mod machine;
 mod model;
 mod options;
 mod outcomes;
+mod prepared;
 mod read;
 mod renewals;
 mod replay;

@@ -24,6 +24,8 @@ pub(super) struct Leaf {
     spilled: u64,
     histories: Vec<History>,
     changes: RecentChanges,
+    /// No record is newer than this revision.
+    written: Revision,
 }
 
 impl Leaf {
@@ -38,6 +40,10 @@ impl Leaf {
     /// Returns a revision after which no key was created or deleted.
     pub(super) fn changed(&self) -> Revision {
         self.changes.newest()
+    }
+
+    pub(super) fn written(&self) -> Revision {
+        self.written
     }
 
     /// Returns the live record of key `index` at revision `at`.
@@ -93,6 +99,7 @@ impl Leaf {
             Some(spill) => self.histories[spill].push(&meta),
             None => self.push_inline(slot.index, &meta),
         }
+        self.written = self.written.max(meta.mod_revision);
         let was_live = self.live >> slot.index & 1 == 1;
         if was_live == meta.is_tombstone() {
             self.live ^= 1 << slot.index;
@@ -121,6 +128,7 @@ impl Leaf {
         }
         self.live |= u64::from(!newest.is_tombstone()) << slot.index;
         self.changes.forget(newest.mod_revision);
+        self.written = self.written.max(newest.mod_revision);
     }
 
     pub(super) fn remove(&mut self, index: usize) {
@@ -176,6 +184,7 @@ impl Leaf {
             spilled: self.spilled >> index,
             histories: self.histories.split_off(self.spilled_before(index)),
             changes: self.changes,
+            written: self.written,
         };
         self.histories.shrink_to_fit();
         self.live &= below(index);
@@ -189,6 +198,7 @@ impl Leaf {
         self.spilled |= right.spilled << self.keys.len();
         self.keys.extend(&right.keys, 0);
         self.changes.forget(right.changed());
+        self.written = self.written.max(right.written);
         self.histories.extend(right.histories);
     }
 
@@ -200,6 +210,7 @@ impl Leaf {
             spilled: std::mem::take(&mut self.spilled),
             histories: std::mem::take(&mut self.histories),
             changes: std::mem::take(&mut self.changes),
+            written: std::mem::take(&mut self.written),
         }
     }
 

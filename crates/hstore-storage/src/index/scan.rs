@@ -80,6 +80,30 @@ impl Index {
         }
     }
 
+    /// Returns where to resume a scan for records that are newer than `since`, and whether the leaf
+    /// there has any. Passes over at most `leaves_max` leaves. Returns `None` at the end of `keys`.
+    pub(crate) fn seek_written(
+        &self,
+        keys: &KeyRange,
+        from: Option<&Bytes>,
+        since: Revision,
+        mut leaves_max: usize,
+    ) -> Option<(Bytes, bool)> {
+        let mut is_found = false;
+        let next = self.walk(keys, from, Skip::Empty(since), |part| match part {
+            Part::Keys(leaf, range) if !range.is_empty() => {
+                is_found = leaf.written() > since;
+                if is_found || leaves_max == 0 {
+                    return Err(leaf.keys().key(range.start).into());
+                }
+                leaves_max -= 1;
+                Ok(())
+            }
+            _ => Ok(()),
+        });
+        next.map(|next| (next, is_found))
+    }
+
     /// Counts the live keys of `keys` at revision `at`, resuming at the key `from`. Stops after
     /// about as much work as visiting `visit_max` keys. Only the leaves at the ends of the range and
     /// those in which a key was created or deleted after `at` cause work.

@@ -180,6 +180,20 @@ impl View for ApplyView<'_> {
         self.store.scan_metas(keys, at, visit);
     }
 
+    fn scan_written(
+        &self,
+        keys: &KeyRange,
+        since: Revision,
+        at: Revision,
+        visit: &mut dyn FnMut(&Bytes, &Meta) -> ControlFlow<()>,
+    ) {
+        if since == Revision(0) {
+            // This also skips whole subtrees of deleted keys.
+            return self.scan(keys, at, visit);
+        }
+        self.store.scan_written(keys, since, at, visit);
+    }
+
     fn count(&self, keys: &KeyRange, at: Revision) -> u64 {
         self.store.count_keys(keys, at)
     }

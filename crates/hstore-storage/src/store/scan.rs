@@ -22,6 +22,9 @@ const CHUNK_KEYS_MAX: usize = 128;
 /// Maximum keys that a count visits per chunk: about 100 microseconds under the lock.
 const COUNT_CHUNK_KEYS: usize = 4096;
 
+/// Maximum leaves that a scan for recent writes passes over per chunk, in about the same time.
+const SEEK_LEAVES: usize = 1024;
+
 impl Store {
     /// Returns the live record of `key` at revision `at`.
     pub(super) fn get_meta(&self, key: &[u8], at: Revision) -> Option<Meta> {
@@ -62,6 +65,37 @@ impl Store {
         visit: &mut dyn FnMut(&Bytes, &Meta) -> ControlFlow<()>,
     ) {
         self.scan_limited(keys, at, usize::MAX, visit);
+    }
+
+    /// Like `scan_metas`, but visits only the records written after `since`, and skips the leaves
+    /// that have none.
+    pub(super) fn scan_written(
+        &self,
+        keys: &KeyRange,
+        since: Revision,
+        at: Revision,
+        visit: &mut dyn FnMut(&Bytes, &Meta) -> ControlFlow<()>,
+    ) {
+        let mut from = Some(keys.start().clone());
+        while let Some(position) = from.take() {
+            let shared = self.read();
+            match shared
+                .index
+                .seek_written(keys, Some(&position), since, SEEK_LEAVES)
+            {
+                Some((next, true)) => {
+                    let chunk = shared.index.scan(keys, Some(&next), at, CHUNK_KEYS_MAX);
+                    drop(shared);
+                    for (key, meta) in chunk.records() {
+                        if meta.mod_revision > since && visit(&key, meta).is_break() {
+                            return;
+                        }
+                    }
+                    from = chunk.next;
+                }
+                passed => from = passed.map(|(next, _)| next),
+            }
+        }
     }
 
     /// Like `scan_metas`, but examines at most `keys_max` keys, counting those without a live

@@ -6,6 +6,7 @@ use prost::{Message, Oneof};
 use super::{AuthCommand, ChangeSettings, KeyRange, Principal, Range};
 use crate::codec::change::{ChangeMessage, EvaluatedCallMessage};
 use crate::codec::credentials::CredentialsMessage;
+use crate::codec::prepared::PreparedTxnMessage;
 use crate::codec::registry::{ChangeOptionsMessage, FunctionMessage};
 use crate::codec::renewals::{LeaderIdMessage, LogRenewalsMessage};
 use crate::codec::trust::TrustMessage;
@@ -16,7 +17,7 @@ pub(crate) struct Proposal {
     pub(crate) request: Option<RequestId>,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 33, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 33, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60"
     )]
     pub(crate) command: Option<Command>,
     /// Absent for an anonymous client.
@@ -86,6 +87,8 @@ pub(crate) enum Command {
     LogRenewals(LogRenewalsMessage),
     #[prost(message, tag = "49")]
     Credentials(Box<CredentialsMessage>),
+    #[prost(message, tag = "60")]
+    PreparedTxn(Box<PreparedTxnMessage>),
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -2,7 +2,7 @@
 
 use prost::{Message, Oneof};
 
-use super::{Alarm, RangeResult, Record};
+use super::{Alarm, Range, RangeResult, Record};
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Outcome {
@@ -24,7 +24,7 @@ pub(crate) enum OutcomeResult {
 pub(crate) struct Reply {
     #[prost(
         oneof = "ReplyKind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 32, 40, 50"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 32, 40, 50, 60"
     )]
     pub(crate) kind: Option<ReplyKind>,
 }
@@ -59,6 +59,8 @@ pub(crate) enum ReplyKind {
     Settings(u64),
     #[prost(message, tag = "50")]
     TooLarge(TooLargeReply),
+    #[prost(message, tag = "60")]
+    DeferredRange(Box<Range>),
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -118,6 +118,15 @@ impl Harness {
             assert_eq!(&stored, records);
         }
         let live = self.live(&all, latest);
+        for (key, meta) in &live {
+            let (key, since) = (Bytes::from(key.clone()), Revision(meta.mod_revision.0 - 1));
+            let found = self.index.seek_written(&all, Some(&key), since, 1);
+            assert_eq!(found, Some((key, true)));
+        }
+        assert_eq!(
+            self.index.seek_written(&all, None, latest, usize::MAX),
+            None
+        );
         for lease in LEASES {
             let attached = live.iter().filter(|(_, meta)| meta.lease == lease);
             assert!(attached.map(|(key, _)| key).eq(&self.index.attached(lease)));
