@@ -16,6 +16,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests may panic"))]
 
 mod background;
+mod client;
 mod concurrency;
 mod config;
 mod deprecated;
@@ -39,6 +40,7 @@ mod testing;
 mod trace;
 mod watch;
 
+pub use client::ClientId;
 pub use concurrency::{Claim, ClaimError, ClaimKind, ClaimLease, GrantedClaim, Observation};
 pub use config::{KeepHistory, NodeConfig, ResponseLimits};
 pub use deprecated::*;

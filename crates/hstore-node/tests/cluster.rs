@@ -5,6 +5,8 @@
 
 #[path = "cluster/changes.rs"]
 mod changes;
+#[path = "cluster/fairness.rs"]
+mod fairness;
 #[path = "cluster/members.rs"]
 mod members;
 #[path = "cluster/quota.rs"]
@@ -27,14 +29,16 @@ use hstore_core::id::{ClusterId, Incarnation, NodeId};
 use hstore_core::membership::Member;
 use hstore_core::trust::TRUST_BYTES_MAX;
 use hstore_node::{
-    Class, Duplex, Env, Executor, ExecutorClosed, Executors, Hello, Identity, InlineExecutors, Job,
-    Node, NodeConfig, PeerAddress, Transport, TransportError, WallClock,
+    Class, Duplex, Env, Executor, ExecutorClosed, Executors, Hello, Identity, Job, Node,
+    NodeConfig, PeerAddress, Transport, TransportError, WallClock,
 };
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
 use tokio::time::{Instant, sleep};
 
 const CLUSTER: ClusterId = ClusterId(1);
+/// The name by which the read pool is paused.
+const READS: &str = "reads";
 const DATA: &str = "/data";
 
 #[derive(Default)]
@@ -119,7 +123,7 @@ impl Executors for Lanes {
     }
 
     fn read(&self, job: Job) -> Result<(), ExecutorClosed> {
-        InlineExecutors.read(job)
+        self.lane(READS).submit(job)
     }
 }
 

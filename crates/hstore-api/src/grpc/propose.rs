@@ -56,8 +56,8 @@ pub(super) async fn propose_within(
     let (header, outcome) = submitted.map_err(proposal_failed)?;
     if matches!(outcome.result, Ok(Reply::TooLarge)) {
         let detail = format!(
-            "the request was applied at revision {}; its result exceeds {} MiB, the leader's memory \
-             budget or the limit on scanned records, and cannot be returned",
+            "the request was applied at revision {}; its result exceeds {} MiB, a node's memory \
+             budget or the limit on scanned records, or could not be read in time",
             outcome.revision,
             RESPONSE_BYTES_MAX >> 20
         );

@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use hstore_node::Node;
+use hstore_node::{ClientId, Node};
 use hstore_runtime::peer;
 use hstore_tls::{Caller, Port, Presented};
 use hyper::body::Incoming;
@@ -101,6 +101,7 @@ impl Server {
         let established = established?;
         let (security, port) = (&self.handshaker.security, self.handshaker.port);
         let caller = established.caller.clone();
+        let client = ClientId::new(&remote.to_string());
         // `FuturesUnordered` polls the future only when it is woken, not for every request.
         let mut revoked = FuturesUnordered::from_iter([security.revoked(port, &caller)]);
         tokio::select! {
@@ -110,7 +111,7 @@ impl Server {
                 tracing::debug!(%remote, "closing a connection that is no longer trusted");
                 Ok(())
             }
-            served = self.serve_protocol(established, remote, slot, tasks) => served,
+            served = client.scope(self.serve_protocol(established, remote, slot, tasks)) => served,
         }
     }
 

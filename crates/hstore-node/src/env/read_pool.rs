@@ -4,15 +4,24 @@
 //! - The number of queued and running reads is bounded, including canceled ones.
 //! - A read that is canceled before it starts is skipped.
 //! - Long reads leave some threads free for short ones.
+//! - One client leaves a thread for the long reads of others, and waiting clients take turns.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::executor::{ExecutorClosed, Executors};
+use crate::client::{ClientId, ClientSemaphores};
 
-/// The maximum number of concurrent long reads: half of the server's read threads.
+/// The maximum number of concurrent long reads: all but one of the server's read threads.
+const ALL_LONG_READS_MAX: usize = 3;
+
+/// The maximum numbers of one client's long and short reads.
 const LONG_READS_MAX: usize = 2;
+const SHORT_READS_MAX: usize = 16;
+
+/// The number of large reads from memory that a connection may do in one round of the scheduler.
+const INLINE_READS_MAX: usize = 1;
 
 /// Admission control for the read threads. Clones share the same limits.
 #[derive(Clone)]
@@ -21,6 +30,13 @@ pub(crate) struct ReadPool {
     permits: Arc<Semaphore>,
     /// Additional permits that long reads acquire first.
     long: Arc<Semaphore>,
+    clients: Arc<ClientLimits>,
+}
+
+struct ClientLimits {
+    long: ClientSemaphores,
+    short: ClientSemaphores,
+    inline: ClientSemaphores,
 }
 
 impl ReadPool {
@@ -29,8 +45,23 @@ impl ReadPool {
         ReadPool {
             executors,
             permits: Arc::new(Semaphore::new(reads_max)),
-            long: Arc::new(Semaphore::new(LONG_READS_MAX)),
+            long: Arc::new(Semaphore::new(ALL_LONG_READS_MAX)),
+            clients: Arc::new(ClientLimits {
+                long: ClientSemaphores::new(LONG_READS_MAX),
+                short: ClientSemaphores::new(SHORT_READS_MAX),
+                inline: ClientSemaphores::new(INLINE_READS_MAX),
+            }),
         }
+    }
+
+    /// Waits until the current connection may read a range on its thread.
+    pub(crate) async fn inline_turn(&self) -> Option<OwnedSemaphorePermit> {
+        self.clients
+            .inline
+            .get(ClientId::current())
+            .acquire_owned()
+            .await
+            .ok()
     }
 
     /// Runs a short blocking read.
@@ -38,7 +69,8 @@ impl ReadPool {
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ExecutorClosed> {
-        let permit = acquire(&self.permits).await?;
+        let share = acquire(&self.clients.short.get(ClientId::current())).await?;
+        let permit = (acquire(&self.permits).await?, share);
         let (tx, rx) = oneshot::channel();
         self.executors.read(Box::new(move || {
             let _guard = permit;
@@ -55,7 +87,8 @@ impl ReadPool {
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ExecutorClosed> {
-        let permit = acquire(&self.long).await?;
+        let share = acquire(&self.clients.long.get(ClientId::current())).await?;
+        let permit = (acquire(&self.long).await?, share);
         let read = move || {
             let _guard = permit;
             read()
@@ -95,6 +128,28 @@ mod tests {
         assert_eq!(manual.run_all(), 1);
         assert_eq!(second.now_or_never(), Some(Ok(())));
         assert_eq!(*done.lock(), [2]);
+    }
+
+    #[test]
+    fn reads_do_not_wait_for_the_backlog_of_another_client() {
+        for is_long in [false, true] {
+            let manual = Arc::new(ManualExecutors::default());
+            let readers = ReadPool::new(manual.clone(), 64);
+            let start = |client| {
+                let read = if is_long {
+                    readers.run_long(|| ()).boxed()
+                } else {
+                    readers.run(|| ()).boxed()
+                };
+                let mut read = ClientId(client).scope(read).boxed();
+                assert!(read.as_mut().now_or_never().is_none());
+                read
+            };
+            let _backlog = [1; 100].map(start);
+            let read = start(2);
+            manual.run_all();
+            assert_eq!(read.now_or_never(), Some(Ok(())));
+        }
     }
 
     #[test]

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Node;
+use crate::client::ClientId;
 use crate::error::NodeError;
 use crate::read::response_budget::ResponsePermit;
 use crate::status::{Consistency, Header};
@@ -59,8 +60,9 @@ impl Node {
         deadline: Instant,
     ) -> Result<(Header, Result<Page, Refusal>), NodeError> {
         self.shared.read_barrier(consistency, deadline).await?;
+        let client = ClientId::of(&request.author);
         let read = move |store: &Store| store.page(&request);
-        let (revision, page) = self.shared.read_long(deadline, read).await?;
+        let (revision, page) = client.scope(self.shared.read_long(deadline, read)).await?;
         self.shared.check_alive()?;
         Ok((self.header(revision), page))
     }
@@ -78,12 +80,12 @@ impl Node {
     ) -> Result<(Header, Vec<Record>), NodeError> {
         self.shared.read_barrier(consistency, deadline).await?;
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        let principal = principal.clone();
+        let (client, principal) = (ClientId::of(principal), principal.clone());
         let permit = self.response_permit();
         let budget = Arc::clone(&permit);
         let read =
             move |store: &Store| store.history_within(&principal, &key, limit, before, &*budget);
-        let read = self.shared.read_long(deadline, read).await?;
+        let read = client.scope(self.shared.read_long(deadline, read)).await?;
         self.shared.check_alive()?;
         let (revision, records) = read.map_err(|error| match error {
             HistoryRefusal::Denied(refusal) => NodeError::Denied(refusal),

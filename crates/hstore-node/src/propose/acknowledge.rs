@@ -6,9 +6,43 @@
 use hstore_core::change::ChangeReply;
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::reply::{Outcome, Refusal, Reply};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
-use super::pending::{PendingProposal, Waiter};
+use super::pending::{PendingProposal, ProposalState, Waiter};
 use super::wire::{Failure, ProposalResult};
+use crate::error::NodeError;
+
+/// The caller's side of a proposal in the queue.
+pub(crate) struct Queued {
+    pub(super) state: ProposalState,
+    pub(super) rx: oneshot::Receiver<ProposalResult>,
+    pub(super) deadline: Instant,
+}
+
+impl Queued {
+    pub(crate) async fn outcome(self) -> Result<Outcome, NodeError> {
+        let Queued {
+            state,
+            rx,
+            deadline,
+        } = self;
+        let result = match timeout_at(deadline, rx).await {
+            Ok(Ok(result)) => result,
+            // The proposer stopped, or the deadline passed.
+            Ok(Err(_closed)) if state.abandon() => return Err(NodeError::ShuttingDown),
+            Err(_elapsed) if state.abandon() => Err(Failure::NoQuorum),
+            Ok(Err(_)) | Err(_) => Err(Failure::Unknown),
+        };
+        result.map_err(|failure| match failure {
+            Failure::NoQuorum | Failure::NotLeader => NodeError::NoQuorum,
+            Failure::Unknown if injected_bugs::is_enabled(Bug::UnknownToldAsFailed) => {
+                NodeError::NoQuorum
+            }
+            Failure::Unknown => NodeError::OutcomeUnknown,
+        })
+    }
+}
 
 impl PendingProposal {
     /// Delivers the result to the waiter, if it is still waiting, and releases the queue capacity.

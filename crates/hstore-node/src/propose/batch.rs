@@ -1,19 +1,24 @@
 //! Groups proposals into batches and decides when to submit the next batch.
 //!
 //! Invariants:
-//! - Proposals are submitted in arrival order.
+//! - Proposals are submitted in fair order.
+//! - While a light client is writing, heavy clients are held to the pipeline's window. Otherwise
+//!   they are not slowed down.
 //! - A batch is bounded in bytes and in count, but holds at least one proposal.
 //! - On a low-latency link, only a full batch is submitted while an entry is in flight. This avoids
 //!   many small entries.
 //! - A forwarded frame holds one batch and does not wait for the previous frame.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::fair_queue::FairQueue;
 use super::pending::PendingProposal;
+use super::pipeline::Pipeline;
 use super::wire::Failure;
-use crate::peer::InflightLimit;
+use crate::client::ClientId;
 
 /// The maximum size of a batch, unless its first proposal alone is larger.
 pub(super) const BATCH_BYTES_MAX: usize = 1024 * 1024;
@@ -26,42 +31,40 @@ const FULL_BYTES: usize = 256 * 1024;
 /// The number of proposals at which a batch is full.
 const FULL_PROPOSALS: usize = 512;
 
-/// The maximum number of batches in flight on a low-latency link, including full ones.
-const IN_FLIGHT_MAX: usize = 8;
+/// A client is heavy if the cost of its backlog exceeds this.
+const LIGHT_BACKLOG_MAX: u64 = 16 * 1024;
 
-/// The number of forwarded frames that may be in flight before a partial batch waits. The leader
-/// starts its next entry before a follower learns the result of the last, so a follower that waited
-/// for results would always miss that entry.
-const FRAMES_AHEAD_MAX: usize = 4;
-
-/// Returns the leader's in-flight limit. An entry takes one round trip to replicate.
-pub(super) fn entry_limit() -> InflightLimit {
-    InflightLimit::new(1, 1)
-}
-
-/// Returns a follower's in-flight limit. A frame takes two round trips: forwarding and replication.
-pub(super) fn forward_limit() -> InflightLimit {
-    InflightLimit::new(2, FRAMES_AHEAD_MAX)
-}
+/// How long a client stays heavy, and how long a light one is expected to write again.
+const CLIENT_MEMORY: Duration = Duration::from_secs(5);
 
 /// The proposals that have not been submitted yet.
 #[derive(Debug, Default)]
 pub(super) struct Batcher {
-    queue: VecDeque<PendingProposal>,
+    queue: FairQueue<PendingProposal>,
     bytes: usize,
     /// The number of queued proposals that peers forwarded.
     from_peers: usize,
+    /// When each heavy client last had a backlog.
+    heavy: BTreeMap<ClientId, Instant>,
+    /// The last light client that wrote.
+    light: Option<(ClientId, Instant)>,
 }
 
 impl Batcher {
-    pub(super) fn push(&mut self, pending: PendingProposal) {
+    pub(super) fn push(&mut self, pending: PendingProposal, now: Instant) {
         self.account(&pending);
-        self.queue.push_back(pending);
+        let client = pending.share.client;
+        if self.queue.push(pending.share, pending) > LIGHT_BACKLOG_MAX {
+            self.heavy.insert(client, now);
+            self.light.take_if(|(light, _)| *light == client);
+        } else if !self.heavy.contains_key(&client) {
+            self.light = Some((client, now));
+        }
     }
 
     /// Returns a submitted batch to the front of the queue.
     pub(super) fn requeue(&mut self, batch: Vec<PendingProposal>) {
-        for pending in batch.into_iter().rev() {
+        for pending in batch {
             pending.mark_queued();
             self.account(&pending);
             self.queue.push_front(pending);
@@ -69,35 +72,41 @@ impl Batcher {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.queue.is_empty()
+        self.queue.len() == 0
     }
 
-    /// Returns whether to submit the next batch now. A full batch may exceed `limit`.
-    pub(super) fn is_due(&self, in_flight: usize, limit: &InflightLimit) -> bool {
+    /// Returns whether to submit the next batch now.
+    pub(super) fn is_due(&self, pipeline: &Pipeline) -> bool {
         let is_full = self.bytes >= FULL_BYTES || self.queue.len() >= FULL_PROPOSALS;
-        !self.queue.is_empty()
-            && (limit.can_send(in_flight) || is_full && in_flight < IN_FLIGHT_MAX)
+        self.next(pipeline.room()).is_some() && pipeline.has_slot(is_full)
+    }
+
+    /// Returns the next proposal, unless it must wait for `room` in the window.
+    fn next(&self, room: u64) -> Option<&PendingProposal> {
+        let is_light = |next: &PendingProposal| !self.heavy.contains_key(&next.share.client);
+        let next = self.queue.peek();
+        next.filter(|next| room > 0 || self.light.is_none() || is_light(next))
     }
 
     /// Removes the next batch and marks its proposals as submitted.
-    pub(super) fn take(&mut self) -> Vec<PendingProposal> {
+    pub(super) fn take(&mut self, pipeline: &Pipeline) -> Vec<PendingProposal> {
         let mut batch = Vec::with_capacity(self.queue.len().min(BATCH_PROPOSALS_MAX));
-        let mut bytes = 0;
-        while let Some(next) = self.queue.front() {
+        let (mut bytes, mut room) = (0, pipeline.room());
+        while let Some(next) = self.next(room) {
             let size = next.bytes.len();
             let full = bytes + size > BATCH_BYTES_MAX || batch.len() >= BATCH_PROPOSALS_MAX;
             if full && !batch.is_empty() {
                 break;
             }
-            let Some(next) = self.queue.pop_front() else {
+            let Some(next) = self.queue.pop() else {
                 break;
             };
-            self.bytes -= size;
-            self.from_peers -= usize::from(next.is_from_peer());
+            self.release(&next);
             // Drop proposals whose caller gave up before submission.
             if !next.is_canceled() && next.mark_submitted() {
                 next.record(|times, now| times.handed_on = Some(now));
                 bytes += size;
+                room = room.saturating_sub(next.share.cost);
                 batch.push(next);
             }
         }
@@ -109,61 +118,87 @@ impl Batcher {
         if self.from_peers == 0 {
             return;
         }
-        for pending in self.drain() {
-            if pending.is_from_peer() {
-                pending.complete(Err(Failure::NotLeader));
-            } else {
-                self.push(pending);
-            }
+        for pending in self.queue.remove_if(PendingProposal::is_from_peer) {
+            self.release(&pending);
+            pending.complete(Err(Failure::NotLeader));
         }
     }
 
-    /// Drops canceled proposals and fails expired ones.
+    /// Drops canceled proposals, fails expired ones, and forgets idle clients.
     pub(super) fn sweep(&mut self, now: Instant) {
-        for pending in self.drain() {
-            if pending.is_canceled() {
-                continue;
-            }
-            if pending.deadline <= now {
-                pending.expire();
-            } else {
-                self.push(pending);
-            }
+        let is_over = |pending: &PendingProposal| pending.is_canceled() || pending.deadline <= now;
+        for pending in self.queue.remove_if(is_over) {
+            self.release(&pending);
+            pending.expire();
         }
-    }
-
-    fn drain(&mut self) -> VecDeque<PendingProposal> {
-        self.bytes = 0;
-        self.from_peers = 0;
-        std::mem::take(&mut self.queue)
+        self.heavy.retain(|_, at| now < *at + CLIENT_MEMORY);
+        self.light.take_if(|(_, at)| now >= *at + CLIENT_MEMORY);
     }
 
     fn account(&mut self, pending: &PendingProposal) {
         self.bytes += pending.bytes.len();
         self.from_peers += usize::from(pending.is_from_peer());
     }
+
+    fn release(&mut self, pending: &PendingProposal) {
+        self.bytes -= pending.bytes.len();
+        self.from_peers -= usize::from(pending.is_from_peer());
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::propose::Share;
+    use crate::propose::pipeline::{FRAMES_AHEAD_MAX, IN_FLIGHT_MAX, WINDOW_MIN};
+
+    /// Queues a proposal, and returns its caller.
+    fn push(batcher: &mut Batcher, client: u64, cost: u64) -> impl Sized + use<> {
+        let (mut pending, caller) = PendingProposal::for_test();
+        let client = ClientId(client);
+        pending.share = Share { client, cost };
+        pending.deadline += 2 * CLIENT_MEMORY;
+        batcher.push(pending, Instant::now());
+        caller
+    }
 
     #[test]
     fn partial_batches_are_pipelined_only_when_forwarded() {
         let mut batcher = Batcher::default();
         let depths = |batcher: &Batcher| {
-            let depth = |limit: InflightLimit| {
-                let due = (0..).take_while(|in_flight| batcher.is_due(*in_flight, &limit));
-                due.count()
-            };
-            (depth(entry_limit()), depth(forward_limit()))
+            [Pipeline::for_entries(), Pipeline::for_frames()].map(|mut pipeline| {
+                std::iter::from_fn(|| batcher.is_due(&pipeline).then(|| pipeline.submit(0))).count()
+            })
         };
-        assert_eq!(depths(&batcher), (0, 0));
-        batcher.push(PendingProposal::for_test().0);
-        assert_eq!(depths(&batcher), (1, FRAMES_AHEAD_MAX));
+        assert_eq!(depths(&batcher), [0, 0]);
+        push(&mut batcher, 0, 1);
+        assert_eq!(depths(&batcher), [1, FRAMES_AHEAD_MAX]);
         for _ in 1..FULL_PROPOSALS {
-            batcher.push(PendingProposal::for_test().0);
+            push(&mut batcher, 0, 1);
         }
-        assert_eq!(depths(&batcher), (IN_FLIGHT_MAX, IN_FLIGHT_MAX));
+        assert_eq!(depths(&batcher), [IN_FLIGHT_MAX; 2]);
+    }
+
+    #[test]
+    fn heavy_client_is_held_to_the_window_only_beside_a_light_one() {
+        let (mut batcher, mut pipeline) = (Batcher::default(), Pipeline::for_frames());
+        let take = |batcher: &mut Batcher, pipeline: &Pipeline| -> Vec<u64> {
+            let batch = batcher.take(pipeline);
+            batch.iter().map(|it| it.share.client.0).collect()
+        };
+        let _alone = [1, WINDOW_MIN, WINDOW_MIN].map(|cost| push(&mut batcher, 1, cost));
+        assert_eq!(take(&mut batcher, &pipeline), [1, 1, 1]);
+
+        let _heavy = [WINDOW_MIN; 3].map(|cost| push(&mut batcher, 1, cost));
+        let _light = push(&mut batcher, 2, 1);
+        assert_eq!(take(&mut batcher, &pipeline), [2, 1]);
+        pipeline.submit(WINDOW_MIN);
+        assert!(!batcher.is_due(&pipeline));
+        let _light = push(&mut batcher, 2, 1);
+        assert_eq!(take(&mut batcher, &pipeline), [2]);
+
+        batcher.sweep(Instant::now() + CLIENT_MEMORY);
+        let _heavy = push(&mut batcher, 1, WINDOW_MIN);
+        assert_eq!(take(&mut batcher, &pipeline), [1, 1, 1]);
     }
 }

@@ -15,13 +15,13 @@ use hstore_core::machine::RESPONSE_BYTES_MAX;
 use hstore_core::reply::Outcome;
 use tokio::time::Instant;
 
-use super::batch::{Batcher, forward_limit};
 use super::pending::PendingProposal;
+use super::pipeline::{Pipeline, Submission};
 use super::wire::{
     DONE, Failure, ForwardRequest, ForwardResponse, NOT_PROPOSED, PART, RequestItem,
 };
 use crate::env::Duplex;
-use crate::peer::{InflightLimit, encode, read_frame};
+use crate::peer::{encode, read_frame};
 
 /// The maximum number of bytes buffered for a multi-part outcome. It exceeds any valid outcome.
 const PARTS_BYTES_MAX: usize = 2 * RESPONSE_BYTES_MAX;
@@ -41,9 +41,9 @@ pub(super) struct ForwardStream {
     first_id: u64,
     /// Unresolved calls to user functions by ID. Their slots in `in_flight` are empty.
     calls: BTreeMap<u64, PendingProposal>,
-    /// The number of unresolved proposals and the send time of each frame.
-    frames: BTreeMap<u64, (usize, Instant)>,
-    limit: InflightLimit,
+    /// The number of unresolved proposals of each frame.
+    frames: BTreeMap<u64, (usize, Submission)>,
+    pub(super) pipeline: Pipeline,
     /// The proposal ID and the bytes received so far of a multi-part outcome.
     parts: (u64, BytesMut),
 }
@@ -67,14 +67,9 @@ impl ForwardStream {
             first_id: 0,
             calls: BTreeMap::new(),
             frames: BTreeMap::new(),
-            limit: forward_limit(),
+            pipeline: Pipeline::for_frames(),
             parts: Default::default(),
         }
-    }
-
-    /// Returns whether to send the next batch now.
-    pub(super) fn should_send(&self, batcher: &Batcher) -> bool {
-        batcher.is_due(self.frames.len(), &self.limit)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -92,7 +87,7 @@ impl ForwardStream {
         let now = Instant::now();
         let frame = self.next_frame;
         self.next_frame += 1;
-        let mut unresolved = 0;
+        let (mut unresolved, mut cost) = (0, 0);
         let mut items = Vec::with_capacity(batch.len());
         for pending in batch {
             let id = self.first_id + self.in_flight.len() as u64;
@@ -106,17 +101,21 @@ impl ForwardStream {
                     .trace
                     .as_ref()
                     .map_or_else(Bytes::new, |trace| trace.context()),
+                client: pending.share.client.0,
+                cost: pending.share.cost,
             });
             if is_function_call(&pending.bytes) {
                 self.calls.insert(id, pending);
                 self.in_flight.push_back(None);
             } else {
                 unresolved += 1;
+                cost += pending.share.cost;
                 self.in_flight.push_back(Some((frame, pending)));
             }
         }
         if unresolved > 0 {
-            self.frames.insert(frame, (unresolved, now));
+            self.frames
+                .insert(frame, (unresolved, self.pipeline.submit(cost)));
         }
         permit.send(encode(&ForwardRequest { items }));
         self.drop_empty_slots();
@@ -193,10 +192,10 @@ impl ForwardStream {
         let slot = id.checked_sub(self.first_id)? as usize;
         let (frame, pending) = self.in_flight.get_mut(slot)?.take()?;
         self.drop_empty_slots();
-        if let Some((remaining, sent_at)) = self.frames.get_mut(&frame) {
+        if let Some((remaining, submission)) = self.frames.get_mut(&frame) {
             *remaining -= 1;
             if *remaining == 0 {
-                self.limit.record_response(*sent_at);
+                self.pipeline.complete(submission, true);
                 self.frames.remove(&frame);
             }
         }

@@ -261,7 +261,7 @@ mod tests {
             () = serve_forwards(queue.clone(), RemoteTraces::new(false), remote, || || ()) => {
                 panic!("connection closed");
             }
-            arrived = leader_rx.recv() => batcher.push(arrived.unwrap()),
+            arrived = leader_rx.recv() => batcher.push(arrived.unwrap(), Instant::now()),
         }
         assert_eq!(queue.waiting(), 1);
         batcher.sweep(Instant::now());

@@ -8,15 +8,19 @@
 mod acknowledge;
 mod batch;
 mod calls;
+mod fair_queue;
 mod forward;
 mod forward_server;
 mod outbox;
 mod pending;
+mod pipeline;
 mod proposer;
 mod queue;
+mod share;
 
 pub(crate) mod wire;
 
 pub(crate) use forward_server::serve_forwards;
 pub(crate) use proposer::Proposer;
 pub(crate) use queue::{Queue, QueueLimits};
+pub(crate) use share::Share;

@@ -14,6 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
 use super::outbox::PeerResponder;
+use super::share::Share;
 use super::wire::ProposalResult;
 use crate::trace::{RequestTrace, TraceTimestamps};
 
@@ -65,6 +66,7 @@ pub(super) enum Waiter {
 pub(super) struct PendingProposal {
     /// The encoded proposal.
     pub(super) bytes: Bytes,
+    pub(super) share: Share,
     /// Whether the proposal has a request ID, so that it is applied once even if proposed twice.
     pub(super) idempotent: bool,
     /// Whether an earlier attempt may be in a log. If so, the proposal stays `SUBMITTED`, and a
@@ -137,6 +139,7 @@ mod tests {
             let (tx, rx) = oneshot::channel();
             let pending = PendingProposal {
                 bytes: Bytes::new(),
+                share: Share::default(),
                 idempotent: true,
                 in_doubt: false,
                 deadline: Instant::now(),

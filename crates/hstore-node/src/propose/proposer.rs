@@ -18,14 +18,15 @@ use hstore_core::reply::Outcome;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::batch::{Batcher, entry_limit};
+use super::batch::Batcher;
 use super::calls::Calls;
 use super::forward::{Event, ForwardStream};
 use super::pending::PendingProposal;
+use super::pipeline::{Pipeline, Submission};
 use super::queue::{Queue, QueueLimits};
 use super::wire::Failure;
 use crate::env::{Class, Duplex, Env, TransportError};
-use crate::peer::{Directory, InflightLimit};
+use crate::peer::Directory;
 use crate::raft::{Consensus, ProposeError, StateChanges};
 use crate::runtime::{Shutdown, Tasks};
 use crate::sync::or_pending;
@@ -39,10 +40,10 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 /// The maximum number of proposals received from the queue at once.
 const RECV_MAX: usize = 1024;
 
-/// A batch, its submission time and its result.
+/// A batch and its result.
 type BatchResult = (
     Vec<PendingProposal>,
-    Instant,
+    Submission,
     Result<Vec<Outcome>, ProposeError>,
 );
 type ConnectResult = (NodeId, Result<Duplex, TransportError>);
@@ -58,7 +59,7 @@ pub(crate) struct Proposer {
     batcher: Batcher,
     calls: Arc<Calls>,
     in_flight: FuturesUnordered<BoxFuture<'static, BatchResult>>,
-    limit: InflightLimit,
+    pipeline: Pipeline,
     /// The connection attempt in progress and its target.
     connecting: Option<(NodeId, oneshot::Receiver<ConnectResult>)>,
     stream: Option<ForwardStream>,
@@ -112,7 +113,7 @@ impl Proposer {
             arrived: Vec::new(),
             batcher: Batcher::default(),
             in_flight: FuturesUnordered::new(),
-            limit: entry_limit(),
+            pipeline: Pipeline::for_entries(),
             connecting: None,
             stream: None,
             generation: 0,
@@ -173,14 +174,13 @@ impl Proposer {
     fn handle(&mut self, action: Action) {
         match action {
             Action::Arrived => {
+                let now = Instant::now();
                 for pending in self.arrived.drain(..) {
-                    self.batcher.push(pending);
+                    self.batcher.push(pending, now);
                 }
             }
-            Action::Proposed((batch, sent_at, result)) => {
-                if result.is_ok() {
-                    self.limit.record_response(sent_at);
-                }
+            Action::Proposed((batch, submission, result)) => {
+                self.pipeline.complete(&submission, result.is_ok());
                 self.complete_batch(batch, result);
             }
             Action::Connected(connected) => {
@@ -250,8 +250,8 @@ impl Proposer {
 
     /// Returns whether a batch is due to be appended or forwarded.
     fn is_batch_due(&self) -> bool {
-        let proposes = self.was_leader && self.batcher.is_due(self.in_flight.len(), &self.limit);
-        let sends = |stream: &ForwardStream| stream.should_send(&self.batcher);
+        let proposes = self.was_leader && self.batcher.is_due(&self.pipeline);
+        let sends = |stream: &ForwardStream| self.batcher.is_due(&stream.pipeline);
         proposes || self.stream.as_ref().is_some_and(sends)
     }
 
@@ -317,12 +317,13 @@ impl Proposer {
     }
 
     fn propose(&mut self) {
-        while self.batcher.is_due(self.in_flight.len(), &self.limit) {
-            let batch = self.calls.divert(self.batcher.take());
+        while self.batcher.is_due(&self.pipeline) {
+            let batch = self.calls.divert(self.batcher.take(&self.pipeline));
             if batch.is_empty() {
                 continue;
             }
-            let (consensus, sent_at) = (self.consensus.clone(), Instant::now());
+            let cost = batch.iter().map(|pending| pending.share.cost).sum();
+            let (consensus, submission) = (self.consensus.clone(), self.pipeline.submit(cost));
             self.in_flight.push(Box::pin(async move {
                 let proposals = batch.iter().map(|pending| &pending.bytes).collect();
                 let result = consensus.propose(proposals).await;
@@ -331,7 +332,7 @@ impl Proposer {
                     traces.for_each(|trace| consensus.timeline().fill_trace(index, trace));
                     outcomes
                 });
-                (batch, sent_at, result)
+                (batch, submission, result)
             }));
         }
     }
@@ -343,8 +344,8 @@ impl Proposer {
             }
             return;
         };
-        while stream.should_send(&self.batcher) {
-            let batch = self.batcher.take();
+        while self.batcher.is_due(&stream.pipeline) {
+            let batch = self.batcher.take(&stream.pipeline);
             if batch.is_empty() {
                 continue;
             }

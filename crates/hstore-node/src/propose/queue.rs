@@ -4,20 +4,23 @@
 //! - A peer waits for the capacity of only one proposal at a time. The semaphores are fair, so a
 //!   larger reservation would absorb all freed capacity and starve other callers.
 //! - Internal proposals have reserved slots, so they are accepted even when the queue is full.
+//!   So are a few small proposals of each client, or one that fills the queue would shut out the rest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::reply::Outcome;
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
+use super::acknowledge::Queued;
 use super::outbox::{Outbox, PeerResponder};
 use super::pending::{PendingProposal, ProposalState, QueuePermit, Waiter};
+use super::share::Share;
 use super::wire::{Failure, ProposalResult, RequestItem};
+use crate::client::{ClientId, ClientSemaphores};
 use crate::error::NodeError;
 use crate::trace::{self, RequestTrace};
 
@@ -30,6 +33,11 @@ const WAIT_MAX: Duration = Duration::from_mins(10);
 /// Slots reserved for internal proposals (lease expiry, alarms, compaction), which are few and
 /// small.
 const INTERNAL_SLOTS: usize = 8;
+
+/// The slots beyond a full queue, how many of them one client may hold, and the size of each.
+const SPARE_SLOTS: usize = 256;
+const SPARE_SLOTS_PER_CLIENT: usize = 8;
+const SPARE_BYTES_MAX: u32 = 16 * 1024;
 
 const NEVER_CLOSED: &str = "the queue's semaphores are never closed";
 
@@ -46,24 +54,28 @@ pub(crate) struct Queue {
     slots: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
     internal_slots: Arc<Semaphore>,
+    spare_slots: Arc<Semaphore>,
+    spare_shares: Arc<ClientSemaphores>,
     tx: mpsc::Sender<PendingProposal>,
 }
 
 impl Queue {
     pub(super) fn new(limits: QueueLimits) -> (Queue, mpsc::Receiver<PendingProposal>) {
         // Every proposal in the channel holds a slot, so the channel cannot fill up first.
-        let (tx, rx) = mpsc::channel(limits.proposals_max + INTERNAL_SLOTS);
+        let (tx, rx) = mpsc::channel(limits.proposals_max + INTERNAL_SLOTS + SPARE_SLOTS);
         let queue = Queue {
             limits,
             slots: Arc::new(Semaphore::new(limits.proposals_max)),
             bytes: Arc::new(Semaphore::new(limits.bytes_max)),
             internal_slots: Arc::new(Semaphore::new(INTERNAL_SLOTS)),
+            spare_slots: Arc::new(Semaphore::new(SPARE_SLOTS)),
+            spare_shares: Arc::new(ClientSemaphores::new(SPARE_SLOTS_PER_CLIENT)),
             tx,
         };
         (queue, rx)
     }
 
-    /// Returns the number of pending proposals, excluding internal ones.
+    /// Returns the number of pending proposals, excluding those in reserved slots.
     pub(crate) fn waiting(&self) -> usize {
         self.limits.proposals_max - self.slots.available_permits()
     }
@@ -73,6 +85,7 @@ impl Queue {
         let all = u32::try_from(self.limits.proposals_max).unwrap_or(u32::MAX);
         // The semaphore is never closed.
         let _all = self.slots.acquire_many(all).await;
+        let _spare = self.spare_slots.acquire_many(SPARE_SLOTS as u32).await;
     }
 
     /// Proposes an internal command, using a reserved slot, and waits for its outcome.
@@ -82,18 +95,32 @@ impl Queue {
         deadline: Instant,
     ) -> Result<Outcome, NodeError> {
         let permit = self.try_reserve(&self.internal_slots, 0)?;
-        self.submit(permit, bytes, false, deadline).await
+        self.submit(permit, bytes, Share::internal(), false, deadline)?
+            .outcome()
+            .await
     }
 
-    /// Proposes a client's command and waits for its outcome.
-    pub(crate) async fn propose_for_client(
+    /// Queues a client's command.
+    pub(crate) fn propose_for_client(
         &self,
         bytes: Bytes,
+        share: Share,
         idempotent: bool,
         deadline: Instant,
-    ) -> Result<Outcome, NodeError> {
-        let permit = self.try_reserve(&self.slots, self.checked_size(&bytes)?)?;
-        self.submit(permit, bytes, idempotent, deadline).await
+    ) -> Result<Queued, NodeError> {
+        let size = self.checked_size(&bytes)?;
+        let permit = self.try_reserve(&self.slots, size);
+        let permit = permit.or_else(|full| self.spare_slot(share.client, size).ok_or(full))?;
+        self.submit(permit, bytes, share, idempotent, deadline)
+    }
+
+    fn spare_slot(&self, client: ClientId, size: u32) -> Option<QueuePermit> {
+        if size > SPARE_BYTES_MAX || client == ClientId::default() {
+            return None;
+        }
+        let share = self.spare_shares.get(client).try_acquire_owned().ok()?;
+        let slot = Arc::clone(&self.spare_slots).try_acquire_owned().ok()?;
+        Some(Arc::new((slot, share)))
     }
 
     /// Queues `bytes` in the slot of `original`, which must have left the queue and waits for the
@@ -108,6 +135,7 @@ impl Queue {
         let size = Arc::clone(&self.bytes).try_acquire_many_owned(size).ok()?;
         let (tx, rx) = oneshot::channel();
         let pending = PendingProposal {
+            share: Share::evaluated(),
             bytes,
             idempotent: false,
             in_doubt: false,
@@ -137,18 +165,20 @@ impl Queue {
         }
     }
 
-    async fn submit(
+    fn submit(
         &self,
         permit: QueuePermit,
         bytes: Bytes,
+        share: Share,
         idempotent: bool,
         deadline: Instant,
-    ) -> Result<Outcome, NodeError> {
+    ) -> Result<Queued, NodeError> {
         let deadline = deadline.min(Instant::now() + WAIT_MAX);
         let state = ProposalState::default();
         let (tx, rx) = oneshot::channel();
         let pending = PendingProposal {
             bytes,
+            share,
             idempotent,
             in_doubt: false,
             deadline,
@@ -157,22 +187,14 @@ impl Queue {
             permit,
         };
         pending.record(|times, now| times.queued = Some(now));
-        if self.tx.send(pending).await.is_err() {
+        // With a slot reserved, sending fails only if the node is stopping.
+        if self.tx.try_send(pending).is_err() {
             return Err(NodeError::ShuttingDown);
         }
-        let result = match timeout_at(deadline, rx).await {
-            Ok(Ok(result)) => result,
-            // The proposer stopped, or the deadline passed.
-            Ok(Err(_closed)) if state.abandon() => return Err(NodeError::ShuttingDown),
-            Err(_elapsed) if state.abandon() => Err(Failure::NoQuorum),
-            Ok(Err(_)) | Err(_) => Err(Failure::Unknown),
-        };
-        result.map_err(|failure| match failure {
-            Failure::NoQuorum | Failure::NotLeader => NodeError::NoQuorum,
-            Failure::Unknown if injected_bugs::is_enabled(Bug::UnknownToldAsFailed) => {
-                NodeError::NoQuorum
-            }
-            Failure::Unknown => NodeError::OutcomeUnknown,
+        Ok(Queued {
+            state,
+            rx,
+            deadline,
         })
     }
 
@@ -199,6 +221,7 @@ impl Queue {
             for item in items.by_ref().take(count) {
                 let ttl = Duration::from_millis(item.ttl_ms);
                 let pending = PendingProposal {
+                    share: Share::forwarded(ClientId(item.client), item.cost, item.proposal.len()),
                     bytes: item.proposal,
                     idempotent: item.idempotent,
                     in_doubt: false,
@@ -268,7 +291,10 @@ mod tests {
 
     async fn propose(queue: &Queue, len: usize) -> Result<Outcome, NodeError> {
         let bytes = vec![0; len].into();
-        queue.propose_for_client(bytes, false, soon()).await
+        queue
+            .propose_for_client(bytes, Share::default(), false, soon())?
+            .outcome()
+            .await
     }
 
     fn soon() -> Instant {
@@ -304,6 +330,19 @@ mod tests {
         let (first, second, ()) = tokio::join!(first, second, checks);
         assert_eq!(first, Err(NodeError::OutcomeUnknown));
         assert_eq!(second, Err(NodeError::NoQuorum));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn client_that_fills_the_queue_does_not_shut_out_another() {
+        let (queue, _rx) = Queue::for_test(2);
+        let is_queued = |client| {
+            let share = Share::forwarded(ClientId(client), 0, 1);
+            let proposing = queue.propose_for_client("x".into(), share, false, soon());
+            proposing.is_ok()
+        };
+        let queued = (0..20).filter(|_| is_queued(1)).count();
+        assert_eq!(queued, 2 + SPARE_SLOTS_PER_CLIENT);
+        assert!(is_queued(2));
     }
 
     #[tokio::test(start_paused = true)]

@@ -23,6 +23,11 @@ pub(crate) struct RequestItem {
     /// Opaque, and empty if the proposal is not traced. The receiver may ignore it.
     #[prost(bytes = "bytes", tag = "5")]
     pub(crate) trace_context: Bytes,
+    /// The proposal's `Share`.
+    #[prost(fixed64, tag = "6")]
+    pub(crate) client: u64,
+    #[prost(uint64, tag = "7")]
+    pub(crate) cost: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -26,6 +26,7 @@ use super::config::Timing;
 use super::followers::Followers;
 use super::lease_clock::LeaseClock;
 use super::log::Log;
+use super::reply_budget::ReplyBudget;
 use super::snapshot::{SnapshotFiles, SnapshotInbox};
 use super::state_machine::{AppliedState, OpenRaft};
 use super::types::{TypeConfig, Vote, core_log_id, core_membership, raft_log_id};
@@ -56,6 +57,7 @@ pub(crate) struct Consensus {
     pub(super) settings: watch::Receiver<Arc<Settings>>,
     pub(super) trust: watch::Receiver<TrustDocument>,
     pub(super) auth: watch::Receiver<Arc<Auth>>,
+    pub(crate) replies: ReplyBudget,
     pub(super) timeline: Timeline,
     pub(super) clock: LeaseClock,
     pub(super) contact: Arc<Mutex<Contact>>,

@@ -65,6 +65,7 @@ impl ConsensusBuilder<'_> {
         let (applied, settings) = (machine.applied.subscribe(), machine.settings.subscribe());
         let trust = machine.trust.subscribe();
         let auth = machine.auth.subscribe();
+        let replies = machine.replies.clone();
         let (store, snapshots) = (machine.store.clone(), machine.snapshots.clone());
         let (clock, timeline) = (machine.clock.clone(), machine.timeline.clone());
         let timing = Timing::from_config(self.config);
@@ -103,6 +104,7 @@ impl ConsensusBuilder<'_> {
             settings,
             trust,
             auth,
+            replies,
             timeline,
             clock,
             contact: Arc::default(),

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hstore_core::machine::RESPONSE_BYTES_MAX;
 use hstore_core::reply::{Outcome, Reply};
 use hstore_storage::store::ResponseBudget as _;
 
@@ -16,19 +17,24 @@ use crate::read::response_budget::{ResponsePermit, ResponsePool};
 const SMALL_BYTES: usize = 64 * 1024;
 
 #[derive(Clone)]
-pub(super) struct ReplyBudget(Arc<ResponsePool>);
+pub(crate) struct ReplyBudget(Arc<ResponsePool>);
 
 impl ReplyBudget {
     /// Takes a part of the limits of ranges, because a reply is copied whole when it is encoded.
     pub(super) fn new(ranges: ResponseLimits) -> ReplyBudget {
         ReplyBudget(ResponsePool::new(ResponseLimits {
             all: ranges.all / 2,
-            one: ranges.one / 4,
+            one: RESPONSE_BYTES_MAX.min(ranges.one / 4),
         }))
     }
 
+    /// Returns a permit for a reply that is being read.
+    pub(crate) fn permit(&self) -> Arc<ResponsePermit> {
+        self.0.permit()
+    }
+
     /// Charges each reply until its records are dropped, or replaces it with `Reply::TooLarge`.
-    pub(super) fn charge(&self, outcomes: &mut [Outcome]) {
+    pub(crate) fn charge(&self, outcomes: &mut [Outcome]) {
         for reply in outcomes.iter_mut().flat_map(|outcome| &mut outcome.result) {
             let bytes = reply.record_bytes();
             if bytes <= SMALL_BYTES {

@@ -9,6 +9,7 @@ mod probe;
 mod read;
 mod recovery;
 pub(crate) mod repair;
+mod scans;
 pub(crate) mod settings;
 mod status;
 mod write;

@@ -10,6 +10,7 @@ use hstore_storage::store::{Attempt, ReadOutcome, ResponseBudget, Store, StoreFa
 use tokio::time::{Instant, timeout_at};
 
 use super::Shared;
+use crate::client::ClientId;
 use crate::env::ExecutorClosed;
 use crate::error::NodeError;
 use crate::read::response_budget::ResponsePermit;
@@ -17,6 +18,9 @@ use crate::read::short_read;
 use crate::status::{Consistency, Header, Recovered};
 use crate::trace;
 use crate::watch::{HistorySource, WatchStream};
+
+/// After a read from memory of a range with more keys, the other clients' tasks run first.
+const YIELD_KEYS: u64 = 64;
 
 impl Shared {
     pub(crate) async fn caught_up(&self, deadline: Instant) -> Result<(), NodeError> {
@@ -34,18 +38,45 @@ impl Shared {
         permit: Option<Arc<ResponsePermit>>,
     ) -> Result<(Header, Result<RangeResult, Refusal>), NodeError> {
         self.read_barrier(consistency, deadline).await?;
-        let store = self.store();
-        let attempt = store.try_range_within(principal, &range, budget_of(permit.as_ref()));
+        let attempt = if range.keys.is_one() {
+            self.store()
+                .try_range_within(principal, &range, budget_of(permit.as_ref()))
+        } else {
+            Box::pin(self.try_range_in_turn(principal, &range, permit.as_ref())).await
+        };
         let read = match attempt.map_err(|fault| self.fail_stop(&fault))? {
             Attempt::Read(read) => read,
             Attempt::NoRoom => return Err(NodeError::Overloaded),
             // Boxed to keep the future small for the common case.
             deferred => {
-                Box::pin(self.range_slow(deferred, principal, range, deadline, permit)).await?
+                let read = Box::pin(self.range_slow(deferred, principal, range, deadline, permit));
+                ClientId::of(principal).scope(read).await?
             }
         };
         self.check_alive()?;
         Ok((self.header(read.revision), read.result))
+    }
+
+    /// Reads several keys from memory. Each request is a task, so a client with thousands in flight
+    /// would otherwise occupy the thread for all of them.
+    async fn try_range_in_turn(
+        &self,
+        principal: &Principal,
+        range: &Range,
+        permit: Option<&Arc<ResponsePermit>>,
+    ) -> Result<Attempt, StoreFault> {
+        let _turn = self.readers.inline_turn().await;
+        let attempt = self
+            .store()
+            .try_range_within(principal, range, budget_of(permit))?;
+        let is_large = match &attempt {
+            Attempt::Read(read) => read.result.as_ref().is_ok_and(|it| it.count > YIELD_KEYS),
+            _ => true,
+        };
+        if is_large {
+            tokio::task::yield_now().await;
+        }
+        Ok(attempt)
     }
 
     /// Reads a range that needs the disk or a long scan.

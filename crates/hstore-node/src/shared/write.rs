@@ -12,7 +12,9 @@ use hstore_core::version::ClusterVersion;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Shared, injected_bugs};
+use crate::client::ClientId;
 use crate::error::{NodeError, StopReason};
+use crate::propose::Share;
 use crate::status::Header;
 
 /// The timeout for proposals of background tasks, which retry on their own schedule.
@@ -25,7 +27,7 @@ const VERSION_WAIT: Duration = Duration::from_secs(3);
 impl Shared {
     pub(crate) async fn propose(
         &self,
-        proposal: Proposal,
+        mut proposal: Proposal,
         deadline: Instant,
     ) -> Result<(Header, Outcome), NodeError> {
         let version = proposal.command.since();
@@ -37,19 +39,39 @@ impl Shared {
         if let Some(outcome) = injected_bugs::reject_by_local_quota(self, &proposal) {
             return Ok((self.header(outcome.revision), outcome));
         }
+        let mut keys = 0;
+        if proposal.command.is_broad() {
+            let client = ClientId::of(&proposal.principal);
+            match client
+                .scope(Box::pin(self.prepare(&mut proposal, deadline)))
+                .await?
+            {
+                Ok(visited) => keys = visited,
+                Err(refusal) => {
+                    let revision = self.store().revision();
+                    return Ok((self.header(revision), Outcome::new(revision, Err(refusal))));
+                }
+            }
+        }
         let loads_records = proposal.command.loads_records();
-        let (mut bytes, idempotent) = {
+        let (mut bytes, share, idempotent) = {
             // Keep only the encoded form while waiting. It is much smaller and releases the request
             // buffer.
             let proposal = injected_bugs::authorize_early(self, proposal);
-            (proposal.encode(), is_idempotent(&proposal))
+            let bytes = proposal.encode();
+            let share = Share::new(&proposal, bytes.len(), keys);
+            (bytes, share, is_idempotent(&proposal))
         };
         let proposed = loop {
             let kept = loads_records.then(|| bytes.clone());
-            let proposed = self
+            let proposed = match self
                 .queue
-                .propose_for_client(bytes, idempotent, deadline)
-                .await;
+                .propose_for_client(bytes, share, idempotent, deadline)
+            {
+                Ok(queued) => queued.outcome(),
+                Err(error) => break Err(error),
+            };
+            let proposed = proposed.await;
             let is_postponed =
                 |outcome: &Outcome| matches!(outcome.result, Err(Refusal::EntryFull));
             match kept {
@@ -62,7 +84,13 @@ impl Shared {
             }
         };
         match proposed {
-            Ok(outcome) => {
+            Ok(mut outcome) => {
+                // A retry may return the outcome of a transaction that another node prepared.
+                let is_deferred = |reply: &mut Reply| !reply.deferred_ranges().is_empty();
+                if outcome.result.as_mut().is_ok_and(is_deferred) {
+                    let resolving = Box::pin(self.resolve(&mut outcome, deadline));
+                    share.client.scope(resolving).await;
+                }
                 self.check_alive_after_commit()?;
                 Ok((self.header(outcome.revision), outcome))
             }

@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use hstore_http2::{Connection, Ended, IncomingRequest, Limits, Reason};
+use hstore_node::ClientId;
 use hyper::{Method, Request, Version, header};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
@@ -153,7 +154,10 @@ where
                     None if incoming.head().uri.path() == KEEP_ALIVE_PATH => {
                         keep_alives.push(Box::pin(serve_call(&client, incoming)));
                     }
-                    None => drop(tasks.spawn(serve_call(&client, incoming))),
+                    None => {
+                        let call = serve_call(&client, incoming);
+                        drop(tasks.spawn(ClientId::current().scope(call)));
+                    }
                 }
             }
             if !calls.is_empty() {
