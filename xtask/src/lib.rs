@@ -39,6 +39,11 @@ const TOOLS: &[(&str, &str, &str)] = &[
     ),
     ("bench-backup", "hstore-bench", "Measure the cost of backup"),
     ("bench-change", "hstore-bench", "Benchmark change functions"),
+    (
+        "bench-isolation",
+        "hstore-bench",
+        "Benchmark a light client beside floods",
+    ),
     ("bench-nodes", "hstore-bench", "Simulate Kubernetes nodes"),
     ("bench-restore", "hstore-bench", "Time recover and restore"),
     ("chaos", "hstore-chaos", "Inject faults into a real cluster"),

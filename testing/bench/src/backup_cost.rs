@@ -72,6 +72,7 @@ async fn measure(options: &Options, binaries: &Path) -> Result<String> {
 
 async fn run_cluster(options: &Options, binaries: &Path, has_backup: bool) -> Result<Sample> {
     let dataset = Dataset {
+        first_key: 0,
         keys: options.keys,
         value_bytes: VALUE_BYTES,
     };

@@ -105,6 +105,7 @@ async fn run_case(options: &Options, binaries: &Path, case: Case) -> Result<Load
         pace: Pace::Closed(CLIENTS),
         // Puts write as many bytes as a counter has digits.
         dataset: Dataset {
+            first_key: 0,
             keys: 1,
             value_bytes: 6,
         },

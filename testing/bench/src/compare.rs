@@ -242,6 +242,7 @@ async fn measure_cluster(
     results: &mut Results,
 ) -> Result<()> {
     let dataset = Dataset {
+        first_key: 0,
         keys: options.keys,
         value_bytes: options.value_bytes,
     };

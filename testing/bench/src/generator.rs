@@ -325,6 +325,7 @@ mod tests {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = server.local_addr().unwrap().to_string();
         let dataset = Dataset {
+            first_key: 0,
             keys: 1,
             value_bytes: VALUE.len(),
         };

@@ -67,7 +67,11 @@ pub(crate) async fn measure(options: &Options, binaries: &Path) -> Result<String
         let mut samples = Samples::new();
         for value_bytes in [SMALL, LARGE] {
             println!("{heading}, {value_bytes}-byte values");
-            let dataset = Dataset { keys, value_bytes };
+            let dataset = Dataset {
+                first_key: 0,
+                keys,
+                value_bytes,
+            };
             samples.extend(run_rows(options, binaries, uses_tls, dataset).await?);
         }
         let table = table(&samples)?;

@@ -21,6 +21,7 @@ mod custom;
 mod document;
 mod generator;
 mod grpc;
+mod isolation;
 mod kubernetes;
 mod layout;
 mod list;
@@ -60,6 +61,8 @@ enum Task {
     BenchBackup(backup_cost::Options),
     /// Compare increments of one key with puts and with etcd's compare-and-swap loop.
     BenchChange(change::Options),
+    /// Measure a light client beside floods, and update docs/benchmarks.md.
+    BenchIsolation(isolation::Options),
     /// Find the largest number of simulated Kubernetes nodes, and update docs/benchmarks.md.
     BenchNodes(nodes::Options),
     /// Compare `recover` and `restore` with etcd's restore, each until the first write.
@@ -87,6 +90,7 @@ fn main() -> ExitCode {
         Task::BenchApiserver(options) => apiserver::run(&options),
         Task::BenchBackup(options) => backup_cost::run(&options),
         Task::BenchChange(options) => change::run(&options),
+        Task::BenchIsolation(options) => isolation::run(&options),
         Task::BenchNodes(options) => nodes::run(&options),
         Task::BenchRestore(options) => restore::run(&options),
         Task::Count(options) => count::run(&options),

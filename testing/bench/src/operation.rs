@@ -87,6 +87,8 @@ impl fmt::Display for Operation {
 /// The keys and values of a run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Dataset {
+    /// The number of the first key, for loading, puts and gets.
+    pub(super) first_key: u64,
     /// Number of keys.
     pub(super) keys: u64,
     pub(super) value_bytes: usize,
@@ -299,13 +301,13 @@ impl Client {
     }
 
     fn put_random(&mut self) -> RpcRequest {
-        let number = self.rng.random_range(0..self.dataset.keys);
+        let number = self.dataset.first_key + self.rng.random_range(0..self.dataset.keys);
         self.put(number)
     }
 
     fn get(&mut self, serializable: bool) -> RpcRequest {
         let request = RangeRequest {
-            key: key(self.rng.random_range(0..self.dataset.keys)),
+            key: key(self.dataset.first_key + self.rng.random_range(0..self.dataset.keys)),
             serializable,
             ..RangeRequest::default()
         };
@@ -388,6 +390,7 @@ mod tests {
     use super::*;
 
     const DATASET: Dataset = Dataset {
+        first_key: 0,
         keys: 1000,
         value_bytes: 8,
     };

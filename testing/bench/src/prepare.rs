@@ -56,7 +56,7 @@ impl Servers {
     /// Returns the request that writes the key `number`.
     pub(crate) fn put(&self, dataset: Dataset, number: u64) -> PutRequest {
         PutRequest {
-            key: key(number),
+            key: key(dataset.first_key + number),
             // Adjacent values do not overlap in the pool, so they do not compress.
             value: dataset.value(&self.pool, number * dataset.value_bytes as u64),
             ..PutRequest::default()

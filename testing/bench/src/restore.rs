@@ -54,6 +54,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 async fn measure(options: &Options, binaries: &Path) -> Result<String> {
     let dataset = Dataset {
+        first_key: 0,
         keys: options.keys,
         value_bytes: options.value_bytes,
     };

@@ -233,6 +233,7 @@ async fn connection_bytes(options: &Options, binaries: &Path) -> Result<u64> {
 
 async fn measure_size(options: &Options, keys: u64, binaries: &Path) -> Result<Row> {
     let dataset = Dataset {
+        first_key: 0,
         keys,
         value_bytes: options.value_bytes,
     };

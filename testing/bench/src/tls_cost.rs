@@ -63,6 +63,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 /// Returns the CPU time per put, in microseconds.
 async fn measure(options: &Options, binaries: &Path, uses_tls: bool) -> Result<f64> {
     let dataset = Dataset {
+        first_key: 0,
         keys: options.keys,
         value_bytes: VALUE_BYTES,
     };

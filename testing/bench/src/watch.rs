@@ -44,7 +44,7 @@ pub(super) async fn drive(
     let connections = servers.endpoints().count();
     for (index, address) in servers.endpoints().enumerate() {
         let numbers = (index as u64..watchers).step_by(connections);
-        let requests = numbers.map(|number| request(number, per_key)).collect();
+        let requests = numbers.map(|number| request(number, per_key, 0)).collect();
         let connection = servers.connect(address).await?;
         let watcher = WatchStream::open(connection, requests, Arc::clone(&delivered)).await?;
         tasks.spawn(watcher.run());
@@ -84,10 +84,22 @@ pub(super) async fn drive(
     })
 }
 
-fn request(number: u64, per_key: bool) -> WatchRequest {
+/// Watches all keys from the first revision until `events` have arrived, and returns their number.
+pub(super) async fn replay(address: &str, events: u64) -> Result<u64> {
+    let connection = Connection::open(address).await?;
+    let mut watcher =
+        WatchStream::open(connection, vec![request(0, false, 1)], Arc::default()).await?;
+    while watcher.delivered.load(Ordering::Relaxed) < events {
+        watcher.receive(None).await?;
+    }
+    Ok(events)
+}
+
+fn request(number: u64, per_key: bool, start_revision: i64) -> WatchRequest {
     let create = WatchCreateRequest {
         key: if per_key { key(number) } else { key(0) },
         range_end: if per_key { Bytes::new() } else { key(u64::MAX) },
+        start_revision,
         ..WatchCreateRequest::default()
     };
     WatchRequest {

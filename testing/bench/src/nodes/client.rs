@@ -231,6 +231,7 @@ impl Client {
     fn put(&mut self, key: String, due: Instant) -> PutRequest {
         let stamp = self.run.clock.stamp(due).to_le_bytes();
         let rest = Dataset {
+            first_key: 0,
             keys: 1,
             value_bytes: self.resource.value_bytes() - stamp.len(),
         };

@@ -206,7 +206,11 @@ async fn join(
 /// Creates the objects numbered `first..end`, and returns their revisions.
 async fn create(servers: &Servers, resource: Resource, first: u64, end: u64) -> Result<Vec<i64>> {
     let (keys, value_bytes) = (end - first, resource.value_bytes());
-    let dataset = Dataset { keys, value_bytes };
+    let dataset = Dataset {
+        first_key: 0,
+        keys,
+        value_bytes,
+    };
     let put = |index: u64| PutRequest {
         key: resource.key(first + index).into(),
         value: dataset.value(&servers.pool, index * value_bytes as u64),

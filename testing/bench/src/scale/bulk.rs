@@ -104,6 +104,7 @@ mod tests {
         };
         for value_bytes in [0, 16, 256, 4096, 20_000, 600_000, 1 << 20] {
             let dataset = Dataset {
+                first_key: 0,
                 keys: u64::MAX,
                 value_bytes,
             };

@@ -50,6 +50,7 @@ pub(super) async fn measure(options: &Options, binaries: &Path) -> Result<String
         operation: Operation::Put,
         pace: Pace::Open(options.rate),
         dataset: Dataset {
+            first_key: 0,
             keys: KEYS,
             value_bytes: options.value_bytes,
         },

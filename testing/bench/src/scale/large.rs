@@ -48,6 +48,7 @@ const SAMPLES: usize = 10_000;
 
 /// The keys that are written during the compaction and the backup.
 const BACKGROUND: Dataset = Dataset {
+    first_key: 0,
     keys: 1000,
     value_bytes: 256,
 };

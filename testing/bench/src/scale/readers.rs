@@ -18,6 +18,7 @@ use crate::operation::{Dataset, Operation};
 
 /// 1 GiB of values.
 const DATASET: Dataset = Dataset {
+    first_key: 0,
     keys: 1 << 18,
     value_bytes: 1 << 12,
 };

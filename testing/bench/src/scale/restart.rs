@@ -23,6 +23,7 @@ pub(super) async fn measure(options: &Options, binaries: &Path) -> Result<String
     );
     for &keys in &options.keys {
         let dataset = Dataset {
+            first_key: 0,
             keys,
             value_bytes: options.value_bytes,
         };
