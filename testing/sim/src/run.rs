@@ -177,7 +177,8 @@ impl Run<'_> {
         };
         let mut tasks = JoinSet::new();
         for _ in 0..self.plan.clients {
-            tasks.spawn(self.clients.clone().run(stop.clone()));
+            let connection = hstore_node::ClientId::new(&tasks.len().to_string());
+            tasks.spawn(connection.scope(self.clients.clone().run(stop.clone())));
         }
         for nth in 0..self.plan.mix.tenants {
             tasks.spawn(self.clients.clone().run_leases(nth, stop.clone()));
