@@ -12,6 +12,12 @@ pub(super) fn delete<V: View>(
     request: &Delete,
 ) -> Result<Reply, V::Fault> {
     let (mut deleted, mut previous) = (0, Vec::new());
+    if !request.prev_kv
+        && !request.keys.is_one()
+        && let Some(deleted) = writer.try_delete_range(&request.keys)
+    {
+        return Ok(Reply::Delete { deleted, previous });
+    }
     let mut rest = Some(request.keys.clone());
     while let Some(page) = writer.next_page(&mut rest, Revision(0)) {
         for (key, meta) in page {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::id::Revision;
 use crate::key::KeyRange;
-use crate::record::{Meta, Record};
+use crate::record::{Meta, Position, Record};
 
 /// The MVCC store as seen by the state machine. An appended record is visible to the next read.
 pub trait View {
@@ -69,6 +69,12 @@ pub trait View {
     /// is exhausted.
     fn hold(&self, _bytes: usize) -> Result<(), Self::Fault> {
         Ok(())
+    }
+
+    /// Appends a tombstone for each live key of `keys`, in key order, from position `next` on. Returns
+    /// the position after them, or `None` if the caller must append them one by one.
+    fn delete_range(&mut self, _keys: &KeyRange, _next: Position) -> Option<Position> {
+        None
     }
 
     /// Appends a record at a position greater than all earlier ones. `meta` computes its metadata

@@ -12,7 +12,7 @@ use crate::id::Revision;
 use crate::injected_bugs::{self, Bug};
 use crate::key::KeyRange;
 use crate::range::{Range, RangeResult};
-use crate::record::{Meta, Record};
+use crate::record::{Meta, Position, Record};
 
 /// The number of keys that a command lists at a time.
 const PAGE_KEYS: usize = 1024;
@@ -174,6 +174,16 @@ impl<'v, V: View> Writer<'v, V> {
     /// Returns the size of the stored records that the command has returned or written again.
     pub(super) fn loaded_bytes(&self) -> usize {
         self.limit.used() + self.copied
+    }
+
+    /// Deletes all of `keys` at once if the store can, and returns their number.
+    pub(super) fn try_delete_range(&mut self, keys: &KeyRange) -> Option<u64> {
+        let (revision, sub) = (self.revision, self.written);
+        self.written = self
+            .view
+            .delete_range(keys, Position { revision, sub })?
+            .sub;
+        Some(u64::from(self.written - sub))
     }
 
     /// Writes a tombstone for an existing key.

@@ -100,12 +100,31 @@ impl Leaf {
             None => self.push_inline(slot.index, &meta),
         }
         self.written = self.written.max(meta.mod_revision);
-        let was_live = self.live >> slot.index & 1 == 1;
+        let was_live = self.is_live(slot.index);
         if was_live == meta.is_tombstone() {
             self.live ^= 1 << slot.index;
             self.changes.push(meta.mod_revision, !was_live);
         }
         (meta, previous)
+    }
+
+    pub(super) fn is_live(&self, index: usize) -> bool {
+        self.live >> index & 1 == 1
+    }
+
+    /// Appends `tombstone` to the live key `index`, and returns its previous record.
+    pub(super) fn delete(&mut self, index: usize, tombstone: &Meta) -> Meta {
+        let previous = self
+            .get(index, tombstone.mod_revision)
+            .expect("the key is live");
+        match self.spill_index(index) {
+            Some(spill) => self.histories[spill].push(tombstone),
+            None => self.push_inline(index, tombstone),
+        }
+        self.written = tombstone.mod_revision;
+        self.live ^= 1 << index;
+        self.changes.push(tombstone.mod_revision, false);
+        previous
     }
 
     /// Inserts a key that is not live at its vacant `slot`.

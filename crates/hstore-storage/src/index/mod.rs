@@ -11,6 +11,7 @@
 
 mod builder;
 mod changes;
+mod delete;
 mod history;
 mod inline;
 mod leaf;

@@ -17,7 +17,7 @@ use hstore_core::id::{LogId, LogIndex, Revision};
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::key::KeyRange;
 use hstore_core::machine::{Machine, View};
-use hstore_core::record::{Meta, Record};
+use hstore_core::record::{Meta, Position, Record};
 use hstore_core::reply::Outcome;
 use hstore_core::version::ClusterVersion;
 
@@ -207,6 +207,22 @@ impl View for ApplyView<'_> {
         self.store.value(position)?.ok_or_else(|| {
             StoreFault::damaged(format!("no block contains the record at {position:?}"))
         })
+    }
+
+    fn delete_range(&mut self, keys: &KeyRange, mut next: Position) -> Option<Position> {
+        let mut from = Some(keys.start().clone());
+        while let Some(start) = from {
+            let shared = &mut *self.store.write();
+            from = shared
+                .index
+                .delete_leaf(keys, &start, &mut next, |key, meta, replaced| {
+                    let value = Bytes::new();
+                    shared
+                        .write_buffer
+                        .push(Record { key, value, meta }, Some(replaced));
+                });
+        }
+        Some(next)
     }
 
     fn append(&mut self, key: Bytes, value: Bytes, meta: impl FnOnce(Option<Meta>) -> Meta) {

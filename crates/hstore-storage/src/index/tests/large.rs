@@ -63,6 +63,24 @@ impl Harness {
         records.push(meta);
     }
 
+    fn delete_range(&mut self, keys: &KeyRange) {
+        self.revision += 1;
+        let revision = Revision(self.revision);
+        let mut expected = self.live(keys, revision).into_iter().zip(0..);
+        let (mut from, mut next) = (Some(keys.start().clone()), Position { revision, sub: 0 });
+        while let Some(start) = from {
+            from = self
+                .index
+                .delete_leaf(keys, &start, &mut next, |key, meta, replaced| {
+                    let ((live_key, live), sub) = expected.next().unwrap();
+                    assert_eq!((&key[..], replaced), (&live_key[..], live.position()));
+                    assert_eq!(meta, record(revision.0, sub, 0));
+                    self.model.get_mut(&live_key).unwrap().push(meta);
+                });
+        }
+        assert_eq!(expected.next(), None);
+    }
+
     /// Compacts by sweeping, or by building a new index.
     fn compact(&mut self, revisions_kept: i64, is_rebuild: bool) {
         self.compacted = self.compacted.max(self.revision - revisions_kept);
@@ -178,6 +196,11 @@ fn grow_and_shrink(seed: u64, writes: usize, prefix_lens: &[usize]) {
             }
             harness.check(prefix_lens);
             harness.compact(writes as i64 / 4, is_rebuild);
+        }
+        harness.check(prefix_lens);
+        for _ in 0..4 {
+            let [start, end] = [(); 2].map(|()| Bytes::from(harness.key(prefix_lens)));
+            harness.delete_range(&KeyRange::Span { start, end });
         }
         harness.check(prefix_lens);
         // Delete a contiguous third of the keys, and most of the others.
