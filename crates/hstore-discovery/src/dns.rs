@@ -140,7 +140,7 @@ async fn resolve_service(name: &str) -> Result<Vec<Candidate>, ResolveError> {
     }
     let lookups = targets
         .iter()
-        .map(|(host, port)| resolve_host(host.trim_end_matches('.'), *port));
+        .map(|(host, port)| resolve_target(&resolver, host, *port));
     let (mut candidates, mut last_error) = (Vec::new(), None);
     for result in join_all(lookups).await {
         match result {
@@ -152,6 +152,27 @@ async fn resolve_service(name: &str) -> Result<Vec<Candidate>, ResolveError> {
         Some(error) if candidates.is_empty() => Err(error),
         _ => Ok(candidates),
     }
+}
+
+/// Resolves the target of an SRV record with its final dot, which keeps the search domains from
+/// being appended (RFC 2782).
+async fn resolve_target(
+    resolver: &TokioResolver,
+    target: &str,
+    port: u16,
+) -> Result<Vec<Candidate>, ResolveError> {
+    let resolved = resolve_host(target, port).await;
+    // The system resolver finds a name in /etc/hosts only without a final dot.
+    if resolved.is_err()
+        && let Ok(ips) = resolver.lookup_ip(target).await
+    {
+        let candidate = |ip| Candidate {
+            host: format!("{}:{port}", target.trim_end_matches('.')),
+            address: SocketAddr::new(ip, port),
+        };
+        return Ok(ips.iter().map(candidate).collect());
+    }
+    resolved
 }
 
 #[cfg(test)]

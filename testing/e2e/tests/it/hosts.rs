@@ -218,6 +218,25 @@ fn nodes_wait_for_a_founder_that_dns_names() {
 }
 
 #[test]
+fn srv_target_is_found_in_dns_or_the_hosts_file_but_not_in_a_search_domain() {
+    let (network, [a, b, c]) = require!(Network::with_hosts());
+    let _dns = network.serve_dns(&format!(
+        "--host-record=a.test,{} --address=/corp.test/127.0.0.9
+         --srv-host=_dns._tcp.test,a.test,7000 --srv-host=_file._tcp.test,file.test,7000",
+        a.ip
+    ));
+    let _founder = a.start(format!("{START}:7000 --insecure --no-mdns"));
+    c.shell(&format!("echo {} file.test >>/etc/hosts", a.ip));
+    let _nodes = [(&b, "dns"), (&c, "file")].map(|(host, name)| {
+        host.shell("(echo search corp.test; echo options ndots:5) >>/etc/resolv.conf");
+        host.start(format!(
+            "join --insecure --no-mdns --seeds srv:_{name}._tcp.test."
+        ))
+    });
+    await_cluster(&a, 3);
+}
+
+#[test]
 fn one_dns_name_and_a_secret_bootstrap_a_cluster() {
     let (network, hosts) = require!(Network::with_hosts::<3>());
     let record = |host: &Host| format!("--host-record=db.test,{}", host.ip);
