@@ -167,7 +167,10 @@ fn lock_without_writing(data: &Path) -> Result<File, CommandError> {
     if !path.exists() {
         lock(data)?;
     }
-    let file = File::open(&path).io_context(path.display())?;
+    // On NFS, an exclusive lock needs write access. A read-only copy can be locked without it.
+    let file = File::options().write(true).open(&path);
+    let file = file.or_else(|_read_only| File::open(&path));
+    let file = file.io_context(path.display())?;
     wait_for_lock(|| {
         let (dir, path) = (data.to_owned(), path.clone());
         file.try_lock().map_err(|error| match error {
@@ -245,4 +248,20 @@ fn print_result(data: &Path, details: Option<Value>, output: Output) -> Result<(
     ));
     output::eprint_line("  add nodes  hstore-server join, with empty data directories");
     Ok(())
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+mod tests {
+    use rustix::fs::{OFlags, fcntl_getfl};
+
+    #[test]
+    fn dry_run_locks_a_writable_descriptor_and_changes_nothing() {
+        let data = tempfile::tempdir().unwrap();
+        let path = data.path().join("LOCK");
+        std::fs::write(&path, "123").unwrap();
+        let file = super::lock_without_writing(data.path()).unwrap();
+        assert!(fcntl_getfl(&file).unwrap().contains(OFlags::WRONLY));
+        assert_eq!(std::fs::read(path).unwrap(), b"123");
+    }
 }
