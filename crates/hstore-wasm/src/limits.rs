@@ -2,9 +2,20 @@
 
 pub use hstore_core::functions::MODULE_BYTES_MAX;
 use wasmi::{
-    CompilationMode, Config, CustomFuelCosts, EnforcedLimits, Engine, OperatorCost, StoreLimits,
-    StoreLimitsBuilder,
+    CompilationMode, Config, CustomFuelCosts, Engine, OperatorCost, StoreLimits, StoreLimitsBuilder,
 };
+use wasmparser::{BinaryReaderError, Parser, Payload};
+
+use crate::LoadError;
+
+/// The maximum number of functions that a module defines.
+const FUNCTIONS_MAX: u32 = 10_000;
+
+/// The maximum number of globals, of data segments and of element segments.
+const ITEMS_MAX: u32 = 1000;
+
+/// The maximum number of a function's parameters, and of its results.
+const ARITY_MAX: u32 = 32;
 
 /// The maximum number of imports. Each is resolved again for every call, without using fuel.
 pub(crate) const IMPORTS_MAX: usize = 128;
@@ -38,6 +49,35 @@ const STACK_BYTES_MAX: usize = 1024 * 1024;
 const BRANCH_FUEL: u8 = 4;
 const CALL_FUEL: u8 = 16;
 
+/// Finds a kind of item whose number would make compilation or instantiation too costly. wasmi's
+/// own limits cannot be adjusted, and reject a module whose functions are small on average.
+pub(crate) fn find_excess(module: &[u8]) -> Result<Option<LoadError>, BinaryReaderError> {
+    for payload in Parser::new(0).parse_all(module) {
+        let (items, count, max) = match payload? {
+            Payload::FunctionSection(it) => ("functions", it.count(), FUNCTIONS_MAX),
+            Payload::TableSection(it) => ("tables", it.count(), TABLES_MAX as u32),
+            Payload::MemorySection(it) => ("memories", it.count(), 1),
+            Payload::GlobalSection(it) => ("globals", it.count(), ITEMS_MAX),
+            Payload::ElementSection(it) => ("element segments", it.count(), ITEMS_MAX),
+            Payload::DataSection(it) => ("data segments", it.count(), ITEMS_MAX),
+            Payload::DataCountSection { count, .. } => ("data segments", count, ITEMS_MAX),
+            Payload::TypeSection(types) => {
+                let mut arity = 0;
+                for function in types.into_iter_err_on_gc_types() {
+                    let function = function?;
+                    arity = arity.max(function.params().len().max(function.results().len()));
+                }
+                ("parameters or results in a type", arity as u32, ARITY_MAX)
+            }
+            _ => continue,
+        };
+        if count > max {
+            return Ok(Some(LoadError::TooMany { items, count, max }));
+        }
+    }
+    Ok(None)
+}
+
 /// Creates an engine. Each module has its own, because an engine never frees compiled code.
 pub(crate) fn engine() -> Engine {
     let mut config = Config::default();
@@ -62,8 +102,6 @@ pub(crate) fn engine() -> Engine {
         })
         // With lazy compilation, errors would surface in calls instead of when a module is added.
         .compilation_mode(CompilationMode::Eager)
-        // Bounds the numbers of functions, globals and segments, and so the cost of compilation.
-        .enforced_limits(EnforcedLimits::strict())
         .ignore_custom_sections(true)
         .set_max_recursion_depth(CALL_DEPTH_MAX)
         .set_max_stack_height(STACK_BYTES_MAX);

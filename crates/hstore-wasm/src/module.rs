@@ -40,7 +40,7 @@ pub enum LoadError {
     /// The input is not in the binary format.
     #[error("the file is not a binary WebAssembly module; compile it to a .wasm file first")]
     NotWebAssembly,
-    /// The module is malformed, uses an unsupported feature or has too many items.
+    /// The module is malformed, or uses an unsupported feature.
     #[error(
         "the module is invalid or unsupported: {cause}; \
          build a 32-bit core module without SIMD, threads or exceptions"
@@ -82,6 +82,20 @@ pub enum LoadError {
         /// The interpreter's message.
         cause: String,
     },
+    /// The module has too many items of one kind.
+    #[error(
+        "the module has {count} {items}, and the limit is {max}; \
+         build it with optimization, or simplify it"
+    )]
+    #[non_exhaustive]
+    TooMany {
+        /// The kind of item.
+        items: &'static str,
+        /// The number in the module.
+        count: u32,
+        /// The limit.
+        max: u32,
+    },
 }
 
 /// A compiled change function. Clones share the code, and calls may run concurrently.
@@ -103,6 +117,12 @@ impl Module {
         }
         if !bytes.starts_with(MAGIC) {
             return Err(LoadError::NotWebAssembly);
+        }
+        let excess = limits::find_excess(bytes).map_err(|error| LoadError::Invalid {
+            cause: describe(&error),
+        })?;
+        if let Some(error) = excess {
+            return Err(error);
         }
         let code = wasmi::Module::new(&limits::engine(), bytes);
         let code = code.map_err(|error| LoadError::Invalid {

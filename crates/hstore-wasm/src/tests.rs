@@ -251,14 +251,25 @@ fn unusable_modules_are_rejected_when_compiled() {
         ),
         (
             "(table 1 funcref)".repeat(5) + change,
-            "cannot be instantiated",
+            "5 tables, and the limit is 4",
         ),
         (
             with_memory(r#"(data (i32.const 65536) "a")"#),
             "cannot be instantiated",
         ),
-        (with_memory("(memory 1)"), "invalid or unsupported"),
-        ("(func)".repeat(10_000) + change, "10000 functions"),
+        (with_memory("(memory 1)"), "2 memories"),
+        ("(func)".repeat(10_000) + change, "10001 functions"),
+        (r#"(data "")"#.repeat(1001), "1001 data segments"),
+        ("(elem func)".repeat(1001), "1001 element segments"),
+        ("(global i32 (i32.const 0))".repeat(1001), "1001 globals"),
+        (
+            format!("(func {})", "(param i32)".repeat(33)),
+            "33 parameters",
+        ),
+        (
+            format!("(func {})", "(result i32)".repeat(33)),
+            "or results",
+        ),
         (
             format!("(func (result i32)) {change}"),
             "invalid or unsupported",
@@ -272,4 +283,10 @@ fn unusable_modules_are_rejected_when_compiled() {
     assert!(matches!(error(b"\0asm\x01"), LoadError::Invalid { .. }));
     let bytes = MODULE_BYTES_MAX + 1;
     assert_eq!(error(&vec![0; bytes]), LoadError::TooLarge { bytes });
+}
+
+#[test]
+fn many_small_functions_are_accepted() {
+    let module = module(&"(func nop)".repeat(9999), "");
+    assert_eq!(module.change(None, b"", &CONTEXT).unwrap(), None);
 }
