@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A scrub never changes a file, and holds no lock or reference that delays its removal.
-//! - Bytes are evicted from the page cache before they are read, so that they come from the device.
+//! - Bytes come from the device: reads bypass the page cache, or follow an eviction from it.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

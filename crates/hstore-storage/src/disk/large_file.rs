@@ -44,7 +44,11 @@ pub(crate) fn remove_large(disk: &dyn Disk, dir: &Path, names: &[String]) -> io:
     files.iter().try_for_each(|file| shrink(file.as_ref()))
 }
 
+/// Frees the space of an unlinked file, unless another link still needs its contents.
 fn shrink(file: &dyn File) -> io::Result<()> {
+    if file.link_count()? > 0 {
+        return Ok(());
+    }
     shrink_in_steps(file.len()?, |len| {
         file.set_len(len)?;
         file.sync_data()

@@ -42,6 +42,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Opens a file. A new file's name is durable only after [`Disk::sync_dir`].
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
 
+    /// Opens a file for reads that come from the device instead of a cache, as far as possible.
+    fn open_uncached(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        open_evicted(self, path)
+    }
+
     /// Returns the names of the files and subdirectories in `dir`, in byte order.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
@@ -90,6 +95,11 @@ pub trait File: Send + Sync {
     /// run out of disk space. Never shrinks the file.
     fn allocate(&self, len: u64) -> io::Result<()>;
 
+    /// Returns the number of hard links to the file, or 0 if the disk has no hard links.
+    fn link_count(&self) -> io::Result<u64> {
+        Ok(0)
+    }
+
     /// Hints that the next read of a range should come from the device instead of a cache.
     fn evict(&self, _offset: u64, _len: u64) {}
 
@@ -109,6 +119,13 @@ pub trait File: Send + Sync {
             Err(io::ErrorKind::UnexpectedEof.into())
         }
     }
+}
+
+/// Opens a file and evicts all of it, because the kernel keeps a page that is only partly evicted.
+pub(crate) fn open_evicted(disk: &(impl Disk + ?Sized), path: &Path) -> io::Result<Arc<dyn File>> {
+    let file = disk.open(path, OpenMode::Read)?;
+    file.evict(0, file.len()?);
+    Ok(file)
 }
 
 /// Returns whether freeing space would resolve `error`.

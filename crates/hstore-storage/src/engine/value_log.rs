@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice, IoSliceMut};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -301,8 +301,10 @@ impl ValueLog {
             let info = self.lock().files.remove(number);
             fs::remove_file(file_path(&self.dir, *number))
                 .map_err(|source| io_fault("remove a file from", source))?;
-            // A file that is being read cannot be truncated. It is freed when the reader drops it.
-            if let Some((file, bytes)) = info.and_then(ValueFile::into_exclusive) {
+            // A file with a reader or another link cannot be truncated. It is freed with those.
+            if let Some((file, bytes)) = info.and_then(ValueFile::into_exclusive)
+                && file.metadata().is_ok_and(|it| it.nlink() == 0)
+            {
                 let truncate = |len| file.set_len(len).and_then(|()| file.sync_data());
                 shrink_in_steps(bytes, truncate)
                     .map_err(|source| io_fault("truncate a file in", source))?;
@@ -413,5 +415,17 @@ mod tests {
         let read = pointers.iter().map(|it| log.read(*it).unwrap().unwrap());
         assert_eq!(read.collect::<Vec<_>>(), values);
         assert_eq!((pointers[2999].file, log.bytes()), (2, 3000 * 16));
+    }
+
+    #[test]
+    fn removal_leaves_another_link_intact() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = ValueLog::open(dir.path().to_owned()).unwrap();
+        let pointer = log.append(&[vec![7; 2 << 20].into()]).unwrap()[0];
+        log.append(&["next file".into()]).unwrap();
+        let link = dir.path().join("link");
+        fs::hard_link(log.locate(pointer).0, &link).unwrap();
+        log.remove(&[pointer.file]).unwrap();
+        assert_eq!(link.metadata().unwrap().len(), 2 << 20);
     }
 }

@@ -8,13 +8,14 @@
     reason = "this module is the storage crate's interface to the operating system"
 )]
 
+mod direct;
 mod lock;
 mod replacement;
 
 use std::{
     ffi::OsString,
     fs, io,
-    os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
+    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -24,7 +25,7 @@ use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 pub use self::lock::{DirectoryLock, LockError};
 pub use self::replacement::{FileReplacement, replace_file};
 pub use crate::deprecated::in_os::*;
-use crate::disk::{Disk, File, OpenMode};
+use crate::disk::{Disk, File, OpenMode, open_evicted};
 
 /// The write size for zero-filling on file systems without `fallocate`.
 const ZEROS_BYTES: usize = 1 << 20;
@@ -61,6 +62,10 @@ impl Disk for OsDisk {
             .mode(0o600)
             .open(path)?;
         Ok(Arc::new(OsFile(file)))
+    }
+
+    fn open_uncached(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        direct::open(path).or_else(|_unsupported| open_evicted(self, path))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -156,6 +161,10 @@ impl File for OsFile {
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    fn link_count(&self) -> io::Result<u64> {
+        Ok(self.0.metadata()?.nlink())
     }
 
     fn evict(&self, offset: u64, len: u64) {

@@ -5,6 +5,7 @@
 //!   with a flush, a compaction or a snapshot installation.
 //! - Damage does not mark the store as failed. The caller decides how to repair it.
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -27,8 +28,8 @@ struct StoreScrub {
     cursor: Option<Position>,
     /// The end of the newest block when the scrub began, so that writes cannot prolong it.
     until: Position,
-    /// The file and the start of the range that was evicted last.
-    evicted: Option<(PathBuf, u64)>,
+    /// The file and the range that was evicted last.
+    evicted: Option<(PathBuf, Range<u64>)>,
 }
 
 impl Store {
@@ -94,15 +95,18 @@ impl StoreScrub {
         key: &[u8],
         read: impl FnOnce() -> Result<T, StoreFault>,
     ) -> Result<T, ScrubError> {
-        let active = self.store.active_engine();
-        let location = active.ok().and_then(|active| active.engine.locate(key));
+        let engine = self.store.active_engine().ok().map(|active| active.engine);
+        let location = engine.as_ref().and_then(|engine| engine.locate(key));
+        let extent = engine.and_then(|engine| engine.extent(key));
         if let Some((path, offset)) = &location {
-            let range = (path.clone(), offset - offset % EVICT_BYTES);
+            let end = offset + extent.map_or(1, |extent| u64::from(extent.len));
+            let pages = offset - offset % EVICT_BYTES..end.next_multiple_of(EVICT_BYTES);
+            let range = (path.clone(), pages);
             if self.evicted.as_ref() != Some(&range) {
                 // Opening by name also detects a deleted file, which the engine can still read.
                 let file = self.store.setup.disk.open(path, OpenMode::Read);
                 let file = file.map_err(|error| ScrubError::io(path, &error))?;
-                file.evict(range.1, EVICT_BYTES);
+                file.evict(range.1.start, range.1.end - range.1.start);
                 self.evicted = Some(range);
             }
         }

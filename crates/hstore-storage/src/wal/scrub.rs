@@ -15,7 +15,7 @@ use super::file_names::segment_name;
 use super::scan::{Scan, Segment};
 use super::shared::Shared;
 use super::{Wal, WalError};
-use crate::disk::{Disk, OpenMode};
+use crate::disk::Disk;
 use crate::scrub::{STEP_BYTES, Scrub, ScrubError};
 
 /// The part of a segment that recovery would need.
@@ -93,11 +93,10 @@ impl WalScrub {
     }
 
     /// Opens a segment by name, because the writer's handle outlives a deleted file.
-    fn open(&self, Extent { sequence, end, len }: Extent) -> Result<Segment, WalError> {
+    fn open(&self, Extent { sequence, len, .. }: Extent) -> Result<Segment, WalError> {
         let path = self.shared.dir.join(segment_name(sequence));
-        let file = self.disk.open(&path, OpenMode::Read);
+        let file = self.disk.open_uncached(&path);
         let file = file.map_err(|error| WalError::io("open", &path, error))?;
-        file.evict(0, end.into());
         let segment = Segment {
             file,
             path,

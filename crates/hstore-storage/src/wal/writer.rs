@@ -301,7 +301,9 @@ impl Wal {
             };
             let segment_bytes = u64::from(self.options.segment_bytes);
             let fits = file.len().is_ok_and(|len| len == segment_bytes);
-            if fits && self.spares.len() < SPARES_MAX {
+            // Recycling would overwrite the contents under another link.
+            let is_linked = !file.link_count().is_ok_and(|count| count <= 1);
+            if fits && !is_linked && self.spares.len() < SPARES_MAX {
                 let path = self.shared.dir.join(name);
                 let spare = self.shared.dir.join(spare_name(sequence));
                 match self.disk.rename(&path, &spare) {
@@ -512,5 +514,26 @@ mod tests {
         assert_eq!(from(7, 1, u64::MAX), 6);
         assert_eq!(from(7, 100, u64::MAX), 0);
         assert_eq!(from(20, 100, 0), 10);
+    }
+
+    #[test]
+    #[cfg(feature = "os")]
+    #[allow(clippy::disallowed_methods, reason = "only real files have links")]
+    fn purged_segment_with_another_link_is_not_recycled_or_truncated() {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, link) = (root.path().join("wal"), root.path().join("link"));
+        let options = WalOptions {
+            segment_bytes: 2 << 20,
+            ..WalOptions::default()
+        };
+        let (mut wal, _) = Wal::open(Arc::new(crate::os::OsDisk), &dir, options).unwrap();
+        wal.append(vec![entry(0, 100)]).unwrap();
+        wal.start_segment().unwrap();
+        std::fs::hard_link(dir.join(segment_name(1)), &link).unwrap();
+        let before = std::fs::read(&link).unwrap();
+        wal.purge(entry(0, 0).id).unwrap();
+        wal.start_segment().unwrap();
+        assert!(!dir.join(segment_name(1)).exists());
+        assert!(std::fs::read(&link).unwrap() == before);
     }
 }

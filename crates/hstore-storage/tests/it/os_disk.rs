@@ -132,3 +132,19 @@ fn directory_creation_error_includes_path() {
     assert!(matches!(error, LockError::Io { .. }), "{error}");
     assert!(error.to_string().contains("file/data"), "{error}");
 }
+
+#[test]
+fn uncached_reads_accept_any_range() {
+    on_both_disks(|disk, root| {
+        let (path, data) = (root.join("a"), b"1234567".repeat(1500));
+        assert_eq!(error_kind(disk.open_uncached(&path)), NotFound);
+        let file = disk.open(&path, OpenMode::Create).unwrap();
+        file.write_at(0, &data).unwrap();
+        let file = disk.open_uncached(&path).unwrap();
+        for (offset, len) in [(0, 4096), (4095, 2), (5, 20_000), (10_501, 1), (20_000, 1)] {
+            let mut buffer = vec![0; len];
+            let bytes = file.read_at(offset as u64, &mut buffer).unwrap();
+            assert!(data.iter().skip(offset).take(len).eq(&buffer[..bytes]));
+        }
+    });
+}
