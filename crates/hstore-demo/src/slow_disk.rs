@@ -107,6 +107,10 @@ impl<D: Disk> Disk for ThrottledDisk<D> {
         }))
     }
 
+    fn open_uncached(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.disk.open_uncached(path)
+    }
+
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         self.disk.list(dir)
     }
@@ -165,6 +169,14 @@ impl File for ThrottledFile {
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         self.file.allocate(len)
+    }
+
+    fn link_count(&self) -> io::Result<u64> {
+        self.file.link_count()
+    }
+
+    fn evict(&self, offset: u64, len: u64) {
+        self.file.evict(offset, len);
     }
 }
 

@@ -32,6 +32,10 @@ impl Disk for MeteredDisk {
         Ok(Arc::new(MeteredFile { file, syncs }))
     }
 
+    fn open_uncached(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.0.open_uncached(path)
+    }
+
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         self.0.list(dir)
     }
@@ -91,6 +95,10 @@ impl File for MeteredFile {
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         self.file.allocate(len)
+    }
+
+    fn link_count(&self) -> io::Result<u64> {
+        self.file.link_count()
     }
 
     fn evict(&self, offset: u64, len: u64) {
