@@ -12,7 +12,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hstore_core::error::ErrorCode;
 use hstore_core::id::LogId;
 use hstore_storage::backup::{BackupSource, BackupStream, TRAILER_BYTES};
 use hstore_storage::snapshot::{SnapshotError, SnapshotHeader, SnapshotReader};
@@ -136,8 +135,11 @@ impl Node {
 fn snapshot_error(error: &SnapshotError) -> NodeError {
     NodeError::Refused {
         code: snapshot_code(error),
-        reason: match snapshot_code(error) {
-            ErrorCode::DiskFull => "not enough free disk space on the node for a backup".to_owned(),
+        reason: match error {
+            SnapshotError::Io { path, .. } if error.is_disk_full() => format!(
+                "the disk of {} has no room for a temporary copy of the data. Free space there",
+                path.parent().unwrap_or(path).display()
+            ),
             _other => error.to_string(),
         },
     }

@@ -21,8 +21,10 @@ use crate::disk::{Disk, File, OpenMode, SYNC_BYTES, UnlinkedFile, WRITEBACK_BYTE
 const BUFFER_BYTES: usize = 256 << 10;
 /// The maximum number of spool files being created at the same time.
 const SPOOLS_MAX: usize = 64;
-/// The disk space that a spool file must leave free: two WAL segments.
+/// The disk space that a large spool file must leave free: two WAL segments.
 const SPOOL_RESERVE_BYTES: u64 = 128 << 20;
+/// A smaller spool file leaves this multiple of its size, so that it fits on a small volume.
+const SPOOL_RESERVE_FACTOR: u64 = 4;
 
 /// Writes a snapshot file. The snapshot is not visible until `finish` succeeds.
 pub struct SnapshotWriter {
@@ -38,7 +40,7 @@ pub struct SnapshotWriter {
     checksum: u32,
     checksummed: usize,
     chunks: u32,
-    /// The disk space to leave free, in bytes. Nonzero only for spool files.
+    /// The most disk space to leave free, in bytes. Nonzero only for spool files.
     reserve: u64,
     is_offline: bool,
 }
@@ -167,14 +169,16 @@ impl SnapshotWriter {
         self.flush()
     }
 
-    /// Fails if the free disk space is below `reserve`.
+    /// Fails if writing the buffer would leave too little disk space.
     fn check_free_space(&self) -> Result<(), SnapshotError> {
         if self.reserve == 0 {
             return Ok(());
         }
         let io_error = |error| SnapshotError::io("write", &self.temporary, error);
         let free = self.disk.free_bytes(&self.dir).map_err(io_error)?;
-        if free < self.reserve {
+        let pending = self.buffer.len() as u64;
+        let scaled = SPOOL_RESERVE_FACTOR * (self.written + pending);
+        if free < pending + self.reserve.min(scaled) {
             return Err(io_error(ErrorKind::StorageFull.into()));
         }
         Ok(())

@@ -198,6 +198,10 @@ fn canceled_or_failed_backup_leaves_store_usable() {
         StoreFault::Snapshot(SnapshotError::Io { .. })
     ));
     world.disk.set_capacity(Some(64 << 20));
+    let free = crate::disk::Disk::free_bytes(&*world.disk, "/".as_ref()).unwrap();
+    let bytes = world.store().spool_snapshot(&|| true).unwrap().len_bytes();
+    // The file would fit, but its reserve does not.
+    world.disk.set_capacity(Some((64 << 20) - free + 2 * bytes));
     assert!(matches!(fault(true), StoreFault::Snapshot(error) if error.is_disk_full()));
     world.disk.set_capacity(None);
     world.run([put(b"still", b"there")]);
