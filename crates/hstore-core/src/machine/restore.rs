@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use super::Machine;
 use super::alarms::Alarms;
+use super::hash::StateHash;
 use super::lease::{LEASES_MAX, Lease};
 use super::node_ids::NodeIds;
 use crate::auth::{AuthCommand, AuthRefusal, TokenKey};
@@ -77,6 +78,12 @@ impl Machine {
     pub fn replace_token_key(&mut self, key: TokenKey) {
         let auth = Arc::make_mut(&mut self.auth);
         (auth.key, auth.rotated_key) = (auth.key.and(Some(key)), None);
+    }
+
+    /// Continues from the original cluster's state hash, after replaying an entry whose secrets
+    /// were removed for a backup.
+    pub fn resume_state_hash(&mut self, hash: u64) {
+        self.hash = StateHash::resume(hash);
     }
 
     /// Removes a named option from the initial state of a new cluster.
