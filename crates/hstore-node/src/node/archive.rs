@@ -21,6 +21,13 @@ impl Node {
         let bytes_max = HOLD_FACTOR.saturating_mul(self.shared.config.snapshot_log_bytes_min);
         let hold = from.map(|from| Hold { from, bytes_max });
         self.shared.consensus.hold_log(hold);
+        self.shared.store().hold_state_hashes(from);
+    }
+
+    /// Returns the state hash after an entry that this process has applied, if the entry is recent
+    /// or held.
+    pub fn state_hash_at(&self, index: LogIndex) -> Option<u64> {
+        self.shared.store().state_hash_at(index)
     }
 
     /// Reads about 1 MiB of applied entries, starting at `from`. The result is empty if there are

@@ -30,6 +30,8 @@ pub struct CommittedEntry {
     pub appended_at: Option<Instant>,
     /// The leader's lease clock when it created the entry, if the entry is a batch.
     pub lease_time: Option<LeaseTime>,
+    /// Whether a secret was removed, so that a replay leads to another state hash.
+    pub is_redacted: bool,
 }
 
 /// Keeps the entries from `from` on in the log, but no more than `bytes_max` behind a snapshot.
@@ -108,12 +110,16 @@ impl Consensus {
         let count = applied.index.0 - from.0 + 1;
         let entries = self.log.read_if_present(from.0, count).await?;
         let hides_keys = self.store.cluster_version() >= ClusterVersion::CREDENTIALS;
-        let convert = |LogEntry { id, payload }| {
-            let (mut payload, lease_time) = codec::without_trust(payload);
+        let convert = |LogEntry {
+                           id,
+                           payload: logged,
+                       }| {
+            let (mut payload, lease_time) = codec::without_trust(logged.clone());
             if hides_keys {
                 payload = codec::without_signing_keys(payload);
             }
             CommittedEntry {
+                is_redacted: payload != logged,
                 entry: LogEntry { id, payload },
                 appended_at: self.log.backlog().appended_at(id.index),
                 lease_time,

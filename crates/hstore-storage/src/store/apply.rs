@@ -54,6 +54,7 @@ impl Store {
         machine.raise_cluster_version(version);
         let mut shared = self.write();
         shared.applied = Some(id);
+        shared.recent_hashes.push(id.index, machine.state_hash());
         shared.cluster_version = machine.cluster_version();
         Ok(())
     }
@@ -112,6 +113,7 @@ impl Store {
         shared.revision = machine.revision();
         shared.compacted = machine.compacted();
         shared.state_hash = machine.state_hash();
+        shared.recent_hashes.push(id.index, machine.state_hash());
         if !Arc::ptr_eq(&shared.auth, machine.auth()) {
             shared.auth = Arc::clone(machine.auth());
         }

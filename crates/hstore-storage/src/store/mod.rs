@@ -40,6 +40,7 @@ mod offline;
 mod open;
 mod page;
 mod read;
+mod recent_hashes;
 mod record_reader;
 mod record_sorter;
 mod rewrite;
@@ -168,6 +169,7 @@ struct Shared {
     trust: TrustDocument,
     functions: Arc<Functions>,
     state_hash: u64,
+    recent_hashes: recent_hashes::RecentHashes,
     lease_clock: LeaseTime,
     next_lease_end: Option<LeaseTime>,
     /// Refreshed when the state machine's `notices_version` changes.

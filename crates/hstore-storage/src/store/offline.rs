@@ -70,6 +70,12 @@ impl Store {
         Ok(flow)
     }
 
+    /// See [`Machine::resume_state_hash`].
+    pub fn resume_state_hash(&self, hash: u64) {
+        self.lock_machine().resume_state_hash(hash);
+        self.write().state_hash = hash;
+    }
+
     /// Returns a copy of the state machine.
     pub fn machine(&self) -> Machine {
         self.lock_machine().clone()

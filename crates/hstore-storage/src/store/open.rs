@@ -23,6 +23,7 @@ use hstore_core::injected_bugs::{self, Bug};
 use super::load::{Catalog, EngineContents, EngineLoader};
 use super::marker::{CleanShutdown, Marker, MarkerError};
 use super::metadata::{AppliedState, COUNTS_KEY};
+use super::recent_hashes::RecentHashes;
 use super::{
     ActiveEngine, LogRange, OpenOutcome, RebuildReason, Shared, Store, StoreError, StoreFault,
     StoreSetup, WriterState, end_of, save_marker, snapshot_io,
@@ -91,6 +92,10 @@ impl Store {
 impl Shared {
     pub(super) fn new(loaded: LoadedEngine) -> Shared {
         let state = loaded.state;
+        let mut recent_hashes = RecentHashes::default();
+        if let Some(applied) = state.applied {
+            recent_hashes.push(applied.index, state.machine.state_hash());
+        }
         Shared {
             index: loaded.catalog.index,
             write_buffer: WriteBuffer::after(end_of(state.machine.revision())),
@@ -101,6 +106,7 @@ impl Shared {
             revision: state.machine.revision(),
             compacted: state.machine.compacted(),
             state_hash: state.machine.state_hash(),
+            recent_hashes,
             lease_clock: state.machine.lease_clock(),
             next_lease_end: state.machine.next_lease_end(),
             auth: Arc::clone(state.machine.auth()),
