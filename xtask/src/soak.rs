@@ -23,9 +23,10 @@ pub const RUNS: [&str; 9] = [
 pub const ADDITIONAL_RUNS: &[&str] = &["takeover --rounds 100"];
 
 /// The runs that the runner executes itself.
-const OWN_RUNS: [&str; 2] = [
+const OWN_RUNS: [&str; 3] = [
     "test --profile ci simultaneous_starts_found_exactly_one_cluster",
     "test --profile ci random_points_under_load",
+    "test --profile ci restorable_archive_restores",
 ];
 
 /// Arguments of `cargo`. The test needs `.ci/install-tools patroni`.
@@ -45,6 +46,7 @@ pub(crate) fn run() -> Result<()> {
         let mut command = shell::cargo();
         command.env("HSTORE_TEST_BOOTSTRAP_ROUNDS", "100");
         command.env("HSTORE_TEST_RESTORE_POINTS", "100");
+        command.env("HSTORE_TEST_ARCHIVE_SEEDS", "0..200");
         if let Err(error) = shell::run(command.args(run.split(' '))) {
             failed.push(format!("{error:#}"));
         }

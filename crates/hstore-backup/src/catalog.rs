@@ -1,8 +1,8 @@
 //! The contents of one cluster's archive, derived from the names of its objects.
 //!
 //! Two leaders may archive the same entries, so segments can overlap. Any sequence of segments
-//! that covers an interval of the log yields the same entries, because only committed entries are
-//! archived.
+//! that covers an interval of the log yields the same entries, unless a copy of the cluster wrote
+//! some of them. Names do not show that.
 //!
 //! Invariants:
 //! - Snapshots and segments are sorted by index.
@@ -169,6 +169,27 @@ impl Catalog {
                 Some(is_useful.then_some(segment))
             })
             .flatten()
+    }
+
+    /// Returns those segments that end at or after `index` and share an entry with another such
+    /// segment, in order.
+    pub(crate) fn overlapping(&self, index: LogIndex) -> Vec<Object<SegmentName>> {
+        let segments = self.segments.iter();
+        let mut segments = segments.filter(|it| it.name.last.index >= index).peekable();
+        let (mut overlapping, mut end) = (Vec::new(), None);
+        while let Some(segment) = segments.next() {
+            let (first, last) = (segment.name.first, segment.name.last.index);
+            if Some(first) <= end || segments.peek().is_some_and(|it| it.name.first <= last) {
+                overlapping.push(*segment);
+            }
+            end = end.max(Some(last));
+        }
+        overlapping
+    }
+
+    /// Returns the segment that ends last.
+    pub(crate) fn last_segment(&self) -> Option<Object<SegmentName>> {
+        self.segments.iter().copied().max_by_key(|it| it.name.last)
     }
 
     /// Returns the entries that are missing between the oldest snapshot and the newest object.

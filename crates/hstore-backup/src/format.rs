@@ -20,6 +20,9 @@ const VERSION: u8 = 1;
 /// The version of an encrypted segment.
 const ENCRYPTED: u8 = 2;
 
+/// The version of a segment with [`Link`]s.
+const CHAINED: u8 = 4;
+
 /// The largest segment that is read. It fits the largest entry that the WAL accepts.
 pub const SEGMENT_BYTES_MAX: u64 = 320 << 20;
 
@@ -104,6 +107,11 @@ impl ObjectName {
     }
 }
 
+/// Returns the name of an empty object which shows that a second history has this cluster's ID.
+pub(crate) fn divergence_marker(cluster: ClusterId) -> String {
+    format!("{cluster}/diverged")
+}
+
 /// Parses an index that is small enough for its successor to be computed.
 fn parse_index(text: &str) -> Option<LogIndex> {
     let index = text.parse().ok().filter(|index| *index < u64::MAX)?;
@@ -157,7 +165,7 @@ pub enum FormatError {
     #[error("is not an hstore backup object")]
     Foreign,
     /// The object was written by a newer release.
-    #[error("has format {0}, but this release supports up to {ENCRYPTED}")]
+    #[error("has format {0}, but this release supports up to {CHAINED}")]
     TooNew(u8),
     /// The object is corrupt or truncated.
     #[error("is damaged or truncated")]
@@ -186,12 +194,50 @@ pub struct Entry {
     pub payload: Bytes,
 }
 
+/// Ties an entry to its history. The state hash covers all commands so far and their outcomes, and
+/// depends neither on the writer nor on the boundaries of segments.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Link {
+    /// The cluster's state hash after the entry, if the writer knew it.
+    pub(crate) state_hash: Option<u64>,
+    /// Whether the entry is known to be archived as it was applied, without a secret removed.
+    pub(crate) is_verbatim: bool,
+}
+
+/// The contents of a segment.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Segment {
+    pub(crate) entries: Vec<Entry>,
+    /// The link of the preceding entry, then that of each entry. Version 1 has none.
+    pub(crate) links: Vec<Link>,
+}
+
+impl Segment {
+    /// Returns the link of the entry at `index`, or else one that states nothing.
+    pub(crate) fn link(&self, index: LogIndex) -> Link {
+        let position = |first: &Entry| (index.0 + 1).checked_sub(first.id.index.0);
+        let position = self.entries.first().and_then(position);
+        let link = position.and_then(|position| self.links.get(position as usize));
+        link.copied().unwrap_or_default()
+    }
+}
+
 /// Encodes consecutive entries as a segment. `revision` is the revision after the last entry, or a
 /// lower bound. Returns `None` if there are no entries, or if they are not consecutive.
 pub fn encode_segment(
     cluster: ClusterId,
     revision: Revision,
     entries: &[Entry],
+) -> Option<(SegmentName, Bytes)> {
+    encode_chained(cluster, revision, entries, &[])
+}
+
+/// Like [`encode_segment`], with [`Segment::links`].
+pub(crate) fn encode_chained(
+    cluster: ClusterId,
+    revision: Revision,
+    entries: &[Entry],
+    links: &[Link],
 ) -> Option<(SegmentName, Bytes)> {
     let (first, last) = (entries.first()?, entries.last()?);
     let name = SegmentName {
@@ -203,8 +249,9 @@ pub fn encode_segment(
             time_us: last.time_us,
         },
     };
-    let capacity = entries.iter().map(|entry| 29 + entry.payload.len()).sum();
-    let mut bytes = start_object(*SEGMENT_MAGIC, VERSION, cluster, name.last, capacity);
+    let capacity = entries.iter().map(|entry| 38 + entry.payload.len()).sum();
+    let version = if links.is_empty() { VERSION } else { CHAINED };
+    let mut bytes = start_object(*SEGMENT_MAGIC, version, cluster, name.last, capacity);
     bytes.put_u64_le(name.first.0);
     for (index, entry) in (name.first.0..).zip(entries) {
         if entry.id.index.0 != index {
@@ -217,11 +264,20 @@ pub fn encode_segment(
         bytes.put_u32_le(entry.payload.len().try_into().ok()?);
         bytes.put_slice(&entry.payload);
     }
+    for link in links {
+        bytes.put_u8(u8::from(link.state_hash.is_some()) | u8::from(link.is_verbatim) << 1);
+        bytes.put_u64_le(link.state_hash.unwrap_or(0));
+    }
     Some((name, finish_object(bytes)))
 }
 
 /// Verifies a segment against its checksum and its name, and returns its entries.
 pub fn decode_segment(name: &SegmentName, bytes: Bytes) -> Result<Vec<Entry>, FormatError> {
+    decode_chained(name, bytes).map(|segment| segment.entries)
+}
+
+/// Like [`decode_segment`], with the links.
+pub(crate) fn decode_chained(name: &SegmentName, bytes: Bytes) -> Result<Segment, FormatError> {
     let (version, last, mut body) = open_object(*SEGMENT_MAGIC, name.cluster, bytes)?;
     if version == ENCRYPTED {
         return Err(FormatError::Encrypted);
@@ -232,9 +288,12 @@ pub fn decode_segment(name: &SegmentName, bytes: Bytes) -> Result<Vec<Entry>, Fo
     let indexes = name.first.0..=last.index.0;
     let entries = indexes.map(|index| read_entry(&mut body, LogIndex(index)));
     let entries: Option<Vec<Entry>> = entries.collect();
-    entries
-        .filter(|_entries| body.is_empty())
-        .ok_or(FormatError::Damaged)
+    let entries = entries.ok_or(FormatError::Damaged)?;
+    let count = usize::from(version == CHAINED) * (entries.len() + 1);
+    let links: Option<Vec<Link>> = (0..count).map(|_| read_link(&mut body)).collect();
+    let links = links.filter(|_| body.is_empty());
+    let links = links.ok_or(FormatError::Damaged)?;
+    Ok(Segment { entries, links })
 }
 
 /// A segment whose payloads need a key.
@@ -273,6 +332,14 @@ impl EncryptedSegment {
         let outline = file.split_to(len.ok_or(FormatError::Damaged)? as usize);
         Ok(Some(EncryptedSegment { outline, file }))
     }
+}
+
+fn read_link(body: &mut Bytes) -> Option<Link> {
+    let (flags, hash) = (body.try_get_u8().ok()?, body.try_get_u64_le().ok()?);
+    Some(Link {
+        state_hash: (flags & 1 != 0).then_some(hash),
+        is_verbatim: flags & 2 != 0,
+    })
 }
 
 fn read_entry(body: &mut Bytes, index: LogIndex) -> Option<Entry> {
@@ -366,12 +433,12 @@ fn open_object(
     }
     // Versions have an odd number of set bits, so a flipped bit reads as damage.
     let version = bytes.get(magic.len()).copied().unwrap_or(0);
-    if version > ENCRYPTED && version.count_ones() % 2 == 1 {
+    if version > CHAINED && version.count_ones() % 2 == 1 {
         return Err(FormatError::TooNew(version));
     }
     let (body, checksum) = bytes.split_last_chunk().ok_or(FormatError::Damaged)?;
     let is_intact = crc32c::crc32c(body) == u32::from_le_bytes(*checksum);
-    if !is_intact || ![VERSION, ENCRYPTED].contains(&version) || body.len() < FIXED_BYTES {
+    if !is_intact || ![VERSION, ENCRYPTED, CHAINED].contains(&version) || body.len() < FIXED_BYTES {
         return Err(FormatError::Damaged);
     }
     bytes.truncate(body.len());
@@ -462,6 +529,28 @@ mod tests {
     }
 
     #[test]
+    fn version_4_encoding_is_stable() {
+        let link = |(state_hash, is_verbatim)| Link {
+            state_hash,
+            is_verbatim,
+        };
+        let links = [(Some(0xa1), false), (None, true), (Some(0xa3), true)].map(link);
+        let encode = |links| encode_chained(CLUSTER, Revision(5), &entries(), links).unwrap();
+        let ((name, bytes), (_name, plain)) = (encode(&links), segment());
+        let golden = [
+            "6873747273656704",
+            &hex(&plain[8..plain.len() - 4]),
+            "01a10000000000000002000000000000000003a300000000000000",
+        ];
+        assert_eq!(hex(&bytes[..bytes.len() - 4]), golden.concat());
+        let decoded = decode_chained(&name, bytes).unwrap();
+        assert_eq!(decoded.entries, entries());
+        assert_eq!([6, 7, 8].map(|it| decoded.link(LogIndex(it))), links);
+        let short = decode_chained(&name, encode(&links[1..]).1);
+        assert_eq!(short, Err(FormatError::Damaged));
+    }
+
+    #[test]
     fn only_canonical_names_are_parsed() {
         let (name, _bytes) = segment();
         let log = "00000000000000c1/log/00000000000000000007-00000000000000000008-r5-t264.log";
@@ -510,9 +599,9 @@ mod tests {
         let renamed = decode_segment(&SegmentName { first, ..name }, bytes.clone());
         assert_eq!(renamed, Err(FormatError::Renamed));
         let mut newer = bytes.to_vec();
-        newer[7] = 4;
+        newer[7] = 7;
         let newer = decode_segment(&name, newer.into());
-        assert_eq!(newer, Err(FormatError::TooNew(4)));
+        assert_eq!(newer, Err(FormatError::TooNew(7)));
     }
 
     #[test]

@@ -16,6 +16,10 @@ const REPLICATION_US_MAX: u64 = 200_000;
 
 /// Returns the time at `instant`, in microseconds since the Unix epoch.
 pub(super) fn time_us(instant: Instant) -> u64 {
+    #[cfg(test)]
+    if let Some(epoch) = super::tests::EPOCH.get() {
+        return (instant - epoch).as_micros() as u64;
+    }
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let then = now.unwrap_or_default().saturating_sub(instant.elapsed());
     then.as_micros() as u64

@@ -4,21 +4,25 @@
 //! - A segment continues the archive, or else a new snapshot is required before the archive counts
 //!   as restorable again.
 //! - An archive whose last entries differ from this node's log is never extended.
+//! - If another writer has replaced the head, the archive is audited before it is extended.
 //! - The log is held from the last archived entry on, which the next leader compares.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_core::id::{LogIndex, Revision};
-use hstore_node::{CommittedEntry, Node, without_signing_keys};
-use tokio::time::{Instant, sleep_until};
+use hstore_core::version::ClusterVersion;
+use hstore_node::Node;
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::clock::{EntryClock, EntryTime, time_us};
+use super::audit::{Auditor, Comparison, Stamp, stamp};
+use super::clock::{EntryClock, time_us};
 use super::report::Report;
 use super::sink::{ArchiveError, Sink};
-use super::{INTERVAL, read_deadline, recipients};
+use super::{INTERVAL, applied_index, read_deadline, recipients};
+use crate::catalog::Object;
 use crate::format::{
-    self, EncryptedSegment, Entry, Head, ObjectName, Point, SEGMENT_BYTES_MAX, SegmentName,
+    self, EncryptedSegment, Entry, Head, Link, ObjectName, Point, Segment, SegmentName,
 };
 
 /// A segment ends with the read that reaches this size.
@@ -27,16 +31,14 @@ const SEGMENT_BYTES: usize = 8 << 20;
 /// How often the head is written, which also tests the location while there are no writes.
 const HEAD_INTERVAL: Duration = Duration::from_millis(2500);
 
-/// Identifies an entry in the outline of an encrypted segment. A hash would let a reader confirm
-/// guesses at the payload, so it consists of the length and the leader's clock.
-type Stamp = [u8; 12];
+/// A writer has stopped if it has not replaced the head for this long.
+const HEAD_LIFETIME: Duration = Duration::from_secs(4);
 
-fn stamp(committed: &CommittedEntry) -> Stamp {
-    let mut stamp = Stamp::default();
-    stamp[..4].copy_from_slice(&(committed.entry.payload.len() as u32).to_le_bytes());
-    stamp[4..].copy_from_slice(&committed.lease_time.map_or(0, |time| time.0).to_le_bytes());
-    stamp
-}
+/// How often an archive with another history is checked again, which takes a listing.
+const DIVERGED_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Until this version, a member of an earlier release may have to continue or restore the archive.
+const CHAINED_SINCE: ClusterVersion = ClusterVersion(3);
 
 /// Where the next segment begins.
 #[derive(Clone, Copy, Debug)]
@@ -67,6 +69,8 @@ pub(super) struct LogArchiver<'a> {
     /// `None` until the end of the archive has been found.
     cursor: Option<Cursor>,
     head_at: Option<Instant>,
+    /// The head that this leader last read or wrote. Its time makes it unique.
+    head: Option<Bytes>,
 }
 
 impl<'a> LogArchiver<'a> {
@@ -77,6 +81,7 @@ impl<'a> LogArchiver<'a> {
             report,
             cursor: None,
             head_at: None,
+            head: None,
         }
     }
 
@@ -90,19 +95,27 @@ impl<'a> LogArchiver<'a> {
                 let error = Some(error.to_string());
                 self.report.update(|progress| progress.log_error = error);
             }
+            if self.report.get().is_diverged {
+                sleep(DIVERGED_INTERVAL).await;
+            }
             sleep_until(started_at + INTERVAL).await;
         }
     }
 
     /// Archives the entries that this node has applied, without asking a quorum for more.
     pub(super) async fn finish(&mut self) -> Result<(), ArchiveError> {
+        if self.cursor.is_some() {
+            self.check_head().await?;
+        }
         self.archive_applied().await.map(drop)
     }
 
     async fn round(&mut self) -> Result<(), ArchiveError> {
         if self.cursor.is_none() {
             self.cursor = Some(self.resume().await?);
+            self.report.update(|progress| progress.has_resumed = true);
         }
+        self.check_head().await?;
         let started_at = Instant::now();
         let is_current = self.node.caught_up(read_deadline()).await.is_ok();
         let reached = self.archive_applied().await?;
@@ -119,11 +132,32 @@ impl<'a> LogArchiver<'a> {
                 },
             };
             self.sink.put(head.name(), head.encode()).await?;
-            self.head_at = Some(started_at);
+            (self.head, self.head_at) = (Some(head.encode()), Some(started_at));
         }
         self.report.update(|progress| {
-            (progress.complete_at, progress.log_error) = (Some(started_at), None);
+            if !progress.is_diverged {
+                (progress.complete_at, progress.log_error) = (Some(started_at), None);
+            }
         });
+        Ok(())
+    }
+
+    fn auditor(&self) -> Auditor<'a> {
+        let (node, sink, report) = (self.node, self.sink, self.report);
+        Auditor { node, sink, report }
+    }
+
+    /// Audits the archive if its head has changed. The cause may be a deposed leader, a copy of the
+    /// cluster, or a file system that was mounted or unmounted.
+    async fn check_head(&mut self) -> Result<(), ArchiveError> {
+        let found = self.sink.get_head().await?;
+        let is_changed = self.head.as_ref().is_some_and(|head| *head != found);
+        if is_changed || self.report.get().is_diverged {
+            self.auditor().audit().await?;
+            self.report
+                .update(|it| (it.is_diverged, it.is_stale) = (false, true));
+        }
+        self.head = Some(found);
         Ok(())
     }
 
@@ -135,7 +169,10 @@ impl<'a> LogArchiver<'a> {
             return Ok(None);
         };
         while cursor.next <= goal {
-            let Some((mut entries, stamps)) = self.read(&mut cursor, goal).await? else {
+            if self.report.get().is_diverged {
+                return Ok(None);
+            }
+            let Some((segment, stamps)) = self.read(&mut cursor, goal).await? else {
                 tracing::warn!(
                     index = cursor.next.0,
                     "the log was purged before it was archived; starting again from a snapshot"
@@ -147,9 +184,9 @@ impl<'a> LogArchiver<'a> {
             if cursor.next > goal {
                 cursor.revision = status.store.revision;
             }
-            let cluster = self.node.cluster_id();
+            let (cluster, Segment { mut entries, links }) = (self.node.cluster_id(), segment);
             let Some((name, mut bytes)) =
-                format::encode_segment(cluster, cursor.revision, &entries)
+                format::encode_chained(cluster, cursor.revision, &entries, &links)
             else {
                 return Ok(None);
             };
@@ -163,14 +200,13 @@ impl<'a> LogArchiver<'a> {
                 bytes = EncryptedSegment { outline, file }.encode(&name);
             }
             drop(entries);
-            let len = bytes.len() as u64;
-            self.sink.put(ObjectName::Segment(name), bytes).await?;
-            self.report.update(|progress| {
-                if !cursor.is_contiguous {
-                    (progress.restarted_at, progress.is_restorable) = (Some(name.first), false);
-                }
-                progress.log_bytes += len;
-            });
+            let (object, len) = (ObjectName::Segment(name), bytes.len() as u64);
+            self.report.add_known(name.last.index, object, len);
+            self.sink.put(object, bytes).await?;
+            if !cursor.is_contiguous {
+                self.report.require_snapshot(name.first);
+            }
+            self.report.update(|progress| progress.log_bytes += len);
             cursor.is_contiguous = true;
             self.cursor = Some(cursor);
             self.advance_to(name);
@@ -191,9 +227,14 @@ impl<'a> LogArchiver<'a> {
         &self,
         cursor: &mut Cursor,
         goal: LogIndex,
-    ) -> Result<Option<(Vec<Entry>, Vec<Stamp>)>, ArchiveError> {
+    ) -> Result<Option<(Segment, Vec<Stamp>)>, ArchiveError> {
         let (mut entries, mut stamps, mut bytes) = (Vec::new(), Vec::new(), 0);
         let node = self.node.header(cursor.revision).member;
+        let link = |index: Option<u64>, is_verbatim| Link {
+            state_hash: index.and_then(|index| self.node.state_hash_at(LogIndex(index))),
+            is_verbatim,
+        };
+        let mut links = vec![link(cursor.next.0.checked_sub(1), false)];
         while cursor.next <= goal && bytes < SEGMENT_BYTES {
             let Some(chunk) = self.node.read_committed(cursor.next).await? else {
                 return Ok(None);
@@ -205,6 +246,7 @@ impl<'a> LogArchiver<'a> {
                 let time = cursor.clock.next(&committed, node);
                 stamps.push(stamp(&committed));
                 let (id, payload) = (committed.entry.id, committed.entry.payload);
+                links.push(link(Some(id.index.0), !committed.is_redacted));
                 bytes += size_of::<Entry>() + payload.len();
                 cursor.next = LogIndex(id.index.0 + 1);
                 entries.push(Entry {
@@ -215,109 +257,70 @@ impl<'a> LogArchiver<'a> {
                 });
             }
         }
-        Ok(Some((entries, stamps)))
+        if self.node.cluster_version() < CHAINED_SINCE {
+            links.clear();
+        }
+        Ok(Some((Segment { entries, links }, stamps)))
     }
 
     /// Finds the end of the archive.
     async fn resume(&self) -> Result<Cursor, ArchiveError> {
-        let (last, snapshot) = self.newest_objects().await?;
         // After this, the node has applied every entry that a former leader had archived.
         self.node.caught_up(read_deadline()).await?;
-        let applied = self
-            .node
-            .status()
-            .applied
-            .map_or(LogIndex(0), |id| id.index);
-        if last.map(|(name, _)| name.last.index).max(snapshot) > Some(applied) {
-            return Err(self.diverged().await);
-        }
-        if let Some((name, bytes)) = last
-            && let Some(cursor) = self.continue_after(name, bytes).await?
-        {
+        if let Some(segment) = self.last_segment().await? {
+            let (name, comparison) = (segment.name, self.auditor().compare(segment).await?);
+            let next = Cursor::restart(LogIndex(name.last.index.0 + 1));
             self.advance_to(name);
-            return Ok(cursor);
+            let Comparison::Equal(clock) = comparison else {
+                self.report.require_snapshot(name.last.index);
+                return Ok(next);
+            };
+            return Ok(Cursor {
+                is_contiguous: true,
+                revision: name.last.revision,
+                clock,
+                ..next
+            });
         }
         // Overlap with the former leader's segments, which may be in a directory on its own host.
-        let former = self.report.get().archived;
+        let (former, applied) = (self.report.get().archived, applied_index(self.node));
         let is_known = former > LogIndex(0) && former < applied;
         Ok(Cursor::restart(if is_known { former } else { applied }))
     }
 
-    /// Returns the newest segment with its size, and the index of the newest snapshot if known.
-    async fn newest_objects(
-        &self,
-    ) -> Result<(Option<(SegmentName, u64)>, Option<LogIndex>), ArchiveError> {
-        // Listing a large archive is slow, so start from the former leader's last report.
+    /// Returns the segment to continue from.
+    async fn last_segment(&self) -> Result<Option<Object<SegmentName>>, ArchiveError> {
         let reported = self.report.get().last_object;
-        if let Some(object @ ObjectName::Segment(name)) = reported
+        if reported.is_none() {
+            self.check_no_writer().await?;
+        }
+        // Listing a large archive is slow, so start from the former leader's last report.
+        let is_restorable = self.report.get().is_restorable;
+        if let Some(object @ ObjectName::Segment(name)) = reported.filter(|_| is_restorable)
             && let Some(bytes) = self.sink.size(object).await?
         {
-            return Ok((Some((name, bytes)), None));
+            self.auditor().check_applied(name.last.index).await?;
+            return Ok(Some(Object { name, bytes }));
         }
-        let catalog = self.sink.list().await?;
-        let last = catalog.segments().iter().max_by_key(|it| it.name.last);
-        let snapshot = catalog.snapshots().last().map(|it| it.name.point.index);
-        Ok((last.map(|it| (it.name, it.bytes)), snapshot))
+        Ok(self.auditor().audit().await?.last_segment())
     }
 
-    /// Compares a segment with the log, as far as the log still has its entries. Returns the
-    /// position after it, or `None` if it is damaged.
-    async fn continue_after(
-        &self,
-        name: SegmentName,
-        bytes: u64,
-    ) -> Result<Option<Cursor>, ArchiveError> {
-        if bytes > SEGMENT_BYTES_MAX {
-            return Ok(None);
-        }
-        let bytes = self.sink.get(ObjectName::Segment(name), bytes).await?;
-        let outline = EncryptedSegment::decode(&name, &bytes)
-            .ok()
-            .flatten()
-            .map(|it| it.outline);
-        let is_outline = outline.is_some();
-        let Ok(archived) = format::decode_segment(&name, outline.unwrap_or(bytes)) else {
-            tracing::warn!(%name, "the last segment is damaged; starting again from a snapshot");
-            return Ok(None);
+    /// Fails if another writer keeps replacing the head, so that a copy cannot take the archive from
+    /// a running cluster. A deposed leader replaces it at most once.
+    async fn check_no_writer(&self) -> Result<(), ArchiveError> {
+        let mut found = self.sink.get_head().await?;
+        let Ok(head) = Head::decode(self.node.cluster_id(), found.clone()) else {
+            return Ok(());
         };
-        let mut clock = EntryClock::default();
-        let (mut local, mut is_compared) = (Vec::new().into_iter(), false);
-        for entry in archived {
-            if local.len() == 0 {
-                let chunk = self.node.read_committed(entry.id.index).await?;
-                local = chunk.unwrap_or_default().into_iter();
-            }
-            if let Some(own) = local.next() {
-                let is_equal = if is_outline {
-                    entry.payload == stamp(&own)[..]
-                } else {
-                    // A segment from before cluster version 3 still has its signing keys.
-                    own.entry.payload == entry.payload
-                        || own.entry.payload == without_signing_keys(entry.payload)
-                };
-                if own.entry.id != entry.id || !is_equal {
-                    return Err(self.diverged().await);
-                }
-                let (us, is_exact) = (entry.time_us, entry.is_time_exact);
-                clock.observe(&own, EntryTime { us, is_exact });
-                is_compared = true;
+        let age_us = time_us(Instant::now()).saturating_sub(head.point.time_us);
+        let remaining = HEAD_LIFETIME.saturating_sub(Duration::from_micros(age_us));
+        for pause in [remaining, HEAD_LIFETIME] {
+            sleep(pause).await;
+            let previous = std::mem::replace(&mut found, self.sink.get_head().await?);
+            if previous == found {
+                return Ok(());
             }
         }
-        if !is_compared && self.sink.has_divergence_marker().await? {
-            return Err(self.diverged().await);
-        }
-        Ok(Some(Cursor {
-            next: LogIndex(name.last.index.0 + 1),
-            is_contiguous: true,
-            revision: name.last.revision,
-            clock,
-        }))
-    }
-
-    /// Records a mismatch in the archive, since it cannot be seen once the log has been purged.
-    async fn diverged(&self) -> ArchiveError {
-        let marked = self.sink.put_divergence_marker().await;
-        let diverged = ArchiveError::Diverged(self.sink.location().to_owned());
-        marked.err().unwrap_or(diverged)
+        Err(self.auditor().diverged().await)
     }
 }

@@ -2,10 +2,12 @@
 //! the leader writes the archive, and the others keep the log that they would need to take over.
 //!
 //! Invariants:
-//! - Only committed entries are archived, under the cluster's own ID, so no writer needs a lock.
+//! - Only committed entries are archived, under the cluster's own ID, so its leaders need no lock.
+//!   A copy of the cluster has the same ID, and is detected by `audit`.
 //! - Nothing on the node's thread waits for the location.
 //! - Without the setting, there is no thread and no timer.
 
+mod audit;
 mod clock;
 mod log;
 mod report;
@@ -152,6 +154,10 @@ async fn wait_for_leadership(node: &Node, is_leader: bool) {
 /// Returns the keys to encrypt to. Called after the data is read, it is at least as new as that.
 fn recipients(node: &Node) -> Result<Option<Recipients>, ArchiveError> {
     backup_recipients(&node.options()).map_err(ArchiveError::Recipients)
+}
+
+fn applied_index(node: &Node) -> LogIndex {
+    node.status().applied.map_or(LogIndex(0), |id| id.index)
 }
 
 fn read_deadline() -> Instant {

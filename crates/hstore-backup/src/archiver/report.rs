@@ -1,6 +1,7 @@
 //! The leader's progress, which its log and snapshot loops share and publish as the node's status.
 
 use std::cell::{Ref, RefCell};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hstore_core::id::LogIndex;
@@ -9,8 +10,12 @@ use tokio::time::Instant;
 
 use crate::format::ObjectName;
 
+/// Bounds `Progress::known` while no snapshot succeeds. A forgotten object is checked again.
+const KNOWN_MAX: usize = 1 << 18;
+
 /// The state of the archive.
 #[derive(Debug, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct Progress {
     /// The last archived entry.
     pub(super) archived: LogIndex,
@@ -18,8 +23,19 @@ pub(super) struct Progress {
     pub(super) last_object: Option<ObjectName>,
     /// The bytes of segments written since the newest snapshot began.
     pub(super) log_bytes: u64,
-    /// Set if the log does not continue the archive: a snapshot must reach at least this index.
-    pub(super) restarted_at: Option<LogIndex>,
+    /// Set if a restore cannot rely on the objects up to this index, until this leader has written
+    /// a snapshot that reaches it.
+    pub(super) snapshot_needed: Option<LogIndex>,
+    /// The objects from the newest snapshot on that this leader wrote or audited, with their sizes.
+    pub(super) known: BTreeSet<(LogIndex, ObjectName, u64)>,
+    /// Whether this leader has found the end of the archive.
+    pub(super) has_resumed: bool,
+    /// Whether this leader has completed an audit.
+    pub(super) is_audited: bool,
+    /// Whether another party may have changed the archive since `is_restorable` was determined.
+    pub(super) is_stale: bool,
+    /// Whether the archive has another history. Nothing is written or deleted then.
+    pub(super) is_diverged: bool,
     /// Whether a snapshot and the log after it reach `archived`.
     pub(super) is_restorable: bool,
     /// Every write that had been acknowledged by this instant is in the archived log.
@@ -64,10 +80,27 @@ impl Report {
         self.progress.borrow()
     }
 
+    /// Records that an object which ends at `index` needs no audit.
+    pub(super) fn add_known(&self, index: LogIndex, name: ObjectName, bytes: u64) {
+        let known = &mut self.progress.borrow_mut().known;
+        known.insert((index, name, bytes));
+        if known.len() > KNOWN_MAX {
+            known.pop_first();
+        }
+    }
+
+    /// Withdraws `is_restorable` until a new snapshot reaches `index`.
+    pub(super) fn require_snapshot(&self, index: LogIndex) {
+        self.update(|it| it.snapshot_needed = it.snapshot_needed.max(Some(index)));
+    }
+
     /// Changes the progress, publishes it, and logs what an operator should know.
     pub(super) fn update(&self, change: impl FnOnce(&mut Progress)) {
         let mut progress = self.progress.borrow_mut();
         change(&mut progress);
+        if progress.is_diverged || progress.snapshot_needed.is_some() {
+            progress.is_restorable = false;
+        }
         let mut status = self.node.archive_status().unwrap_or_default();
         let error = (progress.log_error.clone()).or_else(|| progress.snapshot_error.clone());
         match (&status.error, &error) {

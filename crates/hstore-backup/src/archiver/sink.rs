@@ -4,7 +4,7 @@
 //! - Only the objects of this cluster are listed, written or deleted.
 //! - A directory never takes the space that the node needs on the same file system.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,11 +15,11 @@ use hstore_core::id::ClusterId;
 use hstore_node::NodeError;
 use hstore_term::units::format_bytes;
 use object_store::path::Path as ObjectPath;
-use object_store::{MultipartUpload, ObjectStoreExt as _};
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _};
 use tokio::time::timeout;
 
 use crate::catalog::Catalog;
-use crate::format::ObjectName;
+use crate::format::{ObjectName, divergence_marker};
 use crate::target::{Target, TargetError, create_private};
 
 /// The time allowed for an operation, including its retries.
@@ -31,10 +31,13 @@ const BYTES_PER_SECOND_MIN: u64 = 256 * 1024;
 /// The space that a directory leaves free if it shares a file system with the node's data.
 const RESERVED_BYTES: u64 = 512 << 20;
 
+/// The `statfs` types of btrfs, ZFS, bcachefs and overlayfs, which share space between devices.
+const POOLED_TYPES: [u32; 4] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e, 0x794c_7630];
+
 /// A temporary file that has not changed for this long was left by a killed process.
 const ABANDONED_AFTER: Duration = Duration::from_hours(1);
 
-/// Larger than any list of recipients.
+/// Larger than a head and any list of recipients.
 const MARKER_BYTES_MAX: u64 = 4096;
 
 /// The reason why a step of the archiver failed.
@@ -53,10 +56,12 @@ pub(super) enum ArchiveError {
     #[error("cannot read the node's data: {0}")]
     Node(#[from] NodeError),
     #[error(
-        "{0} holds a different history of this cluster, whose data directories must have been \
-         copied or rolled back; set `backup` to a new location"
+        "{0} holds a different history of this cluster, or has a second writer, so the data \
+         directories were copied or rolled back; set `backup` to a new location"
     )]
     Diverged(String),
+    #[error("{0}. Expired objects are kept until the location allows deleting them")]
+    Retention(Box<ArchiveError>),
 }
 
 pub(super) struct Sink {
@@ -65,6 +70,11 @@ pub(super) struct Sink {
     data: PathBuf,
     /// Reopened after every error, which picks up new credentials and mounts.
     target: RefCell<Option<Target>>,
+    /// Whether the bucket accepts only uploads with a checksum, as under Object Lock.
+    needs_checksums: Cell<bool>,
+    /// Is used instead of opening the location.
+    #[cfg(test)]
+    pub(super) substitute: Option<Target>,
 }
 
 impl Sink {
@@ -74,6 +84,9 @@ impl Sink {
             cluster,
             data: data.to_owned(),
             target: RefCell::default(),
+            needs_checksums: Cell::new(false),
+            #[cfg(test)]
+            substitute: None,
         }
     }
 
@@ -82,6 +95,10 @@ impl Sink {
     }
 
     async fn target(&self) -> Result<Target, ArchiveError> {
+        #[cfg(test)]
+        if let Some(target) = &self.substitute {
+            return Ok(target.clone());
+        }
         if let Some(target) = self.target.borrow().clone() {
             return Ok(target);
         }
@@ -105,6 +122,10 @@ impl Sink {
             Ok(Err(error)) => error.to_string(),
             Err(_elapsed) => format!("no response within {} s", limit.as_secs()),
         };
+        // The checksums may have been the cause. If they are needed, the next write finds out.
+        if object.is_some() {
+            self.needs_checksums.set(false);
+        }
         let name = match (self.target.take(), object) {
             (Some(target), Some(object)) => target.describe(&path(object)),
             _ => self.location.clone(),
@@ -131,8 +152,32 @@ impl Sink {
     pub(super) async fn put(&self, name: ObjectName, bytes: Bytes) -> Result<(), ArchiveError> {
         let (path, len) = (path(name), bytes.len() as u64);
         let target = self.writable(name, len).await?;
-        let put = target.store().put(&path, bytes.into());
-        self.limit("write", Some(name), len, put).await.map(drop)
+        let put = self.upload(&target, &path, bytes);
+        self.limit("write", Some(name), len, put).await
+    }
+
+    /// Returns the client for uploads.
+    fn uploader<'a>(&self, target: &'a Target) -> &'a dyn ObjectStore {
+        let fallback = target.fallback().filter(|_| self.needs_checksums.get());
+        &**fallback.unwrap_or(target.store())
+    }
+
+    /// Writes an object, and repeats a rejected upload with a checksum.
+    async fn upload(
+        &self,
+        target: &Target,
+        path: &ObjectPath,
+        bytes: Bytes,
+    ) -> object_store::Result<()> {
+        let fallback = target.fallback().filter(|_| !self.needs_checksums.get());
+        let result = self.uploader(target).put(path, bytes.clone().into()).await;
+        if let (Err(_), Some(fallback)) = (&result, fallback)
+            && fallback.put(path, bytes.into()).await.is_ok()
+        {
+            self.needs_checksums.set(true);
+            return Ok(());
+        }
+        result.map(drop)
     }
 
     /// Begins an object of `bytes`, which stays invisible until it is completed.
@@ -146,7 +191,7 @@ impl Sink {
             let file = directory.join(path.as_ref());
             tokio::task::spawn_blocking(move || remove_abandoned(file.parent()?));
         }
-        let begin = target.store().put_multipart(&path);
+        let begin = self.uploader(&target).put_multipart(&path);
         self.limit("write", Some(name), 0, begin).await
     }
 
@@ -170,9 +215,8 @@ impl Sink {
         self.limit("read", name, 0, head).await
     }
 
-    /// Returns the path of an empty object which shows that a second history has this cluster's ID.
     fn divergence_marker(&self) -> ObjectPath {
-        format!("{}/diverged", self.cluster).into()
+        divergence_marker(self.cluster).into()
     }
 
     pub(super) async fn has_divergence_marker(&self) -> Result<bool, ArchiveError> {
@@ -183,7 +227,7 @@ impl Sink {
     pub(super) async fn put_divergence_marker(&self) -> Result<(), ArchiveError> {
         if !self.has_divergence_marker().await? {
             let (target, path) = (self.target().await?, self.divergence_marker());
-            let put = target.store().put(&path, Bytes::new().into());
+            let put = self.upload(&target, &path, Bytes::new());
             self.limit("write to", None, 0, put).await?;
         }
         Ok(())
@@ -195,7 +239,16 @@ impl Sink {
     }
 
     pub(super) async fn get_recipients(&self) -> Result<Bytes, ArchiveError> {
-        let (target, path) = (self.target().await?, self.recipients_marker());
+        self.get_small(self.recipients_marker()).await
+    }
+
+    pub(super) async fn get_head(&self) -> Result<Bytes, ArchiveError> {
+        self.get_small(path(ObjectName::Head(self.cluster))).await
+    }
+
+    /// Reads a small object. The result is empty if it is missing or too large.
+    async fn get_small(&self, path: ObjectPath) -> Result<Bytes, ArchiveError> {
+        let target = self.target().await?;
         let get = async {
             match target.store().get(&path).await {
                 Ok(object) if object.meta.size <= MARKER_BYTES_MAX => object.bytes().await,
@@ -208,8 +261,8 @@ impl Sink {
 
     pub(super) async fn put_recipients(&self, recipients: Bytes) -> Result<(), ArchiveError> {
         let (target, path) = (self.target().await?, self.recipients_marker());
-        let put = target.store().put(&path, recipients.into());
-        self.limit("write to", None, 0, put).await.map(drop)
+        let put = self.upload(&target, &path, recipients);
+        self.limit("write to", None, 0, put).await
     }
 
     pub(super) async fn get(&self, name: ObjectName, bytes: u64) -> Result<Bytes, ArchiveError> {
@@ -233,8 +286,21 @@ impl Sink {
 
     /// Deletes objects. Those that are already gone are skipped.
     pub(super) async fn delete(&self, names: Vec<ObjectName>) -> Result<(), ArchiveError> {
+        let target = self.target().await?;
+        let result = self.delete_with(&**target.store(), names.clone()).await;
+        match (result, target.fallback()) {
+            (Err(_), Some(fallback)) => self.delete_with(&**fallback, names).await,
+            (result, _) => result,
+        }
+    }
+
+    async fn delete_with(
+        &self,
+        store: &dyn ObjectStore,
+        names: Vec<ObjectName>,
+    ) -> Result<(), ArchiveError> {
         let paths = stream::iter(names).map(|name| Ok(path(name))).boxed();
-        let mut results = self.target().await?.store().delete_stream(paths);
+        let mut results = store.delete_stream(paths);
         loop {
             let next = async {
                 match results.next().await {
@@ -257,12 +323,18 @@ fn path(name: ObjectName) -> ObjectPath {
 /// Creates the cluster's directory, and checks that `bytes` leave enough space for the node.
 fn prepare(directory: &Path, data: &Path, bytes: u64) -> std::io::Result<()> {
     create_private(directory)?;
-    if directory.metadata()?.dev() != data.metadata()?.dev() {
-        return Ok(());
+    let mut may_share = directory.metadata()?.dev() == data.metadata()?.dev();
+    let mut free_bytes = 0;
+    for path in [directory, data] {
+        may_share |= POOLED_TYPES.contains(&(rustix::fs::statfs(path)?.f_type as u32));
+        let stats = rustix::fs::statvfs(path)?;
+        free_bytes = stats
+            .f_bavail
+            .saturating_mul(stats.f_frsize)
+            .max(free_bytes);
     }
-    let stats = rustix::fs::statvfs(directory)?;
-    let free_bytes = stats.f_bavail.saturating_mul(stats.f_frsize);
-    if free_bytes < bytes.saturating_add(RESERVED_BYTES) {
+    // Shared space runs low for both directories.
+    if may_share && free_bytes < bytes.saturating_add(RESERVED_BYTES) {
         return Err(std::io::Error::other(format!(
             "less than {} would remain free for the node's data on the same file system; use \
              another disk or lower backup-retention",

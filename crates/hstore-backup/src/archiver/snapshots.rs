@@ -3,7 +3,8 @@
 //! This runs beside the log's loop, so a long upload does not delay new entries.
 //!
 //! Invariants:
-//! - Nothing is spooled or deleted while the log cannot be written.
+//! - Nothing is spooled while the log cannot be written. Retention continues, to free a full disk.
+//! - Snapshots and retention fail independently.
 //! - Objects are only deleted according to the retention that a quorum has just confirmed.
 
 use std::time::Duration;
@@ -16,11 +17,12 @@ use hstore_runtime::dynamic_settings::options::{BACKUP_RETENTION, backup_retenti
 use object_store::MultipartUpload;
 use tokio::time::{Instant, sleep};
 
+use super::audit::Auditor;
 use super::clock::time_us;
-use super::report::Report;
+use super::report::{Progress, Report};
 use super::sink::{ArchiveError, Sink};
 use super::{INTERVAL, read_deadline, recipients};
-use crate::catalog::Object;
+use crate::catalog::{Catalog, Object};
 use crate::format::{ObjectName, Point, SnapshotName};
 
 /// A snapshot is due when the log after the last one exceeds both this and that snapshot's size.
@@ -32,10 +34,14 @@ const SNAPSHOT_AGE_MAX: Duration = Duration::from_hours(6);
 /// How often the newest snapshot is checked to still exist.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The archive is listed after `CHECK_INTERVAL` plus this time for each of its segments, which
+/// bounds the cost to one page of an S3 listing every two seconds.
+const LIST_INTERVAL_PER_SEGMENT: Duration = Duration::from_millis(2);
+
 /// How often the conditions for a snapshot are evaluated.
 const POLL: Duration = Duration::from_millis(100);
 
-/// The pause after a failure doubles up to this limit, since each attempt copies the whole store.
+/// The pause after a failure doubles up to this limit, since an attempt may copy the whole store.
 const BACKOFF_MAX: Duration = Duration::from_mins(5);
 
 /// The time allowed for copying the store to a temporary file, and for each read from that file.
@@ -56,8 +62,35 @@ struct Maintenance<'a> {
     snapshots: Vec<Object<SnapshotName>>,
     /// The recipients of the newest snapshot.
     recipients: Bytes,
-    /// When the snapshots were last confirmed, or `None` if they must be listed.
-    checked_at: Option<Instant>,
+    /// When the newest snapshot must be confirmed to exist.
+    check_at: Instant,
+    /// When the archive must be listed.
+    list_at: Instant,
+    uploads: Backoff,
+    deletes: Backoff,
+}
+
+/// The last failure of a step, until it succeeds.
+#[derive(Default)]
+struct Backoff {
+    error: Option<String>,
+    pause: Duration,
+    retry_at: Option<Instant>,
+}
+
+impl Backoff {
+    fn is_ready(&self) -> bool {
+        self.retry_at <= Some(Instant::now())
+    }
+
+    fn record(&mut self, result: Result<(), ArchiveError>) {
+        let pause = BACKOFF_MAX.min(2 * self.pause.max(INTERVAL));
+        *self = result.err().map_or_else(Backoff::default, |error| Backoff {
+            error: Some(error.to_string()),
+            pause,
+            retry_at: Some(Instant::now() + pause),
+        });
+    }
 }
 
 /// Takes snapshots and applies the retention period. Never returns; cancel safe.
@@ -68,24 +101,25 @@ pub(super) async fn maintain(node: &Node, sink: &Sink, report: &Report) {
         report,
         snapshots: Vec::new(),
         recipients: Bytes::new(),
-        checked_at: None,
+        check_at: Instant::now(),
+        list_at: Instant::now(),
+        uploads: Backoff::default(),
+        deletes: Backoff::default(),
     };
-    let mut backoff = INTERVAL;
+    let is_ready = |progress: &Progress| {
+        let has_tried = progress.complete_at.is_some() || progress.log_error.is_some();
+        progress.has_resumed && has_tried && !progress.is_diverged
+    };
     loop {
         sleep(POLL).await;
-        if report.get().complete_at.is_none() || report.get().log_error.is_some() {
+        if !is_ready(&report.get()) {
             continue;
         }
         let error = maintenance.step().await.err().map(|it| it.to_string());
-        let has_failed = error.is_some();
+        let error = error.or_else(|| maintenance.uploads.error.clone());
+        let error = error.or_else(|| maintenance.deletes.error.clone());
         report.update(|progress| progress.snapshot_error = error);
-        if has_failed {
-            maintenance.checked_at = None;
-            backoff = BACKOFF_MAX.min(2 * backoff);
-        } else {
-            backoff = INTERVAL;
-        }
-        sleep(backoff).await;
+        sleep(INTERVAL).await;
     }
 }
 
@@ -114,29 +148,45 @@ impl Maintenance<'_> {
         let is_expired = |it: &Object<SnapshotName>| it.name.point.time_us <= ago_us(retention);
         let oldest = self.snapshots.first_chunk::<2>();
         let is_superseded = oldest.is_some_and(|both| both.iter().all(is_expired));
-        if is_superseded || !self.is_confirmed().await? {
-            self.refresh().await?;
+        let mut catalog = None;
+        if is_superseded && self.may_delete() || !self.is_confirmed().await? {
+            catalog = Some(self.refresh().await?);
         }
         // After a change, the newest state must be restorable with the new keys alone.
         let has_new_keys = marker(recipients(self.node)?.as_ref()) != self.recipients;
-        if has_new_keys || self.is_snapshot_due(retention) {
-            self.upload().await?;
-            self.refresh().await?;
+        if !has_new_keys && !self.is_snapshot_due(retention) {
+            self.uploads.record(Ok(()));
+        } else if self.uploads.is_ready() && self.report.get().log_error.is_none() {
+            let result = self.upload().await;
+            self.uploads.record(result);
+            catalog = Some(self.refresh().await?);
+        }
+        if let Some(catalog) = catalog.filter(|_| self.may_delete()) {
+            let expired = self.expired(&catalog).await?;
+            let result = self.delete(expired).await.map_err(Box::new);
+            self.deletes.record(result.map_err(ArchiveError::Retention));
         }
         Ok(())
     }
 
-    /// Returns whether the newest snapshot is known to exist.
+    /// Older objects are kept while the newest ones are in doubt.
+    fn may_delete(&self) -> bool {
+        let progress = self.report.get();
+        self.deletes.is_ready() && progress.snapshot_needed.is_none() && !progress.is_diverged
+    }
+
+    /// Returns whether the last listing is recent, and nothing shows that it is outdated.
     async fn is_confirmed(&mut self) -> Result<bool, ArchiveError> {
-        let (Some(checked_at), Some(newest)) = (self.checked_at, self.snapshots.last()) else {
+        let now = Instant::now();
+        if now >= self.list_at || self.report.get().is_stale {
             return Ok(false);
-        };
-        if checked_at.elapsed() < CHECK_INTERVAL {
-            return Ok(true);
         }
-        self.checked_at = Some(Instant::now());
+        let Some(newest) = self.snapshots.last().filter(|_| now >= self.check_at) else {
+            return Ok(true);
+        };
         let size = self.sink.size(ObjectName::Snapshot(newest.name)).await?;
-        Ok(size.is_some())
+        self.check_at = now + CHECK_INTERVAL;
+        Ok(size == Some(newest.bytes))
     }
 
     fn is_snapshot_due(&self, retention: Duration) -> bool {
@@ -150,39 +200,63 @@ impl Maintenance<'_> {
         progress.archived > point.index && (is_old || is_log_large)
     }
 
-    /// Lists the archive, publishes whether it is restorable, and deletes what has expired.
-    async fn refresh(&mut self) -> Result<(), ArchiveError> {
-        let (archived, last_object) = (self.report.get().archived, self.report.get().last_object);
-        let catalog = self.sink.list().await?;
-        self.recipients = self.sink.get_recipients().await?;
+    /// Lists and audits the archive, and publishes whether it is restorable.
+    async fn refresh(&mut self) -> Result<Catalog, ArchiveError> {
+        let (node, sink, report) = (self.node, self.sink, self.report);
+        self.list_at = Instant::now();
+        report.update(|progress| progress.is_stale = false);
+        let archived = report.get().archived;
+        let catalog = Auditor { node, sink, report }.audit().await?;
         let (ranges, newest) = (catalog.ranges(), catalog.snapshots().last());
         let newest = newest.map(|it| it.name.point.index);
         let is_reached = ranges.last().is_some_and(|it| it.last.index >= archived);
+        if !is_reached && report.get().is_restorable {
+            tracing::warn!("objects are missing from the backup; archiving a new snapshot");
+        }
         let after_newest = newest.into_iter().flat_map(|it| catalog.segments_after(it));
-        self.report.update(|progress| {
-            progress.is_restorable = is_reached && newest >= progress.restarted_at;
-            progress.restarted_at.take_if(|_| progress.is_restorable);
+        report.update(|progress| {
+            progress.is_restorable = is_reached;
             progress.log_bytes = after_newest.map(|it| it.bytes).sum();
+            progress.gap = ranges.last_chunk().map(|[before, after]| {
+                let (from, to) = (before.last.revision, after.first.revision);
+                format!("the changes between revisions {from} and {to} are missing")
+            });
         });
+        self.recipients = sink.get_recipients().await?;
+        self.snapshots = catalog.snapshots().to_vec();
+        self.check_at = Instant::now() + CHECK_INTERVAL;
+        self.list_at = self.check_at + LIST_INTERVAL_PER_SEGMENT * catalog.segments().len() as u32;
+        Ok(catalog)
+    }
+
+    /// Returns the objects to delete. The last segment stays, for the next leader to compare.
+    async fn expired(&self, catalog: &Catalog) -> Result<Vec<ObjectName>, ArchiveError> {
+        let last = catalog
+            .last_segment()
+            .map(|it| ObjectName::Segment(it.name));
+        let kept = [last, self.report.get().last_object];
+        let expired = |options: &Options| {
+            let mut names = catalog.expired(ago_us(retention(options)));
+            names.retain(|name| !kept.contains(&Some(*name)));
+            names
+        };
+        if expired(&self.node.options()).is_empty() {
+            return Ok(Vec::new());
+        }
         let settings = self.node.read_settings(read_deadline()).await?;
-        let mut expired = catalog.expired(ago_us(retention(settings.options())));
-        expired.retain(|name| Some(*name) != last_object);
+        Ok(expired(settings.options()))
+    }
+
+    async fn delete(&mut self, mut expired: Vec<ObjectName>) -> Result<(), ArchiveError> {
+        if expired.is_empty() {
+            return Ok(());
+        }
+        self.list_at = Instant::now();
         // Snapshots go first, so that no restore begins from one whose log is being deleted.
         let count = expired.partition_point(|name| matches!(name, ObjectName::Snapshot(_)));
         let segments = expired.split_off(count);
-        self.snapshots = catalog.snapshots().to_vec();
-        (self.snapshots).retain(|it| !expired.contains(&ObjectName::Snapshot(it.name)));
-        let oldest = self.snapshots.first().map(|it| it.name.point.index);
-        let gap = ranges.last_chunk().and_then(|[before, after]| {
-            let (from, to) = (before.last.revision, after.first.revision);
-            let gap = format!("the changes between revisions {from} and {to} are missing");
-            (Some(before.last.index) >= oldest).then_some(gap)
-        });
-        self.report.update(|progress| progress.gap = gap);
         self.sink.delete(expired).await?;
-        self.sink.delete(segments).await?;
-        self.checked_at = Some(Instant::now());
-        Ok(())
+        self.sink.delete(segments).await
     }
 
     async fn upload(&self) -> Result<(), ArchiveError> {
@@ -210,9 +284,10 @@ impl Maintenance<'_> {
         }
         self.report.update(|progress| {
             // The last segment may have been lost along with the former snapshots.
-            if !progress.is_restorable && progress.restarted_at.is_none() {
+            if !progress.is_restorable && progress.snapshot_needed.is_none() {
                 progress.last_object = Some(name);
             }
+            progress.snapshot_needed.take_if(|it| *it <= point.index);
         });
         Ok(())
     }
@@ -228,7 +303,7 @@ impl Maintenance<'_> {
         let bytes = backup.remaining_bytes();
         let part_bytes = PART_BYTES.max(bytes / PARTS_MAX);
         let deadline = || Instant::now() + SPOOL_TIMEOUT;
-        let (mut pending, mut is_complete) = (BytesMut::new(), false);
+        let (mut pending, mut sent, mut is_complete) = (BytesMut::new(), 0, false);
         while !is_complete {
             let chunk = backup.next(READ_BYTES, deadline()).await?;
             is_complete = chunk.is_none();
@@ -244,6 +319,7 @@ impl Maintenance<'_> {
             }
             while pending.len() as u64 >= part_bytes || is_complete && !pending.is_empty() {
                 let part = pending.split_to(pending.len().min(part_bytes as usize));
+                sent += part.len() as u64;
                 let put = upload.put_part(part.freeze().into());
                 self.sink
                     .limit("write", Some(name), part_bytes, put)
@@ -253,9 +329,10 @@ impl Maintenance<'_> {
         // A snapshot that appeared before the log had reached it would look like a gap.
         let index = backup.applied().index;
         drop(backup);
-        while self.report.get().archived < index {
+        while self.report.get().archived < index || self.report.get().is_diverged {
             sleep(POLL).await;
         }
+        self.report.add_known(index, name, sent);
         let complete = upload.complete();
         let completed = self.sink.limit("write", Some(name), bytes, complete);
         completed.await.map(drop)

@@ -6,11 +6,14 @@
 //! - The source is never modified.
 //! - An error names the file or object that caused it.
 
+mod chain;
+mod conflict;
 mod plan;
 mod reader;
+mod rehearsal;
 mod replay;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub mod timestamp;
 mod verify;
 

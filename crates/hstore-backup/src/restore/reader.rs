@@ -27,8 +27,8 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::Target;
 use crate::catalog::{Catalog, Object};
 use crate::format::{
-    EncryptedSegment, Entry, FormatError, Head, ObjectName, SEGMENT_BYTES_MAX, SegmentName,
-    SnapshotName, decode_segment,
+    EncryptedSegment, FormatError, Head, ObjectName, SEGMENT_BYTES_MAX, Segment, SegmentName,
+    SnapshotName, decode_chained, divergence_marker,
 };
 use crate::reason::printable;
 
@@ -59,6 +59,10 @@ impl Archive {
     pub async fn open(source: &str) -> Result<Archive, CommandError> {
         let target = Target::open(source)
             .map_err(|error| CommandError::new(ErrorCode::FileUnusable, error.to_string()))?;
+        Archive::from_target(target).await
+    }
+
+    pub(crate) async fn from_target(target: Target) -> Result<Archive, CommandError> {
         let mut archive = Archive {
             target,
             catalogs: Vec::new(),
@@ -99,6 +103,28 @@ impl Archive {
     /// newest segments goes unnoticed.
     pub fn damaged_heads(&self) -> &[CommandError] {
         &self.damaged_heads
+    }
+
+    /// Returns a warning for each cluster whose archive a second history has tried to continue.
+    pub async fn divergence_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for catalog in &self.catalogs {
+            let marker = divergence_marker(catalog.cluster());
+            if self
+                .target
+                .store()
+                .head(&object_path(&marker))
+                .await
+                .is_ok()
+            {
+                warnings.push(format!(
+                    "{} shows that a copied or rolled-back cluster used this location; check that \
+                     the newest data is the original's",
+                    self.describe(marker)
+                ));
+            }
+        }
+        warnings
     }
 
     /// Returns the full path or URL of an object.
@@ -161,12 +187,12 @@ impl Archive {
     pub(super) fn read_segments(
         &self,
         segments: impl Iterator<Item = Object<SegmentName>>,
-    ) -> impl Stream<Item = (Object<SegmentName>, Result<Vec<Entry>, CommandError>)> {
+    ) -> impl Stream<Item = (Object<SegmentName>, Result<Segment, CommandError>)> {
         let read = move |segment| async move { (segment, self.read_segment(segment).await) };
         stream::iter(segments).map(read).buffered(READS_MAX)
     }
 
-    async fn read_segment(&self, segment: Object<SegmentName>) -> Result<Vec<Entry>, CommandError> {
+    async fn read_segment(&self, segment: Object<SegmentName>) -> Result<Segment, CommandError> {
         let Object { name, bytes } = segment;
         let invalid = |error| self.format_error(name, &error);
         if !(1..=SEGMENT_BYTES_MAX).contains(&bytes) {
@@ -179,7 +205,7 @@ impl Archive {
                 .decrypt(&self.describe(name), &mut &segment.file[..], &mut plain)?;
             bytes = plain.into();
         }
-        decode_segment(&name, bytes).map_err(invalid)
+        decode_chained(&name, bytes).map_err(invalid)
     }
 
     /// Reads in a task of its own, which makes progress while the caller blocks.

@@ -1,9 +1,11 @@
 //! Fills the data directory of a new cluster from a snapshot and the log after it.
 //!
 //! Invariants:
-//! - The result is exactly the requested point, or an error.
+//! - The result is exactly the requested point of one history, or an error.
 //! - The new cluster has no backup target, so it never writes to the archive it came from.
 //! - The new cluster has its own signing key, so the backup grants no access to it.
+
+use std::path::Path;
 
 use futures::StreamExt as _;
 use hstore_core::auth::{Auth, ROOT_ROLE, TokenKey};
@@ -12,11 +14,11 @@ use hstore_core::id::{ClusterId, LogIndex, Revision};
 use hstore_node::{Replay, ReplayError};
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::dynamic_settings::options::{BACKUP, OFF};
-use hstore_storage::wal::LogEntry;
 use hstore_term::progress::Progress;
 use hstore_term::{CommandError, command_error};
 
-use super::{Archive, Plan, RestorePoint, SnapshotFile};
+use super::chain::{Chain, MOVE_HINT, two_histories_hint};
+use super::{Archive, Plan, RestorePoint, SnapshotFile, conflict};
 
 /// Restores a state into an unfinished data directory.
 #[derive(Clone, Copy, Debug)]
@@ -68,27 +70,20 @@ impl<'a> Restorer<'a> {
     ) -> Result<Restored, CommandError> {
         let file = archive.open_snapshot(plan.snapshot, &self.builder.data);
         let loaded = file.await.and_then(|file| self.load(&file));
-        let mut replay = loaded.map_err(|error| {
+        let replay = loaded.map_err(|error| {
             with_remedy(
                 error,
                 "to use an older snapshot, move this one out of the archive",
             )
         })?;
-        replay_log(&mut replay, archive, plan).await?;
-        self.finish(replay, plan.catalog.cluster())
+        let mut chain = Chain::new(archive, replay);
+        replay_log(&mut chain, archive, plan).await?;
+        self.finish(chain.replay, plan.catalog.cluster())
     }
 
     fn load(self, file: &SnapshotFile) -> Result<Replay, CommandError> {
         let cluster = self.builder.initial_cluster(LogIndex(1)).cluster_id;
-        let target = hstore_runtime::replay_target(&self.builder.data, cluster)?;
-        let reader = file.read()?;
-        let progress = Progress::new("loading the snapshot", reader.len_bytes());
-        Replay::open(target, Some(reader), &|bytes| progress.add(bytes)).map_err(|error| {
-            match &error {
-                ReplayError::Store(error) => file.error(error),
-                _other => self.write_error(&error),
-            }
-        })
+        load(file, &self.builder.data, cluster)
     }
 
     fn finish(self, replay: Replay, former_cluster: ClusterId) -> Result<Restored, CommandError> {
@@ -115,16 +110,30 @@ impl<'a> Restorer<'a> {
         let initial = self.builder.initial_cluster(last);
         let progress = Progress::new("writing the data directory", stats.used_bytes());
         let written = replay.finish(&initial, machine, &|bytes| progress.add(bytes));
-        written.map_err(|error| self.write_error(&error))?;
+        written.map_err(|error| write_error(&self.builder.data, &error))?;
         self.builder.write_identity(&initial)?;
         self.builder.finish()?;
         Ok(restored)
     }
+}
 
-    fn write_error(self, error: &ReplayError) -> CommandError {
-        let data = self.builder.data.display();
-        CommandError::new(error.code(), format!("{data}: {error}"))
-    }
+/// Loads a snapshot into a new store in the directory `data`.
+pub(super) fn load(
+    file: &SnapshotFile,
+    data: &Path,
+    cluster: ClusterId,
+) -> Result<Replay, CommandError> {
+    let target = hstore_runtime::replay_target(data, cluster)?;
+    let reader = file.read()?;
+    let progress = Progress::new("loading the snapshot", reader.len_bytes());
+    Replay::open(target, Some(reader), &|bytes| progress.add(bytes)).map_err(|error| match &error {
+        ReplayError::Store(error) => file.error(error),
+        _other => write_error(data, &error),
+    })
+}
+
+fn write_error(data: &Path, error: &ReplayError) -> CommandError {
+    CommandError::new(error.code(), format!("{}: {error}", data.display()))
 }
 
 fn needs_tls(auth: &Auth) -> bool {
@@ -134,7 +143,7 @@ fn needs_tls(auth: &Auth) -> bool {
 }
 
 async fn replay_log(
-    replay: &mut Replay,
+    chain: &mut Chain<'_>,
     archive: &Archive,
     plan: Plan<'_>,
 ) -> Result<(), CommandError> {
@@ -143,22 +152,24 @@ async fn replay_log(
         RestorePoint::Revision(revision) => (Some(revision), u64::MAX),
         RestorePoint::Time(time_us) => (None, time_us),
     };
-    let chain = || plan.catalog.segments_after(plan.snapshot.name.point.index);
-    let needed = chain().take_while(|segment| plan.point.is_at_or_after(segment.name.last));
-    let bytes = chain().take(needed.count() + 1).map(|it| it.bytes).sum();
+    let base = plan.snapshot.name.point.index;
+    let mut conflict = conflict::find(archive, plan.catalog, base).await?;
+    if let Some(conflict) = conflict.take_if(|it| it.index <= base) {
+        return Err(conflict.error.hint(two_histories_hint(None)));
+    }
+    let log = || plan.catalog.segments_after(base);
+    let needed = log().take_while(|segment| plan.point.is_at_or_after(segment.name.last));
+    let bytes = log().take(needed.count() + 1).map(|it| it.bytes).sum();
     let progress = Progress::new("replaying the log", bytes);
-    let mut segments = std::pin::pin!(archive.read_segments(chain().copied()));
-    'log: while let Some((segment, entries)) = segments.next().await {
-        let object = || archive.describe(segment.name);
-        let entries = entries.map_err(|error| {
-            let remedy = "move it out of the archive; backup list then shows what can be restored";
-            with_remedy(error, remedy)
-        })?;
-        let mut entries = entries.into_iter();
+    let mut segments = std::pin::pin!(archive.read_segments(log().copied()));
+    'log: while let Some((object, segment)) = segments.next().await {
+        let segment = segment.map_err(|error| with_remedy(error, MOVE_HINT))?;
+        let mut entries = segment.entries.iter();
         while let Some(entry) = entries.next() {
+            let replay = &chain.replay;
             // Another leader may have recorded a different time for an entry that is repeated.
             if entry.time_us > time_us && entry.id.index >= replay.next_index() {
-                let later = plan.catalog.segments_after(segment.name.last.index);
+                let later = plan.catalog.segments_after(object.name.last.index);
                 let later = later.map(|segment| segment.name.last.time_us);
                 let mut times = entries.map(|entry| entry.time_us).chain(later);
                 if !entry.is_time_exact {
@@ -168,25 +179,20 @@ async fn replay_log(
                 }
                 break 'log;
             }
-            let (id, payload) = (entry.id, entry.payload);
-            let flow = replay.apply(&LogEntry { id, payload }, until);
-            let flow =
-                flow.map_err(|it| CommandError::new(it.code(), format!("{}: {it}", object())));
-            if flow?.is_break() {
+            if let Some(conflict) = conflict.take_if(|it| it.index == entry.id.index) {
+                let revision = Some(replay.store().revision());
+                if until == revision {
+                    break 'log;
+                }
+                return Err(conflict.error.hint(two_histories_hint(revision)));
+            }
+            if chain.apply(object.name, &segment, entry, until)?.is_break() {
                 break 'log;
             }
         }
-        let (revision, expected) = (replay.store().revision(), segment.name.last.revision);
-        if revision < expected {
-            return Err(command_error!(
-                DataCorrupt,
-                "{} leads to revision {revision} instead of {expected}",
-                object()
-            ));
-        }
-        progress.add(segment.bytes);
+        progress.add(object.bytes);
     }
-    let revision = replay.store().revision();
+    let revision = chain.replay.store().revision();
     match until {
         Some(until) if until != revision => Err(command_error!(
             DataCorrupt,

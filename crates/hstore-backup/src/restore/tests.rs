@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use hstore_core::auth::Principal;
+use hstore_core::auth::{AuthCommand, Principal, TokenKey};
 use hstore_core::codec::Batch;
 use hstore_core::command::Put;
 use hstore_core::id::{ClusterId, LeaseTime, LogId, LogIndex, Revision};
@@ -44,11 +44,14 @@ fn write_snapshot(root: &Path, index: u64) -> String {
         membership: Membership::default(),
     };
     let disk = std::sync::Arc::new(OsDisk::new());
-    let writer = InitialSnapshotWriter::create(disk, root, &cluster, &Machine::default());
+    let machine = Machine::default()
+        .into_new_cluster(3 * (index - 1), true)
+        .unwrap();
+    let writer = InitialSnapshotWriter::create(disk, root, &cluster, &machine);
     let (path, _header) = writer.unwrap().finish().unwrap();
     let point = Point {
         index: LogIndex(index),
-        revision: Revision(1),
+        revision: machine.revision(),
         time_us: index * 10,
     };
     let cluster = CLUSTER;
@@ -99,7 +102,14 @@ async fn open(root: &Path) -> Archive {
 }
 
 async fn restore(archive: &Archive, point: RestorePoint) -> Result<Restored, CommandError> {
-    let data = TempDir::new().unwrap();
+    restore_to(&TempDir::new().unwrap(), archive, point).await
+}
+
+pub(crate) async fn restore_to(
+    data: &TempDir,
+    archive: &Archive,
+    point: RestorePoint,
+) -> Result<Restored, CommandError> {
     let options = DataDirOptions {
         data: Some(data.path().to_owned()),
         name: Some("n1".to_owned()),
@@ -185,4 +195,58 @@ async fn only_expired_objects_may_disappear_during_verification() {
     assert_eq!(verify(&archive).await, []);
     remove(&needed);
     assert!(verify(&archive).await[0].message().contains(&needed));
+}
+
+#[tokio::test]
+async fn two_histories_without_state_hashes_restore_only_before_they_part() {
+    let root = TempDir::new().unwrap();
+    write_snapshot(root.path(), 1);
+    write_segment(root.path(), (2, 5), 0, "one");
+    // The replay has no use for this segment, but would continue with the next.
+    write_segment(root.path(), (4, 5), 0, "two");
+    write_segment(root.path(), (6, 6), 0, "two");
+    for hint in ["--to-revision 7", "an earlier point"] {
+        let archive = open(root.path()).await;
+        let error = restore(&archive, RestorePoint::Latest).await.unwrap_err();
+        assert!(error.message().ends_with("about log entry 4"), "{error}");
+        assert!(error.hint_text().unwrap().ends_with(hint), "{error:?}");
+        let at = |revision| restore(&archive, RestorePoint::Revision(Revision(revision)));
+        assert_eq!(at(7).await.unwrap().keys, 6);
+        at(8).await.unwrap_err();
+        write_snapshot(root.path(), 5);
+    }
+}
+
+#[tokio::test]
+async fn snapshot_that_the_log_does_not_lead_to_is_reported() {
+    let root = TempDir::new().unwrap();
+    write_snapshot(root.path(), 1);
+    write_segment(root.path(), (2, 4), 0, "v");
+    let empty = write_snapshot(root.path(), 3);
+    let problems = verify(&open(root.path()).await).await;
+    assert_eq!(problems.len(), 1);
+    assert!(problems[0].message().contains(&empty));
+}
+
+#[tokio::test]
+async fn entry_with_and_without_its_signing_key_is_no_conflict() {
+    let root = TempDir::new().unwrap();
+    write_snapshot(root.path(), 1);
+    let key = TokenKey([7; 32]);
+    for (time_us, key) in [(20, key), (21, key.for_backup())] {
+        let command = Command::Auth(AuthCommand::Enable { key });
+        let batch = Batch {
+            time: LeaseTime(2),
+            proposals: vec![Proposal::new(Principal::Node, command).encode()],
+        };
+        let entry = Entry {
+            id: log_id(2),
+            time_us,
+            is_time_exact: true,
+            payload: Bytes::from([&[1, 1], &batch.encode()[..]].concat()),
+        };
+        let (name, bytes) = encode_segment(CLUSTER, Revision(1), &[entry]).unwrap();
+        write(&root.path().join(name.to_string()), &bytes);
+    }
+    assert_eq!(verify(&open(root.path()).await).await, []);
 }

@@ -2,17 +2,18 @@
 //!
 //! Invariant: an object that retention deletes meanwhile is not a problem.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures::StreamExt as _;
-use hstore_core::id::{LogId, LogIndex};
+use hstore_core::id::LogIndex;
 use hstore_storage::store::Summary;
 use hstore_term::progress::Progress;
 use hstore_term::{CommandError, command_error};
 
-use super::Archive;
+use super::rehearsal::{IntactSnapshot, Rehearsal};
+use super::{Archive, conflict};
 use crate::catalog::{Catalog, Gap};
-use crate::format::{ObjectName, SegmentName};
+use crate::format::ObjectName;
 
 /// An object that failed verification.
 struct Failure {
@@ -22,8 +23,9 @@ struct Failure {
     error: CommandError,
 }
 
-/// Checks that all objects are intact and match their names, that the log has no gaps, and that
-/// overlapping segments agree. Returns the problems.
+/// Checks that all objects are intact and match their names, that the log has no gaps, that
+/// overlapping segments agree, and that a replay in the temporary directory reaches the states that
+/// the cluster had. Returns the problems.
 pub async fn verify(archive: &Archive) -> Vec<CommandError> {
     let mut problems = archive.damaged_heads().to_vec();
     for catalog in archive.catalogs() {
@@ -35,8 +37,12 @@ pub async fn verify(archive: &Archive) -> Vec<CommandError> {
             command_error!(DataCorrupt, "{cluster} lacks log entries {first} to {last}")
         }));
         let progress = Progress::new(format!("verifying {cluster}"), catalog.bytes());
-        let mut failures = verify_snapshots(archive, catalog, &progress).await;
-        failures.extend(verify_log(archive, catalog, &progress).await);
+        match conflict::find(archive, catalog, LogIndex(0)).await {
+            Ok(conflict) => problems.extend(conflict.map(|it| it.error)),
+            Err(error) => problems.push(error),
+        }
+        let (snapshots, mut failures) = verify_snapshots(archive, catalog, &progress).await;
+        failures.extend(verify_log(archive, catalog, &snapshots, &progress).await);
         if !failures.is_empty()
             && let Ok(objects) = archive.list(catalog.cluster()).await
         {
@@ -54,48 +60,39 @@ async fn verify_snapshots(
     archive: &Archive,
     catalog: &Catalog,
     progress: &Progress,
-) -> Vec<Failure> {
-    let (mut failures, scratch) = (Vec::new(), std::env::temp_dir());
+) -> (Vec<IntactSnapshot>, Vec<Failure>) {
+    let (mut intact, mut failures, scratch) = (Vec::new(), Vec::new(), std::env::temp_dir());
     for snapshot in catalog.snapshots() {
         let file = archive.open_snapshot(*snapshot, &scratch).await;
         let summary = file.and_then(|file| {
             let summary = Summary::read(file.read()?, &|bytes| progress.add(bytes));
             summary.map_err(|error| file.error(&error))
         });
-        failures.extend(summary.err().map(|error| Failure {
-            name: ObjectName::Snapshot(snapshot.name),
-            index: snapshot.name.point.index,
-            error,
-        }));
+        match summary {
+            Ok(summary) => intact.push((*snapshot, summary)),
+            Err(error) => failures.push(Failure {
+                name: ObjectName::Snapshot(snapshot.name),
+                index: snapshot.name.point.index,
+                error,
+            }),
+        }
     }
-    failures
+    (intact, failures)
 }
 
-async fn verify_log(archive: &Archive, catalog: &Catalog, progress: &Progress) -> Vec<Failure> {
-    let mut failures = Vec::new();
-    // The entries that later segments can repeat, each with the checksum of its payload.
-    let mut seen: BTreeMap<LogIndex, ((LogId, u32), SegmentName)> = BTreeMap::new();
+async fn verify_log(
+    archive: &Archive,
+    catalog: &Catalog,
+    snapshots: &[IntactSnapshot],
+    progress: &Progress,
+) -> Vec<Failure> {
+    let (mut failures, mut rehearsal) = (Vec::new(), Rehearsal::new(archive, snapshots));
     let mut segments = std::pin::pin!(archive.read_segments(catalog.segments().iter().copied()));
-    while let Some((segment, entries)) = segments.next().await {
-        progress.add(segment.bytes);
-        let name = segment.name;
-        seen = seen.split_off(&name.first);
-        let checked = entries.and_then(|entries| {
-            for entry in entries {
-                let (index, content) = (entry.id.index, (entry.id, crc32c::crc32c(&entry.payload)));
-                let (earlier, other) = *seen.entry(index).or_insert((content, name));
-                if earlier != content {
-                    return Err(command_error!(
-                        DataCorrupt,
-                        "{} and {} disagree about log entry {index}",
-                        archive.describe(other),
-                        archive.describe(name)
-                    ));
-                }
-            }
-            Ok(())
-        });
-        failures.extend(checked.err().map(|error| Failure {
+    while let Some((object, segment)) = segments.next().await {
+        progress.add(object.bytes);
+        let name = object.name;
+        let replayed = async { rehearsal.replay(name, &segment?).await };
+        failures.extend(replayed.await.err().map(|error| Failure {
             name: ObjectName::Segment(name),
             index: name.last.index,
             error,

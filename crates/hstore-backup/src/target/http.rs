@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream;
-use http::Uri;
 use http::header::{HOST, HeaderValue};
+use http::{Method, Uri};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -31,6 +31,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// The time allowed for a response to begin, and for each part of its body.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Replaces `TIMEOUT` while the service joins the parts of an upload. The caller knows the object's
+/// size, and sets a lower limit.
+const COMPLETION_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// An upload gets additional time for its size at this rate.
 const BYTES_PER_SECOND_MIN: usize = 256 * 1024;
@@ -80,7 +84,7 @@ impl HttpService for Pool {
         'a: 'b,
     {
         let upload_s = request.body().content_length() / BYTES_PER_SECOND_MIN;
-        let limit = TIMEOUT + Duration::from_secs(upload_s as u64);
+        let limit = response_timeout(&request) + Duration::from_secs(upload_s as u64);
         Box::pin(async move {
             timeout(limit, self.send(request))
                 .await
@@ -91,7 +95,7 @@ impl HttpService for Pool {
 
 impl Pool {
     async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let uri = request.uri().clone();
+        let (uri, limit) = (request.uri().clone(), response_timeout(&request));
         let mut connection = if let Some(connection) = self.take() {
             connection
         } else {
@@ -109,17 +113,17 @@ impl Pool {
             .unwrap_or_default();
         let response = connection.sender.send_request(request).await;
         let response = response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
-        Ok(response.map(|body| self.body(body, connection)))
+        Ok(response.map(|body| self.body(body, connection, limit)))
     }
 
     /// Wraps a response body, and returns its connection to the pool when it ends.
-    fn body(&self, body: Incoming, connection: Connection) -> HttpResponseBody {
+    fn body(&self, body: Incoming, connection: Connection, limit: Duration) -> HttpResponseBody {
         if body.is_end_stream() {
             self.release(connection);
             return Vec::new().into();
         }
-        let next = |(mut body, connection, pool): (Incoming, Connection, Pool)| async move {
-            match timeout(TIMEOUT, body.frame()).await.map_err(timed_out)? {
+        let next = move |(mut body, connection, pool): (Incoming, Connection, Pool)| async move {
+            match timeout(limit, body.frame()).await.map_err(timed_out)? {
                 Some(Ok(frame)) => Ok(Some((frame, (body, connection, pool)))),
                 Some(Err(error)) => Err(HttpError::new(HttpErrorKind::Interrupted, error)),
                 None => {
@@ -162,6 +166,15 @@ impl Pool {
     }
 }
 
+fn response_timeout(request: &HttpRequest) -> Duration {
+    let query = request.uri().query().unwrap_or_default();
+    if request.method() == Method::POST && query.contains("uploadId=") {
+        COMPLETION_TIMEOUT
+    } else {
+        TIMEOUT
+    }
+}
+
 async fn start(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) -> Result<Connection, BoxError> {
@@ -184,4 +197,31 @@ fn tls_config() -> Arc<ClientConfig> {
 
 fn timed_out(_elapsed: tokio::time::error::Elapsed) -> HttpError {
     HttpError::new_boxed(HttpErrorKind::Timeout, "the request timed out".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_completion_of_an_upload_may_take_minutes() {
+        for (query, is_awaited) in [("uploadId=1", true), ("uploads=", false)] {
+            let (pool, (client, mut server)) = (Pool::default(), tokio::io::duplex(4096));
+            let mut connection = start(client).await.unwrap();
+            connection.sender.ready().await.unwrap();
+            pool.release(connection);
+            tokio::spawn(async move {
+                for part in ["HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n", "x"] {
+                    tokio::time::sleep(Duration::from_mins(3)).await;
+                    let _closed = server.write_all(part.as_bytes()).await;
+                }
+            });
+            let request = http::Request::post(format!("/object?{query}"));
+            let request = request.body(HttpRequestBody::empty()).unwrap();
+            let body = async { pool.call(request).await?.into_body().bytes().await };
+            assert_eq!(body.await.is_ok(), is_awaited, "{query}");
+        }
+    }
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_runtime::dynamic_settings::{BackupLocation, S3Location};
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, RetryConfig};
@@ -60,6 +60,7 @@ pub struct Target {
     name: String,
     directory: Option<PathBuf>,
     store: Arc<dyn ObjectStore>,
+    fallback: Option<Arc<dyn ObjectStore>>,
 }
 
 impl Target {
@@ -85,6 +86,22 @@ impl Target {
     /// Returns the objects under the location.
     pub fn store(&self) -> &Arc<dyn ObjectStore> {
         &self.store
+    }
+
+    /// Returns a client of the same bucket that sends checksums and deletes objects one by one.
+    /// Some services require one of these, and others reject checksums.
+    pub(crate) fn fallback(&self) -> Option<&Arc<dyn ObjectStore>> {
+        self.fallback.as_ref()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn from_store(store: Arc<dyn ObjectStore>) -> Target {
+        Target {
+            name: "archive".to_owned(),
+            directory: None,
+            store,
+            fallback: None,
+        }
     }
 
     /// Returns the directory, unless the location is a bucket.
@@ -130,6 +147,7 @@ fn open_directory(path: PathBuf) -> Result<Target, TargetError> {
         name,
         directory: Some(path),
         store: Arc::new(store.with_fsync(true)),
+        fallback: None,
     })
 }
 
@@ -169,22 +187,27 @@ fn open_bucket(location: S3Location, variable: Environment<'_>) -> Result<Target
         }
         builder = builder.with_endpoint(endpoint);
     }
-    let store = builder.build();
-    let store = store.map_err(|error| TargetError::unusable(&name, error))?;
+    let build = |builder: AmazonS3Builder| -> Result<Arc<dyn ObjectStore>, TargetError> {
+        let store = builder.build();
+        let store = store.map_err(|error| TargetError::unusable(&name, error))?;
+        Ok(Arc::new(PrefixStore::new(store, location.prefix.clone())))
+    };
+    let fallback = builder.clone().with_checksum_algorithm(Checksum::SHA256);
     Ok(Target {
-        name,
+        store: build(builder)?,
+        fallback: Some(build(fallback.with_disable_bulk_delete(true))?),
         directory: None,
-        store: Arc::new(PrefixStore::new(store, location.prefix)),
+        name,
     })
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     const URL: &str = "s3://bucket/prefix";
 
-    fn open(url: &str, endpoint: &str, has_keys: bool) -> Result<Target, TargetError> {
+    pub(crate) fn open(url: &str, endpoint: &str, has_keys: bool) -> Result<Target, TargetError> {
         let Ok(BackupLocation::S3(location)) = BackupLocation::parse(url) else {
             panic!("the URL is valid");
         };

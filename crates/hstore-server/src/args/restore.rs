@@ -93,7 +93,7 @@ fn parse_cluster_id(text: &str) -> Result<ClusterId, &'static str> {
 pub(crate) enum BackupCommand {
     /// Show the revisions and times that can be restored.
     List(BackupSource),
-    /// Read every object, and check checksums and the continuity of the log.
+    /// Read every object, replay the log and compare the state hashes.
     Verify {
         #[command(flatten)]
         source: BackupSource,

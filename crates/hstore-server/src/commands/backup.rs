@@ -63,8 +63,16 @@ pub(super) fn is_url(source: &Path) -> bool {
     source.to_string_lossy().contains("://")
 }
 
-/// Opens the archive at a URL, or in a directory that may be relative.
+/// Opens the archive at a URL, or in a directory that may be relative, and prints its warnings.
 pub(super) async fn open_archive(source: &Path) -> Result<Archive, CommandError> {
+    let archive = open(source).await?;
+    for warning in archive.divergence_warnings().await {
+        output::eprint_line(format_args!("warning: {warning}"));
+    }
+    Ok(archive)
+}
+
+async fn open(source: &Path) -> Result<Archive, CommandError> {
     if is_url(source) {
         return Archive::open(&source.to_string_lossy()).await;
     }
@@ -136,6 +144,11 @@ async fn verify(archive: &Archive, output: Output) -> Result<Exit, CommandError>
     // An object without its key is not damaged, and must not be moved away.
     if let Some(error) = problems.iter().find(|it| it.code == ErrorCode::AuthFailed) {
         return Err(error.clone());
+    }
+    let local = [ErrorCode::DataUnusable, ErrorCode::DiskFull];
+    if let Some(error) = problems.iter().find(|it| local.contains(&it.code)) {
+        let hint = "set TMPDIR to a writable directory with room for twice the data";
+        return Err(error.clone().hint(hint));
     }
     let totals = Totals::of(archive);
     if output.is_json() {

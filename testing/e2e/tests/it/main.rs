@@ -70,6 +70,7 @@ mod tls_operations;
 mod top;
 mod traces;
 mod user_text;
+mod volumes;
 mod watch;
 mod worst_data;
 mod worst_input;

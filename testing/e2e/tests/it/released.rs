@@ -17,7 +17,7 @@ use hstore_harness::clock::compile_shim;
 use serde_json::{Value, json};
 use xtask::releases::{RELEASES, Release};
 
-use crate::harness::{CommandOutput, Host, Node, cli_binary, require, server_binary};
+use crate::harness::{CommandOutput, Host, Node, cli_binary, require, server_binary, wait_for};
 
 /// The properties that differ between samples.
 struct Contents {
@@ -103,6 +103,28 @@ fn a_continuous_backup_restores_its_latest_and_an_earlier_state() {
 }
 
 #[test]
+fn a_continuous_backup_is_continued() {
+    for contents in SAMPLES.iter().filter(|contents| contents.is_extended) {
+        let sample = require!(Sample::unpack(contents, "stopped archive"));
+        let archive = sample.host.world.path("archive");
+        sample
+            .host
+            .shell(&format!("ln -s {} /mnt/backup", archive.display()));
+        let node = sample.start("stopped");
+        let revision = &sample.query(&node, "set after upgrade")["revision"];
+        wait_for("the old range includes the write", || {
+            let list = sample.host.server("backup list archive --json").json();
+            list["clusters"][0]["ranges"][0]["last"]["revision"] == *revision
+        });
+        drop(node);
+        sample.server("backup verify archive");
+        sample.server("restore archive --data latest --name n0");
+        let restored = sample.query(&sample.start("latest"), "get after");
+        assert_eq!(restored["value"], "upgrade");
+    }
+}
+
+#[test]
 fn the_data_directory_of_a_killed_node_is_recovered() {
     for contents in &SAMPLES {
         let sample = require!(Sample::unpack(contents, "killed"));
@@ -121,15 +143,17 @@ struct Sample {
 }
 
 impl Sample {
-    /// Unpacks one part of a sample. Fails if this machine cannot isolate it.
-    fn unpack(contents: &'static Contents, part: &str) -> anyhow::Result<Sample> {
+    /// Unpacks parts of a sample, separated by spaces. Fails if this machine cannot isolate it.
+    fn unpack(contents: &'static Contents, parts: &str) -> anyhow::Result<Sample> {
         let host = Host::isolated()?;
         let world = &host.world;
         compile_shim(world.dir())?;
         let (dir, release) = (env!("CARGO_MANIFEST_DIR"), contents.release);
         let archive = format!("{dir}/tests/released/{release}.tar.xz");
         let mut tar = world.command("tar", &["--no-same-owner", "-xf", &archive]);
-        world.run(tar.args([part, "export.jsonl"])).ok();
+        world
+            .run(tar.args(parts.split(' ')).arg("export.jsonl"))
+            .ok();
         host.shell("mount -t tmpfs tmpfs /mnt");
 
         let written = fs::metadata(world.path("export.jsonl")).unwrap().modified();

@@ -1,5 +1,12 @@
 //! Tests of the archiver with an in-memory node and a real directory.
 
+mod bucket;
+mod histories;
+mod model;
+mod s3;
+mod writer;
+
+use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -27,6 +34,11 @@ use crate::format::{Entry, ObjectName, decode_segment};
 /// The log size that triggers a node's snapshot. A hold keeps four times as much.
 const LOG_BYTES: usize = 64 << 10;
 
+thread_local! {
+    /// If set, the archiver's wall clock is the simulated time since this instant.
+    pub(super) static EPOCH: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
 struct NoPeers;
 
 impl Transport for NoPeers {
@@ -48,26 +60,7 @@ struct Cluster {
 
 impl Cluster {
     async fn start(id: u64, dir: &TempDir) -> Cluster {
-        let disk = Arc::new(MemoryDisk::new());
-        let identity = Identity::bootstrap(ClusterId(id), "test".to_owned(), Incarnation(7));
-        identity.write(&*disk, Path::new("/data")).unwrap();
-        let text = || "one".to_owned();
-        let mut config = NodeConfig::new("/data".into(), text(), text(), text());
-        config.segment_bytes = 1 << 18;
-        config.snapshot_log_bytes_min = LOG_BYTES as u64;
-        config.log_keep_entries_max = 0;
-        let env = Env {
-            transport: Arc::new(NoPeers),
-            disk,
-            lanes: Arc::new(InlineExecutors),
-            clock: Arc::new(SystemClock),
-            engine: Arc::new(MemorySource::new()),
-            seed: 1,
-            gate: None,
-        };
-        let node = Node::start(config, env).await.unwrap();
-        wait_for_leadership(&node, true).await;
-        node.caught_up(deadline()).await.unwrap();
+        let node = start_node(new_disk(id), |_config| {}).await;
         let backup = dir.path().join("backup");
         let sink = Sink::new(backup.to_str().unwrap(), ClusterId(id), dir.path());
         Cluster { node, sink, backup }
@@ -86,16 +79,7 @@ impl Cluster {
     }
 
     async fn put(&self, value: impl Into<Bytes>) {
-        let put = Put {
-            key: "key".into(),
-            value: value.into(),
-            lease: 0,
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        };
-        let proposal = Proposal::new(Principal::Node, Command::Put(put));
-        self.node.submit(proposal, deadline()).await.unwrap();
+        put(&self.node, value.into()).await;
     }
 
     /// Writes in small steps, between which the node can take snapshots and purge its log.
@@ -151,6 +135,48 @@ impl Cluster {
         }
         entries
     }
+}
+
+fn new_disk(id: u64) -> Arc<MemoryDisk> {
+    let disk = Arc::new(MemoryDisk::new());
+    let identity = Identity::bootstrap(ClusterId(id), "test".to_owned(), Incarnation(7));
+    identity.write(&*disk, Path::new("/data")).unwrap();
+    disk
+}
+
+async fn start_node(disk: Arc<MemoryDisk>, configure: fn(&mut NodeConfig)) -> Node {
+    let text = || "one".to_owned();
+    let mut config = NodeConfig::new("/data".into(), text(), text(), text());
+    config.segment_bytes = 1 << 18;
+    config.snapshot_log_bytes_min = LOG_BYTES as u64;
+    config.log_keep_entries_max = 0;
+    configure(&mut config);
+    let env = Env {
+        transport: Arc::new(NoPeers),
+        disk,
+        lanes: Arc::new(InlineExecutors),
+        clock: Arc::new(SystemClock),
+        engine: Arc::new(MemorySource::new()),
+        seed: 1,
+        gate: None,
+    };
+    let node = Node::start(config, env).await.unwrap();
+    wait_for_leadership(&node, true).await;
+    node.caught_up(deadline()).await.unwrap();
+    node
+}
+
+async fn put(node: &Node, value: Bytes) {
+    let put = Put {
+        key: "key".into(),
+        value,
+        lease: 0,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    };
+    let proposal = Proposal::new(Principal::Node, Command::Put(put));
+    node.submit(proposal, deadline()).await.unwrap();
 }
 
 fn deadline() -> Instant {
