@@ -56,7 +56,9 @@ struct Model {
 
 impl Model {
     async fn run(mut self) {
-        let retention = ["5s", "20s", "1h"].choose(&mut self.rng).unwrap();
+        let retention = ["5s", "20s", "1h", "1h", "1h"]
+            .choose(&mut self.rng)
+            .unwrap();
         self.writers[0].1.set_retention(retention).await;
         for _ in 0..CHECKS {
             for _ in 0..STEPS_PER_CHECK {
@@ -104,8 +106,10 @@ impl Model {
                 *bucket.failing_writes.lock().unwrap() = failures;
             }
             7 => bucket.denies_deletes.store(rng.random(), Ordering::Relaxed),
-            8 => {
-                let part = ["/log/", "/log/", ".snap", "head"].choose(rng).unwrap();
+            8 | 11 => {
+                let part = *[".snap", "head"]
+                    .get(rng.random_range(0..8))
+                    .unwrap_or(&"/log/");
                 let names = bucket.names(part).await;
                 if let Some(name) = names[names.len().saturating_sub(4)..].choose(rng) {
                     bucket.objects.delete(name).await.unwrap();
