@@ -2,6 +2,7 @@
 
 pub(crate) mod auto_compaction;
 pub(crate) mod cluster_version;
+pub(crate) mod disk;
 pub(crate) mod duplicate;
 pub(crate) mod events;
 pub(crate) mod leadership;

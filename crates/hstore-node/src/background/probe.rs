@@ -8,13 +8,9 @@ use futures::stream::FuturesUnordered;
 use hstore_core::id::NodeId;
 use tokio::time::{Instant, sleep_until};
 
-use crate::peer::{CallError, Report};
+use crate::peer::{CallError, MESH_VOTERS_MAX, Report};
 use crate::shared::Shared;
 use crate::status::LeaderState;
-
-/// Up to this many voters all probe each other. Beyond it, and for learners, only the links to the
-/// leader are probed, so that traffic stays linear in the size of the cluster.
-const MESH_VOTERS_MAX: usize = 9;
 
 /// Runs until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>) {
@@ -62,6 +58,12 @@ async fn record(
         }
         result => result.map_err(|error| error.to_string()),
     };
+    if let Ok(report) = &result {
+        let is_adaptive = !report.needs_full_timeout;
+        shared
+            .consensus
+            .record_probe(peer, sent.elapsed(), is_adaptive);
+    }
     let error = result.as_ref().err().cloned();
     shared.monitor.record_outbound(peer, sent, result.ok());
     let member = || shared.recorded_member(peer).unwrap_or_default();

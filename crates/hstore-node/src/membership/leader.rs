@@ -6,18 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::membership::{Member, Membership};
 use hstore_core::peer_url::{host_port, is_url};
 use hstore_core::settings::NodeType;
 use hstore_core::version::ClusterVersion;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::op::{LeaderOp, OpError, OpReply};
 use crate::error::NodeError;
-use crate::peer::{Monitor, RpcClient, kind};
+use crate::peer::{Monitor, RpcClient};
 use crate::raft::{ChangeError, Consensus};
 use crate::status::{JoinProgress, Role};
 
@@ -401,63 +400,6 @@ impl Members {
         let are_unique = all.all(|(id, member)| self.check_name(&next, *id, member).is_ok());
         are_unique.then_some(updates)
     }
-
-    /// Transfers leadership and waits for the new leader.
-    pub(crate) async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, OpError> {
-        let membership = self.consensus.membership();
-        if !self.consensus.is_leader() {
-            return Err(OpError::Retry);
-        }
-        match to {
-            Some(to) if to == self.consensus.node() => return Ok(to),
-            Some(to) if !membership.members.contains_key(&to) => {
-                return Err(NodeError::MemberNotFound(to).into());
-            }
-            Some(to) if !membership.is_voter(to) => {
-                return Err(NodeError::CannotLead(to).into());
-            }
-            Some(to) if !self.consensus.is_responsive(to) => {
-                return Err(busy("the member is not responding"));
-            }
-            Some(to) => {
-                let new_leader = self.transfer_to(to).await?;
-                return new_leader.ok_or_else(|| busy("the member is not responding"));
-            }
-            None => {}
-        }
-        // A voter that has just exited still appears responsive, so try each candidate in turn.
-        let mut unresponsive = BTreeSet::new();
-        loop {
-            let to = self.consensus.best_successor(&unresponsive);
-            let to = to.ok_or_else(|| busy("no other voter is responding"))?;
-            if let Some(leader) = self.transfer_to(to).await? {
-                return Ok(leader);
-            }
-            unresponsive.insert(to);
-        }
-    }
-
-    /// Transfers leadership to `to`. Returns the new leader, or `None` if `to` does not respond.
-    async fn transfer_to(&self, to: NodeId) -> Result<Option<NodeId>, OpError> {
-        // openraft cannot cancel a transfer, so one to an unresponsive node deposes the leader.
-        let deadline = Instant::now() + self.consensus.timing().election;
-        let ping = self.rpc.call(to, kind::STATUS, Bytes::new(), deadline);
-        if ping.await.is_err() {
-            return Ok(None);
-        }
-        self.consensus.transfer_leadership(to).await;
-        let succeeded = async {
-            let mut changes = self.consensus.changes();
-            loop {
-                match self.consensus.leader() {
-                    Some(leader) if leader != self.consensus.node() => return leader,
-                    _ => changes.next().await,
-                }
-            }
-        };
-        let waiting = timeout(self.consensus.timing().lease, succeeded);
-        waiting.await.map(Some).map_err(|_elapsed| OpError::Retry)
-    }
 }
 
 fn find_member(membership: &Membership, node: NodeId) -> Result<&Member, NodeError> {
@@ -482,10 +424,6 @@ fn same_name_ids(membership: &Membership, node: NodeId, member: &Member) -> BTre
 /// are.
 fn has_same_name(one: &Member, other: &Member) -> bool {
     one.startup_name() == other.startup_name()
-}
-
-fn busy(reason: &str) -> OpError {
-    OpError::Rejected(NodeError::MembershipBusy(reason.to_owned()))
 }
 
 /// Waits for a membership change for at most [`CHANGE_TIMEOUT`].

@@ -2,3 +2,4 @@
 
 pub(crate) mod leader;
 pub(crate) mod op;
+mod transfer;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -23,18 +24,44 @@ pub struct HealthStats {
     pub failed_read_indexes: u64,
     /// The groups of entries that took more than 100 ms to apply.
     pub slow_applies: u64,
+    /// Whether there is a [`Node::disk_problem`].
+    pub is_disk_unhealthy: bool,
+    /// The leadership transfers that an unhealthy disk caused.
+    pub disk_handovers: u64,
+    /// The elections that this node started early, because its leader was silent.
+    pub early_elections: u64,
+    /// The time after a heartbeat at which this node would currently give up on its leader.
+    pub leader_timeout: Duration,
 }
 
 impl Node {
     /// Returns the current statistics.
     pub fn health_stats(&self) -> HealthStats {
         let shared = &self.shared;
+        let (disk, detector) = (shared.consensus.disk(), shared.consensus.detector());
         HealthStats {
             linked_peers: shared.monitor.links(),
             failed_heartbeats: shared.rpc.failed_heartbeats.load(Ordering::Relaxed),
             failed_read_indexes: shared.failed_read_indexes.load(Ordering::Relaxed),
             slow_applies: shared.consensus.applied().borrow().slow_chunks,
+            is_disk_unhealthy: disk.is_unhealthy(),
+            disk_handovers: disk.handovers.load(Ordering::Relaxed),
+            early_elections: detector.elections.load(Ordering::Relaxed),
+            leader_timeout: shared.consensus.leader_timeout(),
         }
+    }
+
+    /// Returns a description that starts with "unhealthy disk" while the disk is hung or too slow.
+    pub fn disk_problem(&self) -> Option<String> {
+        self.shared.consensus.disk().problem()
+    }
+
+    /// Sets whether a silent leader may be replaced before the election timeout, after a time
+    /// derived from measured delays. That needs the consent of the leader and of a majority. It is
+    /// off initially, and while the cluster has a `heartbeat` setting.
+    pub fn set_adaptive_failover(&self, is_enabled: bool) {
+        let detector = self.shared.consensus.detector();
+        detector.is_enabled.store(is_enabled, Ordering::Relaxed);
     }
 
     /// Returns whether a peer reaches this node before the deadline, or there is no other voter.

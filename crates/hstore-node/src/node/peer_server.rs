@@ -1,6 +1,7 @@
 //! Serves incoming peer connections. Each runs in its own task until the peer disconnects, the peer
 //! is removed or the node stops.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -34,6 +35,12 @@ impl Node {
             return Err(AcceptError::Unavailable);
         }
         shared.directory.admit(hello)?;
+        // Each of the leader's attempts would leave another window of entries in memory.
+        if matches!(hello.class, Class::Append | Class::Snapshot)
+            && shared.consensus.disk().is_blocked()
+        {
+            return Err(AcceptError::Unavailable);
+        }
         let permit = shared.sessions.clone().try_acquire_owned();
         let permit = permit.map_err(|_full| AcceptError::Unavailable)?;
         let serving = serve(shared.clone(), *hello, duplex);
@@ -90,7 +97,9 @@ async fn serve_control(shared: &Shared, from: NodeId, mut duplex: Duplex) {
             {
                 let Some(RpcRequest { id, kind, body }) = request else { return };
                 responses.push(async move {
-                    RpcResponse::new(id, handle_rpc(shared, from, kind, body).await)
+                    let handling = pin!(handle_rpc(shared, from, kind, body));
+                    let result = shared.consensus.disk().unless_blocked(handling).await;
+                    RpcResponse::new(id, result.unwrap_or_else(|| Err(Rejection::disk_hung())))
                 });
             }
         }
@@ -125,9 +134,17 @@ async fn handle_rpc(
             let term = consensus.follower_term(from).await.unwrap_or_default().0;
             Ok(encode(&TermResponse { term }))
         }
-        kind::LEADER_DOWN => {
-            let response = shared.fast_failover.handle_poll(&body).await;
+        kind::LEADER_DOWN | kind::LEADER_SILENT => {
+            let response = shared.fast_failover.handle_poll(kind, &body).await;
             response.ok_or_else(Rejection::malformed)
+        }
+        kind::PING => Ok(Bytes::new()),
+        kind::TEST_DISK => {
+            let grade = consensus
+                .test_disk()
+                .await
+                .ok_or_else(Rejection::disk_hung)?;
+            Ok(encode(&(grade as u32)))
         }
         kind::PROBE => Ok(shared.respond_to_probe(from, &body)),
         kind::PROBE_NOW => {

@@ -17,8 +17,8 @@ use super::stop::close;
 use crate::background::reconciler::Reconciler;
 use crate::background::replacement::{self, Progress};
 use crate::background::{
-    auto_compaction, cluster_version, duplicate, events, leadership, lease_expiry, probe, quota,
-    recovery, storage,
+    auto_compaction, cluster_version, disk, duplicate, events, leadership, lease_expiry, probe,
+    quota, recovery, storage,
 };
 use crate::config::NodeConfig;
 use crate::env::{Env, Executor, ReadPool};
@@ -230,6 +230,8 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
     tasks.spawn_critical("quota", quota::run(state(), flusher));
     tasks.spawn_critical("log maintenance", storage::maintain_log(state()));
     tasks.spawn_critical("renewal rounds", renewal_rounds.run());
+    tasks.spawn_critical("disk health", disk::run(state()));
+    tasks.spawn_critical("silence", shared.fast_failover.clone().watch_heartbeats());
     Ok(shared)
 }
 

@@ -81,6 +81,11 @@ pub(crate) struct Rejection {
 }
 
 impl Rejection {
+    /// The request may still take effect when the disk resumes.
+    pub(crate) fn disk_hung() -> Rejection {
+        Rejection::new(ErrorCode::OutcomeUnknown, "this member's disk is hung")
+    }
+
     pub(crate) fn new(code: ErrorCode, reason: impl Into<String>) -> Rejection {
         let reason = reason.into();
         Rejection { code, reason }

@@ -42,3 +42,9 @@ pub(crate) const RENEW_LEASES: u32 = 23;
 pub(crate) const LEASE_AGE: u32 = 24;
 /// Requests the term in which the peer follows the sender.
 pub(crate) const FOLLOWER_TERM: u32 = 25;
+/// Requests an empty response from a leader whose heartbeat is overdue.
+pub(crate) const PING: u32 = 40;
+/// Requests confirmation that the leader is silent; see `silence`.
+pub(crate) const LEADER_SILENT: u32 = 41;
+/// Makes the peer sync its WAL and grade its disk.
+pub(crate) const TEST_DISK: u32 = 42;

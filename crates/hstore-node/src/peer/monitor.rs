@@ -15,6 +15,10 @@ use tokio::time::Instant;
 use super::directory::REDIAL;
 use crate::sync::Mutex;
 
+/// Up to this many voters all probe each other. Beyond it, and for learners, only the links to the
+/// leader are probed, so that traffic stays linear in the size of the cluster.
+pub(crate) const MESH_VOTERS_MAX: usize = 9;
+
 /// The response to a probe.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Report {
@@ -33,6 +37,9 @@ pub(crate) struct Report {
     /// Whether it lost log entries and is waiting to be replaced.
     #[prost(bool, tag = "5")]
     pub(crate) is_fenced: bool,
+    /// Whether it has explicit timing or a starved host, and must not be replaced early.
+    #[prost(bool, tag = "10")]
+    pub(crate) needs_full_timeout: bool,
 }
 
 /// A series of contacts without a gap as long as the timeout.

@@ -10,6 +10,8 @@ use crate::error::StartError;
 /// Timeouts derived from the node's configuration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
+    /// The heartbeat interval, unless a runtime setting overrides it.
+    pub(super) heartbeat: Duration,
     /// The configured election timeout. Peer round trips may take up to three quarters of it.
     pub(crate) election: Duration,
     /// How long contact with a leader, a quorum or a peer stays valid. Reads never rely on it.
@@ -22,6 +24,7 @@ pub(crate) struct Timing {
 impl Timing {
     pub(crate) fn from_config(config: &NodeConfig) -> Timing {
         Timing {
+            heartbeat: config.heartbeat,
             election: config.election_min,
             lease: config.election_max.max(2 * config.election_min),
         }

@@ -23,10 +23,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::codec;
 use super::config::Timing;
+use super::disk_health::DiskHealth;
 use super::followers::Followers;
 use super::lease_clock::LeaseClock;
 use super::log::Log;
 use super::reply_budget::ReplyBudget;
+use super::silence::Detector;
 use super::snapshot::{SnapshotFiles, SnapshotInbox};
 use super::state_machine::{AppliedState, OpenRaft};
 use super::types::{TypeConfig, Vote, core_log_id, core_membership, raft_log_id};
@@ -61,6 +63,8 @@ pub(crate) struct Consensus {
     pub(super) timeline: Timeline,
     pub(super) clock: LeaseClock,
     pub(super) contact: Arc<Mutex<Contact>>,
+    pub(super) disk: Arc<DiskHealth>,
+    pub(super) detector: Arc<Detector>,
     pub(super) resignations: Arc<Notify>,
     /// Canceled once this node is known to have lost log entries.
     pub(super) fence: CancellationToken,
@@ -112,7 +116,18 @@ impl Consensus {
 
     /// Returns whether this node is the leader of its term, with or without a quorum.
     pub(crate) fn is_leader(&self) -> bool {
-        self.raft.server_metrics().borrow_watched().state == ServerState::Leader
+        self.unsaved_leader().is_none()
+            && self.raft.server_metrics().borrow_watched().state == ServerState::Leader
+    }
+
+    /// Returns a newer leader whose vote an unhealthy disk has not saved yet. Until it has,
+    /// openraft handles nothing and reports the previous state.
+    pub(super) fn unsaved_leader(&self) -> Option<NodeId> {
+        if !self.disk.is_unhealthy() {
+            return None;
+        }
+        let newest = self.contact.lock().newest?;
+        (newest > self.vote()).then_some(NodeId(newest.leader_id.node_id))
     }
 
     /// Sends a heartbeat to every follower, if this node is the leader.
@@ -220,14 +235,24 @@ impl Consensus {
         let Some(own_entry) = last.filter(|last| last.leader == self.node) else {
             return Err(ProposeError::NotProposed);
         };
+        let leader = raft_log_id(own_entry).leader_id;
+        // openraft would refuse too, but not while it waits for the disk to save the next vote.
+        if self
+            .contact
+            .lock()
+            .resigned
+            .is_some_and(|vote| vote.leader_id == leader)
+        {
+            return Err(ProposeError::NotProposed);
+        }
         let payload = codec::encode_batch(self.clock.stamp(), proposals);
         let (responder, rx) = openraft::impls::OneshotResponder::new_pair();
         let write = self.raft.write(payload).responder(responder);
-        let leader = raft_log_id(own_entry).leader_id;
         if write.with_leader(leader).await.is_err() {
             return Err(ProposeError::Unknown);
         }
-        match rx.await {
+        let result = self.disk.unless_blocked(rx).await;
+        match result.ok_or(ProposeError::Unknown)? {
             Ok(Ok(response)) => Ok((core_log_id(&response.log_id).index, response.data)),
             // openraft returns these errors before appending; see `ClientWriteError`.
             Ok(Err(
@@ -256,6 +281,7 @@ impl Consensus {
         let vote = server.vote.leader_id();
         let leader = server.current_leader.filter(|node| *node == vote.node_id);
         let quorum = match role {
+            _ if self.disk.is_blocked() || self.unsaved_leader().is_some() => false,
             Role::Leader => self.has_quorum(&server),
             Role::Follower | Role::Learner | Role::Candidate => {
                 leader.is_some() && self.has_leader_contact()
@@ -273,6 +299,9 @@ impl Consensus {
 
     /// Returns the leader if, as far as this node knows, it has a quorum. Cheap to call.
     pub(crate) fn leader(&self) -> Option<NodeId> {
+        if let Some(leader) = self.unsaved_leader() {
+            return self.has_leader_contact().then_some(leader);
+        }
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
         let leader = server.current_leader.map(NodeId)?;
@@ -419,6 +448,9 @@ impl StateChanges {
 pub(super) struct Contact {
     /// When the last heartbeat or append arrived.
     pub(super) last_seen: Option<Instant>,
-    /// The last leader that resigned. Its delayed appends do not count as contact.
+    pub(super) last_heartbeat: Option<Instant>,
+    /// The newest leader that has made contact.
+    pub(super) newest: Option<Vote>,
+    /// The last leader that resigned, possibly this node. Its delayed appends are not contact.
     pub(super) resigned: Option<Vote>,
 }

@@ -8,7 +8,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use tokio::time::{Instant, sleep_until};
 
-use super::consensus::{Consensus, Contact};
+use super::consensus::Consensus;
 use super::types::Vote;
 use super::wire;
 use crate::peer::{RpcClient, kind};
@@ -17,6 +17,10 @@ use crate::runtime::Tasks;
 /// A leadership transfer to this ID, which no node has, announces a resignation. It ends the
 /// followers' leases without starting an election by itself.
 pub(super) const NO_SUCCESSOR: u64 = 0;
+
+/// The campaigns that a node with an unhealthy disk leaves to the others. It then campaigns too,
+/// because it may be the only one that can win.
+const SKIPPED_CAMPAIGNS_MAX: u32 = 8;
 
 impl Consensus {
     /// Campaigns whenever there is no leader. Runs until the node stops.
@@ -28,6 +32,7 @@ impl Consensus {
         let mut leader_vote: Option<Vote> = None;
         // Grows while elections fail, so that one eventually completes on slow disks or links.
         let mut timeout = election;
+        let mut skipped = 0;
         let mut due = Instant::now();
         if !self.is_sole_voter() {
             due += election + jitter();
@@ -57,7 +62,11 @@ impl Consensus {
                 let lease_end = last_seen.map(|last_seen| last_seen + self.timing.lease);
                 let lease_end = lease_end.filter(|end| *end > now && vote.committed);
                 due = lease_end.unwrap_or(now + election / 2) + jitter();
-                if lease_end.is_none() && !is_leader {
+                if lease_end.is_some() || is_leader {
+                    skipped = 0;
+                } else if self.disk.is_unhealthy() && skipped < SKIPPED_CAMPAIGNS_MAX {
+                    skipped += 1;
+                } else if !self.disk.is_blocked() {
                     self.campaign().await;
                 }
             }
@@ -115,10 +124,8 @@ impl Consensus {
     /// Records that the leader with this vote has resigned.
     pub(super) fn record_resignation(&self, vote: Vote) {
         if vote == self.vote() {
-            *self.contact.lock() = Contact {
-                last_seen: None,
-                resigned: Some(vote),
-            };
+            let mut contact = self.contact.lock();
+            (contact.last_seen, contact.resigned) = (None, Some(vote));
             self.resignations.notify_one();
         }
     }
@@ -130,6 +137,9 @@ impl Consensus {
         let mut contact = self.contact.lock();
         if is_current && contact.resigned != Some(*vote) {
             contact.last_seen = Some(Instant::now());
+            if contact.newest < Some(*vote) {
+                contact.newest = Some(*vote);
+            }
         }
     }
 

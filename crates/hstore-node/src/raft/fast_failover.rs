@@ -3,15 +3,16 @@
 //! When a process exits, its connections close and its host refuses new ones. A follower that
 //! observes both polls the other voters. If a majority is refused, the leader cannot have a quorum,
 //! so an election is not disruptive. Power loss, a hung leader and network partitions cause no
-//! refusals, and are still detected by the election timeout.
+//! refusals, so `silence` detects them and then uses the same poll.
 //!
 //! A restarted leader also polls the voters. If a majority has followed no other leader since, as
 //! after a full cluster restart, it campaigns immediately.
 //!
 //! Invariants:
 //! - An election starts only after a majority of voters, including this one, was refused at its
-//!   leader's address or was polled by that leader itself.
-//! - Among the voters that agree, the one with the most up-to-date log campaigns first.
+//!   leader's address, found the leader silent, or was polled by that leader itself.
+//! - Among the voters that agree, the one with the most up-to-date log campaigns first. One with
+//!   an unhealthy disk does not campaign.
 //! - This module only starts elections earlier. Raft's voting rules alone decide the winner.
 //! - A node polls [`POLL_FANOUT`] voters at a time, to avoid a burst of all-to-all connections in a
 //!   large cluster.
@@ -49,8 +50,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Detects the exit of the leader's process. Clones share the state.
 #[derive(Clone)]
 pub(crate) struct FastFailover {
-    consensus: Consensus,
-    rpc: RpcClient,
+    pub(super) consensus: Consensus,
+    pub(super) rpc: RpcClient,
     disconnected: Arc<Notify>,
 }
 
@@ -93,7 +94,10 @@ impl FastFailover {
         };
         let deadline = Instant::now() + self.consensus.timing.lease;
         while Instant::now() < deadline && self.consensus.leader_vote() == Some(vote) {
-            if self.poll_voters(&vote, &membership).await {
+            if self
+                .poll_voters(kind::LEADER_DOWN, &vote, &membership)
+                .await
+            {
                 tracing::info!("restarted as the last known leader; starting an election");
                 self.consensus.force_campaign().await;
                 return;
@@ -113,7 +117,10 @@ impl FastFailover {
         {
             return;
         }
-        if self.poll_voters(&vote, &membership).await {
+        if self
+            .poll_voters(kind::LEADER_DOWN, &vote, &membership)
+            .await
+        {
             tracing::info!(leader = %leader_of(&vote), "the leader's process is down; starting an election");
             self.consensus
                 .assume_transfer(vote, self.consensus.node())
@@ -124,7 +131,15 @@ impl FastFailover {
     /// Polls the other voters in chunks and returns whether a majority agrees. After each chunk,
     /// waits for agreeing voters with a more up-to-date log to campaign first. Returns false if an
     /// election starts in the meantime.
-    async fn poll_voters(&self, vote: &Vote, membership: &Membership) -> bool {
+    pub(super) async fn poll_voters(
+        &self,
+        kind: u32,
+        vote: &Vote,
+        membership: &Membership,
+    ) -> bool {
+        if self.consensus.disk.is_unhealthy() {
+            return false;
+        }
         let own = (self.consensus.last_log(), self.consensus.node());
         let mut request = VoteRequest::new(*vote, own.0);
         // The flag marks a poll from the restarted leader, which is running but no longer leads.
@@ -144,7 +159,7 @@ impl FastFailover {
             let deadline = Instant::now() + timeout;
             let polls = chunk.iter().map(|node| {
                 let body = request.clone();
-                let call = self.rpc.call(*node, kind::LEADER_DOWN, body, deadline);
+                let call = self.rpc.call(*node, kind, body, deadline);
                 async move {
                     let response = call.await.ok()?;
                     let response = wire::decode_vote_response(&response)?;
@@ -177,31 +192,36 @@ impl FastFailover {
         false
     }
 
-    /// Responds to a poll. Agrees if this node follows the same leader, and that leader is down or
-    /// sent the poll itself after a restart.
-    pub(crate) async fn handle_poll(&self, body: &Bytes) -> Option<Bytes> {
+    /// Responds to a poll. Agrees if this node follows the same leader, and that leader is down,
+    /// is silent or sent the poll itself after a restart.
+    pub(crate) async fn handle_poll(&self, kind: u32, body: &Bytes) -> Option<Bytes> {
         let request = wire::decode_vote_request(body)?;
         let own = self.consensus.leader_vote();
         let leader = leader_of(&request.vote);
         let agrees = own == Some(request.vote)
-            && (request.leadership_transfer || self.rpc.directory().is_down(leader).await);
+            && match kind {
+                kind::LEADER_SILENT => self.consensus.suspects(&request.vote),
+                _ => request.leadership_transfer || self.rpc.directory().is_down(leader).await,
+            };
         if agrees && request.leadership_transfer {
             // End the old leader lease so that this node can grant its vote.
             self.consensus.assume_transfer(request.vote, leader).await;
         }
-        let last = self.consensus.last_log();
+        // No voter needs to wait for one that will not campaign.
+        let competes = request.leadership_transfer || !self.consensus.disk.is_unhealthy();
+        let last = self.consensus.last_log().filter(|_| competes);
         let response = VoteResponse::new(request.vote, last, agrees);
         Some(wire::encode_vote_response(&response))
     }
 }
 
-fn leader_of(vote: &Vote) -> NodeId {
+pub(super) fn leader_of(vote: &Vote) -> NodeId {
     NodeId(vote.leader_id.node_id)
 }
 
 impl Consensus {
     /// Returns the leader's vote if this node is a follower and is not fenced.
-    fn leader_vote(&self) -> Option<Vote> {
+    pub(super) fn leader_vote(&self) -> Option<Vote> {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
         let follows = server.state == ServerState::Follower && server.vote.committed;
@@ -214,7 +234,7 @@ impl Consensus {
 
     /// Acts as if the leader of `vote` had transferred leadership to `to`. The target campaigns,
     /// and any other node becomes free to vote.
-    async fn assume_transfer(&self, vote: Vote, to: NodeId) {
+    pub(super) async fn assume_transfer(&self, vote: Vote, to: NodeId) {
         let request = TransferLeaderRequest::new(vote, to.0, self.last_log());
         // The target waits until its log is synced.
         self.sync_deferred();

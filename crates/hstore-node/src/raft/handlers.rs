@@ -13,6 +13,7 @@ use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::consensus::Consensus;
 use super::election::NO_SUCCESSOR;
@@ -52,6 +53,11 @@ impl Consensus {
         let request = wire::decode_append(decode_request(body)?, Vec::new());
         let mut request = request.ok_or_else(Rejection::malformed)?;
         self.record_contact(&request.vote);
+        self.contact.lock().last_heartbeat = Some(Instant::now());
+        if self.disk.is_blocked() {
+            // openraft would queue a response for as long as the disk hangs.
+            return Err(Rejection::disk_hung());
+        }
         if self.is_fenced() {
             // Take only the leader's identity from it.
             (request.prev_log_id, request.leader_commit) = (None, None);

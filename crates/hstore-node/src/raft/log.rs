@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 
 use super::archive::Backlog;
 use super::codec;
+use super::disk_health::Activity;
 use super::log_writer::LogWriter;
 use super::types::{Entry, RaftLogId, TypeConfig, Vote, core_log_id, raft_log_id};
 use crate::env::Executors;
@@ -52,6 +53,8 @@ pub(crate) struct Log {
     extent: Arc<Mutex<Extent>>,
     vote: Arc<Mutex<Option<Vote>>>,
     backlog: Arc<Backlog>,
+    /// The reads that need the disk.
+    reads: Arc<Mutex<Activity>>,
 }
 
 impl Log {
@@ -77,11 +80,16 @@ impl Log {
             })),
             vote: Arc::new(Mutex::new(vote)),
             backlog: Arc::default(),
+            reads: Arc::default(),
         })
     }
 
     pub(crate) fn writer(&self) -> &LogWriter {
         &self.writer
+    }
+
+    pub(super) fn read_activity(&self) -> Activity {
+        *self.reads.lock()
     }
 
     pub(super) fn backlog(&self) -> &Backlog {
@@ -202,8 +210,16 @@ impl Log {
         let result = if reader.is_in_memory(range.start) {
             reader.read(range, READ_BYTES_MAX)
         } else {
-            self.on_read_pool(move || reader.read(range, READ_BYTES_MAX))
-                .await?
+            let reads = Arc::clone(&self.reads);
+            reads.lock().pending += 1;
+            let read = move || {
+                let result = reader.read(range, READ_BYTES_MAX);
+                let mut reads = reads.lock();
+                reads.pending -= 1;
+                reads.completed += 1;
+                result
+            };
+            self.on_read_pool(read).await?
         };
         match result {
             Ok(entries) => Ok(Some(entries)),

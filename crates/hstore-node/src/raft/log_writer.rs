@@ -24,6 +24,7 @@ use hstore_storage::wal::{LogEntry, Wal, WalError, WalStats};
 use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
 
+use super::disk_health::Activity;
 use super::types::TypeConfig;
 use crate::env::Executor;
 use crate::error::StopReason;
@@ -55,6 +56,10 @@ struct Queue {
     /// Submitted entries that are not yet readable from the WAL, in order.
     unwritten: VecDeque<LogEntry>,
     stats: WalStats,
+    /// The newest vote, whether it is written or queued.
+    vote: Option<Bytes>,
+    /// The number of batches written.
+    batches: u64,
 }
 
 /// A handle to the WAL writer. Clones share the queue.
@@ -72,6 +77,7 @@ pub(crate) struct LogWriter {
 impl LogWriter {
     pub(crate) fn new(
         wal: Wal,
+        vote: Option<Bytes>,
         executor: Executor,
         remover: Executor,
         shutdown: Shutdown,
@@ -81,6 +87,7 @@ impl LogWriter {
         LogWriter {
             queue: Arc::new(Mutex::new(Queue {
                 stats,
+                vote,
                 ..Queue::default()
             })),
             wal: Arc::new(Mutex::new(Some(wal))),
@@ -132,7 +139,29 @@ impl LogWriter {
 
     /// Saves a vote; it is durable when this returns.
     pub(crate) async fn save_vote(&self, vote: Bytes) -> io::Result<()> {
+        self.queue.lock().vote = Some(vote.clone());
         self.submit_and_wait(|done| Change::Vote(vote, done)).await
+    }
+
+    /// Forces a write and a sync that change nothing.
+    pub(super) fn rewrite_vote(&self) -> oneshot::Receiver<io::Result<()>> {
+        let (done, rx) = oneshot::channel();
+        // The lock is held until the change is queued, so that it cannot follow a newer vote.
+        let queue = self.queue.lock();
+        let change = match queue.vote.clone() {
+            Some(vote) => Change::Vote(vote, done),
+            None => Change::Barrier(done),
+        };
+        self.submit(queue, change);
+        rx
+    }
+
+    pub(super) fn activity(&self) -> Activity {
+        let queue = self.queue.lock();
+        Activity {
+            completed: queue.batches,
+            pending: queue.scheduled.into(),
+        }
     }
 
     /// Waits until everything submitted so far is durable. It causes no sync of its own.
@@ -272,7 +301,10 @@ impl LogWriter {
         }
         if let (Ok(()), Some(wal), false) = (&result, wal.as_mut(), unsynced) {
             result = wal.sync_and_seal().map_err(|error| self.fail(&error));
-            self.queue.lock().stats = wal.stats();
+            let (stats, mut queue) = (wal.stats(), self.queue.lock());
+            queue.stats = stats;
+            queue.batches += 1;
+            drop(queue);
             if let (Ok(()), Some(last)) = (&result, last) {
                 self.timeline.synced(last);
             }

@@ -194,6 +194,10 @@ impl Consensus {
 
     /// Starts a leadership transfer. It is asynchronous and may not succeed.
     pub(crate) async fn transfer_leadership(&self, to: NodeId) {
+        let vote = self.vote();
+        if vote.committed && vote.leader_id.node_id == self.node.0 {
+            self.contact.lock().resigned = Some(vote);
+        }
         self.followers.expedite(to);
         let _stopped = self.raft.trigger().transfer_leader(to.0).await;
     }

@@ -108,6 +108,8 @@ impl ConsensusBuilder<'_> {
             timeline,
             clock,
             contact: Arc::default(),
+            disk: Arc::default(),
+            detector: Arc::default(),
             resignations: Arc::default(),
             fence,
             timing,
@@ -129,7 +131,14 @@ impl ConsensusBuilder<'_> {
         let (wal, recovered, store) = (storage.wal, storage.recovered, storage.store);
         let timeline = Timeline::new(self.config.follows_requests);
         let (reader, remover) = (wal.reader(), executors.lane("old log"));
-        let writer = LogWriter::new(wal, log_executor, remover, shutdown(), timeline.clone());
+        let writer = LogWriter::new(
+            wal,
+            recovered.vote.clone(),
+            log_executor,
+            remover,
+            shutdown(),
+            timeline.clone(),
+        );
         // A store that is ahead of the log would have to be rebuilt after a process crash.
         let hook_writer = writer.clone();
         let store = Arc::new(store.with_capture_hook(move || hook_writer.sync_deferred()));

@@ -9,6 +9,7 @@
 //! - The index is that of an entry of this term, so it covers all earlier committed entries.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 
 use hstore_core::id::{LogIndex, NodeId, Term};
 use hstore_core::injected_bugs::{self, Bug};
@@ -38,8 +39,8 @@ impl Consensus {
 
     /// Returns the term in which this node follows `leader`, as observed after this call began.
     pub(crate) async fn follower_term(&self, leader: NodeId) -> Option<Term> {
-        let vote = self.raft.with_raft_state(|state| *state.vote_ref());
-        let vote = vote.await.ok()?;
+        let vote = pin!(self.raft.with_raft_state(|state| *state.vote_ref()));
+        let vote = self.disk.unless_blocked(vote).await?.ok()?;
         let leader_id = vote.leader_id();
         (leader_id.node_id == leader.0 && !self.is_fenced()).then_some(Term(leader_id.term))
     }

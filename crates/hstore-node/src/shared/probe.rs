@@ -46,8 +46,8 @@ impl Shared {
         }
         self.monitor.record_inbound(from);
         let mut links = self.monitor.established_links();
-        if self.stopping.load(Ordering::SeqCst) {
-            // A stopping node must not attract leadership.
+        if self.stopping.load(Ordering::SeqCst) || self.consensus.disk().is_unhealthy() {
+            // Such a node must not attract leadership.
             links.clear();
         }
         encode(&Report {
@@ -56,6 +56,7 @@ impl Shared {
             process: self.process,
             peer_address: self.config.peer_address.clone(),
             is_fenced: self.consensus.is_fenced(),
+            needs_full_timeout: !self.consensus.is_adaptive(),
         })
     }
 

@@ -1,9 +1,11 @@
 //! Reads the store with the requested consistency, from memory or on the read pool.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use hstore_core::auth::Principal;
+use hstore_core::error::ErrorCode;
 use hstore_core::outcome::Refusal;
 use hstore_core::range::{Range, RangeResult};
 use hstore_storage::store::{Attempt, ReadOutcome, ResponseBudget, Store, StoreFault, Unbounded};
@@ -149,13 +151,16 @@ impl Shared {
 
     /// Waits until a new read index has been applied, and records the wait in the current trace.
     async fn wait_read_index(&self, deadline: Instant) -> Result<(), NodeError> {
-        let Some(trace) = trace::current() else {
-            return self.reads.ready(deadline).await;
-        };
-        trace.record(|times, now| times.asked = Some(now));
-        let ready = self.reads.ready(deadline).await;
-        trace.record(|times, now| times.confirmed = Some(now));
-        ready
+        let (trace, disk) = (trace::current(), self.consensus.disk());
+        if let Some(trace) = &trace {
+            trace.record(|times, now| times.asked = Some(now));
+        }
+        let ready = disk.unless_blocked(pin!(self.reads.ready(deadline))).await;
+        if let Some(trace) = &trace {
+            trace.record(|times, now| times.confirmed = Some(now));
+        }
+        let reason = "this node's disk is hung; use another node";
+        ready.unwrap_or_else(|| Err(NodeError::refused(ErrorCode::NoQuorum, reason.to_owned())))
     }
 
     /// Runs a short blocking read on the read pool.

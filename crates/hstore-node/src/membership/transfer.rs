@@ -1,0 +1,107 @@
+//! Chooses a successor and transfers leadership to it.
+//!
+//! Invariant: the successor has just responded and synced its WAL. openraft cannot cancel a
+//! transfer, so one to a node that cannot lead leaves the cluster without a leader.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hstore_core::error::ErrorCode;
+use hstore_core::id::NodeId;
+use tokio::time::{Instant, timeout};
+
+use super::leader::Members;
+use super::op::OpError;
+use crate::error::NodeError;
+use crate::peer::{CallError, decode, kind};
+use crate::raft::Grade;
+
+/// A node with a hung disk learns of its successor without an event from openraft.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+const NOT_RESPONDING: &str = "the member is not responding, or its disk is hung";
+
+impl Members {
+    /// Transfers leadership and waits for the new leader.
+    pub(crate) async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, OpError> {
+        let membership = self.consensus.membership();
+        if !self.consensus.is_leader() {
+            return Err(OpError::Retry);
+        }
+        match to {
+            Some(to) if to == self.consensus.node() => Ok(to),
+            Some(to) if !membership.members.contains_key(&to) => {
+                Err(NodeError::MemberNotFound(to).into())
+            }
+            Some(to) if !membership.is_voter(to) => Err(NodeError::CannotLead(to).into()),
+            Some(to) if !self.consensus.is_responsive(to) => Err(busy(NOT_RESPONDING)),
+            Some(to) => match self.examine(to).await {
+                Some(Grade::Healthy | Grade::Fast) => self.transfer_to(to).await,
+                Some(Grade::Unhealthy) => Err(busy(
+                    "the member's disk is unhealthy; choose another member",
+                )),
+                None => Err(busy(NOT_RESPONDING)),
+            },
+            None => self.transfer_to_best(Grade::Unhealthy).await,
+        }
+    }
+
+    /// Transfers leadership to the most up-to-date voter whose disk has at least `grade_min`. An
+    /// unhealthy one is the last resort.
+    pub(crate) async fn transfer_to_best(&self, grade_min: Grade) -> Result<NodeId, OpError> {
+        // A voter that has just exited still appears responsive, so try each candidate in turn.
+        let (mut tried, mut successor) = (BTreeSet::new(), None);
+        while let Some(to) = self.consensus.best_successor(&tried) {
+            tried.insert(to);
+            match self.examine(to).await.filter(|grade| *grade >= grade_min) {
+                Some(Grade::Unhealthy) => successor = successor.or(Some(to)),
+                Some(Grade::Healthy | Grade::Fast) => return self.transfer_to(to).await,
+                None => {}
+            }
+        }
+        let to = successor.ok_or_else(|| busy("no other voter is responding"))?;
+        self.transfer_to(to).await
+    }
+
+    /// Returns the grade of a member's disk, or `None` if the member or its disk does not respond.
+    async fn examine(&self, node: NodeId) -> Option<Grade> {
+        let call = |kind, limit| {
+            self.rpc
+                .call(node, kind, Bytes::new(), Instant::now() + limit)
+        };
+        let test = async {
+            match call(kind::TEST_DISK, 20 * self.consensus.disk_sample_interval()).await {
+                Ok(body) => Ok([Grade::Unhealthy, Grade::Healthy, Grade::Fast]
+                    .into_iter()
+                    .find(|grade| decode(&body) == Some(*grade as u32))),
+                // An earlier release. Its responses to heartbeats show that its disk is not hung.
+                Err(CallError::Rejected(it)) if it.code == ErrorCode::Unsupported => {
+                    Ok(Some(Grade::Healthy))
+                }
+                Err(error) => Err(error),
+            }
+        };
+        let ping = call(kind::STATUS, self.consensus.timing().election);
+        futures::future::try_join(ping, test).await.ok()?.1
+    }
+
+    async fn transfer_to(&self, to: NodeId) -> Result<NodeId, OpError> {
+        self.consensus.transfer_leadership(to).await;
+        let succeeded = async {
+            let mut changes = self.consensus.changes();
+            loop {
+                match self.consensus.leader() {
+                    Some(leader) if leader != self.consensus.node() => return leader,
+                    _ => drop(timeout(POLL_INTERVAL, changes.next()).await),
+                }
+            }
+        };
+        let waiting = timeout(self.consensus.timing().lease, succeeded);
+        waiting.await.map_err(|_elapsed| OpError::Retry)
+    }
+}
+
+fn busy(reason: &str) -> OpError {
+    OpError::Rejected(NodeError::MembershipBusy(reason.to_owned()))
+}

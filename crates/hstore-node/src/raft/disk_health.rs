@@ -1,0 +1,219 @@
+//! Decides whether this node's disk is hung or too slow for a leader (ADR 0007).
+//!
+//! Invariants:
+//! - Time is counted in samples, so a paused or starved process does not blame its disk.
+//! - Sampling waits for neither the disk nor openraft, which stops while it saves a vote.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::consensus::Consensus;
+use crate::sync::Mutex;
+
+/// An operation is slow once this many samples have seen it.
+const SLOW: u32 = 4;
+/// The disk is unhealthy once consecutive slow operations add up to this many samples.
+const UNHEALTHY: u32 = 11;
+/// After one operation of this length, a leader accepts any successor with a healthy disk.
+const HUNG: u32 = 15;
+/// After one operation of this length, requests stop waiting for it.
+const BLOCKED: u32 = 30;
+/// The samples without a slow operation after which the disk is healthy again.
+const RECOVERED: u32 = 10;
+/// The samples without a slow operation after which the disk is [`Grade::Fast`].
+const FAST: u32 = 50;
+
+/// How suitable a disk is for a leader. The numbers are part of the peer protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Grade {
+    Unhealthy = 0,
+    Healthy = 1,
+    Fast = 2,
+}
+
+/// The progress of one kind of operation.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Activity {
+    /// Changes whenever an operation completes.
+    pub(super) completed: u64,
+    pub(super) pending: u32,
+}
+
+#[derive(Default)]
+struct Tracker {
+    completed: u64,
+    /// The samples that have seen the current operation.
+    current: u32,
+    /// The samples that saw the slow operations directly before it.
+    earlier: u32,
+}
+
+impl Tracker {
+    /// Returns the length of the run of slow operations, or 0 unless the current one is slow.
+    fn sample(&mut self, activity: Activity) -> u32 {
+        let count = activity.completed.wrapping_sub(self.completed);
+        if count > 0 {
+            let continues = count == 1 && self.current >= SLOW;
+            self.earlier = if continues { self.total() } else { 0 };
+            (self.completed, self.current) = (activity.completed, 0);
+        }
+        self.current = match activity.pending {
+            0 => 0,
+            _ => self.current.saturating_add(1),
+        };
+        if self.current >= SLOW {
+            self.total()
+        } else {
+            0
+        }
+    }
+
+    fn total(&self) -> u32 {
+        self.earlier.saturating_add(self.current)
+    }
+}
+
+#[derive(Default)]
+struct State {
+    trackers: [Tracker; 3],
+    /// The samples since the last slow operation, until the disk is fast again.
+    calm: Option<u32>,
+    problem: Option<String>,
+}
+
+impl State {
+    fn longest_pending(&self) -> u32 {
+        let pending = self.trackers.iter().map(|tracker| tracker.current);
+        pending.max().unwrap_or(0)
+    }
+}
+
+/// The verdict on this node's disk.
+#[derive(Default)]
+pub(crate) struct DiskHealth {
+    state: Mutex<State>,
+    is_unhealthy: AtomicBool,
+    is_blocked: AtomicBool,
+    /// Notified at every sample while the node is blocked.
+    blocked: Notify,
+    /// The leadership transfers that the disk has caused.
+    pub(crate) handovers: AtomicU64,
+}
+
+impl DiskHealth {
+    pub(crate) fn is_unhealthy(&self) -> bool {
+        self.is_unhealthy.load(Relaxed)
+    }
+
+    /// Returns why the disk is unhealthy, if it is.
+    pub(crate) fn problem(&self) -> Option<String> {
+        self.state.lock().problem.clone()
+    }
+
+    /// Returns whether a hung disk keeps this node, which does not lead, from following the log.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.is_blocked.load(Relaxed)
+    }
+
+    /// Runs `future`, unless a sample finds the node blocked first.
+    pub(crate) async fn unless_blocked<F: Future + Unpin>(&self, future: F) -> Option<F::Output> {
+        tokio::select! {
+            // A result that needs no disk is still returned.
+            biased;
+            output = future => Some(output),
+            () = self.blocked.notified() => None,
+        }
+    }
+
+    /// Returns the grade that a successor needs, while this disk is a reason to hand over. It is
+    /// clearly better than this disk, so that leadership does not circle among slow ones.
+    pub(crate) fn successor_grade(&self) -> Option<Grade> {
+        let state = self.state.lock();
+        state.problem.as_ref()?;
+        match state.longest_pending() {
+            BLOCKED.. => Some(Grade::Unhealthy),
+            HUNG.. => Some(Grade::Healthy),
+            SLOW.. => Some(Grade::Fast),
+            _ => None,
+        }
+    }
+}
+
+impl Consensus {
+    pub(crate) fn disk(&self) -> &DiskHealth {
+        &self.disk
+    }
+
+    /// Returns the interval at which [`Consensus::sample_disk`] must be called.
+    pub(crate) fn disk_sample_interval(&self) -> Duration {
+        (self.timing.lease / 10).max(Duration::from_millis(100))
+    }
+
+    /// Updates the verdict on the disk.
+    pub(crate) fn sample_disk(&self) {
+        // A flush matters only while apply waits for it. Each of its steps shrinks the buffer.
+        let flushes = self.store.needs_flush().then(|| Activity {
+            completed: self.store.stats().recent_bytes,
+            pending: 1,
+        });
+        let activities = [
+            ("WAL syncs", self.log.writer().activity()),
+            ("WAL reads", self.log.read_activity()),
+            ("store flushes", flushes.unwrap_or_default()),
+        ];
+        let mut guard = self.disk.state.lock();
+        let state = &mut *guard;
+        state.calm = state.calm.map(|calm| calm + 1).filter(|calm| *calm < FAST);
+        for (tracker, (name, activity)) in state.trackers.iter_mut().zip(activities) {
+            let run = tracker.sample(activity);
+            if run > 0 {
+                state.calm = Some(0);
+            }
+            if run >= UNHEALTHY {
+                let verb = if tracker.current >= UNHEALTHY {
+                    "hung"
+                } else {
+                    "been slow"
+                };
+                let seconds = (self.disk_sample_interval() * (run - 1)).as_secs();
+                state.problem = Some(format!(
+                    "unhealthy disk: {name} have {verb} for {seconds} s"
+                ));
+            }
+        }
+        state.problem.take_if(|_| state.calm == Some(RECOVERED));
+        let (is_unhealthy, pending) = (state.problem.is_some(), state.longest_pending());
+        let needs_test = is_unhealthy && pending == 0 && state.calm == Some(RECOVERED - SLOW - 1);
+        drop(guard);
+        if needs_test {
+            // Otherwise a slow disk would recover by being idle.
+            drop(self.log.writer().rewrite_vote());
+        }
+        self.disk.is_unhealthy.store(is_unhealthy, Relaxed);
+        let is_blocked = pending >= BLOCKED && !self.is_leader()
+            || pending >= UNHEALTHY && self.unsaved_leader().is_some();
+        self.disk.is_blocked.store(is_blocked, Relaxed);
+        if is_blocked {
+            self.disk.blocked.notify_waiters();
+        }
+    }
+
+    /// Syncs the WAL, because an idle disk may have failed unnoticed, and grades the disk.
+    pub(crate) async fn test_disk(&self) -> Option<Grade> {
+        if self.disk.state.lock().longest_pending() >= UNHEALTHY {
+            return None;
+        }
+        let started_at = Instant::now();
+        self.log.writer().rewrite_vote().await.ok()?.ok()?;
+        let is_fast = started_at.elapsed() < 2 * self.disk_sample_interval();
+        let state = self.disk.state.lock();
+        Some(match (&state.problem, state.calm) {
+            (Some(_), _) => Grade::Unhealthy,
+            (None, None) if is_fast => Grade::Fast,
+            (None, _) => Grade::Healthy,
+        })
+    }
+}
