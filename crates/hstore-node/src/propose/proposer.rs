@@ -287,7 +287,7 @@ impl Proposer {
         }
     }
 
-    /// Retires the stream to a former leader, and closes it once it is drained or an election
+    /// Retires the stream to a former leader, and closes it once it is drained or the drain
     /// timeout has passed. A stream of an old generation drains without that limit.
     fn retire_streams(&mut self, leader: Option<NodeId>, now: Instant) {
         // An attempt to reach a former leader may hang for seconds.
@@ -304,12 +304,14 @@ impl Proposer {
         {
             self.retired = self.stream.take();
         }
-        let timeout = self.consensus.timing().election;
         if let Some(stream) = &mut self.retired {
             if is_stale(stream) {
                 stream.retired_at.get_or_insert(now);
             }
-            let expired = stream.retired_at.is_some_and(|since| now > since + timeout);
+            let timeout = self.consensus.drain_timeout(stream.leader);
+            let expired = stream
+                .retired_at
+                .is_some_and(|since| now >= since + timeout);
             if stream.is_empty() || expired {
                 self.drop_retired();
             }
