@@ -144,13 +144,13 @@ fn native_flags(translation: &Translation) -> Result<Layer, CommandError> {
             .get(key)
             .is_some_and(|raw| raw.origin != Origin::Default);
         let origin = match origin {
-            Some(origin) => origin.as_str(),
+            Some(origin) => Origin::Etcd(origin.clone()),
             None if is_overridden => continue,
-            None => "etcd's default",
+            None => Origin::EtcdDefault,
         };
         let key = KEYS.iter().find(|known| known.name == *key);
         let key = key.expect("the translation uses only known settings");
-        flags.set(key, value, Origin::Etcd(origin.to_owned()));
+        flags.set(key, value, origin);
     }
     Ok(flags)
 }

@@ -35,7 +35,7 @@ use super::run::server::RunningServer;
 use super::run::supervisor::Supervisor;
 use crate::commands;
 use crate::ports::{self, Ports};
-use crate::settings::{KEYS, Layer, Settings};
+use crate::settings::{KEYS, Layer, Settings, Timing};
 
 /// Maximum number of generated names to try when concurrently starting nodes pick the same one.
 const NAME_ATTEMPTS_MAX: usize = 20;
@@ -410,9 +410,12 @@ async fn start_node(
     let transport = peer::PeerTransport::with_source(options.source_ip);
     let transport = transport.with_security(security.clone());
     let env = node_env(data, disk, transport, Arc::clone(threads))?;
-    Node::start(config, env)
-        .await
-        .map_err(|error| start_error(&error, data))
+    let node = Node::start(config, env).await;
+    let node = node.map_err(|error| start_error(&error, data))?;
+    if settings.timing == Timing::Adaptive {
+        tokio::spawn(hstore_runtime::adapt_failover(node.clone()));
+    }
+    Ok(node)
 }
 
 pub(super) fn start_error(error: &StartError, data: &Path) -> CommandError {

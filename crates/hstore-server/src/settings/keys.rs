@@ -127,7 +127,7 @@ key("max-concurrent-streams", Kind::Count, "N").help("Maximum number of calls on
         .help("Interval between leader heartbeats"),
     key("election", Kind::Text, "TIME")
         .default_value("400ms")
-        .help("Election timeout; an unresponsive leader is replaced after about twice this time"),
+        .help("Election timeout; if set, a silent leader is replaced only after twice this time"),
     key("snapshot-log-bytes", Kind::Bytes, "SIZE")
         .default_value("64MiB")
         .help("Minimum log growth before a new snapshot is taken"),

@@ -20,6 +20,8 @@ pub(crate) enum Origin {
     Flag,
     /// An option of etcd's command line, as it was written.
     Etcd(String),
+    /// The default of an option that etcd's command line omits.
+    EtcdDefault,
     Environment(String),
     File(PathBuf),
     /// The `StartRecord` of the previous start.
@@ -32,6 +34,7 @@ impl fmt::Display for Origin {
         match self {
             Origin::Flag => f.write_str("flag"),
             Origin::Etcd(option) => f.write_str(option),
+            Origin::EtcdDefault => f.write_str("etcd's default"),
             Origin::Environment(variable) => write!(f, "environment {variable}"),
             Origin::File(path) => write!(f, "file {}", path.display()),
             Origin::Recorded(path) => write!(f, "last start, {}", path.display()),

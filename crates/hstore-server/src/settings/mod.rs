@@ -17,6 +17,7 @@ mod security;
 mod sources;
 #[cfg(test)]
 pub(crate) mod tests;
+mod timing;
 mod urls;
 
 pub(crate) use endpoint::Endpoint;
@@ -24,4 +25,5 @@ pub(crate) use keys::{KEYS, Kind};
 pub(crate) use layers::{Layer, Origin};
 pub(crate) use parse::Settings;
 pub(crate) use sources::Sources;
+pub(crate) use timing::Timing;
 pub(crate) use urls::{ListenUrl, any_tls};

@@ -18,6 +18,7 @@ use super::endpoint::Endpoint;
 use super::error::{Problem, SettingsError};
 use super::layers::{Layer, Origin};
 use super::security::SecuritySettings;
+use super::timing::Timing;
 use super::urls::ListenUrls;
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -54,6 +55,7 @@ pub(crate) struct Settings {
     pub(crate) heartbeat: Duration,
     /// The minimum election timeout.
     pub(crate) election: Duration,
+    pub(crate) timing: Timing,
     pub(crate) snapshot_log_bytes: u64,
     /// The `snapshot-format` setting.
     pub(crate) sends_etcd_snapshots: bool,
@@ -122,6 +124,7 @@ impl Settings {
                 .filter(|n| *n > 0),
             heartbeat: parser.duration("heartbeat", HEARTBEAT_MS),
             election: parser.duration("election", (50, 120_000)),
+            timing: Timing::of(layer),
             snapshot_log_bytes: parser.bytes("snapshot-log-bytes", 64 << 10, 1 << 40),
             sends_etcd_snapshots: parser.value("snapshot-format", is_second_of("hstore", "etcd")),
             uses_bcrypt: parser.value("password-hash", is_second_of("argon2id", "bcrypt")),

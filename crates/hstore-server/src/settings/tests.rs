@@ -81,6 +81,33 @@ fn precedence_is_flag_env_file_record_default() {
 }
 
 #[test]
+fn only_explicit_timing_disables_adaptive_failover_also_after_a_restart() {
+    let timing = |layer: &Layer| Settings::parse(layer).unwrap().timing;
+    for (key, value, origin, expected) in [
+        ("name", "n", Origin::Flag, Timing::Adaptive),
+        ("election", "500ms", Origin::EtcdDefault, Timing::Adaptive),
+        ("election", "400ms", Origin::Flag, Timing::Explicit),
+        (
+            "heartbeat",
+            "100ms",
+            Origin::Etcd("flag".into()),
+            Timing::Explicit,
+        ),
+    ] {
+        let first = layer(&[(key, value)], &origin).over(Layer::defaults(None));
+        let mut record = StartRecord::default();
+        first.save(&mut record);
+        let recorded = Layer::from_record(&record, Path::new("/data")).unwrap();
+        let second = Sources::default().merge_over(recorded).unwrap();
+        assert_eq!(
+            [timing(&first), timing(&second)],
+            [expected; 2],
+            "{key} from {origin}"
+        );
+    }
+}
+
+#[test]
 fn defaults_are_valid_and_match_etcd_limits() {
     let settings = Sources::default().settings().unwrap();
     assert_eq!(settings.limits, Limits::default());

@@ -1,0 +1,86 @@
+//! Suspends early elections while the host is short of CPU or memory.
+//!
+//! The scheduler favors a mostly idle node, so its measured delays can stay low until a burst of
+//! work stalls it. Linux's pressure stall information shows the shortage before that.
+
+use std::time::Duration;
+
+use hstore_node::Node;
+use tokio::time::{Instant, sleep};
+
+const FILES: [&str; 2] = ["/proc/pressure/cpu", "/proc/pressure/memory"];
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long early elections stay suspended after the last interval under pressure.
+const HOLD: Duration = Duration::from_secs(10);
+
+/// Enables the node's adaptive failover whenever the host is not starved. Ends with the node.
+pub async fn adapt_failover(node: Node) {
+    let mut pressure = Pressure::new(stalled());
+    loop {
+        tokio::select! {
+            // The handle must not outlive the node.
+            biased;
+            _reason = node.failed() => return,
+            () = sleep(INTERVAL) => node.set_adaptive_failover(!pressure.is_starved(stalled())),
+        }
+    }
+}
+
+/// Returns the total time for which tasks have waited, or zero if the kernel does not report it.
+fn stalled() -> Duration {
+    let read = |path| parse_total(&std::fs::read_to_string(path).ok()?);
+    FILES.into_iter().filter_map(read).sum()
+}
+
+fn parse_total(text: &str) -> Option<Duration> {
+    let (_averages, micros) = text.lines().next()?.split_once("total=")?;
+    micros.parse().ok().map(Duration::from_micros)
+}
+
+struct Pressure {
+    stalled: Duration,
+    sampled_at: Instant,
+    starved_until: Instant,
+}
+
+impl Pressure {
+    fn new(stalled: Duration) -> Pressure {
+        let now = Instant::now();
+        Pressure {
+            stalled,
+            sampled_at: now,
+            starved_until: now,
+        }
+    }
+
+    /// Returns whether tasks waited for most of a recent interval.
+    fn is_starved(&mut self, stalled: Duration) -> bool {
+        let now = Instant::now();
+        if stalled.saturating_sub(self.stalled) > (now - self.sampled_at) / 2 {
+            self.starved_until = now + HOLD;
+        }
+        (self.stalled, self.sampled_at) = (stalled, now);
+        now < self.starved_until
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn host_is_starved_until_the_pressure_has_been_low_for_a_while() {
+        let mut pressure = Pressure::new(Duration::ZERO);
+        for (wait, micros, expected) in [
+            (INTERVAL, 200_000, false),
+            (INTERVAL, 500_000, true),
+            (HOLD / 2, 600_000, true),
+            (HOLD / 2, 700_000, false),
+        ] {
+            sleep(wait).await;
+            let text = format!("some avg10=0.00 total={micros}\nfull avg10=0.00 total=0\n");
+            assert_eq!(pressure.is_starved(parse_total(&text).unwrap()), expected);
+        }
+    }
+}
