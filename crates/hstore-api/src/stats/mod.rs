@@ -49,7 +49,8 @@ pub(crate) async fn run_sampler(node: Node, data_dir: String, history: Arc<Stats
             .unwrap_or(leases);
         window.add(Sample::take(&node));
         let status = node.status();
-        let stats = collect(&status, &window, leases, &data_dir);
+        let mut stats = collect(&status, &window, leases, &data_dir);
+        stats.problems.extend(node.disk_problem());
         let lag = index(status.committed).saturating_sub(index(status.applied));
         history.add(Instant::now(), &stats, lag);
         node.write_note(Bytes::from(stats.encode_to_vec()));
