@@ -38,6 +38,7 @@ impl v1::node_server::Node for NodeService {
         let resident_bytes = Stat::read().map_or(0, |stat| stat.resident_bytes());
         let data_dir = self.data_dir.clone();
         let mut response = render::node_status(status, data_dir, resident_bytes);
+        response.problems.extend(self.node.disk_problem());
         response.vitals = stats::decode(&self.node.note());
         Ok(Response::new(response))
     }

@@ -37,7 +37,7 @@ pub(super) static FAILURES: Counter = Counter::new();
 pub(super) enum Check {
     /// No data corruption has been detected.
     DataCorruption,
-    /// The node can reach a quorum, and a peer can reach the node.
+    /// The node has a healthy disk and can reach a quorum, and a peer can reach the node.
     LinearizableRead,
     /// The node is not a learner.
     NonLearner,
@@ -68,6 +68,11 @@ impl Check {
     }
 
     async fn run(self, node: &Node, options: &ApiOptions) -> Result<(), String> {
+        if self == Check::LinearizableRead
+            && let Some(problem) = node.disk_problem()
+        {
+            return Err(problem);
+        }
         match self {
             Check::DataCorruption => data_corruption(node),
             Check::LinearizableRead if options.is_forming() => Err(FORMING.to_owned()),
@@ -137,6 +142,8 @@ pub(super) async fn health(
         Some(FORMING.to_owned())
     } else if !serializable && refuses_clients(options) {
         Some(NO_REVOCATION_LIST.to_owned())
+    } else if !serializable && let Some(problem) = node.disk_problem() {
+        Some(problem)
     } else if !serializable && !has_quorum(node) {
         Some("RAFT NO LEADER".to_owned())
     } else {

@@ -66,7 +66,7 @@ fn poll_finding(world: &World, hosts: &[&Node], code: &str, node: &str) -> Optio
 }
 
 #[track_caller]
-fn await_finding(world: &World, hosts: &[&Node], code: &str, node: &str) -> Finding {
+pub(crate) fn await_finding(world: &World, hosts: &[&Node], code: &str, node: &str) -> Finding {
     poll(&format!("{code} of {node}"), DETECT_TIMEOUT, || {
         poll_finding(world, hosts, code, node)
     })

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tonic::Request;
 
-use crate::doctor::FEW_CONNECTIONS;
+use crate::doctor::{FEW_CONNECTIONS, await_finding};
 use crate::harness::{
-    Node, TIMEOUT, World, await_leader, code_of, endpoint, host_list, http, parse_json, runtime,
-    wait_for,
+    Node, STRACE, TIMEOUT, World, assert_contains, await_leader, code_of, endpoint, host_list,
+    http, parse_json, probe, require, runtime, wait_for,
 };
 
 #[test]
@@ -91,6 +91,39 @@ fn a_follower_whose_peers_were_killed_reports_no_quorum() {
     drop(nodes);
     assert_node_reports(&world, &follower, false);
     assert_tools_report(&world, &follower.address(), &follower, "no quorum");
+}
+
+#[test]
+fn a_leader_with_a_hung_disk_hands_over_and_reports_why() {
+    require!(probe(STRACE));
+    let world = World::new();
+    let mut nodes = world.cluster(3, "");
+    let mut hung = nodes.remove(await_leader(&nodes));
+    let fault = "-f -etrace=fdatasync,fsync -einject=fdatasync,fsync:delay_enter=600s";
+    let mut strace = world.command("strace", format!("{fault} -p {}", hung.process.id()));
+    let tracer = world.spawn("strace", &mut strace);
+    wait_for("another node leads, and the disk is reported", || {
+        nodes[0]
+            .kv()
+            .put_within("k", "v", Duration::from_secs(3))
+            .is_ok()
+            && nodes.iter().any(Node::is_leader)
+            && metric(&hung, "hstore_disk_unhealthy") == 1
+    });
+    let (reason, address) = ("unhealthy disk: WAL syncs have", hung.address());
+    let get = |path: &str| http(&address, &format!("GET {path}"), "");
+    hung.process.await_output(reason);
+    for (status, body) in [get("/health"), get("/readyz")] {
+        assert_eq!(status, 503);
+        assert_contains(&body, reason);
+    }
+    assert_eq!(get("/livez").0, 200);
+    assert_contains(
+        &await_finding(&world, &[&nodes[0]], "disk_unhealthy", &hung.name).0,
+        reason,
+    );
+    drop(tracer);
+    wait_for("the node is ready again", || get("/readyz").0 == 200);
 }
 
 #[test]

@@ -31,6 +31,26 @@ pub(super) fn write(node: &NodeStatus, stats: &HealthStats, text: &mut TextEncod
         "Groups of entries that took more than 100 ms to apply.",
         stats.slow_applies,
     );
+    text.gauge(
+        "hstore_disk_unhealthy",
+        "Whether the disk is hung or too slow for a leader.",
+        u8::from(stats.is_disk_unhealthy),
+    );
+    text.counter(
+        "hstore_disk_handovers_total",
+        "Leadership transfers that an unhealthy disk caused.",
+        stats.disk_handovers,
+    );
+    text.counter(
+        "hstore_early_elections_total",
+        "Elections started before the election timeout because the leader was silent.",
+        stats.early_elections,
+    );
+    text.gauge(
+        "hstore_leader_timeout_seconds",
+        "Time after a heartbeat at which this node would give up on its leader.",
+        stats.leader_timeout.as_secs_f64(),
+    );
     let (name, local) = ("etcd_network_active_peers", format!("{:x}", node.node.0));
     text.family(name, Kind::Gauge, "Whether a peer is connected.");
     let members = node.standing.membership.members.keys();

@@ -1,6 +1,7 @@
 //! Derives findings from the collected facts. All checks are pure functions.
 
 mod backup;
+mod disk_health;
 mod resources;
 mod scrub;
 mod security;
@@ -31,6 +32,7 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
     for node in &facts.nodes {
         check_reachability(facts, node, &mut findings);
         check_leader(facts, node, &mut findings);
+        disk_health::check(node, &mut findings);
         resources::check_node(node, &mut findings);
         scrub::check(node, &mut findings);
         check_rtt(facts, node, &mut findings);
@@ -197,7 +199,10 @@ fn check_leader(facts: &Facts, node: &NodeFacts, findings: &mut Vec<Finding>) {
     let reported = row.is_some_and(|row| MemberHealth::of(cluster, row) == MemberHealth::NoQuorum);
     let observed =
         node.probe == Probe::Responding && node.status.as_ref().is_none_or(|it| it.leader == 0);
-    if ClusterHealth::of(cluster).has_quorum && (reported || observed) {
+    if ClusterHealth::of(cluster).has_quorum
+        && (reported || observed)
+        && disk_health::problem(node).is_none()
+    {
         let name = &node.name;
         let message = format!(
             "{name} has no leader although other nodes do: it is partitioned from the majority or \

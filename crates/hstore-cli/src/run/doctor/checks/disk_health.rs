@@ -1,0 +1,20 @@
+//! Reports the nodes that have found their own disk hung or too slow.
+
+use crate::report::doctor::Severity::Problem;
+use crate::report::doctor::{Code, Finding, NodeFacts};
+
+/// Returns the node's description of its unhealthy disk, if it has one.
+pub(super) fn problem(node: &NodeFacts) -> Option<&String> {
+    let mut problems = node.status.as_ref()?.problems.iter();
+    problems.find(|problem| problem.starts_with("unhealthy disk"))
+}
+
+pub(super) fn check(node: &NodeFacts, findings: &mut Vec<Finding>) {
+    if let Some(problem) = problem(node) {
+        let name = &node.name;
+        let message = format!("{name} has an {problem}; it is not ready and avoids leadership");
+        let help = "run `iostat -x 1` and `dmesg | tail` on its host; repair the disk or replace \
+                    the node";
+        findings.push(Problem.finding(Code::DiskUnhealthy, &[name], message, help));
+    }
+}
