@@ -220,7 +220,7 @@ fn invalid_and_conflicting_changes_are_rejected() {
     for (line, origin) in [
         ("cache-bytes = \"8MiB\"", "# flag"),
         ("log-level = \"info\"", "# cluster"),
-        ("heartbeat = \"100ms\"", "# default"),
+        ("election = \"400ms\"", "# default"),
     ] {
         let found = printed.lines().find(|printed| printed.starts_with(line));
         assert!(

@@ -122,6 +122,8 @@ pub(super) fn sandbox(dirs: &Dirs, seconds: u32) -> Result<Command> {
         format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", bin.display()),
     );
     command.envs(["HOME", "TMPDIR"].map(|name| (name, dirs.work.join("tmp"))));
+    // Stating the default disables early elections, which a busy debug build could cause.
+    command.env("HSTORE_HEARTBEAT", "100ms");
     // Copies the output of every process to the log.
     command.env("EXPECT_DEBUG", "1");
     // The check looks only at the test program, and misreads Debian's import paths.

@@ -96,6 +96,9 @@ impl World {
     /// Creates a command that is isolated from the host's hstore and etcd settings.
     pub(crate) fn command(&self, program: impl AsRef<OsStr>, args: impl Args) -> Command {
         let mut command = launch::isolated(program, self.dir());
+        // Stating the default disables early elections. A debug build can be busy for longer than
+        // they allow, and most tests need a stable leader.
+        command.env("HSTORE_HEARTBEAT", "100ms");
         command.args(args.words());
         command
     }
