@@ -19,6 +19,7 @@ pub mod net;
 pub mod observer;
 pub mod operator;
 pub mod plan;
+mod progress;
 mod repair;
 pub mod report;
 pub mod run;

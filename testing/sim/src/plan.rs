@@ -17,6 +17,9 @@ pub(crate) const RENEWALS_SCENARIO: &str = "renewals";
 /// The name of the scenario in which nodes are damaged and repair themselves.
 pub(crate) const REPAIR_SCENARIO: &str = "repair";
 
+/// The name of the scenario in which faulty leaders must be replaced within a deadline.
+pub(crate) const PARTIAL_FAILURES_SCENARIO: &str = "partial-failures";
+
 /// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -181,6 +184,15 @@ impl Plan {
     /// Returns whether the nodes run self-repair and are damaged while they run.
     pub(crate) fn has_self_repair(&self) -> bool {
         self.scenario == REPAIR_SCENARIO
+    }
+
+    /// Returns the faults during which the cluster must make progress.
+    pub(crate) fn progress_faults(&self) -> &[FaultEvent] {
+        if self.scenario == PARTIAL_FAILURES_SCENARIO {
+            &self.strikes
+        } else {
+            &[]
+        }
     }
 
     /// Returns the distinct fault kinds in the schedule.

@@ -26,7 +26,8 @@ use crate::ledger::{self, Findings};
 use crate::nemesis::{Nemesis, Tally};
 use crate::observer::Observer;
 use crate::operator::Operator;
-use crate::plan::Plan;
+use crate::plan::{Knobs, Plan};
+use crate::progress;
 use crate::repair::{ROUNDS_MIN, RepairTest};
 use crate::report::{FullReport, Report, Verdict};
 use crate::workload::Clients;
@@ -107,6 +108,10 @@ impl Run<'_> {
         if self.plan.has_self_repair() {
             self.world.enable_self_repair();
         }
+        // As in the server, any other interval is explicit timing.
+        if knobs.heartbeat == Knobs::default().heartbeat {
+            self.world.enable_adaptive_failover();
+        }
         self.world.cluster(self.plan.nodes).await;
         for host in 0..self.plan.nodes {
             self.operator.adopt(host);
@@ -133,7 +138,10 @@ impl Run<'_> {
         let repairs = self.plan.has_self_repair().then(|| {
             tokio::spawn(RepairTest::new(self.world.clone(), self.operator.clone(), stop).run())
         });
-        if !self.fault_phase(&stop_tx).await {
+        let progress = progress::check(&self.world, self.plan.progress_faults());
+        let (has_finished, stalls) = tokio::join!(self.fault_phase(&stop_tx), progress);
+        violations.extend(stalls);
+        if !has_finished {
             violations.push("workload_termination: faults or clients did not finish".to_owned());
         }
         let mut missed = Vec::new();

@@ -21,6 +21,7 @@ mod deferred_syncs;
 mod etcd_bugs;
 mod gryadka;
 mod locks;
+mod partial_failures;
 mod renewals;
 mod repair;
 mod settings;
@@ -56,6 +57,7 @@ pub fn all() -> Vec<Scenario> {
     all.push(renewals::scenario());
     all.push(repair::scenario());
     all.push(deferred_syncs::scenario());
+    all.push(partial_failures::scenario());
     all
 }
 
@@ -74,7 +76,7 @@ mod tests {
     fn scenarios_have_unique_names_and_deterministic_plans() {
         let names: BTreeSet<&str> = all().iter().map(|scenario| scenario.name).collect();
         assert_eq!(names.len(), all().len());
-        assert_eq!(all().len(), 2 + 12 + 19 + 2 + 7);
+        assert_eq!(all().len(), 2 + 12 + 19 + 2 + 8);
         for scenario in all() {
             let (one, two) = ((scenario.plan)(7), (scenario.plan)(7));
             assert_eq!(one.strikes, two.strikes);

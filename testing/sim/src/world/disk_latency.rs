@@ -30,12 +30,14 @@ struct Conditions {
     job_max: Duration,
     /// The number of active stalls.
     stalls: u32,
+    stalled_executor: Option<&'static str>,
 }
 
 const HEALTHY: Conditions = Conditions {
     job_min: Duration::ZERO,
     job_max: JOB_MAX,
     stalls: 0,
+    stalled_executor: None,
 };
 
 /// Controls the disk latency of one process. Clones share state.
@@ -74,6 +76,12 @@ impl DiskLatency {
         self.conditions.send_modify(|current| current.stalls += 1);
     }
 
+    /// Prevents the jobs of one executor from starting, until the process exits.
+    pub fn stall_executor(&self, name: &'static str) {
+        self.conditions
+            .send_modify(|current| current.stalled_executor = Some(name));
+    }
+
     /// Ends one stall.
     pub fn resume(&self) {
         self.conditions
@@ -103,7 +111,7 @@ impl DiskLatency {
     }
 
     /// Waits for one job's latency and for any stall to end.
-    async fn delay(&self) {
+    async fn delay(&self, executor: &str) {
         let current = *self.conditions.borrow();
         let pause = if current.job_max > current.job_min {
             self.rng().random_range(current.job_min..current.job_max)
@@ -113,7 +121,9 @@ impl DiskLatency {
         sleep(pause).await;
         let mut changes = self.conditions.subscribe();
         // Cannot fail: `self` owns the sender.
-        let _resumed = changes.wait_for(|current| current.stalls == 0).await;
+        let _resumed = changes
+            .wait_for(|current| current.stalls == 0 && current.stalled_executor != Some(executor))
+            .await;
     }
 }
 
@@ -122,12 +132,12 @@ struct SlowExecutors {
 }
 
 impl Executors for SlowExecutors {
-    fn lane(&self, _name: &'static str) -> Executor {
+    fn lane(&self, name: &'static str) -> Executor {
         let (tx, mut rx) = mpsc::channel::<Job>(JOBS_MAX);
         let latency = self.latency.clone();
         tokio::spawn(async move {
             while let Some(job) = rx.recv().await {
-                latency.delay().await;
+                latency.delay(name).await;
                 latency.run_job(job);
             }
         });
@@ -137,7 +147,9 @@ impl Executors for SlowExecutors {
     fn read(&self, job: Job) -> Result<(), ExecutorClosed> {
         let healthy = {
             let current = self.latency.conditions.borrow();
-            current.stalls == 0 && current.job_max <= JOB_MAX
+            current.stalls == 0
+                && current.job_max <= JOB_MAX
+                && current.stalled_executor != Some("read")
         };
         if healthy {
             self.latency.run_job(job);
@@ -145,7 +157,7 @@ impl Executors for SlowExecutors {
         }
         let latency = self.latency.clone();
         tokio::spawn(async move {
-            latency.delay().await;
+            latency.delay("read").await;
             latency.run_job(job);
         });
         Ok(())

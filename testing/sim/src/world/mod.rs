@@ -54,6 +54,7 @@ struct State {
     config_hook: Settings,
     /// Whether nodes start self-repair, as they do in the server.
     has_self_repair: bool,
+    has_adaptive_failover: bool,
     /// The times at which processes exited or failed to start.
     exits: Vec<Instant>,
 }
@@ -96,6 +97,7 @@ impl World {
                 hosts: Vec::new(),
                 config_hook: Arc::new(|_config| {}),
                 has_self_repair: false,
+                has_adaptive_failover: false,
                 exits: Vec::new(),
             })),
         }
@@ -118,6 +120,11 @@ impl World {
     /// Makes all nodes started from now on run self-repair.
     pub(crate) fn enable_self_repair(&self) {
         self.state().has_self_repair = true;
+    }
+
+    /// Lets all nodes started from now on replace a silent leader early, as the server does.
+    pub fn enable_adaptive_failover(&self) {
+        self.state().has_adaptive_failover = true;
     }
 
     /// Adds a host with an empty disk and returns its index.
@@ -269,6 +276,7 @@ impl World {
         }
         self.net.listen(&host.address, node.clone());
         host.node = Some(node.clone());
+        node.set_adaptive_failover(state.has_adaptive_failover);
         if state.has_self_repair {
             let node = node.clone();
             tokio::spawn(async move { node.start_self_repair().await });

@@ -24,6 +24,8 @@ mod response_limits;
 mod rollback;
 mod safety;
 mod settings;
+mod silent_leaders;
 mod startup;
 mod support;
+mod unhealthy_disks;
 mod versions;

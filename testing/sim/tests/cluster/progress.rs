@@ -25,7 +25,7 @@ enum Fault {
 }
 
 /// Starts a cluster with the server's default timing. Node 0 leads.
-async fn cluster(world: &World, size: usize) -> Vec<Node> {
+pub(crate) async fn cluster(world: &World, size: usize) -> Vec<Node> {
     world.configure(|config| {
         config.election_min = Duration::from_millis(400);
         config.election_max = Duration::from_millis(500);
@@ -37,7 +37,7 @@ async fn cluster(world: &World, size: usize) -> Vec<Node> {
 }
 
 /// Returns whether a write and a linearizable read succeed.
-async fn serves(node: &Node, timeout: Duration) -> bool {
+pub(crate) async fn serves(node: &Node, timeout: Duration) -> bool {
     let write = write_by(node, "k", "v", Instant::now() + timeout);
     let read = read(node, Consistency::Linearizable, timeout);
     tokio::try_join!(write, read).is_ok()
@@ -60,6 +60,7 @@ fn in_connected_majority(size: usize, cuts: &[(usize, usize)], node: usize) -> b
 fn check_partition(seed: u64, size: usize, fault: Fault, cuts: &[(usize, usize)]) {
     let case = format!("seed {seed}, {fault:?} on {cuts:?}");
     run(seed, async |world| {
+        world.enable_adaptive_failover();
         let nodes = cluster(&world, size).await;
         for (from, to) in cuts {
             let (from, to) = (world.address(*from), world.address(*to));
