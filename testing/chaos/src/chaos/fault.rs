@@ -68,6 +68,10 @@ faults! {
     NetIsolate = "net-isolate", Nothing, "isolate the leader from all other nodes";
     Replace = "replace", Nothing, "remove and wipe a node, then add it as a new member";
     Clock = "clock", Compiler, "shift one node's wall clock by up to an hour";
+    HangLeader = "hang-leader", Tracing, "block the leader's fsyncs; it must hand over";
+    HangFollower = "hang-follower", Tracing, "block a follower's fsyncs; the others must serve";
+    SlowLeader = "slow-leader", Tracing, "delay the leader's fsyncs by 600 ms; it must hand over";
+    FreezeLeader = "freeze-leader", Nothing, "pause the leader; it must be replaced in time";
 }
 
 impl Fault {

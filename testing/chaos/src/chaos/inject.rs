@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::fault::Fault;
 use super::nemesis::{Outcome, World};
+use super::progress;
 use super::schedule::Injection;
 
 /// How long an injection holds a restarted node while waiting for it to rejoin.
@@ -32,6 +33,7 @@ type NodeGuard = OwnedMutexGuard<Node>;
 
 /// Applies a fault and reverts it after its duration.
 pub(super) async fn run(world: &World, injection: &Injection) -> Result<Outcome> {
+    let shared = world.exclusion.read().await;
     match injection.fault {
         Fault::KillLeader | Fault::KillFollower => kill_one(world, injection).await,
         Fault::KillAll => kill_all(world, injection).await,
@@ -51,6 +53,11 @@ pub(super) async fn run(world: &World, injection: &Injection) -> Result<Outcome>
         | Fault::NetIsolate => network(world, injection).await,
         Fault::Replace => replace(world, injection).await,
         Fault::Clock => clock(world, injection).await,
+        Fault::HangLeader | Fault::HangFollower | Fault::SlowLeader | Fault::FreezeLeader => {
+            drop(shared);
+            let _alone = world.exclusion.write().await;
+            progress::inject(world, injection).await
+        }
     }
 }
 

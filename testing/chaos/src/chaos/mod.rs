@@ -17,6 +17,7 @@ mod inject;
 mod load;
 mod log_reader;
 mod nemesis;
+mod progress;
 mod recovery;
 mod rounds;
 mod schedule;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::Result;
 use hstore_harness::fleet::{Fleet, Node};
 use hstore_workload::SharedRecorder;
+use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
@@ -30,6 +31,8 @@ pub(super) struct World {
     pub(super) fleet: Fleet,
     pub(super) recorder: SharedRecorder,
     pub(super) stats: Mutex<FaultStats>,
+    /// Held by every injection, and exclusively by one that checks progress.
+    pub(super) exclusion: RwLock<()>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -59,6 +62,7 @@ impl World {
             fleet,
             recorder: SharedRecorder::new(move || started_at.elapsed()),
             stats: Mutex::default(),
+            exclusion: RwLock::default(),
         }
     }
 

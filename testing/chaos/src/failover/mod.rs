@@ -7,13 +7,16 @@
 
 mod events;
 pub(crate) mod load;
+mod starvation;
 mod table;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use hstore_harness::fleet::{Flavor, FleetConfig};
 use hstore_harness::{interrupt, shell, tools};
+use hstore_term::units::duration_arg;
 
 use self::events::Gaps;
 
@@ -35,6 +38,16 @@ pub(crate) struct Options {
     /// Measure this server binary instead of building one.
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
+    /// Instead, count failed requests and elections during this long a CPU starvation, such as 5m.
+    #[arg(long, value_name = "TIME", value_parser = duration_arg)]
+    #[arg(conflicts_with_all = ["rounds", "only", "kills_only"])]
+    starve: Option<Duration>,
+    /// Starve a cluster of this server binary at the same time, and fail if it does better.
+    #[arg(long, value_name = "PATH", requires = "starve")]
+    baseline: Option<PathBuf>,
+    /// Number of busy threads per CPU.
+    #[arg(long, default_value_t = 32, requires = "starve")]
+    busy_threads: usize,
 }
 
 /// Runs the measurements and prints the table.
@@ -43,16 +56,24 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         return shell::rebuild_and_exec("dist", options.server.is_none());
     }
     let runtime = hstore_harness::runtime()?;
-    let table = runtime.block_on(interrupt::cancel_on_signal(measure(options)))?;
-    println!("\n{table}");
-    Ok(())
-}
-
-async fn measure(options: &Options) -> Result<String> {
     let server = match &options.server {
         Some(server) => server.clone(),
         None => shell::sibling_binary("hstore-server")?,
     };
+    if let Some(duration) = options.starve {
+        let servers: Vec<_> = [server]
+            .into_iter()
+            .chain(options.baseline.clone())
+            .collect();
+        let starving = starvation::run(&servers, duration, options.busy_threads);
+        return runtime.block_on(interrupt::cancel_on_signal(starving));
+    }
+    let table = runtime.block_on(interrupt::cancel_on_signal(measure(options, server)))?;
+    println!("\n{table}");
+    Ok(())
+}
+
+async fn measure(options: &Options, server: PathBuf) -> Result<String> {
     let only = options.only.as_deref();
     let mut systems = vec![("hstore", Flavor::Hstore, server)];
     let mut columns = Vec::new();

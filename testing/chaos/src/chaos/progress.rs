@@ -1,0 +1,118 @@
+//! Partial failures, during which the other nodes must keep serving.
+//!
+//! Invariant: no other fault is in place, so that the deadlines apply.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use hstore_harness::fleet::{Fleet, eventually};
+use hstore_harness::http;
+use hstore_proto::etcdserverpb::LeaseGrantRequest;
+use hstore_proto::etcdserverpb::lease_client::LeaseClient;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::fault::Fault;
+use super::nemesis::{Outcome, World};
+use super::schedule::Injection;
+
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The 2 s of a handover, and the time to attach `strace`.
+const DISK_LIMIT: Duration = Duration::from_millis(2_500);
+
+/// A frozen leader must be replaced within this multiple of its followers' timeout.
+const TIMEOUTS_MAX: u32 = 3;
+
+/// The timeout that applies unless a follower reports a longer one.
+const LAN_TIMEOUT: Duration = Duration::from_millis(230);
+
+const WRITE_LIMIT: Duration = Duration::from_secs(2);
+
+pub(super) async fn inject(world: &World, injection: &Injection) -> Result<Outcome> {
+    let (fleet, fault) = (&world.fleet, injection.fault);
+    let Ok(leader) = eventually(HEALTHY_TIMEOUT, || ready_leader(fleet)).await else {
+        return Ok(Outcome::Skipped("not all nodes are ready".to_owned()));
+    };
+    let target = (leader + usize::from(fault == Fault::HangFollower)) % fleet.nodes.len();
+    let mut node = fleet.nodes[target].lock().await;
+    let mut limit = DISK_LIMIT;
+    match fault {
+        Fault::FreezeLeader => {
+            limit = TIMEOUTS_MAX * leader_timeout(fleet, leader).await?;
+            node.pause()?;
+        }
+        Fault::SlowLeader => node.trace("delay_enter=600ms")?,
+        _ => node.trace("delay_enter=600s")?,
+    }
+    let result = check_progress(fleet, injection, target, limit).await;
+    node.untrace();
+    node.unpause()?;
+    result.with_context(|| format!("no progress during {} on {}", fault.name(), node.name()))?;
+    Ok(Outcome::Injected(1))
+}
+
+async fn check_progress(
+    fleet: &Fleet,
+    injection: &Injection,
+    target: usize,
+    limit: Duration,
+) -> Result<()> {
+    let others = || (0..fleet.nodes.len()).filter(move |index| *index != target);
+    eventually(limit, || async {
+        let statuses = others().map(|index| fleet.connections[index].status());
+        let mut statuses = futures::future::join_all(statuses)
+            .await
+            .into_iter()
+            .flatten();
+        let leads = statuses.any(|it| it.member.is_some_and(|own| own.node_id == it.leader));
+        ensure!(leads, "no other node leads after {limit:?}");
+        if injection.fault != Fault::FreezeLeader {
+            let readiness = get(fleet, target, "/readyz").await?;
+            ensure!(
+                readiness.contains("unhealthy disk"),
+                "/readyz reports {readiness}"
+            );
+        }
+        Ok(())
+    })
+    .await?;
+    let end = Instant::now() + injection.duration;
+    for index in others().cycle().take_while(|_| Instant::now() < end) {
+        sleep(Duration::from_millis(100)).await;
+        // A grant goes through the log, but leaves the recorded history of the keys alone.
+        let connection = &fleet.connections[index];
+        let request = connection.request(LeaseGrantRequest { ttl: 2, id: 0 });
+        timeout(
+            WRITE_LIMIT,
+            LeaseClient::new(connection.channel()).lease_grant(request),
+        )
+        .await??;
+    }
+    Ok(())
+}
+
+async fn ready_leader(fleet: &Fleet) -> Result<usize> {
+    for index in 0..fleet.nodes.len() {
+        ensure!(get(fleet, index, "/readyz").await? == "ok\n");
+    }
+    fleet.healthy_leader(HEALTHY_TIMEOUT).await
+}
+
+/// Returns the longest timeout among the followers, which grows on a busy host.
+async fn leader_timeout(fleet: &Fleet, leader: usize) -> Result<Duration> {
+    let mut longest = LAN_TIMEOUT;
+    for index in (0..fleet.nodes.len()).filter(|index| *index != leader) {
+        for line in get(fleet, index, "/metrics").await?.lines() {
+            if let Some(seconds) = line.strip_prefix("hstore_leader_timeout_seconds ") {
+                longest = longest.max(Duration::from_secs_f64(seconds.parse()?));
+            }
+        }
+    }
+    Ok(longest)
+}
+
+async fn get(fleet: &Fleet, index: usize, path: &str) -> Result<String> {
+    let (address, line) = (fleet.endpoints[index].to_string(), format!("GET {path}"));
+    let response = timeout(HEALTHY_TIMEOUT, http::fetch(&address, &line, &[], ""));
+    Ok(response.await??.into_body())
+}
