@@ -17,14 +17,17 @@ use super::schedule::Injection;
 
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The 2 s of a handover, and the time to attach `strace`.
-const DISK_LIMIT: Duration = Duration::from_millis(2_500);
+/// The 2 s of a handover, and a margin for `strace`, which slows every system call.
+const DISK_LIMIT: Duration = Duration::from_secs(3);
 
 /// A frozen leader must be replaced within this multiple of its followers' timeout.
 const TIMEOUTS_MAX: u32 = 3;
 
 /// The timeout that applies unless a follower reports a longer one.
 const LAN_TIMEOUT: Duration = Duration::from_millis(230);
+
+/// A readiness check that starts before the disk is found unhealthy waits for it.
+const READINESS_TIMEOUT: Duration = Duration::from_millis(500);
 
 const WRITE_LIMIT: Duration = Duration::from_secs(2);
 
@@ -67,7 +70,7 @@ async fn check_progress(
         let leads = statuses.any(|it| it.member.is_some_and(|own| own.node_id == it.leader));
         ensure!(leads, "no other node leads after {limit:?}");
         if injection.fault != Fault::FreezeLeader {
-            let readiness = get(fleet, target, "/readyz").await?;
+            let readiness = timeout(READINESS_TIMEOUT, get(fleet, target, "/readyz")).await??;
             ensure!(
                 readiness.contains("unhealthy disk"),
                 "/readyz reports {readiness}"
