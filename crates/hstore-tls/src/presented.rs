@@ -62,15 +62,8 @@ impl ClientCertVerifier for Capturing {
         self.inner.root_hint_subjects()
     }
 
-    fn verify_client_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        rest: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
+    forward_signatures!(|this, leaf, rest, now| {
         let _not_captured = PRESENTED.try_with(|slot| slot.set(Some(Presented(leaf.to_vec()))));
-        self.inner.verify_client_cert(leaf, rest, now)
-    }
-
-    forward_signatures!();
+        this.inner.verify_client_cert(leaf, rest, now)
+    });
 }

@@ -114,8 +114,22 @@ pub(crate) struct Checked {
     pub(crate) peer_rule: Option<CertificateRule>,
 }
 
-/// Forwards the methods that both verifier traits have.
+/// Forwards the methods that both verifier traits have. A client verifier also passes its check of
+/// the chain.
 macro_rules! forward_signatures {
+    (|$this:ident, $leaf:ident, $rest:ident, $now:ident| $check:block) => {
+        fn verify_client_cert(
+            &self,
+            $leaf: &CertificateDer<'_>,
+            $rest: &[CertificateDer<'_>],
+            $now: UnixTime,
+        ) -> Result<ClientCertVerified, Error> {
+            let $this = self;
+            $check
+        }
+
+        forward_signatures!();
+    };
     () => {
         fn verify_tls12_signature(
             &self,
@@ -148,18 +162,11 @@ impl ClientCertVerifier for Checked {
         self.inner.subjects()
     }
 
-    fn verify_client_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        rest: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        self.inner.verify_client(leaf, rest, now)?;
-        self.list.check(leaf, rest)?;
+    forward_signatures!(|this, leaf, rest, now| {
+        this.inner.verify_client(leaf, rest, now)?;
+        this.list.check(leaf, rest)?;
         Ok(ClientCertVerified::assertion())
-    }
-
-    forward_signatures!();
+    });
 }
 
 impl ServerCertVerifier for Checked {
