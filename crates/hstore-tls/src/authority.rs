@@ -4,7 +4,6 @@
 //! can never act as a node.
 
 use std::fmt;
-use std::time::Duration;
 
 use hstore_core::auth::CREDENTIAL_ID_MAX;
 use hstore_net::pem;
@@ -14,17 +13,12 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose,
 };
 use serde::{Deserialize, Serialize};
-use time::OffsetDateTime;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::sign::CertifiedKey;
 
-use crate::certificate::{Fields, hex, random, sha256};
+use crate::certificate::{Fields, hex, now_s, random, sha256};
 use crate::error::TrustError;
-
-pub(crate) const CA_LIFETIME: Duration = Duration::from_hours(10 * 365 * 24);
-
-/// A certificate is valid from this long ago, so that hosts with a slow clock accept it.
-const BACKDATE_MAX: Duration = Duration::from_hours(1);
+use crate::validity::{self, CA_EXPIRY_MIN_S, Validity};
 
 /// A self-signed certificate and its private key, in PEM format.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,15 +46,34 @@ impl Authority {
 
     pub(crate) fn with_key(key: &KeyPair) -> Result<Authority, TrustError> {
         Ok(Authority {
-            certificate: ca_params(key).self_signed(key)?.pem(),
+            certificate: ca_params(key, validity::of_new_ca())
+                .self_signed(key)?
+                .pem(),
             key: key.serialize_pem(),
         })
+    }
+
+    /// Returns the certificate to present and trust. If the stored one is unusable because of the
+    /// clock that dated it, this is one with the same key and subject, which every node can sign
+    /// without a quorum. A CA that has reached its regular end is not extended.
+    pub(crate) fn usable_certificate(&self) -> String {
+        self.redate().unwrap_or_else(|| self.certificate.clone())
+    }
+
+    pub(crate) fn redate(&self) -> Option<String> {
+        let stored = Fields::from_pem(&self.certificate)?;
+        if stored.valid_from_s <= now_s() && stored.expires_s >= CA_EXPIRY_MIN_S {
+            return None;
+        }
+        let key = KeyPair::from_pem(&self.key).ok()?;
+        let params = ca_params(&key, validity::of_ca_until(stored.expires_s));
+        Some(params.self_signed(&key).ok()?.pem())
     }
 
     /// Certifies another CA, so that whatever trusts this one accepts that one's certificates.
     pub(crate) fn cross_sign(&self, other: &Authority) -> Result<String, TrustError> {
         let key = KeyPair::from_pem(&other.key)?;
-        let mut params = ca_params(&key);
+        let mut params = ca_params(&key, validity::of_new_ca());
         params.use_authority_key_identifier_extension = true;
         Ok(params.signed_by(&key, &self.issuer()?)?.pem())
     }
@@ -71,12 +84,12 @@ impl Authority {
         &self,
         common_name: &str,
         hosts: Vec<String>,
-        lifetime: Duration,
+        validity: Validity,
         credential: Option<u64>,
     ) -> Result<Issued, TrustError> {
         let mut usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         usages.extend((!hosts.is_empty()).then_some(ExtendedKeyUsagePurpose::ServerAuth));
-        let mut params = with_subject(CertificateParams::new(hosts)?, common_name, lifetime);
+        let mut params = with_subject(CertificateParams::new(hosts)?, common_name, validity);
         params.serial_number = credential.map(Into::into).or(params.serial_number);
         params.extended_key_usages = usages;
         params.is_ca = IsCa::ExplicitNoCa;
@@ -120,9 +133,9 @@ pub(crate) fn parse_certificates(text: &str) -> Result<Vec<CertificateDer<'stati
 }
 
 /// The subject is derived from the key, so that two CAs never share one.
-fn ca_params(key: &KeyPair) -> CertificateParams {
+fn ca_params(key: &KeyPair, validity: Validity) -> CertificateParams {
     let name = format!("hstore CA {}", hex(&sha256(key.public_key_raw())[..8]));
-    let mut params = with_subject(CertificateParams::default(), &name, CA_LIFETIME);
+    let mut params = with_subject(CertificateParams::default(), &name, validity);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
@@ -131,14 +144,13 @@ fn ca_params(key: &KeyPair) -> CertificateParams {
 fn with_subject(
     mut params: CertificateParams,
     name: &str,
-    lifetime: Duration,
+    validity: Validity,
 ) -> CertificateParams {
-    let now = OffsetDateTime::now_utc();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     params.serial_number = Some(random::<16>().to_vec().into());
-    params.not_before = now - BACKDATE_MAX.min(lifetime / 10);
-    params.not_after = now + lifetime;
+    params.not_before = validity.start;
+    params.not_after = validity.end;
     params
 }
 
@@ -151,5 +163,40 @@ impl fmt::Debug for Authority {
 impl fmt::Debug for Issued {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Issued").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hstore_net::x509::Verifier;
+    use tokio_rustls::rustls::pki_types::UnixTime;
+
+    use super::*;
+    use crate::validity::CA_LIFETIME;
+    use crate::{TlsMode, Trust};
+
+    #[test]
+    fn ca_that_a_wrong_clock_dated_is_usable_with_the_same_key() {
+        for (year, is_wrong) in [(1970, true), (2026, false), (2200, true)] {
+            let (key, start) = (
+                KeyPair::generate().unwrap(),
+                rcgen::date_time_ymd(year, 1, 1),
+            );
+            let stored = ca_params(&key, start..start + CA_LIFETIME)
+                .self_signed(&key)
+                .unwrap()
+                .pem();
+            let mut json = serde_json::to_value(Trust::new(TlsMode::Required).unwrap()).unwrap();
+            json["authority"] =
+                serde_json::json!({"certificate": stored, "key": key.serialize_pem()});
+            let trust: Trust = serde_json::from_value(json).unwrap();
+            assert_eq!(trust.ca_pem() != stored, is_wrong, "{year}");
+            let (roots, _) = Verifier::new(&parse_certificates(&trust.ca_pem()).unwrap()).unwrap();
+            let issued = trust.issue_node("node", Vec::new(), CA_LIFETIME).unwrap();
+            let chain = issued.parse().unwrap().cert;
+            roots
+                .verify_client(&chain[0], &chain[1..], UnixTime::now())
+                .unwrap();
+        }
     }
 }

@@ -25,6 +25,15 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
+    /// Reads the first certificate.
+    pub(crate) fn from_pem(text: &str) -> Option<Fields> {
+        Fields::parse(
+            hstore_net::pem::certificates(text.as_bytes())
+                .ok()?
+                .first()?,
+        )
+    }
+
     pub(crate) fn parse(der: &[u8]) -> Option<Fields> {
         let (_rest, certificate) = parse_x509_certificate(der).ok()?;
         // As in etcd, the last one counts. Earlier ones are typically the containers of a directory.

@@ -30,6 +30,7 @@ mod supplied;
 mod tests;
 mod token;
 mod trust;
+mod validity;
 
 pub use authority::Issued;
 pub use caller::{Access, Caller, member_name};

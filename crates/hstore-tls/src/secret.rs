@@ -10,9 +10,10 @@ use rcgen::{KeyPair, PKCS_ED25519};
 use ring::hmac;
 use tokio_rustls::rustls::ServerConfig;
 
-use crate::authority::{Authority, CA_LIFETIME, parse_certificates};
+use crate::authority::{Authority, parse_certificates};
 use crate::config::Protocol;
 use crate::error::{SecurityError, TrustError};
+use crate::validity;
 
 /// The server name with which a client selects the derived CA.
 pub(crate) const SERVER_NAME: &str = "secret.hstore.invalid";
@@ -46,8 +47,13 @@ impl SharedSecret {
         let pkcs8 = [PKCS8_PREFIX, hmac::sign(&label, secret.as_bytes()).as_ref()].concat();
         let key = KeyPair::from_pkcs8_der_and_sign_algo(&pkcs8.into(), &PKCS_ED25519);
         let authority = Authority::with_key(&key.map_err(TrustError::from)?)?;
-        let issued =
-            authority.issue(SERVER_NAME, vec![SERVER_NAME.to_owned()], CA_LIFETIME, None)?;
+        // This certificate is never renewed, so it must outlast a correction of the clock.
+        let issued = authority.issue(
+            SERVER_NAME,
+            vec![SERVER_NAME.to_owned()],
+            validity::of_new_ca(),
+            None,
+        )?;
         let roots = parse_certificates(&authority.certificate)?;
         let clients = protocol.client_verifier(&roots, true)?;
         let servers = protocol.server_verifier(&roots)?;

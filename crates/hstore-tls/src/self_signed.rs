@@ -16,18 +16,20 @@ use tokio_rustls::rustls::client::danger::{
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
+use crate::certificate::{Fields, now_s};
 use crate::config::Config;
 use crate::error::{SecurityError, TrustError};
 use crate::revocation::forward_signatures;
+use crate::validity::EARLIEST_S;
 
 /// Creates a certificate for `hosts` and its key at the given paths, unless both files exist.
-/// Returns whether it created them.
+/// One that was dated by an unset clock is replaced. Returns whether it created them.
 pub fn create_self_signed(
     (certificate, key): &(PathBuf, PathBuf),
     hosts: Vec<String>,
     years: u16,
 ) -> Result<bool, SecurityError> {
-    if certificate.exists() && key.exists() {
+    if certificate.exists() && key.exists() && !is_misdated(certificate) {
         return Ok(false);
     }
     let (certificate_pem, key_pem) = generate(hosts, years)?;
@@ -42,6 +44,13 @@ pub fn create_self_signed(
     Ok(true)
 }
 
+fn is_misdated(certificate: &Path) -> bool {
+    let fields = Fields::from_pem(&fs::read_to_string(certificate).unwrap_or_default());
+    fields.is_some_and(|fields| {
+        (fields.expires_s..now_s()).contains(&EARLIEST_S) && fields.valid_from_s == 0
+    })
+}
+
 fn generate(hosts: Vec<String>, years: u16) -> Result<(String, String), TrustError> {
     let (key, now) = (KeyPair::generate()?, OffsetDateTime::now_utc());
     let mut params = CertificateParams::new(hosts)?;
@@ -50,7 +59,7 @@ fn generate(hosts: Vec<String>, years: u16) -> Result<(String, String), TrustErr
         .distinguished_name
         .push(DnType::OrganizationName, "hstore");
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    params.not_before = now;
+    params.not_before = OffsetDateTime::UNIX_EPOCH;
     params.not_after = now.saturating_add(Duration::days(365 * i64::from(years)));
     Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
 }

@@ -16,10 +16,11 @@ use hstore_core::auth::Credential;
 use hstore_proto::hstore::v1::{TlsMode, TokenInfo};
 use serde::{Deserialize, Serialize};
 
-use crate::authority::{Authority, CA_LIFETIME, Issued, new_credential_id, parse_certificates};
+use crate::authority::{Authority, Issued, new_credential_id};
 use crate::certificate::{Fields, hex, now_s, random, sha256};
 use crate::error::TrustError;
 use crate::token::JoinToken;
+use crate::validity::{self, CA_LIFETIME};
 
 const FORMAT: u32 = 1;
 
@@ -129,7 +130,7 @@ impl Trust {
         let next = Authority::generate()?;
         self.rotation = Some(Rotation {
             cross_signed: self.authority.cross_sign(&next)?,
-            previous: std::mem::replace(&mut self.authority, next).certificate,
+            previous: std::mem::replace(&mut self.authority, next).usable_certificate(),
             is_exposed: std::mem::take(&mut self.is_exposed),
         });
         for token in &mut self.tokens {
@@ -167,7 +168,12 @@ impl Trust {
     /// Returns the trusted CA certificates in PEM format, the current one first.
     pub fn ca_pem(&self) -> String {
         let previous = self.rotation.as_ref().map(|rotation| &*rotation.previous);
-        [&self.authority.certificate, previous.unwrap_or_default()].concat()
+        self.authority.usable_certificate() + previous.unwrap_or_default()
+    }
+
+    /// Returns whether [`Trust::ca_pem`] corrects the dates with which the CA was created.
+    pub fn is_redated(&self) -> bool {
+        self.authority.redate().is_some()
     }
 
     /// Issues a client certificate for `user` that is not listed, and so cannot be revoked alone.
@@ -197,9 +203,9 @@ impl Trust {
         credential: Option<u64>,
     ) -> Result<Issued, TrustError> {
         check_lifetime(lifetime, CA_LIFETIME)?;
-        let mut issued = self
-            .authority
-            .issue(user, Vec::new(), lifetime, credential)?;
+        let mut issued =
+            self.authority
+                .issue(user, Vec::new(), validity::from_now(lifetime), credential)?;
         let cross_signed = self.rotation.iter().map(|rotation| &*rotation.cross_signed);
         issued.certificate_pem.extend(cross_signed);
         Ok(issued)
@@ -213,9 +219,11 @@ impl Trust {
         hosts: Vec<String>,
         lifetime: Duration,
     ) -> Result<Issued, TrustError> {
-        let mut issued = self.authority.issue(name, hosts, lifetime, None)?;
+        let mut issued = self
+            .authority
+            .issue(name, hosts, validity::from_now(lifetime), None)?;
         match &self.rotation {
-            None => issued.certificate_pem += &self.authority.certificate,
+            None => issued.certificate_pem += &self.authority.usable_certificate(),
             Some(rotation) => {
                 issued.certificate_pem += &rotation.cross_signed;
                 issued.certificate_pem += &rotation.previous;
@@ -239,8 +247,7 @@ impl Trust {
         if self.tokens.len() >= TOKENS_MAX {
             return Err(TrustError::TooManyTokens);
         }
-        let certificates = parse_certificates(&self.authority.certificate)?;
-        let ca = certificates.first().and_then(|der| Fields::parse(der));
+        let ca = Fields::from_pem(&self.authority.certificate);
         let token = JoinToken::generate(ca.ok_or(TrustError::Damaged)?.pin, self.id, hosts);
         let stored = StoredToken {
             hash: hex(&sha256(&token.secret())),

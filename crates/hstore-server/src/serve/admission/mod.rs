@@ -222,6 +222,7 @@ impl Admission<'_> {
                 hosts,
                 lifetime: self.settings.security.certificate_lifetime,
             },
+            admin_expires_s: Arc::default(),
             data: self.data.to_owned(),
         })
     }

@@ -11,6 +11,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use hstore_core::auth::ROOT_USER;
@@ -37,6 +38,9 @@ const REMOVED_FILE: &str = "REMOVED";
 /// How often the clock and the operator's files are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The delay after a failure to store the certificates.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
 /// How long changed files must stay the same before they are loaded.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 
@@ -54,6 +58,8 @@ pub(crate) struct Certificates {
     pub(crate) security: Security,
     pub(crate) names: NodeNames,
     pub(crate) data: PathBuf,
+    /// When the stored `ADMIN_FILE` expires.
+    pub(crate) admin_expires_s: Arc<AtomicI64>,
 }
 
 /// Reads the trust document of a data directory, with its version.
@@ -132,7 +138,8 @@ pub(crate) fn use_provisionally(
     let names = NodeNames {
         member: None,
         hosts: Vec::new(),
-        lifetime: Duration::from_hours(24),
+        // A shorter one would tolerate less clock offset than the final certificate.
+        lifetime: Duration::from_hours(11 * 24),
     };
     let result = security.set_managed(version, Arc::new(trust), &names);
     result.map_err(security_error)
@@ -157,6 +164,12 @@ impl Certificates {
     /// Stores a document and puts it into effect. A disk error does not prevent the latter, since an
     /// expired or revoked certificate would be worse.
     pub(crate) fn install(&self, version: u64, trust: Arc<Trust>) -> Result<(), CommandError> {
+        if trust.is_redated() {
+            tracing::warn!(
+                "the CA's dates do not match this host's clock, so tls/ca.pem has corrected ones; \
+                 if the clock is right, give that file to the clients"
+            );
+        }
         let saved = self.save(version, &trust);
         let result = self.security.set_managed(version, trust, &self.names);
         result.map_err(security_error).and(saved)
@@ -165,10 +178,12 @@ impl Certificates {
     fn save(&self, version: u64, trust: &Trust) -> Result<(), CommandError> {
         let dir = self.data.join(DIR);
         let mut files = vec![(TRUST_FILE, encode(version, trust))];
+        let mut admin_expires_s = 0;
         // Local tools use TLS once these files exist, so all members must accept it by then.
         if trust.mode() >= TlsMode::Prefer {
             let admin = trust.issue_client(ROOT_USER, self.names.lifetime);
             let admin = admin.map_err(trust_error)?;
+            admin_expires_s = admin.expires_s;
             files.push(("ca.pem", trust.ca_pem()));
             files.push((ADMIN_FILE, admin.certificate_pem + &admin.key_pem));
         }
@@ -179,20 +194,41 @@ impl Certificates {
             }
             File::open(&self.data)?.sync_all()
         };
-        write().io_context(dir.display())
+        write().io_context(dir.display())?;
+        self.admin_expires_s
+            .store(admin_expires_s, Ordering::Relaxed);
+        Ok(())
     }
 
-    /// Applies each newer document, and renews the certificates after two thirds of their lifetime.
+    /// Returns whether a certificate is past two thirds of its lifetime, or was issued in the future.
+    /// Each counts by its own dates, because the clock can be corrected at any moment.
+    fn is_due(&self, trust: &Trust) -> bool {
+        let own = self
+            .security
+            .certificates()
+            .into_iter()
+            .filter(|it| it.role != "ca");
+        let admin =
+            (trust.mode() >= TlsMode::Prefer).then(|| self.admin_expires_s.load(Ordering::Relaxed));
+        let lifetime = self.names.lifetime;
+        own.map(|it| it.expires_s).chain(admin).any(|expires_s| {
+            let expiry = SystemTime::UNIX_EPOCH + Duration::from_secs(expires_s.unsigned_abs());
+            let left = expiry.duration_since(SystemTime::now()).unwrap_or_default();
+            !(lifetime / 3..=lifetime).contains(&left)
+        })
+    }
+
+    /// Applies each newer document, and renews the certificates when they are due.
     pub(crate) async fn maintain(self, mut documents: watch::Receiver<TrustDocument>) {
-        // The wall clock, because that is the one by which certificates expire.
-        let mut issued_at = SystemTime::now();
         loop {
             let (document, current) =
                 (documents.borrow_and_update().clone(), self.security.trust());
             let version = current.as_ref().map_or(0, |(version, _)| *version);
-            let is_due =
-                !matches!(issued_at.elapsed(), Ok(age) if age < self.names.lifetime * 2 / 3);
-            if document.version > version || current.is_some() && is_due {
+            let is_due = current
+                .as_ref()
+                .is_some_and(|(_, trust)| self.is_due(trust));
+            let mut limit = current.map_or(Duration::from_hours(1), |_| CHECK_INTERVAL);
+            if document.version > version || is_due {
                 let this = self.clone();
                 let update = spawn_blocking(move || {
                     if document.version <= version {
@@ -201,14 +237,13 @@ impl Certificates {
                     let trust = Trust::decode(&document.bytes).map_err(trust_error)?;
                     this.install(document.version, Arc::new(trust))
                 });
-                issued_at = SystemTime::now();
                 if let Ok(Err(error)) = update.await {
                     tracing::error!(%error, "cannot update the certificates");
+                    limit = RETRY_INTERVAL.min(self.names.lifetime / 3);
                 } else {
                     tracing::info!("issued a new node certificate");
                 }
             }
-            let limit = current.map_or(Duration::from_hours(1), |_| CHECK_INTERVAL);
             if let Ok(Err(_stopped)) = timeout(limit, documents.changed()).await {
                 return;
             }

@@ -1,0 +1,36 @@
+//! Chooses validity periods that tolerate a wrong clock.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use time::OffsetDateTime;
+
+pub(crate) const CA_LIFETIME: Duration = Duration::from_hours(10 * 365 * 24);
+
+/// The start of 2025, which precedes every release. A clock that shows an earlier time is wrong.
+pub(crate) const EARLIEST_S: i64 = 1_735_689_600;
+
+/// A CA that expires earlier was created under a wrong clock.
+pub(crate) const CA_EXPIRY_MIN_S: i64 = EARLIEST_S + CA_LIFETIME.as_secs().cast_signed();
+
+/// Covers the clocks of two hosts that each mistake local time for UTC.
+const BACKDATE_MAX: Duration = Duration::from_hours(26);
+
+pub(crate) type Validity = Range<OffsetDateTime>;
+
+/// Returns the period of a certificate that is renewed or reissued.
+pub(crate) fn from_now(lifetime: Duration) -> Validity {
+    let now = OffsetDateTime::now_utc();
+    (now - BACKDATE_MAX.min(lifetime / 10)).max(OffsetDateTime::UNIX_EPOCH)..now + lifetime
+}
+
+/// Returns the period of a new CA. Its copies must stay valid when the clock is corrected, and an
+/// early start grants nothing, because the key did not exist.
+pub(crate) fn of_new_ca() -> Validity {
+    of_ca_until((OffsetDateTime::now_utc() + CA_LIFETIME).unix_timestamp())
+}
+
+pub(crate) fn of_ca_until(expires_s: i64) -> Validity {
+    let start = OffsetDateTime::UNIX_EPOCH;
+    start..start.saturating_add(time::Duration::seconds(expires_s.max(CA_EXPIRY_MIN_S)))
+}
