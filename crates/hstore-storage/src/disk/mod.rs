@@ -133,3 +133,10 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded)
 }
+
+/// Returns whether the cause of `error` is EMFILE or ENFILE, which says nothing about the disk. It
+/// goes by the text, because several error types keep nothing else of their cause.
+pub fn is_out_of_descriptors(error: &dyn std::fmt::Display) -> bool {
+    let text = error.to_string();
+    text.contains("(os error 23)") || text.contains("(os error 24)")
+}

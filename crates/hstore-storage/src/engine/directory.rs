@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use super::sled::{SledEngine, sync_tree};
 use super::{Engine, EngineFault, EngineNumber, EngineSource, SendVisitor, damaged, io_fault};
-use crate::os::replace_file;
+use crate::os::{replace_file, with_descriptor};
 
 const CURRENT: &str = "CURRENT";
 const PREFIX: &str = "engine-";
@@ -70,7 +70,9 @@ impl EngineSource for DirectorySource {
     /// Lists every engine that has a directory or a file in the root.
     fn list(&self) -> Result<Vec<EngineNumber>, EngineFault> {
         let mut numbers = Vec::new();
-        for entry in fs::read_dir(&self.root).map_err(|source| io_fault("list", source))? {
+        for entry in with_descriptor(|| fs::read_dir(&self.root))
+            .map_err(|source| io_fault("list", source))?
+        {
             let entry = entry.map_err(|source| io_fault("list", source))?;
             let name = entry.file_name();
             let name = name.to_string_lossy();
@@ -146,11 +148,11 @@ impl EngineSource for DirectorySource {
 
     fn remove(&self, number: EngineNumber) -> Result<(), EngineFault> {
         let remove = |source| io_fault("remove", source);
-        match fs::remove_dir_all(self.engine_dir(number)) {
+        match with_descriptor(|| fs::remove_dir_all(self.engine_dir(number))) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(remove(error)),
             _ => {}
         }
-        for entry in fs::read_dir(&self.root).map_err(remove)? {
+        for entry in with_descriptor(|| fs::read_dir(&self.root)).map_err(remove)? {
             let entry = entry.map_err(remove)?;
             let name = entry.file_name();
             let name = name.to_string_lossy();

@@ -219,7 +219,7 @@ pub enum EngineFault {
         what: String,
     },
     /// An I/O operation failed.
-    #[error("cannot {action} the engine directory")]
+    #[error("cannot {action} the engine directory: {source}")]
     Io {
         /// The operation that failed, as a verb phrase.
         action: &'static str,

@@ -32,6 +32,7 @@ use super::value_log::{FILE_BYTES, ValueLog, ValuePointer};
 use super::{
     Engine, EngineFault, Extent, IoMode, SendVisitor, Visitor, WriteBatch, damaged, io_fault,
 };
+use crate::os::with_descriptor;
 
 /// The name of the thread that opens sled. A panic there indicates corruption, so the server's
 /// panic hook does not end the process for it.
@@ -331,20 +332,20 @@ fn remove_partial_checkpoints(path: &Path) -> Result<(), EngineFault> {
 /// Recursively syncs the contents of a directory, then the directory itself.
 pub(super) fn sync_tree(path: &Path) -> Result<(), EngineFault> {
     let sync = |source| io_fault("sync", source);
-    for entry in fs::read_dir(path).map_err(sync)? {
+    for entry in with_descriptor(|| fs::read_dir(path)).map_err(sync)? {
         let entry = entry.map_err(sync)?;
         if entry.file_type().map_err(sync)?.is_dir() {
             sync_tree(&entry.path())?;
             continue;
         }
-        match File::open(entry.path()) {
+        match with_descriptor(|| File::open(entry.path())) {
             Ok(file) => file.sync_all().map_err(sync)?,
             // sled deletes its own files in the background.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(sync(error)),
         }
     }
-    File::open(path)
+    with_descriptor(|| File::open(path))
         .and_then(|dir| dir.sync_all())
         .map_err(sync)
 }

@@ -25,7 +25,7 @@ use rustix::io::{ReadWriteFlags, preadv2, pwritev, retry_on_intr};
 
 use super::{EngineFault, Extent, IoMode, damaged, io_fault};
 use crate::disk::{SYNC_BYTES, WRITEBACK_BYTES, shrink_in_steps};
-use crate::os::start_writeback;
+use crate::os::{start_writeback, with_descriptor};
 
 /// A new file is started once the active one reaches this size. Small in tests, to exercise
 /// rotation.
@@ -341,11 +341,8 @@ impl ValueLog {
 impl ValueFile {
     fn open(path: &Path, create: bool) -> io::Result<ValueFile> {
         let mut options = OpenOptions::new();
-        let file = options
-            .read(true)
-            .write(true)
-            .create_new(create)
-            .open(path)?;
+        options.read(true).write(true).create_new(create);
+        let file = with_descriptor(|| options.open(path))?;
         // Updating the access time could make a non-blocking read wait for the journal.
         let _needs_ownership = fcntl_setfl(&file, OFlags::NOATIME);
         Ok(ValueFile {

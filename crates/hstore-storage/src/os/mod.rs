@@ -8,6 +8,7 @@
     reason = "this module is the storage crate's interface to the operating system"
 )]
 
+mod descriptors;
 mod direct;
 mod lock;
 mod replacement;
@@ -22,6 +23,7 @@ use std::{
 
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 
+pub(crate) use self::descriptors::with_descriptor;
 pub use self::lock::{DirectoryLock, LockError};
 pub use self::replacement::{FileReplacement, replace_file};
 pub use crate::deprecated::in_os::*;
@@ -54,13 +56,14 @@ impl OsDisk {
 
 impl Disk for OsDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let file = fs::OpenOptions::new()
+        let mut options = fs::OpenOptions::new();
+        options
             .read(true)
             .write(mode != OpenMode::Read)
             .create(mode == OpenMode::Create)
             .create_new(mode == OpenMode::CreateNew)
-            .mode(0o600)
-            .open(path)?;
+            .mode(0o600);
+        let file = with_descriptor(|| options.open(path))?;
         Ok(Arc::new(OsFile(file)))
     }
 
@@ -70,7 +73,7 @@ impl Disk for OsDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(dir)? {
+        for entry in with_descriptor(|| fs::read_dir(dir))? {
             // hstore never creates or opens files with non-UTF-8 names.
             if let Ok(name) = OsString::into_string(entry?.file_name()) {
                 names.push(name);
@@ -102,7 +105,7 @@ impl Disk for OsDisk {
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
-        fs::remove_dir_all(dir)
+        with_descriptor(|| fs::remove_dir_all(dir))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -110,7 +113,7 @@ impl Disk for OsDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        fs::File::open(dir)?.sync_all()
+        with_descriptor(|| fs::File::open(dir))?.sync_all()
     }
 
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {

@@ -11,6 +11,8 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use super::with_descriptor;
+
 const PRIVATE_MODE: u32 = 0o600;
 
 /// Replaces `path` with a file that contains `bytes` and that only its owner can access. The
@@ -45,11 +47,8 @@ impl FileReplacement {
         // removed, `create_new` fails.
         let _ignored = fs::remove_file(&path);
         let mut options = File::options();
-        let file = options
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .open(&path)?;
+        options.write(true).create_new(true).mode(mode);
+        let file = with_descriptor(|| options.open(&path))?;
         Ok(FileReplacement {
             target: target.to_owned(),
             path,
@@ -100,7 +99,7 @@ fn open_if_unchanged(path: &Path, bytes: &[u8]) -> Option<File> {
 
 fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+    with_descriptor(|| File::open(parent.unwrap_or(Path::new("."))))?.sync_all()
 }
 
 #[cfg(test)]

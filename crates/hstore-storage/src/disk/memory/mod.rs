@@ -42,6 +42,7 @@ struct DiskState {
     capacity: Option<u64>,
     faults: FaultInjector,
     detached: bool,
+    open_errno: Option<i32>,
 }
 
 /// A cheap fingerprint of the durable contents of a disk.
@@ -152,6 +153,11 @@ impl MemoryDisk {
         lock(&self.state).faults.schedule(operation, nth, fault);
     }
 
+    /// Makes every `open` fail with this OS error, until the next crash or kill.
+    pub fn fail_opens(&self, errno: i32) {
+        lock(&self.state).open_errno = Some(errno);
+    }
+
     /// Returns the number of operations of this kind so far.
     pub fn count(&self, operation: Operation) -> u64 {
         lock(&self.state).faults.count(operation)
@@ -249,6 +255,9 @@ impl DiskState {
 impl Disk for MemoryDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut state = self.state()?;
+        if let Some(errno) = state.open_errno {
+            return Err(io::Error::from_raw_os_error(errno));
+        }
         let node = match (state.names.get(path), mode) {
             (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
             (Some(node), _) => node.clone(),
