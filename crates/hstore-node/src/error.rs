@@ -169,6 +169,9 @@ pub enum Halt {
     /// The store is damaged. The node must be restarted, which rebuilds it.
     #[error("restarting to rebuild the damaged store")]
     Rebuilding,
+    /// The process or the system is at its limit of open files.
+    #[error("out of file descriptors: {0}")]
+    OutOfDescriptors(String),
 }
 
 /// The reason an incoming peer connection was rejected. The server sends the code and message to

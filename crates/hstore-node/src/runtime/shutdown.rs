@@ -6,6 +6,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use hstore_core::error::ErrorCode;
+use hstore_storage::disk::is_out_of_descriptors;
 use hstore_storage::store::{Store, StoreFault};
 use tokio::sync::watch;
 
@@ -21,6 +22,11 @@ pub(crate) struct Shutdown {
 impl Shutdown {
     /// Stops the node, unless it has already stopped.
     pub(crate) fn trigger(&self, reason: StopReason) {
+        if let StopReason::DiskFailed(cause) | StopReason::Internal(cause) = &reason
+            && is_out_of_descriptors(cause)
+        {
+            return self.halt(Halt::OutOfDescriptors(cause.clone()));
+        }
         self.reason.send_if_modified(|current| {
             if current.is_some() {
                 return false;
@@ -62,7 +68,9 @@ impl Shutdown {
             tracing::warn!("stopping: {halt}");
             *current = Some(match self.halt.get_or_init(|| halt) {
                 Halt::Duplicate(_) | Halt::Replaced(_) | Halt::Rebuilding => StopReason::Requested,
-                halt @ Halt::Outdated(_) => StopReason::Internal(halt.to_string()),
+                halt @ (Halt::Outdated(_) | Halt::OutOfDescriptors(_)) => {
+                    StopReason::Internal(halt.to_string())
+                }
             });
             true
         });

@@ -7,6 +7,7 @@
 )]
 
 mod auth;
+mod descriptors;
 mod determinism;
 mod hidden_failures;
 mod in_flight;
