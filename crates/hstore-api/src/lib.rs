@@ -13,8 +13,10 @@
 mod audit;
 mod auth;
 mod call_metrics;
+mod clock;
 mod connection_limit;
 mod deadline;
+mod descriptors;
 mod errors;
 mod grpc;
 mod host_probe;
@@ -28,6 +30,8 @@ mod stats;
 mod testing;
 mod web;
 
+pub use clock::monitor_clock;
+pub use descriptors::budget_descriptors;
 pub use grpc::{
     ApiContext, Lifecycle, StartSetting, StartSettings, TLS_MIGRATION, enable_authentication,
 };

@@ -32,11 +32,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::handshake::{Established, Handshaker, describe};
-use super::incoming::{Connection, ConnectionLimit, Listen, incoming};
+use super::incoming::{Connection, Listen, incoming};
 use super::send_budget::{BudgetedBody, SendBudget};
 use super::service::Service;
 use super::{HEAD_BYTES_MAX, http2, websocket};
-use crate::connection_limit::ConnectionSlot;
+use crate::connection_limit::{ConnectionSlot, ConnectionSlots};
 use crate::options::Keepalive;
 use crate::request_body::RequestBody;
 use crate::web::Upgrade;
@@ -62,7 +62,7 @@ pub(super) struct Server {
 impl Server {
     /// Serves `listener` until shutdown begins and all connections have closed. Each connection
     /// finishes its in-flight requests.
-    pub(super) async fn serve(self, listener: impl Listen, limit: ConnectionLimit) {
+    pub(super) async fn serve(self, listener: impl Listen, limit: Arc<ConnectionSlots>) {
         let (server, tasks) = (Arc::new(self), TaskTracker::new());
         {
             let mut connections = pin!(incoming(listener, limit, server.shutdown.clone()));
@@ -87,12 +87,13 @@ impl Server {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let (slot, remote) = (connection.slot(), connection.remote_address());
-        let evicted = slot.eviction();
+        let (evicted, aborted) = (slot.eviction(), slot.abort());
         let (established, presented) = tokio::select! {
             // No request is in flight yet, so the connection can simply close.
             biased;
             () = self.shutdown.cancelled() => return Ok(()),
             () = evicted.cancelled() => return Ok(()),
+            () = aborted.cancelled() => return Ok(()),
             ended = Presented::during(self.handshaker.run(connection, remote)) => ended,
         };
         if let (Err(error), Some(certificate)) = (&established, presented) {
@@ -102,13 +103,14 @@ impl Server {
         let (security, port) = (&self.handshaker.security, self.handshaker.port);
         let caller = established.caller.clone();
         let client = ClientId::new(&remote.to_string());
+        let revoked = aborted.run_until_cancelled(security.revoked(port, &caller));
         // `FuturesUnordered` polls the future only when it is woken, not for every request.
-        let mut revoked = FuturesUnordered::from_iter([security.revoked(port, &caller)]);
+        let mut revoked = FuturesUnordered::from_iter([revoked]);
         tokio::select! {
             // A revoked connection must not start another request.
             biased;
             _revoked = revoked.next() => {
-                tracing::debug!(%remote, "closing a connection that is no longer trusted");
+                tracing::debug!(%remote, "closing a connection that is displaced or no longer trusted");
                 Ok(())
             }
             served = client.scope(self.serve_protocol(established, remote, slot, tasks)) => served,
@@ -156,7 +158,10 @@ impl Server {
             }
             return Ok(());
         }
-        let service = self.service.for_connection(port, remote, caller);
+        let mut service = self.service.for_connection(port, remote, caller);
+        if slot.is_surplus() {
+            service = Service::Surplus(Box::new(service), Arc::clone(&slot));
+        }
         if let Some(account) = service.account() {
             slot.set_account(account);
         }
@@ -263,7 +268,6 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
     use super::*;
-    use crate::connection_limit::ConnectionSlots;
     use crate::options::ApiOptions;
     use crate::testing::*;
     use crate::web::ClientPort;

@@ -1,15 +1,15 @@
 //! Accepts connections and enforces the connection limit and the write timeout.
 //!
 //! Invariants:
-//! - An accepted connection holds a permit until it closes.
-//! - Without a free permit, new connections wait in the listen backlog.
+//! - An accepted connection holds a slot until it closes.
+//! - Without a free slot, new connections wait in the listen backlog.
 //! - No connection is accepted after shutdown begins.
-//! - Unused connections cannot hold on to permits. A connection is closed if the remote end stops
-//!   reading, or if it has been idle the longest when permits run out.
+//! - Unused connections cannot hold on to slots. A connection is closed if the remote end stops
+//!   reading, or if it has been idle the longest when slots run out.
 
 use std::io;
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -19,17 +19,17 @@ use hstore_runtime::{ConnectionThread, ConnectionThreads};
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::connection_limit::{ConnectionSlot, ConnectionSlots};
+use crate::descriptors::SHORTAGE;
 
 /// Delay after a failed `accept`, typically for lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Interval between eviction attempts while no permit is free.
-const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
+/// Consecutive failures of `accept` are logged once in this many attempts.
+const ATTEMPTS_PER_WARNING: u64 = 100;
 
 /// A connection is closed when a write has been blocked for this long.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -104,7 +104,7 @@ fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// A connection and its permit.
+/// A connection and its slot.
 #[derive(Debug)]
 pub(super) struct Connection<S> {
     stream: S,
@@ -115,81 +115,64 @@ pub(super) struct Connection<S> {
     stalled: bool,
     slot: Arc<ConnectionSlot>,
     thread: ConnectionThread,
-    _permit: OwnedSemaphorePermit,
-}
-
-/// A limit on open connections. Clones share it, so that it can cover several listeners.
-#[derive(Clone, Debug)]
-pub(super) struct ConnectionLimit {
-    permits: Arc<Semaphore>,
-    slots: Arc<ConnectionSlots>,
-}
-
-impl ConnectionLimit {
-    pub(super) fn new(connections_max: usize) -> ConnectionLimit {
-        ConnectionLimit {
-            permits: Arc::new(Semaphore::new(connections_max)),
-            slots: ConnectionSlots::new(),
-        }
-    }
 }
 
 /// Returns a stream of accepted connections that ends on `shutdown`.
 pub(super) fn incoming<L: Listen>(
     listener: L,
-    ConnectionLimit { permits, slots }: ConnectionLimit,
+    slots: Arc<ConnectionSlots>,
     shutdown: CancellationToken,
 ) -> impl Stream<Item = io::Result<Connection<L::Stream>>> + Send + 'static {
-    let state = (listener, permits, slots, shutdown);
-    futures::stream::unfold(state, |(listener, permits, slots, shutdown)| async {
-        let next = accept_next(&listener, &permits, &slots);
-        // Shutdown takes priority, because a connection accepted now would not be served.
-        let connection = tokio::select! {
-            biased;
-            () = shutdown.cancelled() => None,
-            connection = next => connection,
-        }?;
-        Some((Ok(connection), (listener, permits, slots, shutdown)))
-    })
+    futures::stream::unfold(
+        (listener, slots, shutdown),
+        |(listener, slots, shutdown)| async {
+            // Shutdown takes priority, because a connection accepted now would not be served.
+            let connection = tokio::select! {
+                biased;
+                () = shutdown.cancelled() => None,
+                () = shed_on_shortage(&slots) => None,
+                connection = accept_next(&listener, &slots) => Some(connection),
+            }?;
+            Some((Ok(connection), (listener, slots, shutdown)))
+        },
+    )
 }
 
-/// Acquires a permit and accepts a connection. Returns `None` only if the semaphore is closed,
-/// which never happens.
+/// Never returns.
+async fn shed_on_shortage(slots: &ConnectionSlots) {
+    loop {
+        SHORTAGE.notified().await;
+        slots.shed();
+    }
+}
+
+/// Accepts a connection and waits for its slot. In this order, none is closed without need.
 async fn accept_next<L: Listen>(
     listener: &L,
-    permits: &Arc<Semaphore>,
     slots: &Arc<ConnectionSlots>,
-) -> Option<Connection<L::Stream>> {
-    let permit = match Arc::clone(permits).try_acquire_owned() {
-        Ok(permit) => permit,
-        Err(_exhausted) => {
-            let mut permit = pin!(Arc::clone(permits).acquire_owned());
-            loop {
-                slots.evict_idle();
-                if let Ok(permit) = timeout(EVICTION_INTERVAL, &mut permit).await {
-                    break permit.ok()?;
-                }
-            }
-        }
-    };
+) -> Connection<L::Stream> {
+    let mut failures = 0_u64;
     loop {
         let accepted = listener.accept().await;
         let accepted =
             accepted.and_then(|(stream, remote)| Ok((listener.hand_over(stream)?, remote)));
         match accepted {
             Ok(((stream, thread), remote)) => {
-                return Some(Connection {
+                slots.make_room().await;
+                return Connection {
                     stream,
                     remote,
                     write_deadline: None,
                     stalled: false,
                     slot: Arc::new(slots.register()),
                     thread,
-                    _permit: permit,
-                });
+                };
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection");
+                if failures.is_multiple_of(ATTEMPTS_PER_WARNING) {
+                    tracing::warn!(%error, "cannot accept a connection");
+                }
+                failures += 1;
                 sleep(ACCEPT_BACKOFF).await;
             }
         }
@@ -279,15 +262,19 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
     use futures::StreamExt as _;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::time::timeout;
 
     use super::*;
+    use crate::connection_limit::Capacity;
     use crate::testing::{bind, within};
 
     #[tokio::test]
-    async fn connection_over_shared_limit_waits_for_permit() {
-        let limit = ConnectionLimit::new(1);
+    async fn connection_over_shared_limit_waits_for_slot() {
+        let limit = ConnectionSlots::with_capacity(Capacity::Peers(1));
         let connect = async || {
             let (listener, address) = bind().await;
             let connections = incoming(listener, limit.clone(), CancellationToken::new());
@@ -307,7 +294,6 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn write_times_out_if_client_stops_reading() {
         let (server, client) = tokio::io::duplex(8);
-        let permits = Arc::new(Semaphore::new(1));
         let mut connection = Connection {
             stream: server,
             remote: SocketAddr::from(([127, 0, 0, 1], 1)),
@@ -315,7 +301,6 @@ mod tests {
             stalled: false,
             slot: Arc::new(ConnectionSlots::new().register()),
             thread: ConnectionThread::current(),
-            _permit: permits.acquire_owned().await.unwrap(),
         };
         let mut client = client;
         for _round in 0..3 {
@@ -333,11 +318,7 @@ mod tests {
     async fn listener_accepts_nothing_after_shutdown() {
         let (listener, address) = bind().await;
         let shutdown = CancellationToken::new();
-        let mut connections = pin!(incoming(
-            listener,
-            ConnectionLimit::new(1),
-            shutdown.clone()
-        ));
+        let mut connections = pin!(incoming(listener, ConnectionSlots::new(), shutdown.clone()));
         let _one = TcpStream::connect(address).await.unwrap();
         shutdown.cancel();
         assert!(within(connections.next()).await.is_none());

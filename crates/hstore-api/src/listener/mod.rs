@@ -3,7 +3,7 @@
 //! The server uses TCP. Simulations run the same code over their own network.
 //!
 //! Invariants:
-//! - An accepted connection holds a permit until it closes.
+//! - An accepted connection holds a slot until it closes.
 //! - After shutdown begins, a listener accepts no connections and finishes when its last one
 //!   closes.
 
@@ -30,11 +30,13 @@ use tokio_util::sync::CancellationToken;
 
 use self::connections::Server;
 use self::handshake::Handshaker;
-use self::incoming::{ConnectionLimit, incoming};
+use self::incoming::incoming;
 pub use self::incoming::{Listen, ThreadedListener};
 use self::send_budget::SendBudget;
 use self::service::Service;
 pub use self::waiting::{WaitingApi, serve_waiting};
+use crate::connection_limit::{Capacity, ConnectionSlots};
+use crate::descriptors::PEERS_MAX;
 use crate::grpc::ApiContext;
 use crate::options::ApiOptions;
 use crate::stats::{self, StatsHistory};
@@ -42,14 +44,6 @@ use crate::web::ClientPort;
 
 /// Maximum size of the request headers. It also limits the HTTP/1 read buffer.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
-
-/// Allows four traffic classes per peer, for more peers than any cluster has. It is scaled down on
-/// nodes with little memory.
-const PEER_CONNECTIONS_MAX: usize = 1024;
-
-/// The limit of a metrics listener, and of a listener of a waiting node. It is separate from the
-/// limit of the client port, so that health checks succeed while that port is full.
-const MONITORING_CONNECTIONS_MAX: usize = 128;
 
 /// The services of a node, shared by all its listeners.
 ///
@@ -62,8 +56,9 @@ pub struct Api {
     port: ClientPort,
     history: Arc<StatsHistory>,
     budget: Arc<SendBudget>,
-    client_limit: ConnectionLimit,
-    peer_connections_max: usize,
+    client_limit: Arc<ConnectionSlots>,
+    peer_limit: Arc<ConnectionSlots>,
+    metrics_limit: Arc<ConnectionSlots>,
 }
 
 impl Api {
@@ -74,11 +69,14 @@ impl Api {
             node: context.node.clone(),
             data_dir: context.data_folder.clone(),
             budget: SendBudget::new(context.settings.scale_to_memory(send_budget::BYTES_MAX)),
-            peer_connections_max: context.settings.scale_to_memory(PEER_CONNECTIONS_MAX),
+            peer_limit: ConnectionSlots::with_capacity(Capacity::Peers(
+                context.settings.scale_to_memory(PEERS_MAX),
+            )),
+            metrics_limit: ConnectionSlots::with_capacity(Capacity::Metrics),
             port: ClientPort::new(context, options.clone(), Arc::clone(&history)),
             options,
             history,
-            client_limit: ConnectionLimit::new(connections_max),
+            client_limit: ConnectionSlots::with_capacity(Capacity::Clients(connections_max)),
         }
     }
 
@@ -111,7 +109,7 @@ impl Api {
             peers: Some(self.node.clone()),
             ..self.server(Port::Peer, Service::Node(self.port.clone()), shutdown)
         };
-        server.serve(listener, ConnectionLimit::new(self.peer_connections_max))
+        server.serve(listener, self.peer_limit.clone())
     }
 
     /// [`Api::serve_clients`] for TCP.
@@ -145,7 +143,7 @@ impl Api {
         shutdown: CancellationToken,
     ) -> impl Future<Output = ()> + Send + use<L> {
         let server = self.server(port, Service::Metrics(self.port.clone()), shutdown);
-        server.serve(listener, ConnectionLimit::new(MONITORING_CONNECTIONS_MAX))
+        server.serve(listener, self.metrics_limit.clone())
     }
 
     /// Samples statistics and follows the cluster for the dashboard. Run it once per `Api`. It
@@ -185,7 +183,7 @@ pub fn serve_peers(
     node: Node,
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
-    let limit = ConnectionLimit::new(PEER_CONNECTIONS_MAX);
+    let limit = ConnectionSlots::with_capacity(Capacity::Peers(PEERS_MAX));
     peer::serve(incoming(listener, limit, shutdown), Arc::new(node))
 }
 

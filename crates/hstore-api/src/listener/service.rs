@@ -8,10 +8,11 @@ use hstore_http2::RequestHead;
 use hstore_tls::{Caller, Port};
 use hyper::Request;
 
+use crate::connection_limit::ConnectionSlot;
 use crate::memory::Account;
 use crate::request_body::RequestBody;
 use crate::web::waiting::WaitingPort;
-use crate::web::{ClientPort, FastCall, PendingResponse};
+use crate::web::{ClientPort, FastCall, PendingResponse, surplus};
 
 #[derive(Clone)]
 pub(super) enum Service {
@@ -21,6 +22,8 @@ pub(super) enum Service {
     Metrics(ClientPort),
     /// The node has no cluster yet.
     Waiting(WaitingPort),
+    /// Only health checks and administration, while the connection is beyond the limit.
+    Surplus(Box<Service>, Arc<ConnectionSlot>),
 }
 
 impl Service {
@@ -29,6 +32,7 @@ impl Service {
             Service::Node(all) => Service::Node(all.for_connection(port, remote, caller)),
             Service::Metrics(all) => Service::Metrics(all.for_connection(port, remote, caller)),
             Service::Waiting(all) => Service::Waiting(all.for_connection(caller)),
+            Service::Surplus(all, _) => all.for_connection(port, remote, caller),
         }
     }
 
@@ -37,6 +41,7 @@ impl Service {
         match self {
             Service::Node(port) | Service::Metrics(port) => Some(port.account()),
             Service::Waiting(port) => port.account(),
+            Service::Surplus(inner, _) => inner.account(),
         }
     }
 
@@ -44,6 +49,7 @@ impl Service {
     pub(super) fn streams_max(&self) -> Option<u32> {
         match self {
             Service::Node(port) => port.streams_max(),
+            Service::Surplus(inner, _) => inner.streams_max(),
             Service::Metrics(_) | Service::Waiting(..) => None,
         }
     }
@@ -56,7 +62,8 @@ impl Service {
     ) -> Option<FastCall> {
         match self {
             Service::Node(port) => port.fast_call(head, body),
-            Service::Metrics(_) | Service::Waiting(..) => None,
+            Service::Surplus(inner, slot) if !slot.is_surplus() => inner.fast_call(head, body),
+            Service::Surplus(..) | Service::Metrics(_) | Service::Waiting(..) => None,
         }
     }
 
@@ -65,6 +72,16 @@ impl Service {
             Service::Node(port) => port.handle(request),
             Service::Metrics(port) => port.handle_monitoring(request),
             Service::Waiting(port) => port.handle(request),
+            Service::Surplus(inner, slot) => {
+                if !slot.is_surplus() || surplus::is_served(request.uri().path()) || slot.promote()
+                {
+                    inner.handle(request)
+                } else if let Service::Node(port) = &**inner {
+                    port.handle_surplus(request, slot)
+                } else {
+                    surplus::refuse(&request, slot)
+                }
+            }
         }
     }
 }

@@ -10,14 +10,17 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::Listen;
 use super::connections::Server;
 use super::handshake::Handshaker;
-use super::incoming::ConnectionLimit;
 use super::send_budget::{self, SendBudget};
 use super::service::Service;
-use super::{Listen, MONITORING_CONNECTIONS_MAX};
+use crate::connection_limit::{Capacity, ConnectionSlots};
 use crate::web::waiting::WaitingPort;
 use crate::{Forwarder, Keepalive, Lifecycle};
+
+/// The limit of a port that has no memory budget.
+const CONNECTIONS_MAX: usize = 128;
 
 /// The services of a node that has no cluster yet. `Discovery.Probe` returns the latest identity,
 /// liveness checks succeed, and whatever is not forwarded fails with `no_quorum`.
@@ -27,7 +30,9 @@ pub struct WaitingApi {
     pub security: Security,
     port: WaitingPort,
     budget: Arc<SendBudget>,
-    client_limit: Option<ConnectionLimit>,
+    client_limit: Arc<ConnectionSlots>,
+    peer_limit: Arc<ConnectionSlots>,
+    metrics_limit: Arc<ConnectionSlots>,
 }
 
 impl WaitingApi {
@@ -37,7 +42,9 @@ impl WaitingApi {
             security,
             port: WaitingPort::new(identity),
             budget: SendBudget::new(0),
-            client_limit: None,
+            client_limit: ConnectionSlots::with_capacity(Capacity::Clients(CONNECTIONS_MAX)),
+            peer_limit: ConnectionSlots::with_capacity(Capacity::Peers(CONNECTIONS_MAX)),
+            metrics_limit: ConnectionSlots::with_capacity(Capacity::Metrics),
         }
     }
 
@@ -53,7 +60,8 @@ impl WaitingApi {
     pub fn with_forwarder(mut self, forwarder: Forwarder, connections_max: usize) -> WaitingApi {
         let scale = |memory_bytes| NodeConfig::share(send_budget::BYTES_MAX, memory_bytes);
         self.budget = SendBudget::new(forwarder.memory_bytes.map_or(send_budget::BYTES_MAX, scale));
-        self.client_limit = Some(ConnectionLimit::new(connections_max));
+        self.client_limit =
+            ConnectionSlots::with_capacity(Capacity::ForwardedClients(connections_max));
         self.port.forwarder = Some(Arc::new(forwarder));
         self
     }
@@ -67,8 +75,11 @@ impl WaitingApi {
         is_for_clients: bool,
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        let limit = self.client_limit.clone().filter(|_| is_for_clients);
-        let limit = limit.unwrap_or_else(|| ConnectionLimit::new(MONITORING_CONNECTIONS_MAX));
+        let limit = Arc::clone(match port {
+            Port::Peer => &self.peer_limit,
+            _ if is_for_clients => &self.client_limit,
+            _ => &self.metrics_limit,
+        });
         Box::pin(
             self.server(port, is_for_clients, shutdown)
                 .serve(listener, limit),
@@ -96,6 +107,7 @@ pub fn serve_waiting(
     identity: watch::Receiver<ProbeResponse>,
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
-    let server = WaitingApi::new(security, identity).server(port, false, shutdown);
-    server.serve(listener, ConnectionLimit::new(MONITORING_CONNECTIONS_MAX))
+    let api = WaitingApi::new(security, identity);
+    api.server(port, false, shutdown)
+        .serve(listener, api.peer_limit)
 }

@@ -24,6 +24,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 pub(crate) use self::history::StatsHistory;
 use self::window::{Sample, Window};
+use crate::{clock, descriptors};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -53,7 +54,7 @@ pub(crate) async fn run_sampler(node: Node, data_dir: String, history: Arc<Stats
         stats.problems.extend(node.disk_problem());
         let lag = index(status.committed).saturating_sub(index(status.applied));
         history.add(Instant::now(), &stats, lag);
-        node.write_note(Bytes::from(stats.encode_to_vec()));
+        node.write_note(clock::stamp(stats.encode_to_vec(), status.uptime));
     }
 }
 
@@ -120,7 +121,10 @@ fn collect(status: &NodeStatus, window: &Window, leases: u64, data_dir: &str) ->
             0..=PATH_BYTES_MAX => data_dir.to_owned(),
             _ => String::new(),
         },
-        problems: problems(status),
+        problems: problems(status)
+            .into_iter()
+            .chain(descriptors::problems())
+            .collect(),
     }
 }
 

@@ -38,6 +38,7 @@ mod router;
 mod service;
 mod settings;
 mod sse;
+pub(crate) mod surplus;
 #[cfg(test)]
 mod tests;
 mod version;

@@ -9,9 +9,8 @@ use hstore_client::local::{Registry, RunningNode};
 use hstore_core::membership::Member;
 use hstore_node::{Identity, Node, NodeConfig, StartError};
 use hstore_runtime::data_dir::{self, StartMode, lock_error, read_identity};
-use hstore_runtime::{
-    StartRecord, ThreadExecutors, abort_on_panic, bootstrap, node_env, peer, raise_open_file_limit,
-};
+use hstore_runtime::{StartRecord, ThreadExecutors, abort_on_panic, bootstrap, node_env, peer};
+use hstore_storage::disk::is_out_of_descriptors;
 use hstore_storage::os::{DirectoryLock, LockError, OsDisk};
 use hstore_telemetry::metrics::MeteredDisk;
 use hstore_telemetry::{logging, otlp};
@@ -25,7 +24,7 @@ use super::formation::monitor::Monitor;
 use super::formation::{self, EtcdStart, Formation};
 use super::options::ServeOptions;
 use super::plan::preflight::Preflight;
-use super::plan::{Planner, StartPlan};
+use super::plan::{Planner, StartPlan, open_files};
 use super::progress::Progress;
 use super::run::background::detach_terminal;
 use super::run::control::ShutdownHandle;
@@ -344,7 +343,7 @@ fn configure_process(
     };
     settings.start_log(file);
     abort_on_panic();
-    raise_open_file_limit();
+    tokio::spawn(hstore_api::budget_descriptors(settings.connections_max));
     if memory_bytes(options, settings).is_some_and(|bytes| bytes < SHARED_ARENAS_BELOW_BYTES) {
         hstore_malloc::share_arenas();
     }
@@ -419,6 +418,12 @@ async fn start_node(
 }
 
 pub(super) fn start_error(error: &StartError, data: &Path) -> CommandError {
+    if let StartError::Disk(cause) | StartError::Internal(cause) = error
+        && is_out_of_descriptors(cause)
+    {
+        return command_error!(DataUnusable, "out of file descriptors: {cause}")
+            .hint(open_files::HINT);
+    }
     let err = CommandError::new(error.code(), format!("{}: {error}", data.display()));
     match error {
         StartError::NoCluster | StartError::NoIdentity | StartError::Corrupt(_) => err.hint(

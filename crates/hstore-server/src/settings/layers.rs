@@ -102,6 +102,18 @@ impl Layer {
         layer
     }
 
+    /// Raises `max-connections` as far as the memory and the open file limit allow, because etcd has
+    /// no such limit. The ratio to memory is that of the default.
+    pub(crate) fn raise_connections(&mut self, memory_bytes: u64, open_files_max: Option<u64>) {
+        let by_files = open_files_max.unwrap_or(u64::MAX) / 3 * 2;
+        let allowed = (memory_bytes / (512 << 10)).min(by_files).min(1_000_000);
+        if let Some(entry) = self.0.get_mut("max-connections")
+            && entry.value.parse().is_ok_and(|count: u64| count < allowed)
+        {
+            entry.value = allowed.to_string();
+        }
+    }
+
     /// Reads the non-empty `HSTORE_*` variables. Likely typos are rejected. Other unknown variables
     /// are ignored, because orchestrators generate them from service names.
     pub(crate) fn from_env(

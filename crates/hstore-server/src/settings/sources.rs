@@ -7,6 +7,7 @@ use hstore_core::settings::SettingKey;
 use hstore_runtime::dynamic_settings::{format_value, parse_value};
 use hstore_runtime::{StartRecord, memory};
 use hstore_term::units::{format_duration, parse_bytes, parse_duration};
+use rustix::process::{Resource, getrlimit};
 
 use super::error::SettingsError;
 use super::file;
@@ -66,7 +67,14 @@ impl Sources {
             .map_or(self.memory_bytes, |configured| {
                 parse_bytes(&configured.value)
             });
-        Ok(configured.over(Layer::defaults(memory_bytes)))
+        let mut defaults = Layer::defaults(memory_bytes);
+        // etcd's command line always sets this.
+        if configured.get("etcd-peer-urls").is_some()
+            && let Some(bytes) = memory_bytes
+        {
+            defaults.raise_connections(bytes, getrlimit(Resource::Nofile).maximum);
+        }
+        Ok(configured.over(defaults))
     }
 
     pub(crate) fn settings(&self) -> Result<Settings, SettingsError> {

@@ -26,6 +26,7 @@ use tonic::{Request, Response, Status};
 
 use crate::auth::identity::now_s;
 use crate::auth::token::Claims;
+use crate::descriptors::{Descriptor, FORWARDED};
 use crate::web::problem::Problem;
 use crate::web::request::RequestContext;
 
@@ -86,6 +87,7 @@ impl Interceptor for CallerToken {
 /// A connection to another member.
 pub(super) struct RemoteMember {
     address: String,
+    _descriptor: Descriptor,
     pub(super) client: NodeClient<InterceptedService<Channel, CallerToken>>,
 }
 
@@ -103,6 +105,13 @@ pub(super) async fn connect_if_remote(
     if node == status.node {
         return Ok(None);
     }
+    let busy = || {
+        Problem::new(
+            ErrorCode::Overloaded,
+            "too many requests are being forwarded",
+        )
+    };
+    let descriptor = FORWARDED.try_take(0).ok_or_else(busy)?;
     let address = member.client_address.clone();
     let target = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| unreachable(&address, &error))?
@@ -133,6 +142,7 @@ pub(super) async fn connect_if_remote(
     let client = NodeClient::with_interceptor(channel, token);
     Ok(Some(RemoteMember {
         address,
+        _descriptor: descriptor,
         client: client.max_decoding_message_size(RESPONSE_BYTES_MAX),
     }))
 }

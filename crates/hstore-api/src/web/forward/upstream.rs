@@ -25,6 +25,7 @@ use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::descriptors::{Descriptor, FORWARDED, forwarding_clients_max};
 use crate::memory::{Account, Charge, Purpose};
 use crate::web::waiting::PROBE;
 
@@ -87,6 +88,11 @@ impl Members {
                     CONNECTION_WINDOW_BYTES as usize,
                 )
                 .or(Err(super::NO_MEMORY))?;
+                let descriptor = FORWARDED.try_take(forwarding_clients_max());
+                let charge = (
+                    charge,
+                    descriptor.ok_or("this member forwards too many connections")?,
+                );
                 match timeout(CONNECT_TIMEOUT, Sender::open(url, tls, is_rpc, charge)).await {
                     Ok(Ok(sender)) => {
                         self.preferred.store(position, Ordering::Relaxed);
@@ -159,7 +165,7 @@ impl Sender {
         url: &Address,
         tls: Option<Tls>,
         is_rpc: bool,
-        charge: Charge,
+        charge: (Charge, Descriptor),
     ) -> Result<Sender, Failure> {
         let (stream, is_http2): (Box<dyn Wire>, bool) = if let Some(tls) = tls {
             let stream = tls.connect(url).await?;

@@ -17,6 +17,15 @@ pub(super) fn write(security: &Security, text: &mut TextEncoder) {
         "Revocation lists that cannot be read. New connections with a certificate are refused.",
         security.revocation_errors().len(),
     );
+    let now_s = crate::clock::now_s() as i64;
+    text.gauge(
+        "hstore_certificates_not_yet_valid",
+        "Certificates and CAs whose validity has not begun by this node's clock.",
+        certificates
+            .iter()
+            .filter(|it| it.valid_from_s > now_s)
+            .count(),
+    );
     let help = "The Unix time at which a certificate expires.";
     text.family(NAME, Kind::Gauge, help);
     for certificate in certificates {

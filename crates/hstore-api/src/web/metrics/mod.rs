@@ -6,6 +6,8 @@
 mod backup;
 mod calls;
 mod certificates;
+mod clock;
+mod connections;
 mod health;
 mod node;
 mod process;
@@ -53,6 +55,8 @@ pub(super) fn metrics(node: &Node, security: &Security) -> Response<Body> {
     }
     scrub::write(&node.scrub_status(), &mut text);
     certificates::write(security, &mut text);
+    clock::write(&mut text);
+    connections::write(&mut text);
     process::write(&mut text);
     ok_response(CONTENT_TYPE, text.into_string())
 }

@@ -65,7 +65,9 @@ codes! {
     CaRotation = "ca_rotation", "A CA rotation is unfinished.";
     CertificateExpired = "certificate_expired", "A certificate has expired.";
     CertificateExpiring = "certificate_expiring", "A certificate expires soon.";
+    CertificateNotYetValid = "certificate_not_yet_valid", "A certificate is not valid yet.";
     ClockOffset = "clock_offset", "A node's clock differs from the others.";
+    ConnectionLimit = "connection_limit", "A node has reached a connection limit.";
     DamageRepaired = "damage_repaired", "A node's last scrub found and repaired damage.";
     Damaged = "damaged", "A node's last scrub found damage that is not repaired.";
     DiskFull = "disk_full", "A disk is almost full.";

@@ -12,7 +12,7 @@ use hstore_term::Exit;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
-use super::checks::is_expired_server_certificate;
+use super::checks::validity_problem;
 use crate::failure::Failure;
 use crate::hosts;
 use crate::report::doctor::{ClockOffset, Endpoint, Examination, Facts, NodeFacts, Probe, Process};
@@ -37,7 +37,7 @@ pub(super) async fn gather(context: &Context) -> Result<Facts, Failure> {
     let cluster = match timed.describe().await {
         Ok(cluster) => Some(prefer_quorum(&timed, cluster).await),
         // Wrong credentials or TLS settings fail the command. A faulty node becomes a finding.
-        Err(error) if is_expired_server_certificate(&error.to_string()) => None,
+        Err(error) if validity_problem(&error.to_string()).is_some() => None,
         Err(error) if error.code() == ErrorCode::TlsFailed => return Err(error.into()),
         Err(error) if Exit::from_code(error.code()) == Exit::Permission => return Err(error.into()),
         Err(_unavailable) => None,

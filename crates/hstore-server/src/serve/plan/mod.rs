@@ -10,6 +10,7 @@
 
 mod locate;
 pub(super) mod old_cluster;
+pub(super) mod open_files;
 pub(super) mod preflight;
 
 use std::path::Path;

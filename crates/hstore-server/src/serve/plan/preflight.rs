@@ -22,6 +22,7 @@ pub(crate) struct Preflight {
 impl Preflight {
     pub(crate) fn check(plan: &StartPlan) -> Result<Preflight, CommandError> {
         let (settings, security) = (&plan.settings, &plan.security);
+        super::open_files::check(&plan.location.data)?;
         // A damaged identity is reported once the directory is locked.
         let identity = read_identity(&plan.location.data).ok().flatten();
         let decision = decide(plan.facts(identity.as_ref()));

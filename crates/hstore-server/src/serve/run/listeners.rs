@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hstore_api::{Api, ApiContext, ApiOptions, ThreadedListener};
 use hstore_discovery::Advertisement;
-use hstore_runtime::{ConnectionThreads, workers};
+use hstore_runtime::ConnectionThreads;
 use hstore_term::CommandError;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::gate::Gate;
 use super::seeds::{self, SplitGuard};
 use crate::ports::{Ports, Purpose};
+use crate::serve::plan::open_files::connection_threads;
 use crate::serve::security::certificates::{self, Certificates};
 use crate::serve::start::resource_error;
 use crate::settings::Settings;
@@ -54,7 +55,7 @@ impl Listeners {
         };
         context.settings.streams_max = settings.streams_max;
         let api = Api::new(context, options.clone(), settings.connections_max);
-        let threads = ConnectionThreads::start(workers()).map_err(resource_error)?;
+        let threads = ConnectionThreads::start(connection_threads()).map_err(resource_error)?;
         for (purpose, socket) in ports.sockets(settings).map_err(resource_error)? {
             let listener = TcpListener::from_std(socket).map_err(resource_error)?;
             let (port, tasks, peers) = (purpose.port(), &mut this.tasks, this.peers.clone());
@@ -73,6 +74,7 @@ impl Listeners {
         // A port closes only with its last handle.
         drop(ports);
         this.spawn(api.run_background());
+        this.spawn(hstore_api::monitor_clock(node.clone(), security.clone()));
         match settings.security.supplied.clone() {
             Some(supplied) => this.spawn(certificates::reload(security.clone(), supplied)),
             None => this.spawn(certificates.clone().maintain(node.subscribe_trust())),

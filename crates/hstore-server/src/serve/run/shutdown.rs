@@ -237,6 +237,11 @@ fn halt_error(name: &str, halt: &Halt) -> CommandError {
             "to move the member, stop the original first; to add one, join with an empty data \
              directory",
         )
+    } else if matches!(halt, Halt::OutOfDescriptors(_)) {
+        (
+            ErrorCode::DataUnusable,
+            crate::serve::plan::open_files::HINT,
+        )
     } else {
         (
             ErrorCode::FormatTooNew,

@@ -1,6 +1,7 @@
 //! Derives findings from the collected facts. All checks are pure functions.
 
 mod backup;
+mod connections;
 mod disk_health;
 mod resources;
 mod scrub;
@@ -17,7 +18,7 @@ use crate::report::doctor::{
 use crate::text;
 
 use Severity::{Note, Outage, Problem};
-pub(super) use security::is_expired_server_certificate;
+pub(super) use security::validity_problem;
 
 /// Clock offsets from the median above this are reported.
 const CLOCK_OFFSET_US: i64 = 500_000;
@@ -34,6 +35,7 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
         check_leader(facts, node, &mut findings);
         disk_health::check(node, &mut findings);
         resources::check_node(node, &mut findings);
+        connections::check(node, &mut findings);
         scrub::check(node, &mut findings);
         check_rtt(facts, node, &mut findings);
     }

@@ -16,7 +16,8 @@ const SYNC_SLOW_US: u64 = 50_000;
 /// Twice the 128 MiB that a node keeps free.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
-/// File descriptors needed for the WAL, the store and peers, on top of client connections.
+/// File descriptors needed for the WAL, the store and peers, on top of client connections and of
+/// the reserves that grow with the limit.
 const RESERVED_FILES: u64 = 256;
 
 /// A store is reported when less than one tenth of its quota is left.
@@ -103,7 +104,7 @@ Problem.finding(Code::DiskFull, &[name], message, help)
 /// `connections_max` is 0 if unknown.
 fn check_file_limit(name: &str, stats: &Vitals, connections_max: u64) -> Option<Finding> {
     let (open, max) = (stats.open_files, stats.open_files_max);
-    let required = connections_max + RESERVED_FILES;
+    let required = connections_max + connections_max / 3 + RESERVED_FILES;
     if max == 0 {
         return None;
     }

@@ -11,6 +11,9 @@ use crate::text;
 /// A certificate that the cluster does not renew is reported this long before it expires.
 const EXPIRY_NOTICE_S: i64 = 30 * 86_400;
 
+/// A certificate may be issued while the facts are gathered.
+const ISSUE_MARGIN_S: i64 = 60;
+
 const SPLIT_HELP: &str = "choose the cluster to keep, and save what you need from the other with \
     `hstore-cli export`; then stop its nodes and join them with empty data directories. If both \
     are intended, correct the addresses";
@@ -29,16 +32,21 @@ pub(super) fn handshake_failed(name: &str, reason: &str) -> Finding {
         format!("cannot connect to {cause}"),
         text::lowercase_first(remedy),
     );
-    if is_expired_server_certificate(reason) {
-        Outage.finding(Code::CertificateExpired, &[name], message, help)
+    if let Some(code) = validity_problem(reason) {
+        Outage.finding(code, &[name], message, help)
     } else {
         Problem.finding(Code::TlsFailed, &[name], message, help)
     }
 }
 
 /// Recognizes the client's message, since all certificate errors share one code.
-pub(crate) fn is_expired_server_certificate(reason: &str) -> bool {
-    reason.contains("the server's certificate has expired")
+pub(crate) fn validity_problem(reason: &str) -> Option<Code> {
+    if reason.contains("the server's certificate is not valid yet") {
+        return Some(Code::CertificateNotYetValid);
+    }
+    reason
+        .contains("the server's certificate has expired")
+        .then_some(Code::CertificateExpired)
 }
 
 fn check_certificates(facts: &Facts, findings: &mut Vec<Finding>) {
@@ -60,6 +68,13 @@ fn check_certificates(facts: &Facts, findings: &mut Vec<Finding>) {
 
 fn expiry(info: &CertificateInfo, nodes: &[&str], now_s: i64) -> Option<Finding> {
     let (names, file) = (nodes.join(", "), &info.file);
+    if info.valid_from_s > now_s.saturating_add(ISSUE_MARGIN_S) {
+        let wait = text::duration(info.valid_from_s.abs_diff(now_s).saturating_mul(1000));
+        let role = info.role.replace("ca", "CA");
+        let message = format!("the {role} certificate on {names} becomes valid only in {wait}");
+        let help = "check the clocks of this host, the nodes and the certificate's issuer";
+        return Some(Problem.finding(Code::CertificateNotYetValid, nodes, message, help));
+    }
     let (subject, notice_s, help) = match (info.role.as_str(), file.is_empty()) {
         ("ca", true) => (
             "the cluster's CA".to_owned(),

@@ -180,7 +180,8 @@ fn reports_low_or_nearly_exhausted_file_limit() {
         (40, 1024, "problem file_limit n3"),
         (60_000, 65_536, "problem file_limit n3"),
         (40, 0, ""),
-        (40, 4352, ""),
+        (40, 4352, "problem file_limit n3"),
+        (40, 6000, ""),
     ] {
         check(expected, |facts| {
             (facts.stats().open_files, facts.stats().open_files_max) = (open, max);
@@ -287,6 +288,7 @@ fn certificate_notice_depends_on_who_renews_it() {
         ("client-port", "a.pem", 31, ""),
         ("client-port", "a.pem", 29, expiring),
         ("ca", "", 29, expiring),
+        ("ca", "", 91, "problem certificate_not_yet_valid n1,n2,n3"),
         ("peer-port", "", 16, ""),
         ("peer-port", "", 14, expiring),
         (

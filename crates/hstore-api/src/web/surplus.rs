@@ -1,0 +1,120 @@
+//! The requests of a client connection beyond the connection limit.
+//!
+//! Invariant: no endless stream is served, because it would keep its spare slot.
+
+use std::future::ready;
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use hstore_core::error::ErrorCode;
+use hstore_proto::etcdserverpb::RangeRequest;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::{Request, Version};
+use prost::Message as _;
+use tokio::time::timeout;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::service::RANGE;
+use super::{ClientPort, PendingResponse, Problem, with_default_headers};
+use crate::connection_limit::ConnectionSlot;
+use crate::errors::with_remedy;
+use crate::grpc::framing::is_grpc;
+use crate::grpc::{BODY_TIMEOUT, BodySource};
+use crate::memory::{CALL_BYTES, Charge, header_bytes};
+use crate::request_body::RequestBody;
+
+/// The path prefixes of health checks and administration.
+const SERVED: &[&str] = &[
+    "/cluster/",
+    "/etcdserverpb.Auth/",
+    "/etcdserverpb.Cluster/",
+    "/etcdserverpb.KV/Compact",
+    "/etcdserverpb.Maintenance/",
+    "/grpc.health.v1.Health/Check",
+    "/health",
+    "/hstore.v1.",
+    "/livez",
+    "/metrics",
+    "/readyz",
+    "/v3/auth/",
+    "/v3/cluster/",
+    "/v3/maintenance/",
+    "/version",
+];
+
+const EXCEPTIONS: &[&str] = &[
+    "/cluster/events",
+    "/hstore.v1.Functions/Change",
+    "/hstore.v1.Kv/",
+];
+
+const HEALTH_READ_BYTES_MAX: usize = 64;
+
+pub(crate) fn is_served(path: &str) -> bool {
+    let matches = |prefix: &&str| path.starts_with(prefix);
+    SERVED.iter().any(matches) && !EXCEPTIONS.iter().any(matches)
+}
+
+pub(crate) fn refuse(request: &Request<RequestBody>, slot: &ConnectionSlot) -> PendingResponse {
+    slot.record_refusal();
+    let response = if is_rpc(request) {
+        refusal().into_http()
+    } else {
+        with_default_headers(Problem::from(refusal()).response())
+    };
+    PendingResponse::Http(ready(response).boxed())
+}
+
+impl ClientPort {
+    /// Refuses a request, except for the read with which `etcdctl endpoint health` checks a node.
+    pub(crate) fn handle_surplus(
+        &self,
+        request: Request<RequestBody>,
+        slot: &Arc<ConnectionSlot>,
+    ) -> PendingResponse {
+        if !is_rpc(&request) {
+            slot.record_refusal();
+            return self.handle_http(request, |_, _| Err(refusal().into()));
+        }
+        let bytes = CALL_BYTES + header_bytes(request.headers());
+        let charge = Charge::new(self.dispatcher.budget(), bytes);
+        let Some(charge) = charge.ok().filter(|_| request.uri().path() == RANGE.path) else {
+            return refuse(&request, slot);
+        };
+        let (dispatcher, slot) = (self.dispatcher.clone(), Arc::clone(slot));
+        let (head, body) = request.into_parts();
+        let reading = Limited::new(body, HEALTH_READ_BYTES_MAX).collect().boxed();
+        PendingResponse::Http(Box::pin(async move {
+            let body = timeout(BODY_TIMEOUT, reading)
+                .await
+                .ok()
+                .and_then(Result::ok);
+            let frame = body.unwrap_or_default().to_bytes();
+            drop(charge);
+            let read = RangeRequest::decode(frame.slice(frame.len().min(5)..));
+            if !read.is_ok_and(|read| read.key == "health" && read.range_end.is_empty()) {
+                slot.record_refusal();
+                return refusal().into_http();
+            }
+            let body = BodySource::Internal(Body::new(Full::new(frame)));
+            let Ok(response) = dispatcher.handle(Request::from_parts(head, body)).await;
+            response.map(Body::new)
+        }))
+    }
+}
+
+fn is_rpc(request: &Request<RequestBody>) -> bool {
+    request.version() == Version::HTTP_2 && is_grpc(request.headers())
+}
+
+/// After `overloaded`, clients would wait for this node instead of trying another.
+fn refusal() -> Status {
+    let detail = "the node has too many client connections. Use another member, or run hstore-cli \
+                  doctor to see which limit to raise";
+    with_remedy(
+        ErrorCode::Unreachable,
+        "hstore: too many client connections",
+        detail,
+    )
+}
