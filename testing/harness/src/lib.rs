@@ -15,6 +15,7 @@ pub mod apiserver;
 pub mod clock;
 pub mod disk;
 pub mod fleet;
+pub mod flood;
 pub mod http;
 pub mod interrupt;
 pub mod launch;

@@ -98,6 +98,12 @@ impl Process {
         Ok(send(Pid::from_child(&self.child), signal)?)
     }
 
+    /// Sets the soft limit on open files.
+    pub fn limit_open_files(&self, limit: u64) -> Result<()> {
+        let arguments = [format!("--pid={}", self.id()), format!("--nofile={limit}:")];
+        crate::shell::read(Command::new("prlimit").args(arguments)).map(drop)
+    }
+
     pub fn id(&self) -> u32 {
         self.child.id()
     }

@@ -445,6 +445,34 @@ fn rolling_takeover_keeps_writes_and_watches_and_can_be_undone_early() {
 }
 
 #[test]
+fn takeover_succeeds_while_forwarded_clients_hold_every_connection() {
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
+    let cluster = Members::new(&world);
+    let [a, b, _c] = NAMES.map(|name| cluster.start_etcd(&program, name));
+    put(&world, "a", "k");
+    drop(a);
+    let (mut limited, plain) = (
+        world.command("prlimit", "--nofile=256"),
+        cluster.command("a"),
+    );
+    let mut a = world.spawn("a", limited.arg(plain.get_program()).args(plain.get_args()));
+    a.await_output("by forwarding them");
+    let (address, mut watches) = (client(&world, "a"), Vec::new());
+    wait_for("the limit is reached", || {
+        watches.extend(hstore_harness::flood::watch_until_refused(&address).unwrap());
+        a.output().contains("client connections")
+    });
+    assert!(watches.len() < 80, "{}", watches.len());
+    wait_for("/health passes", || {
+        http(&address, "GET /health", "").0 == 200
+    });
+    drop(b);
+    let _b = cluster.start("b");
+    put(&world, "a", "after");
+}
+
+#[test]
 fn forwarding_member_never_lends_its_certificate() {
     require!(probe(ETCDCTL));
     let program = require!(tools::find("etcd", "etcd"));
