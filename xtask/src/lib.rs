@@ -51,6 +51,7 @@ const TOOLS: &[(&str, &str, &str)] = &[
     ("cluster", "hstore-chaos", "Show a local cluster recovering"),
     ("count", "hstore-bench", "Check instruction counts"),
     ("failover", "hstore-chaos", "Measure write downtime"),
+    ("host-faults", "hstore-chaos", "Test descriptors and clocks"),
     (
         "kubernetes",
         "hstore-chaos",

@@ -12,6 +12,7 @@
 mod chaos;
 mod cluster;
 mod failover;
+mod host_faults;
 mod kubernetes;
 mod released;
 
@@ -29,6 +30,8 @@ enum Task {
     Cluster(cluster::Options),
     /// Measure write downtime during failures and leader changes, for hstore and etcd.
     Failover(failover::Options),
+    /// Check a cluster's progress with exhausted descriptors and after wrong clocks.
+    HostFaults(host_faults::Options),
     /// Run kube-apiserver on three nodes through crashes, a partition and slow links.
     Kubernetes(kubernetes::Options),
     /// Replace the members of an etcd cluster one at a time, under load and with random kills.
@@ -42,6 +45,7 @@ fn main() -> ExitCode {
         Task::Chaos(options) => chaos::run(&options),
         Task::Cluster(options) => cluster::run(&options),
         Task::Failover(options) => failover::run(&options),
+        Task::HostFaults(options) => host_faults::run(&options),
         Task::Kubernetes(options) => kubernetes::run(&options),
         Task::Takeover(options) => chaos::takeover::run(&options),
         Task::Upgrade(options) => chaos::upgrade::run(&options),

@@ -99,3 +99,12 @@ fn unknown_fault_is_rejected_before_startup() {
     run.process.await_output("unknown fault `earthquake`");
     run.assert_cleaned_up();
 }
+
+#[test]
+fn cluster_makes_progress_through_host_faults() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_hstore-chaos"));
+    command
+        .args(["host-faults", "--server"])
+        .arg(hstore_harness::tools::under_test("hstore-server"));
+    hstore_harness::shell::read(&mut command).unwrap();
+}
