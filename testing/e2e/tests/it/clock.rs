@@ -47,7 +47,9 @@ fn member_in_the_wrong_time_zone_joins_and_is_reported() {
     for node in [&mut first, &mut second] {
         node.process.await_output("a member's clock differs");
     }
-    let offset = || metric(&metrics, r#"hstore_peer_clock_offset_seconds{member="2"}"#);
+    let id = second.record().node_id;
+    let series = format!("hstore_peer_clock_offset_seconds{{member=\"{id}\"}}");
+    let offset = || metric(&metrics, &series);
     wait_for("the offset is exported", || {
         matches!(offset(), Some(35_990..36_010))
     });

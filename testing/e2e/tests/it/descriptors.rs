@@ -101,9 +101,9 @@ fn silent_connections_stay_within_the_share_of_each_port() {
     let _silent: Vec<_> = targets
         .map(|port| TcpStream::connect(port).unwrap())
         .collect();
-    let _joined = world.join("n2", &node, "");
     assert_eq!(http(&metrics, "GET /livez", "").0, 200);
     assert!(hits(&address, "peer") > Some(0) && hits(&address, "metrics") > Some(0));
+    let _joined = world.join("n2", &node, "");
     assert!(!node.output().contains("os error 24"), "{}", node.output());
 }
 
