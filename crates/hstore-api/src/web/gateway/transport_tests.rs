@@ -1,7 +1,5 @@
 //! Tests of the gateway's WebSocket transport and of its full-duplex HTTP streams.
 
-use std::time::Duration;
-
 use futures::{SinkExt as _, StreamExt as _};
 use hstore_client::Dial as _;
 use hstore_core::id::NodeId;
@@ -9,7 +7,6 @@ use hstore_tls::TlsMode;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::{Error, Message};
@@ -176,13 +173,20 @@ async fn websocket_counts_as_a_connection_and_closes_at_shutdown() {
     let serving = tokio::spawn(crate::serve_clients(listener, context, 1, shutdown.clone()));
     let open = async || {
         let stream = TcpStream::connect(address).await.unwrap();
-        Socket::over(stream, "/v3/watch", &[]).await.unwrap()
+        Socket::over(stream, "/v3/watch", &[]).await
     };
-    let mut first = open().await;
+    let mut first = open().await.unwrap();
     first.send(WATCH).await;
-    assert!(timeout(Duration::from_millis(100), open()).await.is_err());
+    assert!(within(open()).await.is_err());
     drop(first);
-    let mut second = open().await;
+    let mut second = within(async {
+        loop {
+            if let Ok(socket) = open().await {
+                break socket;
+            }
+        }
+    })
+    .await;
     second.send(WATCH).await;
     shutdown.cancel();
     assert_eq!(close_code(second.next().await), CloseCode::Away);

@@ -479,6 +479,10 @@ async fn idle_connections_are_evicted_for_new_clients() {
         }));
     }
     let started_at = Instant::now();
+    // Until a connection has been idle for 10 s, new clients are refused.
+    for _ in 0..1500 {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
     for _ in 0..3 {
         assert_serving(&world).await;
     }
