@@ -7,6 +7,7 @@ import { credentials, notice } from "./dialog.js";
 import { $ } from "./dom.js";
 import { drawHealth } from "./health.js";
 import { beginKeys, closeKeys, openKeys } from "./keys.js";
+import { closeLoad, openLoad } from "./load.js";
 import { beginLogs, closeLogs, openLogs } from "./logs.js";
 import { beginNodes, drawNodes } from "./nodes.js";
 import { drawPicture } from "./picture.js";
@@ -16,6 +17,7 @@ const VIEWS = {
   cluster: { open: draw, close() {} },
   keys: { open: openKeys, close: closeKeys },
   logs: { open: openLogs, close: closeLogs },
+  load: { open: openLoad, close: closeLoad },
   settings: { open: openSettings, close: closeSettings },
 };
 

@@ -17,6 +17,7 @@ use tonic::{Code, Status};
 use crate::connection_limit::InFlightGuard;
 use crate::memory::Charge;
 use crate::methods::{METHOD_COUNT, is_stream};
+use crate::usage::SharedMeter;
 
 /// The label values of the gRPC status codes, indexed by code.
 pub(crate) const CODES: [&str; 17] = [
@@ -140,6 +141,7 @@ pub(crate) struct MeteredBody {
     body: Body,
     /// `None` for a plain HTTP response.
     call: Option<CallMeter>,
+    usage: Option<SharedMeter>,
     /// The response's share of the memory budget, held until the body is dropped.
     permit: Option<Arc<ResponsePermit>>,
     /// Covers the state of the request.
@@ -154,7 +156,7 @@ impl MeteredBody {
         if let Some(code) = grpc_code(response.headers()) {
             call.end(code);
         }
-        let call = Some(call);
+        let (call, usage) = (Some(call), response.extensions_mut().remove());
         let (permit, charge) = (
             response.extensions_mut().remove(),
             response.extensions_mut().remove(),
@@ -162,6 +164,7 @@ impl MeteredBody {
         response.map(|body| MeteredBody {
             body,
             call,
+            usage,
             permit,
             _charge: charge,
             _in_flight: None,
@@ -201,6 +204,7 @@ impl MeteredBody {
         response.map(|body| MeteredBody {
             body,
             call: None,
+            usage: None,
             permit,
             _charge: charge,
             _in_flight: None,
@@ -208,7 +212,7 @@ impl MeteredBody {
     }
 }
 
-fn grpc_code(headers: &HeaderMap) -> Option<Code> {
+pub(crate) fn grpc_code(headers: &HeaderMap) -> Option<Code> {
     let value = headers.get(Status::GRPC_STATUS)?;
     Some(Code::from_bytes(value.as_bytes()))
 }
@@ -228,6 +232,9 @@ impl http_body::Body for MeteredBody {
                 Some(Ok(frame)) => {
                     if let Some(data) = frame.data_ref() {
                         CALLS[call.method].sent_bytes.add(data.len() as u64);
+                        if let Some(usage) = &this.usage {
+                            usage.lock().sent(data.len());
+                        }
                     }
                     if let Some(code) = frame.trailers_ref().and_then(grpc_code) {
                         call.end(code);

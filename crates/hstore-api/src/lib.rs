@@ -28,6 +28,7 @@ mod request_body;
 mod stats;
 #[cfg(test)]
 mod testing;
+mod usage;
 mod web;
 
 pub use clock::monitor_clock;

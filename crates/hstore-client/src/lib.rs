@@ -18,6 +18,7 @@ mod deprecated;
 pub mod health;
 mod kv;
 mod lease;
+mod load;
 mod local_members;
 mod lock;
 mod node_admin;

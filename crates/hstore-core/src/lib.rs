@@ -32,6 +32,7 @@ pub mod reply;
 pub mod settings;
 pub mod testing;
 pub mod trust;
+pub mod user_limit;
 pub mod validate;
 pub mod version;
 

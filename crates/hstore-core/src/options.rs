@@ -1,4 +1,4 @@
-//! Named cluster-wide options. The state machine replicates them without interpreting them, so a
+//! Named cluster-wide options. The state machine interprets none of them but the lease limit, so a
 //! new option needs no new command. They are part of the settings and share their version.
 
 use std::collections::BTreeMap;

@@ -279,4 +279,8 @@ refusals! {
         COPIED_BYTES_MAX >> 20
     )]
     TxnCopiesTooMuch => RequestTooLarge, "txn_copies_too_much";
+    /// The user has reached the lease limit. Sessions do not cache this refusal, so a retry can
+    /// succeed. It has no subcode, because etcd's clients match the standard message.
+    #[error("the user holds as many leases as the setting user-leases allows; revoke unused ones")]
+    UserLeaseLimit => Overloaded;
 }

@@ -107,6 +107,7 @@ pub(crate) const ACCESS_TABLE: &[(&str, AccessLevel)] = &[
     ("/hstore.v1.Functions/ListFunctions", AccessLevel::User),
     ("/hstore.v1.Functions/RemoveFunction", AccessLevel::Root),
     ("/hstore.v1.Kv/History", AccessLevel::Keys),
+    ("/hstore.v1.Load/GetLoad", AccessLevel::Root),
     ("/hstore.v1.Node/Examine", AccessLevel::Root),
     ("/hstore.v1.Node/Kill", AccessLevel::Root),
     ("/hstore.v1.Node/Logs", AccessLevel::Root),
@@ -144,6 +145,7 @@ pub(crate) fn is_diagnostic(path: &str) -> bool {
                 | "/hstore.v1.Backup/GetBackupStatus"
                 | "/hstore.v1.Cluster/Describe"
                 | "/hstore.v1.Credentials/GetSecurityStatus"
+                | "/hstore.v1.Load/GetLoad"
                 | "/hstore.v1.Scrub/GetScrub"
                 | "/hstore.v1.Trust/GetTrust"
         )
@@ -159,6 +161,7 @@ pub(crate) fn only_inspects(path: &str) -> bool {
             | "/etcdserverpb.Maintenance/HashKV"
             | "/hstore.v1.Credentials/GetSecurityStatus"
             | "/hstore.v1.Credentials/ListCredentials"
+            | "/hstore.v1.Load/GetLoad"
             | "/hstore.v1.Node/Examine"
             | "/hstore.v1.Node/Logs"
             | "/hstore.v1.Trust/GetTrust"

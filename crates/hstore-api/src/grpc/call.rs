@@ -19,6 +19,7 @@ use crate::audit::Auditor;
 use crate::auth::identity::{TokenError, identify};
 use crate::deadline::{TIMEOUT_DEFAULT, deadlines};
 use crate::memory::Account;
+use crate::usage::Client;
 
 // Statics avoid parsing the header names for every RPC.
 static HAS_LEADER: HeaderName = HeaderName::from_static(metadata::HAS_LEADER);
@@ -138,6 +139,7 @@ pub(super) struct Connection {
     pub(super) caller: Caller,
     pub(super) account: Arc<Account>,
     pub(super) auditor: Arc<Auditor>,
+    pub(super) client: Arc<Client>,
 }
 
 /// Returns the connection that the dispatcher attached to `request`.
@@ -154,6 +156,7 @@ pub(super) fn direct<T>(node: &Node, message: T) -> Request<T> {
         caller: Caller::default(),
         account: Arc::new(crate::memory::Pools::new(None, 0).account()),
         auditor: Auditor::new(Arc::default(), node.clone(), Caller::default(), None),
+        client: Client::new(node.clone()),
     };
     let mut request = Request::new(message);
     request.extensions_mut().insert(Arc::new(connection));

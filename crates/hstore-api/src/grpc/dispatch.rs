@@ -25,7 +25,7 @@ use super::kv::KvService;
 use super::response_future::ResponseFuture;
 use super::services::{ApiContext, REFLECTION_PATH, ServiceFuture, Services};
 use super::stream_guard::guard;
-use super::{admission, cluster_id, gzip};
+use super::{admission, cluster_id, gzip, metering};
 use crate::audit::{AuditLog, Auditor, RequestSlot, Target, is_denial};
 use crate::auth::access::{self, AccessLevel};
 use crate::auth::authorize::{Verdict, access_lost, check, check_method, recheck};
@@ -38,6 +38,7 @@ use crate::memory::{
 use crate::methods::{elements_max, is_stream};
 use crate::options::ApiOptions;
 use crate::stats::StatsHistory;
+use crate::usage::Client;
 
 /// The amount by which a request body may exceed the message size limit.
 const BODY_OVERHEAD_BYTES: usize = 64 * 1024;
@@ -116,6 +117,7 @@ impl Dispatcher {
         let connection = Connection {
             port: Port::Client,
             caller: Caller::default(),
+            client: Client::new(node.clone()),
             account: Arc::new(pools.account()),
             auditor: Auditor::new(
                 Arc::clone(&audit_log),
@@ -286,6 +288,7 @@ impl Dispatcher {
                 caller,
                 account,
                 auditor,
+                client: self.client().for_connection(address),
             }),
             purpose: Purpose::Call,
         }
@@ -301,6 +304,10 @@ impl Dispatcher {
 
     pub(crate) fn account(&self) -> &Arc<Account> {
         &self.connection.account
+    }
+
+    pub(super) fn client(&self) -> &Arc<Client> {
+        &self.connection.client
     }
 
     pub(crate) fn auditor(&self) -> &Arc<Auditor> {
@@ -429,7 +436,7 @@ impl Dispatcher {
         &self,
         authorized: Result<(), Status>,
         method: usize,
-        request: http::Request<BodySource>,
+        mut request: http::Request<BodySource>,
         request_slot: RequestSlot,
     ) -> Result<ServiceFuture, Status> {
         let (path, level) = access::ACCESS_TABLE[method];
@@ -439,6 +446,7 @@ impl Dispatcher {
         if let Err(error) = authorized {
             return self.refuse(error, method, request.into_body(), request_slot);
         }
+        let usage = metering::begin(self, method, &mut request)?;
         let is_long = is_long(method);
         let (budget, base) = if is_long {
             (self.account().budget(Purpose::Stream), STREAM_BYTES)
@@ -507,6 +515,7 @@ impl Dispatcher {
             }
             let mut response = response.await?;
             drop(messages);
+            usage.finish(&mut response);
             // The state of the call lasts until its response has been sent.
             response.extensions_mut().insert(charge);
             Ok(response)

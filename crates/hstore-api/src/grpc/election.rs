@@ -22,6 +22,7 @@ use tonic::{Request, Response, Status};
 
 use super::call::{CallContext, RpcResult, leader_lost, until_error};
 use super::lock::{acquire, claim_error, claim_lease, request_reservation};
+use super::metering::CallUsage;
 use super::render;
 use crate::errors::{invalid_request, node_error};
 
@@ -49,6 +50,7 @@ impl Election for ElectionService {
     type ObserveStream = BoxStream<LeaderResponse>;
 
     async fn campaign(&self, request: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
+        let usage = CallUsage::of(&request, &request.get_ref().name);
         let call = CallContext::new(&request, &self.node)?;
         let reservation = request_reservation(&request);
         let CampaignRequest { name, lease, value } = request.into_inner();
@@ -58,7 +60,7 @@ impl Election for ElectionService {
             lease: claim_lease(lease),
             kind: ClaimKind::Campaign(value),
         };
-        let holding = acquire(&self.node, &self.limits, call, claim, reservation).await?;
+        let holding = acquire(&self.node, &self.limits, call, claim, reservation, usage).await?;
         // As in etcd, the header carries the revision at which the candidate joined the election.
         let header = self.node.header(holding.joined);
         Ok(Response::new(CampaignResponse {
@@ -73,6 +75,14 @@ impl Election for ElectionService {
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> RpcResult<ProclaimResponse> {
+        CallUsage::of(
+            &request,
+            request
+                .get_ref()
+                .leader
+                .as_ref()
+                .map_or(&[], |it| &it.name[..]),
+        );
         let call = CallContext::new(&request, &self.node)?;
         let ProclaimRequest { leader, value } = request.into_inner();
         let leader = leader.ok_or_else(status::leader_missing)?;
@@ -101,6 +111,7 @@ impl Election for ElectionService {
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> RpcResult<LeaderResponse> {
+        CallUsage::of(&request, &request.get_ref().name);
         let call = CallContext::new(&request, &self.node)?;
         let name = request.into_inner().name;
         self.check_name(&name)?;
@@ -121,6 +132,7 @@ impl Election for ElectionService {
     }
 
     async fn observe(&self, request: Request<LeaderRequest>) -> RpcResult<Self::ObserveStream> {
+        CallUsage::of(&request, &request.get_ref().name);
         let call = CallContext::new(&request, &self.node)?;
         let name = request.into_inner().name;
         self.check_name(&name)?;

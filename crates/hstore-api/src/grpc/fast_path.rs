@@ -25,12 +25,15 @@ use super::dispatch::{Dispatcher, StartedCall, TraceMode};
 use super::framing::{self, ENCODING, PREFIX_BYTES};
 use super::functions::{CHANGE_PATH, handle_change};
 use super::kv::KvService;
+use super::metered_kv::keys_of;
+use super::metering::is_health_check;
 use crate::audit::Target;
 use crate::auth::access::{self, AccessLevel};
 use crate::call_metrics::{self, MeteredBody};
 use crate::deadline::TIMEOUT_DEFAULT;
 use crate::memory::{CALL_BYTES, Charge, FAST_CALL_BYTES, header_bytes};
 use crate::methods::{decoded_bytes, input_type};
+use crate::usage::Meter;
 
 /// A decoded request that qualifies for the fast path.
 pub(crate) struct FastCall {
@@ -61,7 +64,8 @@ enum KvResponse {
 pub(crate) struct FastResponse {
     /// `None` if the RPC was rejected before it started.
     call: Option<call_metrics::CallMeter>,
-    result: Result<KvResponse, Status>,
+    /// The response and its framed length.
+    result: Result<(KvResponse, usize), Status>,
     charge: Charge,
 }
 
@@ -143,7 +147,14 @@ impl FastCall {
                 let kv = dispatcher.kv();
                 let call =
                     CallContext::parse(dispatcher.caller(), headers, &kv.node, TIMEOUT_DEFAULT)?;
-                handle(request, kv, call.audited_by(dispatcher.auditor())).await
+                // Moved, since a borrowed variable would keep its space in the future.
+                let (request, call, mut meter) = admit(&dispatcher, method, request, call)?;
+                meter.add_bytes(body.len());
+                let result = handle(request, kv, call.audited_by(dispatcher.auditor())).await;
+                let bytes = result.as_ref().map_or(0, KvResponse::framed_len);
+                meter.add_bytes(bytes);
+                meter.finish(result.as_ref().map_or_else(Status::code, |_| Code::Ok));
+                result.map(|response| (response, bytes))
             });
             let result = match trace_mode {
                 TraceMode::Off | TraceMode::Stream(_) => handler.await,
@@ -171,22 +182,28 @@ impl FastCall {
     }
 }
 
-impl FastResponse {
-    /// Returns the length of the framed response message, or the status if the RPC failed.
-    pub(crate) fn encoded_len(&self) -> Result<usize, &Status> {
-        let message = match self.result.as_ref()? {
+impl KvResponse {
+    fn framed_len(&self) -> usize {
+        let message = match self {
             KvResponse::Change(message) => message.encoded_len(),
             KvResponse::DeleteRange(message) => message.encoded_len(),
             KvResponse::Put(message) => message.encoded_len(),
             KvResponse::Range(message) => message.encoded_len(),
             KvResponse::Txn(message) => message.encoded_len(),
         };
-        Ok(PREFIX_BYTES + message)
+        PREFIX_BYTES + message
+    }
+}
+
+impl FastResponse {
+    /// Returns the length of the framed response message, or the status if the RPC failed.
+    pub(crate) fn encoded_len(&self) -> Result<usize, &Status> {
+        self.result.as_ref().map(|(_, bytes)| *bytes)
     }
 
     /// Appends the framed response message to `out`. Writes nothing if the RPC failed.
     pub(crate) fn encode(&self, out: &mut BytesMut) {
-        match &self.result {
+        match self.result.as_ref().map(|(response, _)| response) {
             Ok(KvResponse::Change(message)) => framing::encode(message, out),
             Ok(KvResponse::DeleteRange(message)) => framing::encode(message, out),
             Ok(KvResponse::Put(message)) => framing::encode(message, out),
@@ -236,19 +253,31 @@ fn decode(method: &str, message: Bytes) -> Option<KvRequest> {
         "Change" => return Message::decode(message).ok().map(KvRequest::Change),
         _other => return None,
     };
-    (!has_key_range(&request)).then_some(KvRequest::Etcd(request))
+    let (_key, is_range) = keys_of(&request);
+    (!is_range).then_some(KvRequest::Etcd(request))
 }
 
-fn has_key_range(request: &Op) -> bool {
-    match request {
-        Op::RequestDeleteRange(delete) => !delete.range_end.is_empty(),
-        Op::RequestPut(_) => false,
-        Op::RequestRange(range) => !range.range_end.is_empty(),
-        Op::RequestTxn(txn) => {
-            let ops = txn.success.iter().chain(&txn.failure);
-            ops.filter_map(|op| op.request.as_ref()).any(has_key_range)
-        }
+/// Starts to measure a request, unless it exceeds its user's rate.
+fn admit(
+    dispatcher: &Dispatcher,
+    method: usize,
+    request: KvRequest,
+    call: CallContext,
+) -> Result<(KvRequest, CallContext, Box<Meter>), Status> {
+    let path = Some(access::ACCESS_TABLE[method].0);
+    let mut meter = Box::new(Meter::new(
+        dispatcher.client(),
+        call.principal.clone(),
+        path,
+    ));
+    meter.key = match &request {
+        KvRequest::Change(change) => change.key.clone(),
+        KvRequest::Etcd(op) => keys_of(op).0.clone(),
+    };
+    if !matches!(&request, KvRequest::Etcd(Op::RequestRange(range)) if is_health_check(range)) {
+        meter.admit()?;
     }
+    Ok((request, call, meter))
 }
 
 async fn handle(

@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::call::{CallContext, RpcResult};
 use super::idempotency;
+use super::metering::CallUsage;
 use crate::errors::node_error;
 
 pub(super) const CHANGE_PATH: &str = "/hstore.v1.Functions/Change";
@@ -83,6 +84,7 @@ pub(super) async fn handle_change(
 #[tonic::async_trait]
 impl Functions for FunctionsService {
     async fn change(&self, request: Request<ChangeRequest>) -> RpcResult<ChangeResponse> {
+        CallUsage::of(&request, &request.get_ref().key);
         let call = CallContext::new(&request, &self.node)?;
         let response = handle_change(&self.node, &self.limits, call, request.into_inner()).await?;
         Ok(Response::new(response))

@@ -12,6 +12,7 @@ use hstore_proto::hstore::v1::{HistoryRequest, HistoryResponse};
 use tonic::{Request, Response};
 
 use super::call::{CallContext, RpcResult};
+use super::metering::CallUsage;
 use crate::errors::{invalid_request, node_error};
 
 /// The default and maximum number of records per page.
@@ -26,6 +27,7 @@ pub(super) struct HistoryService {
 #[tonic::async_trait]
 impl Kv for HistoryService {
     async fn history(&self, request: Request<HistoryRequest>) -> RpcResult<HistoryResponse> {
+        CallUsage::of(&request, &request.get_ref().key);
         let call = CallContext::new(&request, &self.node)?;
         let request = request.into_inner();
         validate::range(

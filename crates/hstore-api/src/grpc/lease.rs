@@ -23,11 +23,13 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::call::{CallContext, Credentials, RpcResult, connection, leader_lost, until_error};
+use super::metering::CallUsage;
 use super::propose::{proposal_failed, propose};
 use super::render;
 use crate::deadline::TIMEOUT_DEFAULT;
 use crate::errors::{invalid_request, node_error};
 use crate::memory::{Charge, FAST_CALL_BYTES, Purpose};
+use crate::usage::Meter;
 
 /// The maximum number of in-flight renewals per stream. Further requests wait in the stream.
 const RENEWALS_MAX: usize = 64;
@@ -48,6 +50,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseGrantRequest>,
     ) -> RpcResult<LeaseGrantResponse> {
+        let usage = CallUsage::of(&request, &[]);
         let call = CallContext::new(&request, &self.node)?;
         let LeaseGrantRequest { ttl, id } = request.into_inner();
         let grant = GrantLease {
@@ -68,7 +71,12 @@ impl Lease for LeaseService {
                     error: String::new(),
                 }))
             }
-            (_header, result) => Err(command_error(result)),
+            (_header, result) => {
+                if result == Err(Refusal::UserLeaseLimit) {
+                    usage.with(Meter::count_refused_lease);
+                }
+                Err(command_error(result))
+            }
         }
     }
 

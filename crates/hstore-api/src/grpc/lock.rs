@@ -7,6 +7,7 @@ use hstore_core::command::Delete;
 use hstore_core::key::KeyRange;
 use hstore_core::limits::Limits;
 use hstore_core::proposal::Command;
+use hstore_core::reply::Refusal;
 use hstore_core::validate;
 use hstore_node::{Claim, ClaimError, ClaimKind, ClaimLease, GrantedClaim, Node};
 use hstore_proto::status;
@@ -16,10 +17,12 @@ use tonic::{Request, Response, Status};
 
 use super::call::{CallContext, RpcResult};
 use super::lease::random_lease_id;
+use super::metering::CallUsage;
 use super::propose::propose;
 use super::render;
 use crate::errors::{invalid_request, node_error};
 use crate::memory::Charge;
+use crate::usage::Meter;
 
 #[derive(Clone, Debug)]
 pub(super) struct LockService {
@@ -30,6 +33,7 @@ pub(super) struct LockService {
 #[tonic::async_trait]
 impl Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> RpcResult<LockResponse> {
+        let usage = CallUsage::of(&request, &request.get_ref().name);
         let call = CallContext::new(&request, &self.node)?;
         let reservation = request_reservation(&request);
         let LockRequest { name, lease } = request.into_inner();
@@ -39,7 +43,7 @@ impl Lock for LockService {
             lease: claim_lease(lease),
             kind: ClaimKind::Lock,
         };
-        let holding = acquire(&self.node, &self.limits, call, claim, reservation).await?;
+        let holding = acquire(&self.node, &self.limits, call, claim, reservation, usage).await?;
         Ok(Response::new(LockResponse {
             header: Some(render::header(holding.header)),
             key: holding.key,
@@ -47,6 +51,7 @@ impl Lock for LockService {
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> RpcResult<UnlockResponse> {
+        CallUsage::of(&request, &request.get_ref().key);
         let call = CallContext::new(&request, &self.node)?;
         let delete = Delete {
             keys: KeyRange::One(request.into_inner().key),
@@ -70,6 +75,7 @@ pub(super) async fn acquire(
     call: CallContext,
     claim: Claim,
     reservation: Option<Arc<Charge>>,
+    usage: CallUsage,
 ) -> Result<GrantedClaim, Status> {
     claim.check(limits).map_err(invalid_request)?;
     // Keep only the kind, which selects the error code. The value moves into the node.
@@ -86,6 +92,10 @@ pub(super) async fn acquire(
         reservation.shrink_to(name_bytes);
     }
     let result = pending.wait().await;
+    // A claim reports newer refusals only by their code and message.
+    if result.as_ref().err() == Some(&Refusal::UserLeaseLimit.into()) {
+        usage.with(Meter::count_refused_lease);
+    }
     result.map_err(|error| claim_error(&error, &kind))
 }
 

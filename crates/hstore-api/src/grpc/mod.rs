@@ -1,6 +1,6 @@
 //! The gRPC services on the client port: etcd's KV, Watch, Lease, Auth, Lock, Election, Cluster and
-//! Maintenance, and hstore's own Backup, Cluster, Credentials, Discovery, Functions, Kv, Node,
-//! Scrub, Settings and Trust.
+//! Maintenance, and hstore's own Backup, Cluster, Credentials, Discovery, Functions, Kv, Load,
+//! Node, Scrub, Settings and Trust.
 //!
 //! A handler parses the request, calls one `Node` method and renders the response. Store logic
 //! never belongs in a handler.
@@ -37,8 +37,11 @@ mod idempotency;
 mod kv;
 mod lease;
 mod lifecycle;
+mod load;
 mod lock;
 mod maintenance;
+mod metered_kv;
+mod metering;
 mod node_service;
 mod peer_urls;
 mod propose;

@@ -20,6 +20,7 @@ use hstore_proto::hstore::v1::credentials_server::CredentialsServer;
 use hstore_proto::hstore::v1::discovery_server::DiscoveryServer;
 use hstore_proto::hstore::v1::functions_server::FunctionsServer;
 use hstore_proto::hstore::v1::kv_server::KvServer;
+use hstore_proto::hstore::v1::load_server::LoadServer;
 use hstore_proto::hstore::v1::node_server::NodeServer;
 use hstore_proto::hstore::v1::scrub_server::ScrubServer;
 use hstore_proto::hstore::v1::settings_server::SettingsServer;
@@ -44,8 +45,10 @@ use super::history::HistoryService;
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::lifecycle::Lifecycle;
+use super::load::LoadService;
 use super::lock::LockService;
 use super::maintenance::MaintenanceService;
+use super::metered_kv::MeteredKv;
 use super::node_service::NodeService;
 use super::reflection::ReflectionService;
 use super::scrub::ScrubService;
@@ -116,11 +119,11 @@ impl Services {
             options.uses_bcrypt,
             &context.settings,
         ));
-        let kv = EtcdKvServer::new(KvService {
+        let kv = EtcdKvServer::new(MeteredKv(KvService {
             node: node(),
             limits,
             memory_bytes: context.settings.memory_bytes,
-        });
+        }));
         let history = KvServer::new(HistoryService {
             node: node(),
             limits,
@@ -208,6 +211,7 @@ impl Services {
             entry!(credentials, small),
             entry!(BackupServer::new(BackupService { node: node() }), small),
             entry!(cluster, small),
+            entry!(LoadServer::new(LoadService), small),
             entry!(ScrubServer::new(ScrubService { node: node() }), small),
             entry!(node_service, small),
             entry!(ServerReflectionServer::new(ReflectionService), small),

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::options::{OPTION_VALUE_BYTES_MAX, SetOption};
@@ -10,6 +11,7 @@ use hstore_core::settings::{
     ChangeSettings, NodeType, SettingChange, SettingKey, SettingScope, SettingValue,
     SettingsVersion,
 };
+use hstore_core::user_limit::UserLimit;
 use hstore_node::{Node, NodeConfig};
 use hstore_proto::hstore::v1::{
     self, ChangeSettingsRequest, ChangeSettingsResponse, EffectiveSetting, GetSettingsRequest,
@@ -17,7 +19,7 @@ use hstore_proto::hstore::v1::{
 };
 use hstore_proto::status;
 use hstore_runtime::dynamic_settings;
-use hstore_runtime::dynamic_settings::options::{ClusterOption, OPTIONS};
+use hstore_runtime::dynamic_settings::options::{ClusterOption, OFF, OPTIONS};
 use hstore_term::units::format_bytes;
 use tonic::{Request, Response, Status};
 
@@ -121,7 +123,7 @@ impl v1::settings_server::Settings for SettingsService {
         let options = options.iter().map(|(name, value)| v1::Setting {
             key: name.to_owned(),
             node_id: 0,
-            value: value.to_owned(),
+            value: self.visible(&call.principal, name, value),
             version: options.version(name).map_or(0, |version| version.0),
         });
         let mut all: Vec<v1::Setting> = all.chain(options).collect();
@@ -130,7 +132,7 @@ impl v1::settings_server::Settings for SettingsService {
             version: settings.version().0,
             node_id: self.node.status().node.0,
             settings: all,
-            effective: self.effective(),
+            effective: self.effective(&call.principal),
         }))
     }
 
@@ -159,8 +161,22 @@ impl v1::settings_server::Settings for SettingsService {
 }
 
 impl SettingsService {
+    /// Returns an option's value. A per-user limit names other users, whom only root may see.
+    fn visible(&self, principal: &Principal, name: &str, value: &str) -> String {
+        match principal {
+            Principal::User(user)
+                if ClusterOption::find(name).is_some_and(ClusterOption::is_user_limit)
+                    && !self.node.auth().is_unlimited(principal) =>
+            {
+                let own = UserLimit::parse(value).and_then(|limit| limit.of(&user.name));
+                own.map_or(OFF.to_owned(), |limit| limit.to_string())
+            }
+            _ => value.to_owned(),
+        }
+    }
+
     /// Returns this node's effective settings, sorted by key.
-    fn effective(&self) -> Vec<EffectiveSetting> {
+    fn effective(&self, principal: &Principal) -> Vec<EffectiveSetting> {
         let start = self.start.values.iter().map(|entry| EffectiveSetting {
             key: entry.key.to_owned(),
             value: entry.value.clone(),
@@ -224,7 +240,7 @@ impl SettingsService {
             let value = settings.options().get(option.name);
             EffectiveSetting {
                 key: option.name.to_owned(),
-                value: value.unwrap_or(option.default).to_owned(),
+                value: self.visible(principal, option.name, value.unwrap_or(option.default)),
                 origin: value.map_or("default", |_| "cluster").to_owned(),
                 reach: v1::Reach::Cluster.into(),
             }

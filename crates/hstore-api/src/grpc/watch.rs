@@ -13,11 +13,12 @@ mod codec;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use futures::{FutureExt as _, stream};
 use hstore_core::auth::AuthRefusal;
 use hstore_core::error::ErrorCode;
@@ -34,7 +35,7 @@ use hstore_proto::status;
 use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message as _;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Code, Request, Status, Streaming};
@@ -53,6 +54,7 @@ use crate::auth::authorize::{access_lost, auth_error};
 use crate::auth::identity::{TokenError, token_header, token_only};
 use crate::errors::{node_error, translate};
 use crate::memory::{Charge, Purpose};
+use crate::usage::Meter;
 
 /// The number of queued non-event responses at which a session stops reading requests.
 const PENDING_REPLIES_MAX: usize = 256;
@@ -92,7 +94,7 @@ impl WatchService {
             let mut session = session?;
             Some(match session.next().await {
                 Ok(response) => (
-                    Ok::<_, Status>(Frame::data(response.framed())),
+                    Ok::<_, Status>(Frame::data(session.encode(response))),
                     Some(session),
                 ),
                 Err(status) => (Ok(Frame::trailers(error_trailers(&status))), None),
@@ -136,6 +138,8 @@ impl WatchService {
             requests: Streaming::new_request(ProstDecoder::default(), body, None, bytes_max),
             watches: self.node.watch().map_err(node_error)?,
             requested: VecDeque::new(),
+            delayed: None,
+            rejected: None,
             created: BTreeMap::new(),
             leader_lost: leader_lost(&self.node, &call),
             access_lost: lost.boxed(),
@@ -155,10 +159,14 @@ struct WatchSession {
     credentials: Credentials,
     requests: Streaming<WatchRequest>,
     watches: WatchStream,
+    /// A watch that waits for its user's request rate. No request is read until then.
+    delayed: Option<(Pin<Box<Sleep>>, NodeWatch)>,
+    /// A rejection that waits for `requested`, because clients match responses by their order.
+    rejected: Option<WatchResponse>,
     /// The charges and keys of the watches that the node has not confirmed, in order.
-    requested: VecDeque<(Charge, [Bytes; 2])>,
+    requested: VecDeque<(Accounting, [Bytes; 2])>,
     /// The charges of the other watches, by ID.
-    created: BTreeMap<i64, Charge>,
+    created: BTreeMap<i64, Accounting>,
     access_lost: BoxFuture<'static, Status>,
     /// The result of `access_lost`, and the latest time at which the stream ends with it.
     ending: Option<(Status, Instant)>,
@@ -170,12 +178,31 @@ struct WatchSession {
     ready: VecDeque<WatchMessage>,
 }
 
+/// The memory charge and the meter of one watch.
+struct Accounting {
+    _charge: Charge,
+    meter: Box<Meter>,
+    start: Revision,
+}
+
 impl WatchSession {
+    fn encode(&mut self, response: WatchMessage) -> Bytes {
+        let watch = self.created.get_mut(&response.head.watch_id);
+        let framed = response.framed();
+        if let Some(watch) = watch {
+            watch.meter.sent(framed.len());
+        }
+        framed
+    }
+
     /// Returns the next response, handling client requests while it waits.
     async fn next(&mut self) -> Result<WatchMessage, Status> {
         loop {
             if let Some(response) = self.ready.pop_front() {
                 return Ok(response);
+            }
+            if let Some(response) = self.rejected.take_if(|_| self.requested.is_empty()) {
+                return Ok(response.into());
             }
             if let Some((error, deadline)) = self.ending.clone() {
                 let has_watches = !self.created.is_empty();
@@ -192,8 +219,11 @@ impl WatchSession {
                 self.deliver(delivery)?;
                 continue;
             }
-            let may_read =
-                !self.half_closed && self.watches.control_backlog() < PENDING_REPLIES_MAX;
+            let may_read = !self.half_closed
+                && self.delayed.is_none()
+                && self.rejected.is_none()
+                && self.watches.control_backlog() < PENDING_REPLIES_MAX;
+            let delay = OptionFuture::from(self.delayed.as_mut().map(|(delay, _)| delay));
             tokio::select! {
                 // Prefer requests. They are bounded by `may_read`, while events could starve them.
                 biased;
@@ -202,6 +232,9 @@ impl WatchSession {
                     self.audit(&lost, Target::Unknown);
                     self.ending = Some((lost, Instant::now() + CANCELLATION_WAIT));
                 }
+                Some(()) = delay => if let Some((_, watch)) = self.delayed.take() {
+                    self.watches.create(watch);
+                },
                 request = self.requests.message(), if may_read => match request.map_err(with_code)? {
                     Some(request) => {
                         self.handle_request(request);
@@ -218,9 +251,17 @@ impl WatchSession {
 
     fn deliver(&mut self, delivery: Delivery) -> Result<(), Status> {
         match &delivery {
-            Delivery::Created { id, .. } => self
-                .created
-                .extend(self.requested.pop_front().map(|(charge, _)| (*id, charge))),
+            Delivery::Created { id, revision } => {
+                if let Some((mut watch, _)) = self.requested.pop_front() {
+                    // Catching up reads every revision, however few of them match.
+                    if (1..revision.0).contains(&watch.start.0)
+                        && watch.start >= self.node.status().store.compacted
+                    {
+                        watch.meter.add_keys(revision.0.abs_diff(watch.start.0));
+                    }
+                    self.created.insert(*id, watch);
+                }
+            }
             Delivery::Refused { refusal, .. } => {
                 if let Some((_, keys)) = self.requested.pop_front()
                     && let WatchRefusal::Denied(denied) = refusal
@@ -322,8 +363,7 @@ impl WatchSession {
         match watch::keys(request, &self.limits) {
             Ok(keys) => {
                 let range = [request.key.clone(), request.range_end.clone()];
-                self.requested.push_back((charge, range));
-                self.watches.create(NodeWatch {
+                let watch = NodeWatch {
                     author: principal,
                     keys,
                     start: Revision(request.start_revision),
@@ -333,12 +373,41 @@ impl WatchSession {
                     no_delete: watch::has_filter(request, FilterType::Nodelete),
                     progress: request.progress_notify,
                     fragment: request.fragment,
-                });
+                };
+                self.admit(watch, charge, range);
             }
             Err(violation) => {
                 let code = violation.code();
                 self.reject(watch::canceled(code, status::text(code), violation));
             }
+        }
+    }
+
+    /// Passes a watch to the node as soon as its user's limits allow, or rejects it.
+    fn admit(&mut self, watch: NodeWatch, charge: Charge, range: [Bytes; 2]) {
+        let mut meter = Box::new(Meter::new(
+            &self.connection.client,
+            watch.author.clone(),
+            None,
+        ));
+        meter.key = watch.keys.start().clone();
+        let delay = match meter.open_watch().and_then(|()| meter.pace()) {
+            Ok(delay) => delay,
+            Err(error) => {
+                let code = ErrorCode::Overloaded;
+                return self.reject(watch::canceled(code, status::text(code), error));
+            }
+        };
+        let accounting = Accounting {
+            _charge: charge,
+            meter,
+            start: watch.start,
+        };
+        self.requested.push_back((accounting, range));
+        if delay.is_zero() {
+            self.watches.create(watch);
+        } else {
+            self.delayed = Some((Box::pin(sleep(delay)), watch));
         }
     }
 
@@ -350,7 +419,7 @@ impl WatchSession {
             created: true,
             ..response
         };
-        self.ready.push_back(response.into());
+        self.rejected = Some(response);
     }
 
     fn push_delivery(&mut self, delivery: Delivery) {

@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use hstore_core::auth::Principal;
 use hstore_core::id::{ClusterId, Incarnation};
 use hstore_core::limits::Limits;
+use hstore_core::version::ClusterVersion;
 use hstore_node::{
     Duplex, Env, Hello, Identity, InlineExecutors, Node, NodeConfig, PeerAddress, Transport,
     TransportError,
@@ -179,6 +181,19 @@ impl World {
 
     pub(crate) fn maintenance(&self) -> MaintenanceClient<Channel> {
         MaintenanceClient::new(self.channel.clone())
+    }
+
+    pub(crate) async fn set_option(&self, name: &str, value: &str) {
+        let deadline = Instant::now() + TEST_TIMEOUT;
+        self.node
+            .await_cluster_version(ClusterVersion::SUPPORTED, deadline)
+            .await
+            .unwrap();
+        self.node
+            .set_option(&Principal::Node, name, Some(value), deadline)
+            .await
+            .unwrap();
+        super::eventually(|| self.node.options().get(name) == Some(value)).await;
     }
 
     /// Writes a key that is expected to be accepted.

@@ -1,6 +1,7 @@
 //! HTTP authentication with a bearer token or per-request Basic credentials.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -52,6 +53,7 @@ pub(super) async fn resolve_credentials(
         dispatcher: dispatcher.clone(),
         calls: &[AUTHENTICATE.path],
         headers: HeaderMap::new(),
+        has_called: Arc::default(),
         peer,
     };
     let request = AuthenticateRequest {

@@ -81,6 +81,7 @@ files! {
     "/page/dom.js" SCRIPT "dom.js",
     "/page/health.js" SCRIPT "health.js",
     "/page/keys.js" SCRIPT "keys.js",
+    "/page/load.js" SCRIPT "load.js",
     "/page/logs.js" SCRIPT "logs.js",
     "/page/main.js" SCRIPT "main.js",
     "/page/nodes.js" SCRIPT "nodes.js",

@@ -394,6 +394,7 @@ impl WebState {
         let service = LocalService {
             dispatcher,
             calls: route.calls,
+            has_called: Arc::default(),
             headers,
             peer,
         };

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use hstore_core::error::ErrorCode;
 use hstore_proto::status;
 use hstore_term::decode::DecodeError;
-use hyper::header::{self, HeaderValue};
+use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde_json::{Value, json};
 use tonic::Status;
@@ -91,6 +91,7 @@ impl Problem {
             let scheme = HeaderValue::from_static("Bearer");
             headers.insert(header::WWW_AUTHENTICATE, scheme);
         }
+        set_retry_after(headers, self.code);
         if let Some(allow) = self.allow {
             headers.insert(header::ALLOW, allow);
         }
@@ -118,6 +119,14 @@ impl From<Status> for Problem {
 impl From<DecodeError> for Problem {
     fn from(error: DecodeError) -> Problem {
         Problem::invalid(format!("the body cannot be decoded: {error}"))
+    }
+}
+
+/// Tells a client when to repeat a request that was refused because of load. One second refills
+/// any user's request rate.
+pub(super) fn set_retry_after(headers: &mut HeaderMap, code: ErrorCode) {
+    if code == ErrorCode::Overloaded {
+        headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     }
 }
 

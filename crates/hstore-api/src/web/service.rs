@@ -7,6 +7,8 @@
 
 use std::marker::PhantomData;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::{StreamExt as _, stream};
 use hstore_core::error::ErrorCode;
@@ -36,6 +38,7 @@ use super::local_call::{self, LocalCall, MessageReader};
 use super::problem::Problem;
 use crate::grpc::Dispatcher;
 use crate::grpc::framing::framed;
+use crate::usage::Continuation;
 
 /// A gRPC method with request type `Q` and response type `A`.
 #[derive(Debug)]
@@ -95,6 +98,7 @@ pub(super) struct LocalService {
     /// The caller's credentials and other request headers.
     pub(super) headers: HeaderMap,
     pub(super) peer: Option<SocketAddr>,
+    pub(super) has_called: Arc<AtomicBool>,
 }
 
 impl LocalService {
@@ -145,12 +149,15 @@ impl LocalService {
         } else {
             Body::new(Full::new(framed(message)))
         };
-        let request = local_call::build_request(LocalCall {
+        let mut request = local_call::build_request(LocalCall {
             path: PathAndQuery::from_static(method.path),
             headers: &self.headers,
             peer: self.peer,
             messages,
         });
+        if self.has_called.swap(true, Ordering::Relaxed) {
+            request.extensions_mut().insert(Continuation);
+        }
         let response = local_call::send(&self.dispatcher, request).await?;
         Ok(Responses {
             messages: MessageReader::new(response.into_body()),

@@ -3,6 +3,7 @@
 mod bench;
 pub(crate) mod doctor;
 mod import;
+pub(crate) mod load;
 mod snapshot;
 pub(crate) mod top;
 

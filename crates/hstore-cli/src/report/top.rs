@@ -10,6 +10,7 @@ use std::time::Duration;
 use hstore_client::v1::{ClusterDescription, MemberStatus, Timing, Vitals};
 
 use crate::nodes::{self, id, name_of};
+use crate::report::load::Load;
 use crate::text;
 
 /// Five minutes at one sample per second.
@@ -98,6 +99,7 @@ pub(crate) struct TopState {
     pub(crate) updated_at: Duration,
     /// The last connection error, or empty while connected.
     pub(crate) error: String,
+    pub(crate) load: Load,
     /// Oldest first.
     pub(crate) samples: VecDeque<Sample>,
     sampled_at: Duration,

@@ -246,6 +246,7 @@ impl From<&Refusal> for wire::Refusal {
             Refusal::EntryFull => (45, 0),
             Refusal::TxnComparesTooMuch => (46, 0),
             Refusal::TxnCopiesTooMuch => (47, 0),
+            Refusal::UserLeaseLimit => (60, 0),
         };
         wire::Refusal { kind, revision }
     }
@@ -287,6 +288,7 @@ impl TryFrom<wire::Refusal> for Refusal {
             45 => Refusal::EntryFull,
             46 => Refusal::TxnComparesTooMuch,
             47 => Refusal::TxnCopiesTooMuch,
+            60 => Refusal::UserLeaseLimit,
             number => Refusal::Auth(
                 super::auth::refusal_from_number(number)
                     .ok_or(DecodeError::Malformed("unknown refusal"))?,

@@ -69,7 +69,8 @@ impl Machine {
                         // A command that must be proposed again has not been executed.
                         if !matches!(
                             outcome.result,
-                            Ok(Reply::Change(ChangeReply::Retry)) | Err(Refusal::EntryFull)
+                            Ok(Reply::Change(ChangeReply::Retry))
+                                | Err(Refusal::EntryFull | Refusal::UserLeaseLimit)
                         ) {
                             self.sessions.cache_outcome(&key, request, encoded);
                         }
@@ -191,7 +192,7 @@ impl Machine {
             }
             Command::ExpireLeases => self.expire_leases(view)?,
             Command::GrantLease(grant) => {
-                let granted = self.leases.grant(grant.lease, grant.ttl);
+                let granted = self.grant_lease(principal, grant);
                 granted.map(|ttl| Reply::Lease(LeaseReply::Granted { ttl }))
             }
             Command::ReleaseNode { node } => {

@@ -18,6 +18,7 @@
 //! - The keys' latest records are the only source of which keys are attached to a lease.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 
 use super::View;
 use super::writer::Writer;
@@ -43,12 +44,17 @@ pub(super) struct Lease {
     /// Whether the lease was renewed since the last takeover. A grant starts no window, so a
     /// takeover never extends a lease that is not being renewed.
     pub(super) has_window: bool,
+    /// Identifies the user whose limit the lease counts against.
+    pub(super) owner: Option<NonZeroU64>,
 }
 
 impl Lease {
     pub(super) fn new(state: LeaseState) -> Lease {
-        let has_window = false;
-        Lease { state, has_window }
+        Lease {
+            state,
+            has_window: false,
+            owner: None,
+        }
     }
 
     /// Returns whether the lease has a window that ends after `time`.
@@ -68,6 +74,8 @@ pub(super) struct Leases {
     pub(super) by_id: BTreeMap<i64, Lease>,
     /// Contains exactly one entry per lease.
     by_expiry: BTreeSet<(LeaseTime, i64)>,
+    /// The number of leases of each owner that has any.
+    counts: BTreeMap<NonZeroU64, u32>,
 }
 
 impl Leases {
@@ -84,8 +92,17 @@ impl Leases {
         self.by_id.contains_key(&lease)
     }
 
+    pub(super) fn count_of(&self, owner: NonZeroU64) -> u32 {
+        self.counts.get(&owner).copied().unwrap_or(0)
+    }
+
     /// Creates a lease. Returns the granted TTL in seconds.
-    pub(super) fn grant(&mut self, lease: i64, ttl: i64) -> Result<i64, Refusal> {
+    pub(super) fn grant(
+        &mut self,
+        lease: i64,
+        ttl: i64,
+        owner: Option<NonZeroU64>,
+    ) -> Result<i64, Refusal> {
         if self.by_id.contains_key(&lease) {
             return Err(Refusal::LeaseExists);
         }
@@ -94,7 +111,8 @@ impl Leases {
         }
         let ttl = ttl.max(LEASE_TTL_MIN_S);
         let ends = self.now.after_seconds(ttl);
-        self.insert(lease, Lease::new(LeaseState { ttl, ends }));
+        let unowned = Lease::new(LeaseState { ttl, ends });
+        self.insert(lease, Lease { owner, ..unowned });
         Ok(ttl)
     }
 
@@ -184,10 +202,18 @@ impl Leases {
     pub(super) fn insert(&mut self, id: i64, lease: Lease) {
         self.by_expiry.insert((lease.state.ends, id));
         self.by_id.insert(id, lease);
+        if let Some(owner) = lease.owner {
+            *self.counts.entry(owner).or_default() += 1;
+        }
     }
 
     pub(super) fn remove(&mut self, id: i64) {
         if let Some(lease) = self.by_id.remove(&id) {
+            if let Some(owner) = lease.owner
+                && let Some(count @ 2..) = self.counts.remove(&owner)
+            {
+                self.counts.insert(owner, count - 1);
+            }
             self.by_expiry.remove(&(lease.state.ends, id));
         }
     }

@@ -58,6 +58,7 @@ mod delete;
 mod entry_work;
 mod hash;
 mod lease;
+mod lease_limit;
 mod node_ids;
 mod put;
 mod read;

@@ -1,6 +1,7 @@
 //! Serializes the state that every flush and snapshot stores alongside the records.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -61,6 +62,7 @@ pub(super) fn encode(machine: &Machine, auth: &Auth, trust: &TrustDocument) -> B
                     ttl: lease.state.ttl,
                     expires_at: lease.state.ends.0,
                     has_window: lease.has_window,
+                    owner: lease.owner.map_or(0, NonZeroU64::get),
                 })
                 .collect(),
             alarms: machine
@@ -229,7 +231,15 @@ fn leases_from_wire(now: u64, leases: Vec<wire::Lease>) -> Result<Leases, Decode
         let ends = LeaseTime(lease.expires_at);
         let (ttl, has_window) = (lease.ttl, lease.has_window);
         let state = LeaseState { ttl, ends };
-        all.insert(lease.id, Lease { state, has_window });
+        let owner = NonZeroU64::new(lease.owner);
+        all.insert(
+            lease.id,
+            Lease {
+                state,
+                has_window,
+                owner,
+            },
+        );
     }
     Ok(all)
 }

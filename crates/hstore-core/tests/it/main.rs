@@ -29,4 +29,5 @@ mod settings;
 mod strategies;
 mod trust;
 mod txn_limits;
+mod user_limits;
 mod validate;

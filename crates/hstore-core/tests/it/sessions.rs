@@ -249,5 +249,6 @@ fn state_with_full_sessions_and_leases_stays_within_size_limit() {
         len > STATE_BYTES_MAX / 2,
         "the test state is too small: {len}"
     );
-    assert!(len + others <= STATE_BYTES_MAX, "{len}");
+    let lease_owners = 9 * LEASES_MAX as usize;
+    assert!(len + others + lease_owners <= STATE_BYTES_MAX, "{len}");
 }

@@ -134,7 +134,9 @@ impl Waiter {
                 Err(ClaimError::Node(error)) => error,
                 Err(error) => return Err(error),
             };
-            let can_retry = is_transient(&error) || error == NodeError::OutcomeUnknown;
+            // Retrying here would multiply the proposals of a user who is over a limit.
+            let can_retry = (is_transient(&error) || error == NodeError::OutcomeUnknown)
+                && error != NodeError::from_refusal(&Refusal::UserLeaseLimit);
             is_certain &= error.code().definitely_not_applied();
             let give_up = Instant::now() + RETRY_DELAY >= until || result_tx.is_closed();
             if give_up || !can_retry || (self.needs_leader && error == NodeError::NoQuorum) {

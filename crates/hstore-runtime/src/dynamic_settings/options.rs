@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use hstore_core::options::Options;
+use hstore_core::user_limit::{self, UserLimit};
 use hstore_core::version::ClusterVersion;
 use hstore_encryption::Recipients;
 
@@ -34,7 +35,32 @@ pub const OPTIONS: &[ClusterOption] = &[
     REPLACE_VOTER_AFTER,
     SCRUB_INTERVAL,
     SCRUB_RATE,
+    USER_LEASES,
+    USER_REQUEST_RATE,
+    USER_WATCHES,
 ];
+
+/// The leases that a user may hold in the cluster.
+pub const USER_LEASES: ClusterOption = per_user(user_limit::USER_LEASES);
+
+/// The requests per second that a user may send to each node.
+pub const USER_REQUEST_RATE: ClusterOption = per_user("user-request-rate");
+
+/// The watches that a user may have on each node.
+pub const USER_WATCHES: ClusterOption = per_user("user-watches");
+
+const fn per_user(name: &'static str) -> ClusterOption {
+    ClusterOption {
+        name,
+        default: OFF,
+        validate: |text| {
+            let expected = "use off or a number from 1 to 4294967295, with at most one exception \
+                            for each user, such as 100,alice=500,bob=off";
+            UserLimit::parse(text).ok_or(expected)?;
+            Ok(text.trim().to_owned())
+        },
+    }
+}
 
 /// The key prefixes whose writes the audit log records, separated by commas.
 pub const AUDIT_PREFIXES: ClusterOption = ClusterOption {
@@ -98,11 +124,18 @@ pub fn backup_retention(text: &str) -> Result<Duration, String> {
 impl ClusterOption {
     /// Returns the cluster version from which every member honors the option.
     pub fn since(&self) -> ClusterVersion {
-        if [AUDIT_PREFIXES.name, BACKUP_RECIPIENTS.name].contains(&self.name) {
+        if [AUDIT_PREFIXES.name, BACKUP_RECIPIENTS.name].contains(&self.name)
+            || self.is_user_limit()
+        {
             ClusterVersion::CREDENTIALS
         } else {
             ClusterVersion(2)
         }
+    }
+
+    /// Returns whether the value is a [`UserLimit`].
+    pub fn is_user_limit(&self) -> bool {
+        [USER_LEASES.name, USER_REQUEST_RATE.name, USER_WATCHES.name].contains(&self.name)
     }
 
     /// Returns the option with this name.

@@ -8,6 +8,7 @@
 import fs from "node:fs";
 import path from "node:path";
 import { createRequire } from "node:module";
+import { checkLoad } from "./load.mjs";
 
 const { NODES, DEMO, TLS_NODE, TLS_PASSWORD, OUT, MODULES, BROWSER, ONLY } = process.env;
 const { chromium } = createRequire(path.join(MODULES, "x.js"))("playwright-core");
@@ -40,7 +41,7 @@ async function check(name, run) {
     }
     console.log(`FAILED: ${name}: ${error.message.split("\n").slice(0, 6).join(" | ")}${where ? ` (line ${where[1]})` : ""}`);
   }
-  // A page that a failure left open would complain in the next check.
+  // A page that is left open would complain in the next check.
   for (const context of browser.contexts()) await context.close();
 }
 
@@ -151,7 +152,6 @@ await check("the page loads from its node alone, is small, and says how the clus
   same("landmarks", await page.evaluate(() => ["header", "nav", "main", "h1"].map((name) => document.querySelectorAll(name).length)), [1, 1, 1, 1]);
   same("unnamed buttons", await page.evaluate(() => [...document.querySelectorAll("button")].filter((one) => !one.textContent.trim() && !one.ariaLabel).length), 0);
   same("unnamed fields", await page.evaluate(() => [...document.querySelectorAll("input,select,textarea")].filter((one) => !one.labels.length && !one.ariaLabel).length), 0);
-  await close(page);
 });
 
 await check("first paint on a browser that is warm", async () => {
@@ -175,7 +175,6 @@ await check("everything is reached by the keyboard", async () => {
   for (let stop = 0; stop < 3; stop += 1) await page.keyboard.press("Tab");
   await page.keyboard.press("Enter");
   await until(page, () => !document.getElementById("view-logs").hidden || !document.getElementById("view-keys").hidden);
-  await close(page);
 });
 
 await check("a key is made, looked at, edited and found in its history", async () => {
@@ -201,7 +200,6 @@ await check("a key is made, looked at, edited and found in its history", async (
   await page.getByRole("button", { name: "Restore this value" }).click();
   await page.locator("#dialog").getByRole("button", { name: "Restore" }).click();
   await until(page, () => document.querySelector("#key-card pre")?.textContent === '{\n  "n": 1\n}');
-  await close(page);
 });
 
 await check("JSON is formatted without changing its tokens or the stored value", async () => {
@@ -239,7 +237,6 @@ await check("JSON is formatted without changing its tokens or the stored value",
   same("the stored value", (await ask(`${nodes[0]}/read/page/json`, { headers: { accept: "application/octet-stream" } })).toString(), stored);
   await page.goto(`${nodes[0]}/${hashOf("page/deep")}`);
   await until(page, () => document.querySelector("#key-card pre")?.textContent.startsWith("[[[["));
-  await close(page);
 });
 
 await check("each node has one menu, which works with the keyboard", async () => {
@@ -264,7 +261,6 @@ await check("each node has one menu, which works with the keyboard", async () =>
   await menuOf(page, "n1").click();
   await page.locator("h1").click();
   same("open menus after a click elsewhere", await page.getByRole("menu").count(), 0);
-  await close(page);
 });
 
 await check("charts have labeled axes, and show values for the pointer and the keyboard", async () => {
@@ -307,7 +303,6 @@ await check("a change of somebody else is seen as it happens", async () => {
   await putKey("page/live", "after");
   await until(page, () => document.querySelector("#key-card pre")?.textContent === "after");
   await until(page, () => document.getElementById("live").textContent.includes("page/live"));
-  await close(page);
 });
 
 await check("two pages that edit one key: the second hears of the conflict, and chooses", async () => {
@@ -364,8 +359,9 @@ await check("hostile keys and values are text, and show what they are", async ()
   await until(page, () => document.querySelector("#key-card pre")?.textContent.includes("\\xFF"));
   await page.screenshot({ path: `${OUT}/hostile.png` });
   same("the bytes", (await ask(`${nodes[0]}/read/${inPath(hostile[2][0])}`, { headers: { accept: "application/octet-stream" } })).equals(hostile[2][1]), true);
-  await close(page);
 });
+
+await check("the load view names sources as text", () => checkLoad({ browser, nodes, open, ask, inPath, eventually, same, fits, PHONE, OUT }));
 
 await check("a hundred thousand keys are a tree that opens at once", async () => {
   const base64 = (text) => Buffer.from(text).toString("base64");
@@ -395,7 +391,6 @@ await check("a hundred thousand keys are a tree that opens at once", async () =>
   await page.getByLabel("Key prefix").fill("many/0420");
   await page.getByRole("button", { name: "Find" }).click();
   await until(page, () => document.getElementById("tree").children.length > 0);
-  await close(page);
 });
 
 await check("fifty nodes are a picture and a table", async () => {
@@ -424,7 +419,6 @@ await check("fifty nodes are a picture and a table", async () => {
   await fits(page);
   await page.setViewportSize(PHONE);
   await fits(page);
-  await close(page);
 });
 
 await check("the log of each node is there, and is filtered", async () => {
@@ -435,7 +429,6 @@ await check("the log of each node is there, and is filtered", async () => {
   await page.getByLabel("Filter").fill("ready");
   await until(page, (before) => { const now = document.querySelectorAll("#log li").length; return now > 0 && now < before; }, all);
   await page.screenshot({ path: `${OUT}/logs.png` });
-  await close(page);
 });
 
 await check("a snapshot is saved as a file", async () => {
@@ -446,7 +439,6 @@ await check("a snapshot is saved as a file", async () => {
   await page.locator("#dialog").getByRole("button", { name: "Save", exact: true }).click();
   const file = await (await download).path();
   truth("the file is small", fs.statSync(file).size > 10000);
-  await close(page);
 });
 
 await check("pictures in light and dark", async () => {
@@ -529,6 +521,8 @@ await check("who is asked for a name signs in, and signs out", async () => {
   await until(page, () => document.getElementById("notice").textContent.startsWith("Not saved: "));
   await page.screenshot({ path: `${OUT}/reader.png` });
   await page.getByRole("button", { name: "Cancel" }).click();
+  await page.goto(`${nodes[0]}/#load`);
+  await page.getByText("This view requires the root role.").waitFor();
   await page.goto(`${nodes[0]}/#cluster`);
   const { members } = await json(`${nodes[0]}/cluster/status`, { headers: { authorization: token } });
   await press(page, "Restart", members[2].name);
@@ -537,7 +531,6 @@ await check("who is asked for a name signs in, and signs out", async () => {
   await page.getByRole("button", { name: "Sign out" }).click();
   await until(page, () => document.getElementById("dialog").open);
   await ask(`${nodes[0]}/v3/auth/disable`, { method: "POST", body: "{}", headers: { authorization: token } });
-  await close(page);
 });
 
 await check("a setting is changed at one page and seen at another", async () => {
@@ -577,7 +570,6 @@ await check("charts begin with what was before the page was opened, of all nodes
   truth("looks are not in order", looks.every((look, at) => at === 0 || look.at >= looks[at - 1].at));
   truth("what is seen now is not there", looks.some((look) => !look.recalled));
   await page.screenshot({ path: `${OUT}/charts.png`, fullPage: true });
-  await close(page);
 });
 
 const status = () => json(`${nodes[0]}/cluster/status`);
@@ -609,7 +601,6 @@ await check("a leader that is killed is drawn as down, and another is elected", 
   await eventually("the time since the last contact grows", async () => (await seen()) >= first + 2);
   await press(page, "Start", leader.name);
   await waitHealth(page, "healthy; tolerates 1 more failure");
-  await close(page);
 });
 
 await check("without a majority the page says so, and brings the others back", async () => {
@@ -629,7 +620,6 @@ await check("without a majority the page says so, and brings the others back", a
     await press(page, "Start", other.name);
   }
   await waitHealth(page, "healthy; tolerates 1 more failure");
-  await close(page);
 });
 
 await check("a node is led to, demoted, promoted, restarted, stopped, started and removed by the page", async () => {
@@ -658,7 +648,6 @@ await check("a node is led to, demoted, promoted, restarted, stopped, started an
   await press(page, "Remove", other, other);
   await until(page, () => document.querySelectorAll("#nodes tbody tr").length === 2);
   same("the members", (await status()).members.length, 2);
-  await close(page);
 });
 
 await check("over HTTPS, a user with a password manages other members", async () => {
@@ -678,7 +667,6 @@ await check("over HTTPS, a user with a password manages other members", async ()
   await page.locator("#log-node").selectOption({ label: "all nodes" });
   await until(page, () => new Set([...document.querySelectorAll("#log .who")].map((who) => who.textContent)).size === 3);
   same("plaintext URLs", (await page.locator("body").textContent()).match(/http:\/\/\S+/g), null);
-  await close(page);
 });
 
 await check("a demo shows its diagram and its controls on the first screen", async () => {
@@ -791,7 +779,6 @@ await check("the panel of a demo breaks its nodes, heals them, and tells a story
   await page.goto(`http://${DEMO}/`);
   await waitHealth(page, "healthy; tolerates 1 more failure");
   same("lost", (await state()).writes.lost, 0);
-  await close(page);
 });
 
 await browser.close();

@@ -23,5 +23,6 @@ mod range_stream;
 mod settings;
 mod snapshot;
 mod traces;
+mod user_limits;
 mod watch;
 mod watch_errors;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use hstore_client::{Connector, describe_tls_error};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
+use hstore_proto::hstore::v1::load_client::LoadClient;
 use hstore_proto::hstore::v1::node_client::NodeClient;
 use hstore_proto::metadata;
 use hstore_proto::status::{Origin, read};
@@ -89,6 +90,7 @@ pub(super) struct RemoteMember {
     address: String,
     _descriptor: Descriptor,
     pub(super) client: NodeClient<InterceptedService<Channel, CallerToken>>,
+    pub(super) load: LoadClient<InterceptedService<Channel, CallerToken>>,
 }
 
 /// Connects to member `node`. Returns `None` if it is this node.
@@ -139,11 +141,13 @@ pub(super) async fn connect_if_remote(
         Err(_elapsed) => return Err(unreachable(&address, &TimedOut)),
     };
     let token = CallerToken::new(ctx);
+    let load = LoadClient::with_interceptor(channel.clone(), token.clone());
     let client = NodeClient::with_interceptor(channel, token);
     Ok(Some(RemoteMember {
         address,
         _descriptor: descriptor,
         client: client.max_decoding_message_size(RESPONSE_BYTES_MAX),
+        load,
     }))
 }
 

@@ -54,7 +54,7 @@ impl Action {
     }
 }
 
-fn target_id(ctx: &RequestContext) -> NodeId {
+pub(super) fn target_id(ctx: &RequestContext) -> NodeId {
     NodeId(ctx.params.number("id").unwrap_or_default().unsigned_abs())
 }
 

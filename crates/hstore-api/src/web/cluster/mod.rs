@@ -9,6 +9,7 @@
 mod events;
 mod forward;
 pub(super) mod hub;
+mod load;
 mod members;
 mod routes;
 mod schema;

@@ -3,6 +3,7 @@
 use hstore_core::error::ErrorCode;
 
 use super::events::events;
+use super::load::{GET_LOAD, load};
 use super::members::{Action, logs, perform, stats_history};
 use super::schema;
 use super::snapshot::{BYTES, snapshot};
@@ -39,6 +40,7 @@ const MEMBERS: &[Success] = &[ok("Every member.", &[JSON], schema::members)];
 const MEMBER: &[Success] = &[ok("The member.", &[JSON], schema::member)];
 const LOG_LINES: &[Success] = &[ok("The log lines.", &[JSON], schema::logs)];
 const SAMPLES: &[Success] = &[ok("Samples, oldest first.", &[JSON], schema::stats_history)];
+const LOAD: &[Success] = &[ok("Rates per second.", &[JSON], schema::load)];
 const DONE: &[Success] = &[ok("The action succeeded.", &[JSON], schema::action_result)];
 const FILE: &[Success] = &[ok("The snapshot file.", &[BYTES], binary)];
 const EVENTS: &[Success] = &[ok(
@@ -137,6 +139,11 @@ pub(in crate::web) const TABLE: &[Route] = &[
         .description("Get a member's recent log lines.")
         .with_params(&[ID, LOG_PARAMS])
         .responses(LOG_LINES, &[FORWARD_ERRORS]),
+    Route::get("/cluster/nodes/{id}/load", handler!(load))
+        .requires(AccessLevel::Root, &[GET_LOAD.path])
+        .description("Get a member's heaviest users, clients and key prefixes.")
+        .with_params(&[ID])
+        .responses(LOAD, &[FORWARD_ERRORS]),
     Route::get("/cluster/nodes/{id}/past", handler!(stats_history))
         .requires(AccessLevel::User, &[PAST.path])
         .description(

@@ -148,3 +148,15 @@ pub(super) fn stats_history() -> Value {
     });
     object(&["node", "interval_ms", "rows"], &properties)
 }
+
+pub(super) fn load() -> Value {
+    let rates = ["cost", "requests", "bytes", "keys", "refused"];
+    let number = json!({"type": "number"});
+    let mut source = json!({"name": {"type": "string"}, "name_base64": {"type": "string"}});
+    for rate in rates {
+        source[rate] = number.clone();
+    }
+    let list = json!({"type": "array", "items": object(&rates, &source)});
+    let properties = json!({"cost": number, "users": list, "clients": list, "prefixes": list});
+    object(&["cost", "users", "clients", "prefixes"], &properties)
+}

@@ -25,7 +25,7 @@ use crate::call_metrics::MeteredBody;
 use crate::grpc::response_too_large;
 use crate::methods::decoded_bytes;
 use crate::web::local_call::MessageReader;
-use crate::web::problem::Problem;
+use crate::web::problem::{Problem, set_retry_after};
 use crate::web::response::{JSON, json_response, ok_response};
 
 /// Larger responses are serialized on a blocking thread to avoid stalling the runtime.
@@ -131,6 +131,7 @@ pub(super) fn error(status: &Status) -> Response<Body> {
     let body = format!(r#"{{"error":{message},"code":{code},"message":{message}}}"#);
     let mut response = ok_response(JSON, body);
     *response.status_mut() = http_status(status.code());
+    set_retry_after(response.headers_mut(), status::read(status).code);
     for name in [metadata::CODE, metadata::DETAIL, metadata::SUBCODE] {
         let value = status
             .metadata()

@@ -216,3 +216,27 @@ async fn each_chunk_of_an_open_request_is_answered() {
         assert!(line.contains(expected), "{line}");
     }
 }
+
+#[tokio::test]
+async fn websocket_watches_count_against_the_user_limit() {
+    let (world, root) = world_with_auth().await;
+    world
+        .permit(
+            &root,
+            "writes",
+            hstore_proto::authpb::permission::Type::Read,
+            ("k", ""),
+        )
+        .await;
+    world.set_option("user-watches", "1").await;
+    let token = world.authenticate("writer", "w").await.unwrap();
+    let mut socket = Socket::open(&world, "/v3/watch", &[("authorization", &token)])
+        .await
+        .unwrap();
+    for reason in [None, Some("etcdserver: too many requests")] {
+        assert_eq!(
+            json(&socket.send(WATCH).await)["result"]["cancel_reason"].as_str(),
+            reason
+        );
+    }
+}

@@ -15,6 +15,7 @@ mod scrub;
 #[cfg(test)]
 mod tests;
 mod text;
+mod user_limits;
 
 use hstore_node::Node;
 use hstore_telemetry::otlp::{DROPPED, EXPORTED};
@@ -38,6 +39,7 @@ pub(super) fn metrics(node: &Node, security: &Security) -> Response<Body> {
         node.cluster_version().0,
     );
     calls::write(&mut text);
+    user_limits::write(&mut text);
     node::write_peers(&node.round_trips(), &mut text);
     node::write_disk(&mut text);
     text.counter(

@@ -162,7 +162,7 @@ pub(super) fn decode(name: &str, text: &str) -> Result<Bytes, Problem> {
 }
 
 /// Sets the field `name`, or `{name}_base64` if `bytes` is not valid UTF-8.
-pub(super) fn set_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
+pub(in crate::web) fn set_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
     match JsonBytes::new(bytes) {
         JsonBytes {
             text: Some(text), ..

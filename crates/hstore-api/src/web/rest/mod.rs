@@ -24,4 +24,5 @@ mod wait;
 mod watch;
 mod write;
 
+pub(super) use entry::set_bytes;
 pub(super) use routes::TABLE;

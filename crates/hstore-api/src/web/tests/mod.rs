@@ -6,6 +6,7 @@ mod framing;
 mod hardening;
 mod hostile_http2;
 pub(super) mod tls;
+mod usage;
 
 use std::net::SocketAddr;
 

@@ -28,6 +28,7 @@ pub(crate) fn json(state: &TopState) -> Value {
         "alarms": alarms.map(|it| json!({"kind": it.kind, "node": it.node_id})).collect::<Vec<_>>(),
         "requests_per_second": sample.requests_per_second,
         "request_p99_us": sample.request_p99_us,
+        "load": super::load::json(&state.load),
         "nodes": rows.collect::<Vec<_>>(),
     })
 }

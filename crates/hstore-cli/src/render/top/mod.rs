@@ -6,6 +6,7 @@
 
 mod columns;
 mod json;
+mod load;
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -93,6 +94,7 @@ impl Renderer<'_> {
         if charts.height > 0 {
             self.charts(charts, buffer);
         }
+        let details = self.load(details, buffer);
         if details.height >= DETAILS_LINES_MIN {
             self.details(cluster, details, buffer);
         }
@@ -239,6 +241,25 @@ impl Renderer<'_> {
             .max(peak.max(1))
             .style(self.colored(Color::Cyan))
             .render(area, buffer);
+    }
+
+    /// Draws the sources of load, if there is anything to say, and returns the rest of `area`.
+    fn load(&self, area: Rect, buffer: &mut Buffer) -> Rect {
+        let load = &self.state.load;
+        let height = area.height.saturating_sub(1 + DETAILS_LINES_MIN);
+        let lines = load::lines(load, area.width, height);
+        if height == 0 || (lines.is_empty() && load.missing.is_empty() && !load.is_denied) {
+            return area;
+        }
+        let heights = [
+            Constraint::Length(lines.len() as u16 + 1),
+            Constraint::Min(0),
+        ];
+        let [pane, rest] = Layout::vertical(heights).areas(area);
+        Paragraph::new(lines.join("\n"))
+            .block(self.block(&load::title(load)))
+            .render(pane, buffer);
+        rest
     }
 
     fn details(&self, cluster: &ClusterDescription, area: Rect, buffer: &mut Buffer) {
@@ -395,7 +416,12 @@ pub(super) fn table(out: &mut dyn Write, state: &TopState) -> io::Result<()> {
         interactive: false,
     };
     renderer.draw(area, &mut buffer);
-    write!(out, "{}", buffer_text(&buffer))
+    write!(out, "{}", buffer_text(&buffer))?;
+    let lines = load::lines(&state.load, area.width, u16::MAX);
+    if !lines.is_empty() {
+        writeln!(out, "\n{}\n{}", load::title(&state.load), lines.join("\n"))?;
+    }
+    Ok(())
 }
 
 /// Converts a buffer to text without trailing spaces.

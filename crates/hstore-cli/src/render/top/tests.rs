@@ -1,7 +1,7 @@
 //! Rendering tests for `top`. Set `UPDATE_GOLDEN=1` to regenerate `top.golden.txt`, then review the
 //! diff.
 
-use hstore_client::v1::{Alarm, CallRate, PeerTiming, Role, Vitals};
+use hstore_client::v1::{Alarm, CallRate, LoadReport, LoadSource, PeerTiming, Role, Vitals};
 use serde_json::Value;
 
 use super::*;
@@ -218,4 +218,38 @@ fn json_output_is_one_object() {
     assert_eq!(value["nodes"][1]["vitals"]["log_sync"]["p99_us"], 8_200);
     assert_eq!(value["alarms"][0]["kind"], "NOSPACE");
     assert_eq!(value["health"], "degraded; 2 of 3 voters are ok");
+}
+
+#[test]
+fn load_is_summed_over_nodes_and_names_are_escaped() {
+    let mut state = failover_state();
+    let source = |name: &'static [u8], cost| LoadSource {
+        name: name.into(),
+        cost,
+        ..LoadSource::default()
+    };
+    for local in [b"a/", b"b/"] {
+        let prefixes = vec![source(local, 30.0), source(b"\x1b[2J\n\xff", 20.0)];
+        state.load.add(LoadReport {
+            cost: 50.0,
+            prefixes,
+            ..LoadReport::default()
+        });
+    }
+    state.load.missing.push("n1".to_owned());
+    let mut once = Vec::new();
+    table(&mut once, &state).unwrap();
+    for text in [
+        render(&state, 59, 80, 24),
+        render(&state, 59, 40, 19),
+        String::from_utf8(once).unwrap(),
+    ] {
+        let first = text.lines().find(|line| line.contains("prefix")).unwrap();
+        assert!(
+            first.starts_with(" 40 %") && first.ends_with(r"\x1b[2J\n\xff"),
+            "{text}"
+        );
+        assert!(text.contains("load, without n1"), "{text}");
+    }
+    assert_eq!(json(&state)["load"]["prefixes"][1]["name"], "a/");
 }

@@ -1,6 +1,7 @@
 //! `top`: a live terminal view of the cluster.
 
 mod keys;
+mod load;
 
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -10,14 +11,16 @@ use hstore_client::Client;
 use hstore_client::health::ClusterHealth;
 use hstore_client::v1::ClusterDescription;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use self::keys::{Key, Keyboard};
+use self::load::LoadPoller;
 use crate::args::{Format, Top};
 use crate::failure::Failure;
 use crate::render::top::Renderer;
 use crate::report::Data;
+use crate::report::load::Load;
 use crate::report::top::TopState;
 use crate::run::Context;
 use crate::run::nodes::prefer_quorum;
@@ -36,6 +39,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 enum Update {
     Cluster(Box<ClusterDescription>),
     Disconnected(String),
+    Load(Load),
 }
 
 /// Capacity of the update channel. The sender waits when it is full.
@@ -54,8 +58,9 @@ pub(super) async fn run(context: &Context, args: Top) -> Result<Data, Failure> {
     let first = context.client.describe_with_stats().await?;
     let first = prefer_quorum(&context.client, first).await;
     let mut state = TopState::default();
-    state.update(Duration::ZERO, first);
+    state.update(Duration::ZERO, first.clone());
     if once {
+        state.load = LoadPoller::new(context.client.clone()).fetch(&first).await;
         return Ok(Data::Top(Box::new(state)));
     }
     event_loop(context, state).await?;
@@ -81,6 +86,8 @@ async fn event_loop(context: &Context, mut state: TopState) -> Result<(), Failur
         .with_timeout(context.timeout.unwrap_or(REQUEST_TIMEOUT));
     // Dropping the set stops the task.
     let mut tasks = tokio::task::JoinSet::new();
+    let latest = watch::Sender::new(state.cluster.clone().unwrap_or_default());
+    tasks.spawn(LoadPoller::new(client.clone()).run(latest.subscribe(), update.clone()));
     tasks.spawn(listen(client, update));
     let mut screen = Screen(ratatui::try_init()?);
     let mut keys = Keyboard::listen()?;
@@ -106,7 +113,11 @@ async fn event_loop(context: &Context, mut state: TopState) -> Result<(), Failur
             },
             _ = sigterm.recv() => break,
             Some(update) = receiver.recv() => match update {
-                Update::Cluster(cluster) => state.update(started_at.elapsed(), *cluster),
+                Update::Cluster(cluster) => {
+                    latest.send_replace((*cluster).clone());
+                    state.update(started_at.elapsed(), *cluster);
+                }
+                Update::Load(load) => state.load = load,
                 Update::Disconnected(reason) => state.record_error(started_at.elapsed(), reason),
             },
             _ = tick.tick() => {}

@@ -94,6 +94,9 @@ pub(crate) struct Lease {
     pub(crate) expires_at: u64,
     #[prost(bool, tag = "4")]
     pub(crate) has_window: bool,
+    /// 0 if the lease has no owner.
+    #[prost(fixed64, tag = "5")]
+    pub(crate) owner: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
