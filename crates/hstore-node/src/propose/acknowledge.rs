@@ -88,6 +88,6 @@ fn is_inconclusive(outcome: &Outcome) -> bool {
     matches!(
         outcome.result,
         Ok(Reply::Change(ChangeReply::Retry | ChangeReply::Overloaded))
-            | Err(Refusal::EntryFull | Refusal::SessionExpired)
+            | Err(Refusal::EntryFull | Refusal::SessionExpired | Refusal::UserLeaseLimit)
     )
 }

@@ -7,6 +7,7 @@
 )]
 
 mod auth;
+mod deferred_ranges;
 mod descriptors;
 mod determinism;
 mod hidden_failures;
