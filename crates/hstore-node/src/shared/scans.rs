@@ -54,7 +54,7 @@ impl KeyCounts {
         for operation in txn.then.iter().chain(&txn.otherwise) {
             match operation {
                 Operation::Delete(delete) => {
-                    self.deleted += count(store, &delete.keys, Revision(0))
+                    self.deleted += count(store, &delete.keys, Revision(0));
                 }
                 // Counting at an old revision is slow, and the exact number no longer matters.
                 Operation::Range(range) if self.read <= INLINE_KEYS_MAX => {

@@ -67,7 +67,7 @@ impl LoadPoller {
                     load.add(report);
                 }
                 Some((Err(error), _)) if error.code() == ErrorCode::PermissionDenied => {
-                    load.is_denied = true
+                    load.is_denied = true;
                 }
                 _ => load.missing.push(nodes::name(row)),
             }
