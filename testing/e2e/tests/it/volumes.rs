@@ -58,7 +58,7 @@ fn link_to_a_deleted_snapshot_still_restores() {
     let write = || {
         node.kv()
             .compact(node.put("key", noise(1, 1200 << 10)))
-            .unwrap()
+            .unwrap();
     };
     let snapshot = until("a snapshot is linked", || {
         write();

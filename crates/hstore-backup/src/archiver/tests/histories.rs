@@ -67,9 +67,9 @@ fn simultaneous_writers_both_stop_and_only_the_common_history_restores() {
         original.put_slowly(&["common"]).await;
         original.archiver = None;
         let mut copies = [original.copy().await, original.copy().await];
-        copies
-            .iter_mut()
-            .for_each(|it| it.archive_to(&bucket, None));
+        for copy in &mut copies {
+            copy.archive_to(&bucket, None);
+        }
         sleep(SETTLE).await;
         copies[0].put("one").await;
         copies[1].put("two").await;
