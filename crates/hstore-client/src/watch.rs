@@ -22,7 +22,7 @@ use hstore_proto::etcdserverpb::watch_request::RequestUnion;
 use hstore_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use hstore_proto::mvccpb::{self, event::EventType};
 use hstore_proto::{metadata, status};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
@@ -152,7 +152,7 @@ pub struct Watch {
     timeouts: Timeouts,
     /// The cluster that first registered the watch.
     cluster: Option<ClusterId>,
-    stream: Option<(Address, Streaming<WatchResponse>)>,
+    stream: Option<(Address, WatchStream)>,
     /// Buffered changes of a partially received revision.
     changes: Vec<Change>,
     /// The number of streams lost since the last response.
@@ -187,7 +187,7 @@ impl Watch {
     pub async fn next(&mut self) -> Result<Batch, Error> {
         loop {
             self.ready().await?;
-            let Some((address, stream)) = &mut self.stream else {
+            let Some((address, WatchStream { stream, .. })) = &mut self.stream else {
                 continue;
             };
             let (failure, canceled) = match stream.message().await {
@@ -282,7 +282,7 @@ impl Watch {
         if self.request.start_revision == 0 {
             self.request.start_revision = created_at.0 + 1;
         }
-        self.stream = Some((address, opened.stream));
+        self.stream = Some((address, opened));
         Ok(())
     }
 }
@@ -291,6 +291,8 @@ impl Watch {
 struct WatchStream {
     created: WatchResponse,
     stream: Streaming<WatchResponse>,
+    /// Ends the request body on drop. An open body would keep the watch alive on the node.
+    _open: oneshot::Sender<WatchRequest>,
 }
 
 /// Opens a stream and waits until the watch is created. The call's deadline covers only this step.
@@ -305,7 +307,8 @@ async fn open(
         request_union: Some(RequestUnion::CreateRequest(create)),
     };
     // Keep the request half open, since closing it would end the stream.
-    let requests = stream::iter([create]).chain(stream::pending());
+    let (open, closed) = oneshot::channel();
+    let requests = stream::iter([create]).chain(stream::once(closed).flat_map(stream::iter));
     let mut request = Request::from_parts(headers, extensions, requests);
     request
         .metadata_mut()
@@ -320,7 +323,11 @@ async fn open(
             status::failure(ErrorCode::ClusterMismatch, cluster_replaced()),
         ),
         Some(response) if response.created && response.canceled => Err(cancel_status(&response)),
-        Some(created) if created.created => Ok(Response::new(WatchStream { created, stream })),
+        Some(created) if created.created => Ok(Response::new(WatchStream {
+            created,
+            stream,
+            _open: open,
+        })),
         Some(_other) => Err(status::failure(
             ErrorCode::Internal,
             "the first watch response did not confirm the watch's creation",
