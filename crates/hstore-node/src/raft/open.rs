@@ -154,6 +154,7 @@ impl ConsensusBuilder<'_> {
             node: self.identity.node,
             snapshots: SnapshotFiles::new(storage.newest, disk, dir, snapshot_executor, shutdown()),
             flusher: self.flusher.clone(),
+            flush: None,
             executor: executors.lane("apply"),
             log: log.writer().clone(),
             start_term: log.term(),

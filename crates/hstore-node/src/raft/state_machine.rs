@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Each chunk updates the store, then publishes the applied index, then sends the responses. An
 //!   acknowledged write is therefore visible to every later read.
-//! - When the write buffer is full, apply waits for a flush.
+//! - When the write buffer is full, apply waits until a flush has made room.
 //! - A store fault stops the node and is never returned as an outcome.
 //! - Potentially slow entries are applied on an executor, so they cannot stall heartbeats.
 
@@ -22,11 +22,11 @@ use hstore_core::reply::Outcome;
 use hstore_core::settings::Settings;
 use hstore_core::trust::TrustDocument;
 use hstore_core::version::ClusterVersion;
-use hstore_storage::store::{ApplyItem, Store};
+use hstore_storage::store::{ApplyItem, Store, StoreFault};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
-use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, timeout};
 
 use super::codec::{self, Body};
 use super::lease_clock::LeaseClock;
@@ -51,6 +51,11 @@ const CHUNK_LOADED_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// etcd's threshold for a slow apply.
 const SLOW_CHUNK: Duration = Duration::from_millis(100);
 
+/// How often apply checks a full write buffer.
+const FLUSH_POLL: Duration = Duration::from_millis(5);
+
+type Flush = oneshot::Receiver<Result<(), StoreFault>>;
+
 /// The progress of the state machine, published to waiting tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AppliedState {
@@ -73,6 +78,8 @@ pub(crate) struct StateMachine {
     pub(super) store: Arc<Store>,
     pub(super) snapshots: SnapshotFiles,
     pub(super) flusher: Executor,
+    /// The last flush that apply started, unless it has seen the result.
+    pub(super) flush: Option<Flush>,
     /// Applies entries that may touch any number of keys.
     pub(super) executor: Executor,
     pub(super) log: LogWriter,
@@ -92,7 +99,7 @@ pub(crate) struct StateMachine {
 impl StateMachine {
     /// Applies at least one entry of `chunk`, and sends the responses.
     async fn apply_chunk(
-        &self,
+        &mut self,
         chunk: &mut vec::IntoIter<io::Result<EntryResponder<TypeConfig>>>,
     ) -> io::Result<()> {
         let started_at = Instant::now();
@@ -214,13 +221,29 @@ impl StateMachine {
         });
     }
 
-    async fn flush_if_full(&self) -> io::Result<()> {
+    /// Waits for room in the write buffer. A flush makes room in steps, and takes seconds to finish
+    /// on a busy disk.
+    async fn flush_if_full(&mut self) -> io::Result<()> {
         while self.store.needs_flush() {
-            let store = self.store.clone();
-            let flushed = self.flusher.run(move || store.flush()).await;
-            flushed?.map_err(|fault| self.shutdown.store_failed(&self.store, &fault))?;
+            let mut flush = match self.flush.take() {
+                Some(flush) => flush,
+                None => self.start_flush()?,
+            };
+            let Ok(flushed) = timeout(FLUSH_POLL, &mut flush).await else {
+                self.flush = Some(flush);
+                continue;
+            };
+            let flushed = flushed.map_err(io::Error::other)?;
+            flushed.map_err(|fault| self.shutdown.store_failed(&self.store, &fault))?;
         }
         Ok(())
+    }
+
+    fn start_flush(&self) -> io::Result<Flush> {
+        let (store, (tx, rx)) = (self.store.clone(), oneshot::channel());
+        // If the result is never read, a fault fails the next apply.
+        self.flusher.submit(move || drop(tx.send(store.flush())))?;
+        Ok(rx)
     }
 
     /// Publishes the trust document. Like the settings, it must precede the applied index.

@@ -40,6 +40,9 @@ const SYNC_PERIOD: Duration = Duration::from_millis(32);
 
 const SYNC_BYTES_MAX: u64 = 1 << 20;
 
+/// How long a removed file is truncated in steps.
+const SHRINK_TIME_MAX: Duration = Duration::from_millis(40);
+
 const SUFFIX: &str = ".values";
 
 /// The location and checksum of a value.
@@ -305,7 +308,18 @@ impl ValueLog {
             if let Some((file, bytes)) = info.and_then(ValueFile::into_exclusive)
                 && file.metadata().is_ok_and(|it| it.nlink() == 0)
             {
-                let truncate = |len| file.set_len(len).and_then(|()| file.sync_data());
+                // Flushes wait meanwhile, so on a busy disk the rest is freed at once.
+                #[allow(
+                    clippy::disallowed_methods,
+                    reason = "the simulator has its own engine"
+                )]
+                let started_at = Instant::now();
+                let truncate = |len| {
+                    if started_at.elapsed() > SHRINK_TIME_MAX {
+                        return Ok(());
+                    }
+                    file.set_len(len).and_then(|()| file.sync_data())
+                };
                 shrink_in_steps(bytes, truncate)
                     .map_err(|source| io_fault("truncate a file in", source))?;
             }
