@@ -54,10 +54,13 @@ impl Batcher {
     pub(super) fn push(&mut self, pending: PendingProposal, now: Instant) {
         self.account(&pending);
         let client = pending.share.client;
-        if self.queue.push(pending.share, pending) > LIGHT_BACKLOG_MAX {
+        let is_light = !self.heavy.contains_key(&client);
+        // Behind even one heavy proposal, a light one would wait for room in the window.
+        let burst = if is_light { LIGHT_BACKLOG_MAX } else { 0 };
+        if self.queue.push(pending.share, burst, pending) > LIGHT_BACKLOG_MAX {
             self.heavy.insert(client, now);
             self.light.take_if(|(light, _)| *light == client);
-        } else if !self.heavy.contains_key(&client) {
+        } else if is_light {
             self.light = Some((client, now));
         }
     }
@@ -177,6 +180,16 @@ mod tests {
             push(&mut batcher, 0, 1);
         }
         assert_eq!(depths(&batcher), [IN_FLIGHT_MAX; 2]);
+    }
+
+    #[test]
+    fn light_client_passes_smaller_proposals_that_wait_for_the_window() {
+        let (mut batcher, mut pipeline) = (Batcher::default(), Pipeline::for_frames());
+        let _first = push(&mut batcher, 1, WINDOW_MIN);
+        batcher.take(&pipeline);
+        pipeline.submit(WINDOW_MIN);
+        let _queued = [(1, 300), (2, 900)].map(|(client, cost)| push(&mut batcher, client, cost));
+        assert_eq!(batcher.take(&pipeline)[0].share.client, ClientId(2));
     }
 
     #[test]

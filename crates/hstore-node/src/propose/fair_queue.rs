@@ -2,7 +2,7 @@
 //! were served at the same rate, and the lowest tag leaves first.
 //!
 //! Invariants:
-//! - Clients with a backlog receive equal cost, to within one item.
+//! - Clients with a backlog receive equal cost, to within one item or burst.
 //! - Virtual time advances with every item, so a stream of new clients starves no item.
 //! - A client is not charged for an item that is removed before its turn.
 
@@ -37,13 +37,15 @@ impl<T> FairQueue<T> {
         self.items.len()
     }
 
-    /// Adds an item, and returns the cost of its client's backlog.
-    pub(super) fn push(&mut self, share: Share, item: T) -> u64 {
+    /// Adds an item, and returns the cost of its client's backlog. If that is within `burst`, the
+    /// item is due at once.
+    pub(super) fn push(&mut self, share: Share, burst: u64, item: T) -> u64 {
         let last = self.last_tags.entry(share.client).or_default();
         let tag = self.time.max(*last) + share.cost;
         *last = tag;
-        self.insert(tag, share, item);
-        tag - self.time
+        let backlog = tag - self.time;
+        self.insert(if backlog <= burst { self.time } else { tag }, share, item);
+        backlog
     }
 
     /// Returns an item that has had its turn. It precedes all that have not.
@@ -63,7 +65,7 @@ impl<T> FairQueue<T> {
     pub(super) fn pop(&mut self) -> Option<T> {
         let len = self.items.len() as u64;
         let ((tag, _arrival), (share, item)) = self.items.pop_first()?;
-        self.time = (self.time + share.cost.div_ceil(len)).max(tag - share.cost);
+        self.time = (self.time + share.cost.div_ceil(len)).max(tag.saturating_sub(share.cost));
         if self.items.is_empty() {
             self.last_tags.clear();
             self.time = 0;
@@ -94,7 +96,7 @@ mod tests {
             client: ClientId(client),
             cost,
         };
-        queue.push(share, client)
+        queue.push(share, 0, client)
     }
 
     #[test]

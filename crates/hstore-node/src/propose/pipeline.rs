@@ -16,7 +16,7 @@ const DELAY_TARGET: Duration = Duration::from_millis(10);
 /// become part of the baseline.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(super) const WINDOW_MIN: u64 = 256 * 1024;
+pub(super) const WINDOW_MIN: u64 = 64 * 1024;
 const WINDOW_MAX: u64 = 32 * 1024 * 1024;
 
 /// The number of forwarded frames that may be in flight before a partial batch waits. The leader
