@@ -208,8 +208,10 @@ impl Dispatcher {
             return Err(status::failure(ErrorCode::NotForLearners, detail));
         }
         cluster_id::check(headers, self.node().cluster_id())?;
+        // A node with a hung disk reports no leader, but still forwards renewals.
+        let is_forwarded = path == KEEP_ALIVE_PATH && self.node().disk_problem().is_some();
         // The Watch service makes this check itself, after waiting out an election.
-        if path != WATCH_PATH {
+        if path != WATCH_PATH && !is_forwarded {
             super::call::check_leader(headers, self.node())?;
         }
         let mut call = CallMeter::begin(method, headers);

@@ -95,6 +95,7 @@ fn sync_latency(disk: &DiskExamination) -> String {
 
 fn free_space(disk: &DiskExamination) -> String {
     match disk.total_bytes {
+        0 if disk.free_bytes == 0 => "-".to_owned(),
         0 => text::size(disk.free_bytes),
         total => format!("{} of {}", text::size(disk.free_bytes), text::size(total)),
     }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use hstore_links::{Addresses, LinkFault, Proxy, between};
 use hstore_proto::etcdserverpb::kv_client::KvClient;
+use hstore_proto::etcdserverpb::lease_client::LeaseClient;
 use hstore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use hstore_proto::etcdserverpb::watch_client::WatchClient;
-use hstore_proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
+use hstore_proto::etcdserverpb::{LeaseKeepAliveRequest, PutRequest, RangeRequest, StatusRequest};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tonic::Request;
@@ -122,6 +123,30 @@ fn a_leader_with_a_hung_disk_hands_over_and_reports_why() {
         &await_finding(&world, &[&nodes[0]], "disk_unhealthy", &hung.name).0,
         reason,
     );
+    http(
+        &nodes[0].address(),
+        "POST /v3/lease/grant",
+        r#"{"ID":1,"TTL":600}"#,
+    );
+    wait_for("the node reports no leader", || {
+        hung.etcd_status().leader == 0
+    });
+    let renewal = Runtime::new().unwrap().block_on(async {
+        let mut request = Request::new(futures::stream::iter([LeaseKeepAliveRequest { id: 1 }]));
+        request
+            .metadata_mut()
+            .insert("hasleader", "true".parse().unwrap());
+        let mut client = LeaseClient::connect(format!("http://{address}"))
+            .await
+            .unwrap();
+        client
+            .lease_keep_alive(request)
+            .await?
+            .into_inner()
+            .message()
+            .await
+    });
+    assert_eq!(renewal.unwrap().unwrap().ttl, 600);
     drop(tracer);
     wait_for("the node is ready again", || get("/readyz").0 == 200);
 }
