@@ -2,7 +2,7 @@
 //! each entry.
 //!
 //! Only the first occurrence of a request ID counts. A retry gets the same response and is not
-//! applied again.
+//! applied again. The exception is a rejection for lack of a user, which no session records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -96,10 +96,17 @@ impl Replay {
             command,
         } = proposal;
         let request_id = request.map(|request| (request.client, request.sequence));
-        if request_id.is_some_and(|request_id| self.decisions.contains_key(&request_id)) {
-            return;
-        }
         let authorized = users.authorize(&principal, &command);
+        if let Some(first) = request_id.and_then(|request_id| self.decisions.get(&request_id)) {
+            let anonymous = Some(Err(ErrorCode::UserEmpty));
+            if first.authorized != anonymous || authorized == anonymous {
+                return;
+            }
+            for value in values_of(&command) {
+                self.forbidden.retain(|(forbidden, ..)| *forbidden != value);
+                self.values.remove(&value);
+            }
+        }
         let is_allowed = matches!(authorized, Some(Ok(())) | None);
         let has_space = !alarms.iter().any(|(kind, _)| *kind == AlarmKind::NoSpace);
         let is_full = is_allowed && !has_space && grows_store(&command);
