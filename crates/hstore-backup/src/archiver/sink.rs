@@ -189,7 +189,9 @@ impl Sink {
         let (path, target) = (path(name), self.writable(name, bytes).await?);
         if let Some(directory) = target.directory() {
             let file = directory.join(path.as_ref());
-            tokio::task::spawn_blocking(move || remove_abandoned(file.parent()?));
+            // This comes first: by a wrong clock, the new upload would look abandoned too.
+            let cleanup = tokio::task::spawn_blocking(move || remove_abandoned(file.parent()?));
+            let _best_effort = self.limit("write", Some(name), 0, cleanup).await?;
         }
         let begin = self.uploader(&target).put_multipart(&path);
         self.limit("write", Some(name), 0, begin).await

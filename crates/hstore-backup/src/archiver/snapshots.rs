@@ -38,6 +38,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// bounds the cost to one page of an S3 listing every two seconds.
 const LIST_INTERVAL_PER_SEGMENT: Duration = Duration::from_millis(2);
 
+/// An object that is dated further in the future shows that the clock was corrected.
+const CLOCK_OFFSET_US_MAX: u64 = 60_000_000;
+
 /// How often the conditions for a snapshot are evaluated.
 const POLL: Duration = Duration::from_millis(100);
 
@@ -62,6 +65,8 @@ struct Maintenance<'a> {
     snapshots: Vec<Object<SnapshotName>>,
     /// The recipients of the newest snapshot.
     recipients: Bytes,
+    /// The latest time of the newest snapshot and the segments after it.
+    latest_us: u64,
     /// When the newest snapshot must be confirmed to exist.
     check_at: Instant,
     /// When the archive must be listed.
@@ -101,6 +106,7 @@ pub(super) async fn maintain(node: &Node, sink: &Sink, report: &Report) {
         report,
         snapshots: Vec::new(),
         recipients: Bytes::new(),
+        latest_us: 0,
         check_at: Instant::now(),
         list_at: Instant::now(),
         uploads: Backoff::default(),
@@ -197,7 +203,9 @@ impl Maintenance<'_> {
         let point = newest.name.point;
         let is_old = point.time_us <= ago_us(SNAPSHOT_AGE_MAX.min(retention / 2));
         let is_log_large = progress.log_bytes >= LOG_BYTES_MIN.max(newest.bytes);
-        progress.archived > point.index && (is_old || is_log_large)
+        // A restore to a time cannot pass an object that a wrong clock dated later.
+        let is_misdated = self.latest_us > ago_us(Duration::ZERO) + CLOCK_OFFSET_US_MAX;
+        progress.archived > point.index && (is_old || is_log_large || is_misdated)
     }
 
     /// Lists and audits the archive, and publishes whether it is restorable.
@@ -224,6 +232,13 @@ impl Maintenance<'_> {
         });
         self.recipients = sink.get_recipients().await?;
         self.snapshots = catalog.snapshots().to_vec();
+        self.latest_us = self.snapshots.last().map_or(0, |newest| {
+            let point = newest.name.point;
+            let times = catalog
+                .segments_after(point.index)
+                .map(|it| it.name.last.time_us);
+            times.fold(point.time_us, u64::max)
+        });
         self.check_at = Instant::now() + CHECK_INTERVAL;
         self.list_at = self.check_at + LIST_INTERVAL_PER_SEGMENT * catalog.segments().len() as u32;
         Ok(catalog)

@@ -164,3 +164,20 @@ fn snapshots_continue_without_deletes_and_deletes_without_writes() {
         assert_eq!(bucket.names(".snap").await.len(), 1);
     });
 }
+
+#[test]
+fn time_after_the_correction_of_a_fast_clock_is_restorable() {
+    simulate(async |bucket, mut writer| {
+        let epoch = EPOCH.get().unwrap();
+        EPOCH.set(epoch.checked_sub(Duration::from_mins(30)));
+        writer.put_slowly(&["ahead"]).await;
+        EPOCH.set(Some(epoch));
+        writer.put_slowly(&["corrected"]).await;
+        sleep(SETTLE).await;
+        let expected = bucket.restore(RestorePoint::Latest).await.unwrap();
+        let time = RestorePoint::Time(epoch.elapsed().as_micros() as u64);
+        sleep(INTERVAL).await;
+        writer.put_slowly(&["later"]).await;
+        assert_eq!(bucket.restore(time).await.unwrap(), expected);
+    });
+}
