@@ -253,8 +253,12 @@ fn check_rtt(facts: &Facts, node: &NodeFacts, findings: &mut Vec<Finding>) {
 /// Reports clocks that deviate from the median of all clocks, including the local one.
 fn check_clocks(facts: &Facts, findings: &mut Vec<Finding>) {
     let offsets = facts.nodes.iter().filter_map(|node| node.clock);
-    let all = offsets.map(|clock| clock.ahead_us).chain([0]);
-    let Some(baseline) = median(all) else { return };
+    let mut all: Vec<_> = offsets.map(|clock| clock.ahead_us).chain([0]).collect();
+    // Of two clocks, the median could be the node's own.
+    all.extend((all.len() == 2).then_some(0));
+    let Some(baseline) = median(all.into_iter()) else {
+        return;
+    };
     for node in &facts.nodes {
         let Some(clock) = node.clock else { continue };
         let ahead = clock.ahead_us - baseline;
