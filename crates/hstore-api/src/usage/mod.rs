@@ -24,7 +24,7 @@ pub(crate) use self::meter::{Continuation, Meter, SharedMeter};
 use self::tracker::Tracker;
 
 /// The first records of a connection omit its port, so that short connections add up by host.
-const HOST_RECORDS: u8 = 4;
+const HOST_RECORDS: u8 = 16;
 
 /// The state that all connections of a node share.
 #[derive(Debug)]
