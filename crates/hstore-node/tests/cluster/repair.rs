@@ -308,7 +308,13 @@ async fn damaged_voters_restart_one_at_a_time() {
         node.start_scrub().unwrap();
     }
     for _ in 0..3 {
-        until(|| nodes.iter().any(|node| node.halted().is_some())).await;
+        // A node that was refused consent tries again only after a minute.
+        let stops = futures::future::select_all(nodes.iter().map(|node| Box::pin(node.failed())));
+        assert!(
+            tokio::time::timeout(Duration::from_mins(3), stops)
+                .await
+                .is_ok()
+        );
         sleep(Duration::from_secs(10)).await;
         let halted: Vec<usize> = (0..3).filter(|n| nodes[*n].halted().is_some()).collect();
         assert_eq!(halted.len(), 1);

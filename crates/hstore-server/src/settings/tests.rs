@@ -256,6 +256,8 @@ fn printed_settings_round_trip() {
         ("insecure", "true"),
         ("name", "n1"),
         ("data", "/a b\"c"),
+        // Any file that states the timing makes it explicit.
+        ("election", "400ms"),
     ]);
     let merged = sources.merge().unwrap();
     for with_origin in [false, true] {
