@@ -81,6 +81,8 @@ pub(super) struct Watcher {
     /// Watches on the current stream that await a create response. Responses arrive in request
     /// order.
     pending: VecDeque<usize>,
+    /// The events of a response whose last fragment has not arrived.
+    fragments: Vec<Event>,
 }
 
 struct Watch {
@@ -131,6 +133,7 @@ impl Watcher {
             id,
             finish,
             pending: VecDeque::new(),
+            fragments: Vec::new(),
         }
     }
 
@@ -297,6 +300,7 @@ impl Watcher {
     fn open(&mut self, node: &Node, watches: &mut [Watch]) -> Option<WatchStream> {
         let stream = node.watch().ok()?;
         self.pending.clear();
+        self.fragments.clear();
         for (nth, watch) in (1..).zip(watches) {
             if watch.state == State::Closed {
                 continue;
@@ -372,13 +376,15 @@ impl Watcher {
                 let Some(watch) = find_watch(watches, id) else {
                     return;
                 };
-                let delivered: Vec<Event> = events
-                    .iter()
-                    .map(|event| Event {
-                        record: event.record.clone(),
-                        previous: event.previous().filter(|_| previous).cloned(),
-                    })
-                    .collect();
+                self.fragments.extend(events.iter().map(|event| Event {
+                    record: event.record.clone(),
+                    previous: event.previous().filter(|_| previous).cloned(),
+                }));
+                // A node that is short of memory sends fragments unasked. Clients join them.
+                if events.last().is_some_and(|event| event.is_continued()) {
+                    return;
+                }
+                let delivered = std::mem::take(&mut self.fragments);
                 log(format!(
                     "watch {} received {} up to {revision}",
                     watch.id,
