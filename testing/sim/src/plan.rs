@@ -186,6 +186,11 @@ impl Plan {
         self.scenario == REPAIR_SCENARIO
     }
 
+    /// Returns whether clients send late duplicates, which network faults alone rarely produce.
+    pub(crate) fn repeats_writes(&self) -> bool {
+        self.scenario == "c2n3k1.shuffling"
+    }
+
     /// Returns the faults during which the cluster must make progress.
     pub(crate) fn progress_faults(&self) -> &[FaultEvent] {
         if self.scenario == PARTIAL_FAILURES_SCENARIO {

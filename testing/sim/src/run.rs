@@ -91,6 +91,9 @@ impl Run<'_> {
         let operator = Operator::new(world.clone());
         let (mix, has_changes) = (plan.mix.clone(), plan.change_clients() > 0);
         let clients = Clients::with_changes(world.clone(), mix, plan.checks_log(), has_changes);
+        if plan.repeats_writes() {
+            clients.repeat_writes();
+        }
         let observer = Observer::new(world.clone(), operator.clone(), clients.clone());
         Run {
             plan,

@@ -1,6 +1,7 @@
 //! A key-value client that retries across nodes, as the client library does. A retried write keeps
 //! its request ID.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hstore_check::history::{Call, ClientId, Consistency};
@@ -107,6 +108,8 @@ pub(super) struct Client {
     /// Whether writes carry request IDs, which makes them safe to retry.
     idempotent: bool,
     session: Option<RequestId>,
+    /// The last successful write, if writes are repeated.
+    answered: Option<(Call, RequestId)>,
     rng: StdRng,
     last_seen: LastSeen,
     /// `None` for a client that bypasses permission checks.
@@ -121,6 +124,7 @@ impl Client {
             id,
             idempotent,
             session: None,
+            answered: None,
             rng: StdRng::seed_from_u64(seed),
             last_seen: LastSeen::default(),
             login: None,
@@ -188,7 +192,27 @@ impl Client {
         let trace = &clients.shared.world.trace;
         trace.record(&format!("{} {id} {outcome}", self.id));
         clients.recorder().complete(id, &call, recorded);
+        let repeats = self.idempotent && clients.shared.repeats_writes.load(Ordering::Relaxed);
+        if repeats && result.is_ok() && !call.is_read() {
+            Box::pin(self.repeat_previous_write(call, &route)).await;
+        }
         result
+    }
+
+    /// Sends the write before `call` again. The history omits it, since it must have no effect.
+    async fn repeat_previous_write(&mut self, call: Call, route: &Route) {
+        let Some(next) = self.session else { return };
+        let sequence = next.sequence - 1;
+        let used = RequestId {
+            sequence,
+            answered_below: sequence,
+            ..next
+        };
+        if let Some((previous, id)) = self.answered.replace((call, used)) {
+            self.session = Some(id);
+            self.attempt(&previous, route, 0).await;
+            self.session = Some(next);
+        }
     }
 
     /// Sends a request until it gets a final response or cannot be retried. Also returns whether a

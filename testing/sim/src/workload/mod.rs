@@ -16,7 +16,7 @@ mod renewal;
 mod watcher;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -72,6 +72,8 @@ struct Shared {
     setting_values: AtomicU64,
     /// Whether the run has clients that send changes.
     has_changes: bool,
+    /// Whether clients send a write again after the next one, like a delayed duplicate.
+    repeats_writes: AtomicBool,
     /// The completed changes.
     changes: Mutex<Vec<Change>>,
     renewals: CheckedRenewals,
@@ -109,10 +111,15 @@ impl Clients {
                 settings: AtomicU64::new(0),
                 setting_values: AtomicU64::new(0),
                 has_changes,
+                repeats_writes: AtomicBool::new(false),
                 changes: Mutex::default(),
                 renewals: CheckedRenewals::default(),
             }),
         }
+    }
+
+    pub(crate) fn repeat_writes(&self) {
+        self.shared.repeats_writes.store(true, Ordering::Relaxed);
     }
 
     fn recorder(&self) -> &SharedRecorder {
