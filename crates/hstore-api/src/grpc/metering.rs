@@ -49,7 +49,7 @@ pub(super) fn begin(
 }
 
 /// Returns whether `request` is the read of `etcdctl endpoint health`.
-pub(super) fn is_health_check(request: &RangeRequest) -> bool {
+pub(crate) fn is_health_check(request: &RangeRequest) -> bool {
     request.key == "health" && request.range_end.is_empty()
 }
 

@@ -67,6 +67,7 @@ pub(crate) use kv::response_too_large;
 pub use lifecycle::Lifecycle;
 pub(crate) use lifecycle::formation_reply;
 pub(crate) use maintenance::db_sizes;
+pub(crate) use metering::is_health_check;
 pub(crate) use render::ETCD_VERSION;
 pub(crate) use response_future::ResponseFuture;
 pub use services::ApiContext;

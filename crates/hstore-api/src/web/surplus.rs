@@ -20,7 +20,7 @@ use super::{ClientPort, PendingResponse, Problem, with_default_headers};
 use crate::connection_limit::ConnectionSlot;
 use crate::errors::with_remedy;
 use crate::grpc::framing::is_grpc;
-use crate::grpc::{BODY_TIMEOUT, BodySource};
+use crate::grpc::{BODY_TIMEOUT, BodySource, is_health_check};
 use crate::memory::{CALL_BYTES, Charge, header_bytes};
 use crate::request_body::RequestBody;
 
@@ -93,7 +93,7 @@ impl ClientPort {
             let frame = body.unwrap_or_default().to_bytes();
             drop(charge);
             let read = RangeRequest::decode(frame.slice(frame.len().min(5)..));
-            if !read.is_ok_and(|read| read.key == "health" && read.range_end.is_empty()) {
+            if !read.is_ok_and(|read| is_health_check(&read)) {
                 slot.record_refusal();
                 return refusal().into_http();
             }

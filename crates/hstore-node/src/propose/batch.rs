@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - Proposals are submitted in fair order.
-//! - While a light client is writing, heavy clients are held to the pipeline's window. Otherwise
-//!   they are not slowed down.
+//! - While a light client is writing, heavy clients are held to the pipeline's window. The
+//!   node's own proposals count as a light client's.
 //! - A batch is bounded in bytes and in count, but holds at least one proposal.
 //! - On a low-latency link, only a full batch is submitted while an entry is in flight. This avoids
 //!   many small entries.
@@ -55,7 +55,7 @@ impl Batcher {
         self.account(&pending);
         let client = pending.share.client;
         let is_light = !self.heavy.contains_key(&client);
-        // Behind even one heavy proposal, a light one would wait for room in the window.
+        // Behind even one heavy proposal, a light one would wait for the window to open.
         let burst = if is_light { LIGHT_BACKLOG_MAX } else { 0 };
         if self.queue.push(pending.share, burst, pending) > LIGHT_BACKLOG_MAX {
             self.heavy.insert(client, now);

@@ -48,7 +48,7 @@ impl<T> FairQueue<T> {
         backlog
     }
 
-    /// Returns an item that has had its turn. It precedes all that have not.
+    /// Returns an item that has had its turn. It is due at once, at no further cost.
     pub(super) fn push_front(&mut self, item: T) {
         self.insert(0, Share::default(), item);
     }

@@ -1,8 +1,8 @@
 //! Tracks the batches that were submitted and have no result yet.
 //!
 //! They are processed in order, so a new proposal waits for all of them. The window is the cost in
-//! flight that adds about `DELAY_TARGET` to the lowest recent latency. It follows the disks and the
-//! network, as a delay-based congestion window does.
+//! flight that takes twice the lowest recent latency plus `DELAY_TARGET`. It follows the disks and
+//! the network, as a delay-based congestion window does.
 
 use std::time::Duration;
 

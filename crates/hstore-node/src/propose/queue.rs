@@ -4,7 +4,7 @@
 //! - A peer waits for the capacity of only one proposal at a time. The semaphores are fair, so a
 //!   larger reservation would absorb all freed capacity and starve other callers.
 //! - Internal proposals have reserved slots, so they are accepted even when the queue is full.
-//!   So are a few small proposals of each client, or one that fills the queue would shut out the rest.
+//!   Each client also has a few spare slots, so that one cannot shut out the others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

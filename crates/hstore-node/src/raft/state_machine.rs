@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Each chunk updates the store, then publishes the applied index, then sends the responses. An
 //!   acknowledged write is therefore visible to every later read.
-//! - When the write buffer is full, apply waits until a flush has made room.
+//! - When the write buffer is full, apply waits until a flush has freed some of it.
 //! - A store fault stops the node and is never returned as an outcome.
 //! - Potentially slow entries are applied on an executor, so they cannot stall heartbeats.
 
@@ -221,8 +221,8 @@ impl StateMachine {
         });
     }
 
-    /// Waits for room in the write buffer. A flush makes room in steps, and takes seconds to finish
-    /// on a busy disk.
+    /// Waits until the write buffer is below its limit. A flush drains it in steps, and takes
+    /// seconds to finish on a busy disk.
     async fn flush_if_full(&mut self) -> io::Result<()> {
         while self.store.needs_flush() {
             let mut flush = match self.flush.take() {
