@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use hstore_client::CLIENT_PORT;
-use hstore_client::local::RunningNode;
+use hstore_client::local::{Registry, RunningNode};
 use hstore_runtime::{Signals, StartRecord, data_dir};
 use hstore_term::{CommandError, ErrorCode, Exit, IoContext as _, command_error, output};
 use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
@@ -217,13 +217,18 @@ impl LocalCluster {
             "\n  data       {}\n  dashboard  {scheme}://{host}/\n  try        set foo bar\n\n",
             output::path(&self.dir)
         );
-        if !hosts
-            .iter()
-            .any(|host| host.ends_with(&format!(":{CLIENT_PORT}")))
-        {
+        let is_default = |host: &String| host.ends_with(&format!(":{CLIENT_PORT}"));
+        if !hosts.iter().any(is_default) {
             text = format!(
                 "{text}No node has port {CLIENT_PORT}; point etcdctl and curl to {host}.\n"
             );
+            let known = target::registered_nodes(&Registry::for_current_user());
+            if let Some(owner) = known.iter().find(|node| is_default(&node.client_address)) {
+                let data = output::path(&owner.data);
+                text = format!(
+                    "{text}The node in {data} reserves that port until its directory is deleted.\n"
+                );
+            }
         }
         text + on_exit
     }

@@ -102,6 +102,18 @@ fn deleted_node_reserves_no_port() {
 }
 
 #[test]
+fn stopped_node_that_reserves_the_default_port_is_named() {
+    let world = World::new();
+    let _guard = DetachedGuard { world: &world };
+    script(&world, "--nodes 1 --data old", "").ok();
+    let registry = Registry::at(world.path("runtime"));
+    let mut stopped = registry.known().remove(0);
+    stopped.client_address = "127.0.0.1:2379".to_owned();
+    registry.publish(&stopped).unwrap();
+    script(&world, "--nodes 1", "").stderr_has("old/n1 reserves that port");
+}
+
+#[test]
 fn running_node_without_its_directory_is_reported_and_left_alone() {
     let world = World::new();
     let _guard = DetachedGuard { world: &world };
