@@ -20,7 +20,7 @@ use hstore_storage::store::NewCluster;
 use hstore_term::{CommandError, IoContext as _, command_error, output};
 
 use crate::data_dir::{self, DataDirOptions, lock_error};
-use crate::random::{random_cluster_name, random_nonzero};
+use crate::random::{random_cluster_id, random_cluster_name, random_nonzero};
 use crate::start_record::StartRecord;
 
 /// Marker file that exists until the directory is complete.
@@ -91,7 +91,7 @@ impl DataDirBuilder {
             data,
             name,
             cluster_name: options.cluster.clone().unwrap_or_else(random_cluster_name),
-            cluster: ClusterId(random_nonzero()),
+            cluster: random_cluster_id(),
             incarnation: Incarnation(random_nonzero()),
             is_new,
             disk,

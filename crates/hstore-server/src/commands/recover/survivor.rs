@@ -12,7 +12,7 @@ use hstore_core::id::{ClusterId, Incarnation, LogId, LogIndex, NodeId, Term};
 use hstore_core::membership::{Member, Membership};
 use hstore_node::{Identity, Replay, ReplayError, ReplayTarget};
 use hstore_runtime::data_dir::write_identity;
-use hstore_runtime::random::random_nonzero;
+use hstore_runtime::random::{random_cluster_id, random_nonzero};
 use hstore_runtime::recovery::Staging;
 use hstore_runtime::{StartRecord, replay_target};
 use hstore_storage::disk::Disk;
@@ -55,7 +55,7 @@ impl Survivor {
         identity: Identity,
         staging: Staging,
     ) -> Result<Survivor, CommandError> {
-        let new_cluster = ClusterId(random_nonzero());
+        let new_cluster = random_cluster_id();
         let wal_dir = data.join("wal");
         let wal = WalReader::open(&OsDisk::new(), &wal_dir);
         let wal = wal.map_err(|error| damaged(&wal_dir, &error.into()))?;

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use hstore_core::id::{ClusterId, Incarnation};
+use hstore_core::id::Incarnation;
 use hstore_node::Identity;
 use hstore_runtime::data_dir::write_identity;
-use hstore_runtime::random::{random_cluster_name, random_nonzero};
+use hstore_runtime::random::{random_cluster_id, random_cluster_name, random_nonzero};
 use hstore_term::CommandError;
 
 use crate::settings::Settings;
@@ -28,7 +28,7 @@ pub(super) fn bootstrap_identity(
     settings: &Settings,
     data: &Path,
 ) -> Result<Identity, CommandError> {
-    let cluster = ClusterId(random_nonzero());
+    let cluster = random_cluster_id();
     let name = settings.cluster.clone().unwrap_or_else(random_cluster_name);
     let identity = Identity::bootstrap(cluster, name, Incarnation(random_nonzero()));
     write_identity(&identity, data)?;

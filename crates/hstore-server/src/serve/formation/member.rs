@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use hstore_api::Forwarder;
 use hstore_client::Address;
-use hstore_core::id::{ClusterId, Incarnation};
+use hstore_core::id::Incarnation;
 use hstore_core::peer_url::host_port;
 use hstore_node::Identity;
 use hstore_runtime::StartRecord;
 use hstore_runtime::data_dir::write_identity;
-use hstore_runtime::random::{random_cluster_name, random_nonzero};
+use hstore_runtime::random::{random_cluster_id, random_cluster_name, random_nonzero};
 use hstore_storage::os::OsDisk;
 use hstore_storage::snapshot::newest_unverified;
 use hstore_term::{CommandError, command_error};
@@ -231,11 +231,8 @@ impl Member {
             etcd.convert(&record, cluster)?;
         } else if self.state.source == Source::Empty {
             let name = cluster.unwrap_or_else(random_cluster_name);
-            let identity = Identity::bootstrap(
-                ClusterId(random_nonzero()),
-                name,
-                Incarnation(random_nonzero()),
-            );
+            let identity =
+                Identity::bootstrap(random_cluster_id(), name, Incarnation(random_nonzero()));
             record.write(&self.data)?;
             write_identity(&identity, &self.data)?;
         }
