@@ -11,4 +11,6 @@ mkdir -p "$TMPDIR/tests/e2e"
 cd "$TMPDIR/tests/e2e"
 cp -r "$sources/usr/share/gocode/src/go.etcd.io/etcd/tests/fixtures" ..
 cp "$sources/etcd.conf.yml.sample" ../..
-exec timeout --foreground --signal=KILL "$@"
+# Linux divides the CPU among sessions, and etcd's tests start one for every process. In the
+# caller's session, all tests and Kubernetes' servers together would get the share of one etcdctl.
+exec setsid timeout --foreground --signal=KILL "$@"
