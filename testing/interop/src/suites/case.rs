@@ -186,14 +186,20 @@ fn passed_or_skipped(output: &str) -> Result<Outcome<'static>> {
     }
 }
 
-/// Returns the last lines before any stack dump, without the harness's progress messages.
+/// Returns the last lines before any stack dump, without progress messages.
 fn excerpt(output: &str) -> String {
     let lines = output
         .lines()
         .take_while(|line| !line.contains("[running]:"));
-    let lines = lines.filter(|line| !line.contains("logger.go:"));
-    let lines: Vec<_> = lines.map(|line| format!("    {line:.400}")).collect();
-    lines[lines.len().saturating_sub(25)..].join("\n")
+    let noise = [
+        "logger.go:",
+        r#""level":"info""#,
+        " is ignored: ",
+        " test cluster...",
+    ];
+    let lines = lines.filter(|line| !noise.iter().any(|text| line.contains(text)));
+    let lines: Vec<_> = lines.map(|line| format!("    {line:.300}")).collect();
+    lines[lines.len().saturating_sub(15)..].join("\n")
 }
 
 #[cfg(test)]

@@ -129,18 +129,20 @@ fn test(options: &Options, dirs: &Dirs, expected: &mut Expected) -> Result<()> {
     let tests: Vec<_> = tests.iter().collect();
     let results = parallel::map(jobs, &tests, |&(suite, test)| {
         if !options.latency && expected.latency.contains(test) {
-            return Some((*suite, Outcome::NotRun));
+            return Ok((*suite, Outcome::NotRun));
         }
-        Some((*suite, run_test(dirs, expected, *suite, test)?))
+        anyhow::Ok((*suite, run_test(dirs, expected, *suite, test)?))
     });
-    let unexpected = tests
-        .iter()
-        .zip(&results)
-        .filter(|(_, result)| result.is_none());
-    let unexpected: Vec<_> = unexpected.map(|((_, test), _)| test.as_str()).collect();
-    let results: Vec<_> = results.into_iter().flatten().collect();
-    let table = counts::table(&results, &expected.categories);
+    let outcomes: Vec<_> = results.iter().flatten().copied().collect();
+    let table = counts::table(&outcomes, &expected.categories);
     println!("\n{table}\n");
+    let mut unexpected = Vec::new();
+    for ((suite, test), result) in tests.iter().zip(&results) {
+        if let Err(error) = result {
+            println!("{error:#}\n");
+            unexpected.push(format!("{}/{test}", suite.name()));
+        }
+    }
     ensure!(
         unexpected.is_empty(),
         "these tests contradict testing/interop/suites/expected.toml: {}",
@@ -199,14 +201,14 @@ fn select(options: &Options, dirs: &Dirs, expected: &Expected) -> Result<Vec<(Su
     Ok(tests)
 }
 
-/// Runs and reports all cases of a test. Returns `None` if any has an unexpected result.
+/// Runs and reports the cases of a test, until one has an unexpected result.
 fn run_test<'a>(
     dirs: &Dirs,
     expected: &'a Expected,
     suite: Suite,
     test: &'a str,
-) -> Option<Outcome<'a>> {
-    let mut combined = Some(Outcome::NotRun);
+) -> Result<Outcome<'a>> {
+    let mut combined = Outcome::NotRun;
     for case in expected.cases(suite, test) {
         let start = Instant::now();
         let result = case.run(dirs);
@@ -215,14 +217,14 @@ fn run_test<'a>(
             Ok(Outcome::Passed) => format!("{name}: passed"),
             Ok(Outcome::Skipped | Outcome::NotRun) => format!("{name}: skipped"),
             Ok(Outcome::Failed { category }) => format!("{name}: failed as expected ({category})"),
-            Err(error) => format!("{error:#}"),
+            Err(_) => format!("{name}: FAILED"),
         };
         println!(
             "{:5.1} s  {}/{line}",
             start.elapsed().as_secs_f64(),
             suite.name()
         );
-        combined = combined.zip(result.ok()).map(|(a, b)| a.max(b));
+        combined = combined.max(result?);
     }
-    combined
+    Ok(combined)
 }
