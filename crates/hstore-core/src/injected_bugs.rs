@@ -213,12 +213,18 @@ bugs! {
 
     /// A built-in change skips the duplicate check: a retried change is applied twice.
     ChangeAppliedTwice = "change-applied-twice";
+    /// A manifest lists segments whose names are not synced: a power loss removes them.
+    DataSegmentNameNotSynced = "data-segment-name-not-synced";
+    /// A manifest lists segments whose contents are not synced: a power loss damages them.
+    DataSegmentNotSynced = "data-segment-not-synced";
     /// An entry whose sync is deferred is reported durable: a follower loses acknowledged entries.
     DeferredEntryAcknowledged = "deferred-entry-acknowledged";
     /// A user function's write skips the duplicate check: a retried change is applied twice.
     FunctionAppliedTwice = "function-applied-twice";
     /// A user function's write ignores the revision that the leader read: an update is lost.
     FunctionGuardIgnored = "function-guard-ignored";
+    /// A rewritten segment is removed while the manifest lists it: the node cannot restart.
+    ListedSegmentRemoved = "listed-segment-removed";
     /// A damaged store is rebuilt from files that are damaged too: the node cannot restart.
     RebuildFromDamagedFiles = "rebuild-from-damaged-files";
     /// A voter restarts for a repair without its peers' consent: a majority goes out of service.
@@ -229,6 +235,8 @@ bugs! {
     ScrubSkipsActiveSegment = "scrub-skips-active-segment";
     /// A new leader does not extend open leases: their unlogged renewals are lost.
     TakeoverIgnoresOpenLeases = "takeover-ignores-open-leases";
+    /// A rewrite drops a tombstone before the older records of its key: a restart revives the key.
+    TombstoneDroppedEarly = "tombstone-dropped-early";
 }
 
 impl ExtensionBug {

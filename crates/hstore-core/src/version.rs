@@ -22,6 +22,9 @@ impl ClusterVersion {
     /// Lets the large scans of a transaction run outside the state machine (ADR 0028).
     pub const PREPARED_TXN: ClusterVersion = ClusterVersion(3);
 
+    /// Lets a node's snapshots refer to its segment files, and peers repair those (ADR 0029).
+    pub const MANIFESTS: ClusterVersion = ClusterVersion(3);
+
     /// The highest version that this build supports. From version 2 on, every member stops at a
     /// committed command that it does not know.
     pub const SUPPORTED: ClusterVersion = ClusterVersion(3);

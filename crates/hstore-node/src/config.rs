@@ -60,8 +60,8 @@ pub struct NodeConfig {
     pub segment_bytes: u32,
     /// The size of the in-memory cache of recent log entries.
     pub log_tail_bytes_max: usize,
-    /// A snapshot is due once the log since the last one exceeds both this size and half the data
-    /// size. Members with higher IDs wait longer, to stagger their snapshots.
+    /// A snapshot is due once the log since the last one exceeds this size. Below cluster version
+    /// 3, it must also exceed half the data size, and members with higher IDs wait longer.
     pub snapshot_log_bytes_min: u64,
     /// The maximum number of entries before the latest snapshot to retain for slow followers.
     pub log_keep_entries_max: u64,
@@ -118,7 +118,7 @@ impl NodeConfig {
             cache_bytes: CACHE_BYTES as u64,
             recent_bytes_max: 64 * 1024 * 1024,
             block_bytes: StoreOptions::default().block_bytes,
-            segment_bytes: 64 * 1024 * 1024,
+            segment_bytes: 32 * 1024 * 1024,
             log_tail_bytes_max: 8 * 1024 * 1024,
             snapshot_log_bytes_min: 64 * 1024 * 1024,
             log_keep_entries_max: 10_000,

@@ -192,9 +192,14 @@ impl Backup {
         Ok(backup)
     }
 
-    /// Returns a reader positioned at the start of the snapshot.
+    /// Returns a reader positioned at the start of the snapshot. The segments of a manifest are
+    /// read from beside it.
     pub fn read(&self) -> Result<SnapshotReader, SnapshotError> {
-        SnapshotReader::from_file(&self.path, Arc::clone(&self.file), self.snapshot_bytes)
+        let reader =
+            SnapshotReader::from_file(&self.path, Arc::clone(&self.file), self.snapshot_bytes);
+        #[cfg(feature = "os")]
+        let reader = crate::store::resolve_manifest(&crate::os::OsDisk, reader?);
+        reader
     }
 }
 

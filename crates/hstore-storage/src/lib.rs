@@ -17,6 +17,7 @@ pub mod micro;
 #[cfg(feature = "os")]
 pub mod os;
 pub mod scrub;
+mod segment;
 mod slab;
 pub mod snapshot;
 pub mod store;

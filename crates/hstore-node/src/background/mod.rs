@@ -1,6 +1,7 @@
 //! The long-running tasks of a node. `node::start` spawns them.
 
 pub(crate) mod auto_compaction;
+pub(crate) mod checkpoints;
 pub(crate) mod cluster_version;
 pub(crate) mod disk;
 pub(crate) mod duplicate;

@@ -7,10 +7,7 @@
 //! A flush can shrink the write buffer by far more than the hysteresis, because blocks are
 //! compressed. Only blocks can therefore raise the alarm.
 //!
-//! The engine's files do not count, or a node could remain over quota after deleting everything.
-//! sled uses two to four times the size of its contents and reuses space instead of releasing it
-//! (measured: 140 MiB for 32 MiB of live data after 100 MiB of changes, and 100 MiB with no live
-//! data).
+//! A voter whose disk is nearly full counts as over its quota.
 //!
 //! Invariants:
 //! - A node only clears alarms that it raised itself. The leader also clears those of former
@@ -24,10 +21,11 @@ use std::time::Duration;
 use hstore_core::alarm::{Alarm, AlarmChange, AlarmKind};
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::proposal::Command;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use crate::env::Executor;
 use crate::shared::Shared;
+use crate::shared::repair::DiskSpace;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -37,7 +35,7 @@ const CLEAR_BELOW_TENTHS: u64 = 9;
 /// Runs until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>, flusher: Executor) {
     loop {
-        sleep(POLL_INTERVAL).await;
+        let _elapsed = timeout(POLL_INTERVAL, shared.repair.disk_space_changed.notified()).await;
         // Waiting for the regular flush would delay the alarm by seconds.
         if is_over_quota_only_with_buffer(&shared) {
             let store = shared.store().clone();
@@ -70,10 +68,13 @@ fn changes(shared: &Shared) -> Vec<AlarmChange> {
     let me = shared.identity.node;
     let notices = shared.store().notices();
     let quota = shared.effective().quota_bytes;
+    // A learner must not stop the writes of the voters.
+    let is_disk_full = shared.repair.disk_space() == DiskSpace::Exhausted
+        && shared.consensus.membership().is_voter(me);
     let raised = |alarm: &&Alarm| alarm.kind == AlarmKind::NoSpace && alarm.node == me;
     let own_alarm = notices.alarms.iter().find(raised);
     let is_suppressed = injected_bugs::is_enabled(Bug::AlarmOnlyLocal);
-    if (quota.is_none() && notices.alarms.is_empty()) || is_suppressed {
+    if (quota.is_none() && !is_disk_full && notices.alarms.is_empty()) || is_suppressed {
         return Vec::new();
     }
     let stats = shared.store().stats();
@@ -83,10 +84,21 @@ fn changes(shared: &Shared) -> Vec<AlarmChange> {
     } else {
         stats.block_bytes
     };
+    // Garbage should not be what takes the node over its quota.
+    let garbage = stats.block_bytes - stats.live_bytes;
+    if quota.is_some_and(|it| bytes > it / 10 * CLEAR_BELOW_TENTHS && garbage > it / 10) {
+        shared.store().request_full_reclaim();
+    }
+    let change = if is_disk_full {
+        own_alarm.is_none().then_some(true)
+    } else {
+        own_change(quota, bytes, own_alarm)
+    };
     let mut changes = Vec::new();
-    changes.extend(own_change(quota, bytes, own_alarm).map(|raise| {
+    changes.extend(change.map(|raise| {
         let kind = AlarmKind::NoSpace;
-        let (node, automatic) = (me, !shared.has_strict_quota.load(Ordering::Relaxed));
+        let is_strict = shared.has_strict_quota.load(Ordering::Relaxed);
+        let (node, automatic) = (me, is_disk_full || !is_strict);
         if raise {
             AlarmChange::Raise(Alarm {
                 kind,

@@ -1,13 +1,12 @@
 //! Streams a backup of this node's applied state.
 //!
-//! The state is first spooled to an unnamed file in the data directory, so a slow client blocks
-//! neither compaction nor writes.
+//! The backup is read from the store's segments, which stay on disk until it ends. A slow client
+//! delays the reclamation of their space, but blocks neither writes nor the rest of compaction.
 //!
 //! Invariants:
 //! - At most [`BACKUPS_MAX`] backups run at a time; further requests are rejected.
 //! - An abandoned backup leaves nothing behind.
-//! - Running out of disk space fails the backup but does not stop the node.
-//! - The file is closed on an executor, because freeing a large file is slow.
+//! - A segment that cannot be read fails the backup but does not stop the node.
 
 use std::sync::Arc;
 
@@ -27,13 +26,13 @@ use crate::raft::snapshot_code;
 use crate::shared::Shared;
 use crate::status::Header;
 
-/// The maximum number of concurrent backups. Each needs disk space for a full copy of the data.
+/// The maximum number of concurrent backups. Each retains the segments that it started with.
 pub(super) const BACKUPS_MAX: usize = 2;
 
 /// The maximum number of restarts caused by a snapshot being installed during the backup.
 const RESTARTS_MAX: u32 = 3;
 
-/// Prepares a spooled snapshot for streaming. It runs on an executor and may read the whole file.
+/// Prepares a snapshot for streaming. It runs on an executor and may read all of it.
 type Encode = fn(SnapshotReader) -> Result<Box<dyn BackupSource>, SnapshotError>;
 
 /// A backup that is being streamed to a client. Dropping it cancels the backup.
@@ -54,19 +53,9 @@ impl std::fmt::Debug for Backup {
     }
 }
 
-impl Drop for Backup {
-    fn drop(&mut self) {
-        let executor = self.shared.backup_executor.get();
-        if let (Some(outgoing), Some(executor)) = (self.outgoing.take(), executor) {
-            // If the executor is closed the node is stopping, so blocking this thread is harmless.
-            let _closed = executor.submit(move || drop(outgoing));
-        }
-    }
-}
-
 impl Node {
     /// Starts a backup of this node's applied state, which may lag behind the cluster. Returns once
-    /// the state has been spooled and can be read.
+    /// its length is known.
     pub async fn backup(&self, deadline: Instant) -> Result<Backup, NodeError> {
         self.backup_as(|reader| Ok(Box::new(BackupStream::new(reader))), deadline)
             .await
@@ -81,7 +70,7 @@ impl Node {
         };
         let open = || self.shared.env.lanes.lane("backup");
         let executor = self.shared.backup_executor.get_or_init(open).clone();
-        let (snapshot, outgoing) = self.spool_backup(&executor, encode, deadline).await?;
+        let (snapshot, outgoing) = self.prepare_backup(&executor, encode, deadline).await?;
         Ok(Backup {
             shared: self.shared.clone(),
             header: self.shared.header(snapshot.revision),
@@ -91,7 +80,7 @@ impl Node {
         })
     }
 
-    async fn spool_backup(
+    async fn prepare_backup(
         &self,
         executor: &Executor,
         encode: Encode,
@@ -108,7 +97,7 @@ impl Node {
                 Ok::<_, StoreFault>((reader.header().clone(), encode(reader)?))
             };
             match timeout_at(deadline, executor.run(job)).await {
-                Ok(Ok(Ok(spooled))) => return Ok(spooled),
+                Ok(Ok(Ok(prepared))) => return Ok(prepared),
                 Ok(Ok(Err(StoreFault::Replaced))) if restarts < RESTARTS_MAX => restarts += 1,
                 Ok(Ok(Err(fault))) => return Err(self.backup_error(&fault)),
                 Ok(Err(_closed)) => return Err(self.shared.stop_error()),
@@ -135,13 +124,7 @@ impl Node {
 fn snapshot_error(error: &SnapshotError) -> NodeError {
     NodeError::Refused {
         code: snapshot_code(error),
-        reason: match error {
-            SnapshotError::Io { path, .. } if error.is_disk_full() => format!(
-                "the disk of {} has no room for a temporary copy of the data. Free space there",
-                path.parent().unwrap_or(path).display()
-            ),
-            _other => error.to_string(),
-        },
+        reason: error.to_string(),
     }
 }
 

@@ -155,6 +155,7 @@ async fn handle_rpc(
         kind::ARCHIVE => Ok(shared.archive.respond(from, &body)),
         kind::CONSENT => repair::respond_with_consent(shared),
         // Boxed to keep the future of every other request small.
+        kind::RECORDS => Box::pin(repair::respond_with_records(shared, &body)).await,
         kind::DIGEST => Box::pin(repair::respond_with_digest(shared, &body)).await,
         _ => {
             let (op, is_own_report) = LeaderOp::decode(kind, &body)?;

@@ -17,8 +17,8 @@ use super::stop::close;
 use crate::background::reconciler::Reconciler;
 use crate::background::replacement::{self, Progress};
 use crate::background::{
-    auto_compaction, cluster_version, disk, duplicate, events, leadership, lease_expiry, probe,
-    quota, recovery, storage,
+    auto_compaction, checkpoints, cluster_version, disk, duplicate, events, leadership,
+    lease_expiry, probe, quota, recovery, repair, storage,
 };
 use crate::config::NodeConfig;
 use crate::env::{Env, Executor, ReadPool};
@@ -226,12 +226,16 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
         "auto compaction",
         auto_compaction::run(state(), compactor.clone()),
     );
-    tasks.spawn_critical("compaction", storage::compact(state(), compactor));
+    tasks.spawn_critical("compaction", storage::compact(state(), compactor.clone()));
     tasks.spawn_critical("quota", quota::run(state(), flusher));
-    tasks.spawn_critical("log maintenance", storage::maintain_log(state()));
+    tasks.spawn_critical("log maintenance", checkpoints::run(state()));
     tasks.spawn_critical("renewal rounds", renewal_rounds.run());
     tasks.spawn_critical("disk health", disk::run(state()));
     tasks.spawn_critical("silence", shared.fast_failover.clone().watch_heartbeats());
+    tasks.spawn_critical(
+        "segment repair",
+        repair::repair_segments(state(), compactor),
+    );
     Ok(shared)
 }
 

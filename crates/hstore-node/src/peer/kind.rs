@@ -48,3 +48,5 @@ pub(crate) const PING: u32 = 40;
 pub(crate) const LEADER_SILENT: u32 = 41;
 /// Makes the peer sync its WAL and grade its disk.
 pub(crate) const TEST_DISK: u32 = 42;
+/// Requests the peer's records in a range of positions, to repair a segment.
+pub(crate) const RECORDS: u32 = 43;

@@ -1,6 +1,5 @@
 //! The handle through which the node proposes entries and observes its Raft replica.
 
-use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -392,27 +391,6 @@ impl Consensus {
     pub(crate) async fn build_snapshot(&self) {
         // This fails only if openraft has stopped, which `Shutdown` reports.
         let _stopped = self.raft.trigger().snapshot().await;
-    }
-
-    /// Purges the log up to the newest snapshot. Retains a tail of at most `keep_entries` and
-    /// `keep_bytes` for followers that lag slightly.
-    pub(crate) async fn purge(&self, keep_entries: u64, keep_bytes: u64) -> io::Result<()> {
-        let Some(covered) = self.snapshots.last_log_id() else {
-            return Ok(());
-        };
-        let keep_from = self
-            .log
-            .keep_from(covered.index.0, keep_entries, keep_bytes)
-            .await?;
-        let Some(upto) = keep_from.checked_sub(1) else {
-            return Ok(());
-        };
-        let purged = self.log.bounds().0;
-        if purged.is_some_and(|purged| purged.index.0 >= upto) || upto > covered.index.0 {
-            return Ok(());
-        }
-        let _stopped = self.raft.trigger().purge_log(upto).await;
-        Ok(())
     }
 
     pub(crate) async fn stop(&self) {

@@ -39,6 +39,9 @@ use crate::trace::Timeline;
 
 const SNAPSHOT_DIR: &str = "snapshots";
 
+/// How long a starting node waits for the repair of known damage before it applies entries.
+const REPAIR_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(10);
+
 /// The inputs for opening a replica.
 pub(crate) struct ConsensusBuilder<'a> {
     pub(crate) config: &'a NodeConfig,
@@ -152,9 +155,17 @@ impl ConsensusBuilder<'_> {
         let (time, next_expiry) = store.lease_clock();
         let machine = StateMachine {
             node: self.identity.node,
-            snapshots: SnapshotFiles::new(storage.newest, disk, dir, snapshot_executor, shutdown()),
+            snapshots: SnapshotFiles::new(
+                store.clone(),
+                storage.newest,
+                disk,
+                dir,
+                snapshot_executor,
+                shutdown(),
+            ),
             flusher: self.flusher.clone(),
             flush: None,
+            repair_deadline: Some(tokio::time::Instant::now() + REPAIR_WAIT_MAX),
             executor: executors.lane("apply"),
             log: log.writer().clone(),
             start_term: log.term(),

@@ -80,6 +80,8 @@ pub(crate) struct StateMachine {
     pub(super) flusher: Executor,
     /// The last flush that apply started, unless it has seen the result.
     pub(super) flush: Option<Flush>,
+    /// Set until the first entry is applied.
+    pub(super) repair_deadline: Option<Instant>,
     /// Applies entries that may touch any number of keys.
     pub(super) executor: Executor,
     pub(super) log: LogWriter,
@@ -295,6 +297,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
+        // An entry or a read that stopped the last process at a damaged block would do so again.
+        if let Some(deadline) = self.repair_deadline.take() {
+            while !self.store.damaged_segments().is_empty() && Instant::now() < deadline {
+                tokio::time::sleep(FLUSH_POLL).await;
+            }
+        }
         let mut chunks = entries.ready_chunks(CHUNK_ENTRIES_MAX);
         while let Some(chunk) = chunks.next().await {
             let mut rest = chunk.into_iter();
@@ -326,7 +334,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &Meta, snapshot: SnapshotData) -> io::Result<()> {
         self.record_removed(&core_membership(&meta.last_membership));
-        self.snapshots.install(self.store.clone(), snapshot).await?;
+        self.snapshots.install(snapshot).await?;
         let (last, membership) = self.store.applied();
         if last.map(raft_log_id) != meta.last_log_id {
             let message = format!(

@@ -1,5 +1,5 @@
 //! The block format. A block is a checksummed, optionally compressed run of consecutive records,
-//! stored as one engine value. This module must not depend on the index, the engine or record
+//! stored in a segment or as one engine value. This module must not depend on the index, the engine or record
 //! liveness.
 //!
 //! Invariants:
@@ -12,14 +12,16 @@
 //! See docs/formats.md for the byte layout.
 
 mod body;
+mod info;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::encode_varint;
 
 use hstore_core::id::Revision;
-use hstore_core::record::{Position, Record};
+use hstore_core::record::{Meta, Position, Record};
 
 pub(crate) use self::body::{Body, CachedBlock, Entry, Header};
+pub(crate) use self::info::{BlockInfo, Location};
 
 /// The current format version.
 const VERSION: u8 = 1;
@@ -28,7 +30,7 @@ const PLAIN: u8 = 0;
 const LZ4: u8 = 1;
 
 /// Version, compression, record count, body length, checksum.
-const HEADER_BYTES: usize = 14;
+pub(crate) const HEADER_BYTES: usize = 14;
 
 /// Maximum uncompressed body size, far above the request size limit. A header with a larger size is
 /// treated as damaged.
@@ -79,6 +81,12 @@ pub(crate) struct PackedBlock {
     pub(crate) bytes: Bytes,
 }
 
+impl PackedBlock {
+    pub(crate) fn decode(&self) -> Block {
+        Block::decode(&self.bytes).expect("the packer writes valid blocks")
+    }
+}
+
 /// Packs records into blocks.
 #[derive(Debug)]
 pub(crate) struct Packer {
@@ -105,8 +113,48 @@ impl Packer {
 
     /// Adds a record. If it does not fit, finishes and returns the current block.
     pub(crate) fn push(&mut self, record: &Record) -> Option<PackedBlock> {
-        let position = record.meta.position();
-        let full = self.records > 0 && self.body.len() + encoded_len_max(record) > self.block_bytes;
+        self.push_parts(&record.key, &record.value, &record.meta)
+    }
+
+    /// Adds the `kept` records of `block`, which `bytes` encode, and returns the finished blocks. A
+    /// block that is kept whole and is not small is passed on as it is.
+    pub(crate) fn repack(
+        &mut self,
+        bytes: Bytes,
+        block: &Block,
+        kept: &[bool],
+    ) -> Vec<PackedBlock> {
+        if !kept.contains(&false) && block.body.bytes.len() >= self.block_bytes / 2 {
+            let whole = PackedBlock {
+                first: block.first(),
+                last: block.last(),
+                records: kept.len() as u32,
+                bytes,
+            };
+            return self.finish().into_iter().chain([whole]).collect();
+        }
+        let entries = block.entries().iter().zip(kept).filter(|(_, kept)| **kept);
+        entries
+            .filter_map(|(it, _)| self.push_parts(block.key(it), block.value(it), &it.meta))
+            .collect()
+    }
+
+    /// Returns whether no further record fits in the current block.
+    pub(crate) fn is_full(&self) -> bool {
+        self.body.len() >= self.block_bytes
+    }
+
+    /// Like `push`, for a record that is borrowed from elsewhere.
+    #[inline]
+    pub(crate) fn push_parts(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        meta: &Meta,
+    ) -> Option<PackedBlock> {
+        let position = meta.position();
+        let len_max = RECORD_OVERHEAD_BYTES_MAX + key.len() + value.len();
+        let full = self.records > 0 && self.body.len() + len_max > self.block_bytes;
         let packed = if full { self.finish() } else { None };
         if self.records == 0 {
             self.first = position;
@@ -117,7 +165,7 @@ impl Packer {
         } else {
             self.last.revision.0
         };
-        let meta = &record.meta;
+
         debug_assert!(
             self.records == 0 || position > self.last,
             "unordered record"
@@ -130,10 +178,10 @@ impl Packer {
         encode_varint(meta.create_revision.0 as u64, &mut self.body);
         encode_varint(meta.version as u64, &mut self.body);
         encode_varint(meta.lease as u64, &mut self.body);
-        encode_varint(record.key.len() as u64, &mut self.body);
-        encode_varint(record.value.len() as u64, &mut self.body);
-        self.body.extend_from_slice(&record.key);
-        self.body.extend_from_slice(&record.value);
+        encode_varint(key.len() as u64, &mut self.body);
+        encode_varint(value.len() as u64, &mut self.body);
+        self.body.extend_from_slice(key);
+        self.body.extend_from_slice(value);
         self.last = position;
         self.records += 1;
         packed
@@ -154,11 +202,6 @@ impl Packer {
         self.records = 0;
         Some(packed)
     }
-}
-
-/// Returns an upper bound on a record's encoded size before compression.
-pub(crate) fn encoded_len_max(record: &Record) -> usize {
-    RECORD_OVERHEAD_BYTES_MAX + record.key.len() + record.value.len()
 }
 
 /// Compresses `body`, or returns `None` if that saves too little.

@@ -57,10 +57,7 @@ fn shrink(file: &dyn File) -> io::Result<()> {
 
 /// Shrinks a file of `len` bytes until at most one step is left. `truncate` must durably set the
 /// length.
-pub(crate) fn shrink_in_steps(
-    mut len: u64,
-    truncate: impl Fn(u64) -> io::Result<()>,
-) -> io::Result<()> {
+fn shrink_in_steps(mut len: u64, truncate: impl Fn(u64) -> io::Result<()>) -> io::Result<()> {
     while len > SHRINK_STEP_BYTES {
         len -= SHRINK_STEP_BYTES;
         truncate(len)?;

@@ -20,9 +20,7 @@ pub mod memory;
 
 use std::{io, path::Path, sync::Arc};
 
-pub(crate) use self::large_file::{
-    SYNC_BYTES, UnlinkedFile, WRITEBACK_BYTES, remove_large, shrink_in_steps,
-};
+pub(crate) use self::large_file::{SYNC_BYTES, UnlinkedFile, WRITEBACK_BYTES, remove_large};
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +76,11 @@ pub trait File: Send + Sync {
     /// Reads at `offset` until the buffer is full or the file ends. Returns the number of bytes
     /// read.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
+
+    /// Fills `buffer` from `offset` if that is possible without waiting for the device.
+    fn read_cached_at(&self, _offset: u64, _buffer: &mut [u8]) -> bool {
+        false
+    }
 
     /// Writes all bytes at an offset, growing the file as needed.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;

@@ -62,6 +62,11 @@ pub trait Engine: Send + Sync + Debug {
     /// Applies a batch atomically.
     fn write(&self, batch: WriteBatch) -> Result<(), EngineFault>;
 
+    /// Makes all previous writes survive a process crash.
+    fn flush(&self) -> Result<(), EngineFault> {
+        Ok(())
+    }
+
     /// Makes all previous writes durable.
     fn sync(&self) -> Result<(), EngineFault>;
 

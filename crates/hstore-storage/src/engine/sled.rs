@@ -18,7 +18,7 @@
 //! - A value file is removed only after sled has flushed the removal of all pointers into it, so a
 //!   process crash leaves no dangling pointer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::value_log::{FILE_BYTES, ValueLog, ValuePointer};
+use super::value_log::{ValueLog, ValuePointer};
 use super::{
     Engine, EngineFault, Extent, IoMode, SendVisitor, Visitor, WriteBatch, damaged, io_fault,
 };
@@ -48,10 +48,6 @@ const SEGMENT_BYTES: usize = 64 * 1024;
 /// Values of at least this size go to the value log.
 const LARGE_BYTES: usize = 1024;
 
-/// The keys that one step of garbage collection examines. Small in tests, so that a pass takes
-/// several steps.
-const SWEEP_KEYS_MAX: usize = if cfg!(test) { 32 } else { 4096 };
-
 const VALUES_DIR: &str = "values";
 
 /// The first byte of each sled value indicates whether the value itself or a pointer follows.
@@ -69,8 +65,8 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
 pub struct SledEngine {
     db: sled::Db,
     values: ValueLog,
-    /// Held during a write. Contains the key at which garbage collection continues.
-    writer: Mutex<Vec<u8>>,
+    /// Held during a write.
+    writer: Mutex<()>,
     path: PathBuf,
 }
 
@@ -137,7 +133,7 @@ impl SledEngine {
     }
 
     /// Decodes a sled value and follows its pointer, if any. If the value file is gone, the value
-    /// was concurrently moved or replaced, so the lookup is retried. An unchanged pointer then
+    /// was concurrently replaced, so the lookup is retried. An unchanged pointer then
     /// indicates corruption.
     fn resolve(&self, key: &[u8], mut bytes: sled::IVec) -> Result<Option<Bytes>, EngineFault> {
         loop {
@@ -187,37 +183,13 @@ impl SledEngine {
         Ok(())
     }
 
-    /// Moves the values in `sparse` files to the active file, for a bounded number of keys from
-    /// `cursor` on. A value file does not list its keys, and searching all keys for those of one
-    /// file would block writes for seconds in a large store.
-    fn relocate(&self, sparse: &BTreeSet<u64>, cursor: &mut Vec<u8>) -> Result<(), EngineFault> {
-        let (mut moved, mut moved_bytes) = (BTreeMap::new(), 0);
-        // After the last key, the next step starts over.
-        for (visited, pair) in self.db.range(std::mem::take(cursor)..).enumerate() {
-            let (key, stored) = pair.map_err(|error| fault("read", error))?;
-            if visited == SWEEP_KEYS_MAX || moved_bytes >= FILE_BYTES / 2 {
-                *cursor = key.to_vec();
-                break;
-            }
-            if let Some(pointer) = Stored::pointer(&stored).filter(|it| sparse.contains(&it.file)) {
-                let value = self.values.read(pointer)?.ok_or_else(missing_file)?;
-                moved_bytes += value.len() as u64;
-                moved.insert(Bytes::copy_from_slice(&key), Some(value));
-            }
-        }
-        self.apply(moved)
-    }
-
-    /// Moves some live values out of sparse files, then removes the files with no live values.
-    fn collect_garbage(&self, cursor: &mut Vec<u8>) -> Result<(), EngineFault> {
-        let sparse = self.values.sparse_files();
-        if !sparse.is_empty() {
-            self.relocate(&sparse, cursor)?;
-        }
+    /// Removes the files with no live values. The store deletes its values in about the order in
+    /// which it wrote them, so none is worth moving.
+    fn collect_garbage(&self) -> Result<(), EngineFault> {
         let dead = self.values.dead_files();
         if !dead.is_empty() {
             // Flush first, so that sled has no pointers into these files after a process crash.
-            self.db.flush().map_err(|error| fault("flush", error))?;
+            self.flush()?;
             self.values.remove(&dead)?;
         }
         Ok(())
@@ -244,15 +216,22 @@ impl Engine for SledEngine {
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), EngineFault> {
-        let mut cursor = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
         // Do the slow step first: the caller cannot redirect readers away from the keys that this
         // batch deletes until `write` returns.
-        self.collect_garbage(&mut cursor)?;
+        self.collect_garbage()?;
         self.apply(batch.into_changes().into_iter().collect())
     }
 
+    fn flush(&self) -> Result<(), EngineFault> {
+        self.db
+            .flush()
+            .map(drop)
+            .map_err(|error| fault("flush", error))
+    }
+
     fn sync(&self) -> Result<(), EngineFault> {
-        self.db.flush().map_err(|error| fault("flush", error))?;
+        self.flush()?;
         sync_tree(&self.path)
     }
 
@@ -260,10 +239,6 @@ impl Engine for SledEngine {
         let db_bytes = self.db.size_on_disk();
         let db_bytes = db_bytes.map_err(|error| fault("get the size of", error))?;
         Ok(db_bytes + self.values.bytes())
-    }
-
-    fn set_offline(&self) {
-        self.values.set_offline();
     }
 
     fn locate(&self, key: &[u8]) -> Option<(PathBuf, u64)> {

@@ -10,38 +10,24 @@
 //!   it.
 //! - The state is never locked while waiting for the disk, because non-blocking reads lock it too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice, IoSliceMut};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::{ReadWriteFlags, preadv2, pwritev, retry_on_intr};
 
 use super::{EngineFault, Extent, IoMode, damaged, io_fault};
-use crate::disk::{SYNC_BYTES, WRITEBACK_BYTES, shrink_in_steps};
-use crate::os::{start_writeback, with_descriptor};
+use crate::disk::SYNC_BYTES;
+use crate::os::with_descriptor;
 
 /// A new file is started once the active one reaches this size. Small in tests, to exercise
 /// rotation.
-pub(super) const FILE_BYTES: u64 = if cfg!(test) { 32 << 10 } else { 32 << 20 };
-
-/// Live values are relocated once the garbage exceeds the live bytes by this amount.
-const SLACK_BYTES: u64 = FILE_BYTES;
-
-/// The active file is synced after about as many bytes as arrive in this time, which also bounds
-/// how long the disk is busy with them.
-const SYNC_PERIOD: Duration = Duration::from_millis(32);
-
-const SYNC_BYTES_MAX: u64 = 1 << 20;
-
-/// How long a removed file is truncated in steps.
-const SHRINK_TIME_MAX: Duration = Duration::from_millis(40);
+const FILE_BYTES: u64 = if cfg!(test) { 32 << 10 } else { 4 << 20 };
 
 const SUFFIX: &str = ".values";
 
@@ -93,7 +79,6 @@ impl ValuePointer {
 pub(super) struct ValueLog {
     dir: PathBuf,
     state: RwLock<FileSet>,
-    is_offline: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -101,10 +86,6 @@ struct FileSet {
     files: BTreeMap<u64, ValueFile>,
     /// The file that new values are appended to.
     active: Option<u64>,
-    /// When the active file was created.
-    started_at: Option<Instant>,
-    /// The number of bytes between syncs of the active file.
-    sync_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -123,8 +104,6 @@ impl ValueLog {
         let mut state = FileSet {
             files: BTreeMap::new(),
             active: None,
-            started_at: None,
-            sync_bytes: SYNC_BYTES,
         };
         for entry in fs::read_dir(&dir).map_err(|source| io_fault("list", source))? {
             let name = entry
@@ -141,12 +120,7 @@ impl ValueLog {
         Ok(ValueLog {
             dir,
             state: RwLock::new(state),
-            is_offline: AtomicBool::new(false),
         })
-    }
-
-    pub(super) fn set_offline(&self) {
-        self.is_offline.store(true, Ordering::Relaxed);
     }
 
     fn lock(&self) -> RwLockWriteGuard<'_, FileSet> {
@@ -172,14 +146,7 @@ impl ValueLog {
         let mut pointers = Vec::with_capacity(values.len());
         while !values.is_empty() {
             let (number, file, start) = self.active_file()?;
-            let is_offline = self.is_offline.load(Ordering::Relaxed);
-            let step = if is_offline {
-                WRITEBACK_BYTES
-            } else {
-                self.lock_shared().sync_bytes
-            };
-            let step_start = start / step * step;
-            let step_end = (step_start + step).min(FILE_BYTES);
+            let step_end = (start + 1).next_multiple_of(SYNC_BYTES).min(FILE_BYTES);
             let (mut end, mut slices) = (start, Vec::new());
             while end < step_end
                 && let Some(value) = values.split_off_first()
@@ -197,9 +164,7 @@ impl ValueLog {
                 .map_err(|source| io_fault("write to", source))?;
             // Not needed for durability, but accumulated dirty pages would stall WAL syncs (see
             // `disk/large_file.rs`).
-            if end >= step_end && is_offline {
-                start_writeback(&file, step_start, end - step_start);
-            } else if end >= step_end {
+            if end >= step_end {
                 file.sync_data()
                     .map_err(|source| io_fault("sync", source))?;
             }
@@ -229,19 +194,11 @@ impl ValueLog {
         let mut state = self.lock();
         state.files.insert(number, info);
         state.active = Some(number);
-        #[allow(
-            clippy::disallowed_methods,
-            reason = "the simulator has its own engine"
-        )]
-        let now = Instant::now();
-        if let Some(previous) = state.started_at.replace(now) {
-            state.sync_bytes = sync_bytes(FILE_BYTES, now - previous);
-        }
         Ok((number, file, 0))
     }
 
-    /// Reads and verifies a value. Returns `None` if its file was removed after the value was moved
-    /// or deleted.
+    /// Reads and verifies a value. Returns `None` if its file was removed after the value was
+    /// deleted.
     pub(super) fn read(&self, pointer: ValuePointer) -> Result<Option<Bytes>, EngineFault> {
         let Some(file) = self.file(pointer.file) else {
             return Ok(None);
@@ -304,42 +261,9 @@ impl ValueLog {
             let info = self.lock().files.remove(number);
             fs::remove_file(file_path(&self.dir, *number))
                 .map_err(|source| io_fault("remove a file from", source))?;
-            // A file with a reader or another link cannot be truncated. It is freed with those.
-            if let Some((file, bytes)) = info.and_then(ValueFile::into_exclusive)
-                && file.metadata().is_ok_and(|it| it.nlink() == 0)
-            {
-                // Flushes wait meanwhile, so on a busy disk the rest is freed at once.
-                #[allow(
-                    clippy::disallowed_methods,
-                    reason = "the simulator has its own engine"
-                )]
-                let started_at = Instant::now();
-                let truncate = |len| {
-                    if started_at.elapsed() > SHRINK_TIME_MAX {
-                        return Ok(());
-                    }
-                    file.set_len(len).and_then(|()| file.sync_data())
-                };
-                shrink_in_steps(bytes, truncate)
-                    .map_err(|source| io_fault("truncate a file in", source))?;
-            }
+            drop(info);
         }
         Ok(())
-    }
-
-    /// Returns the sealed files that have more garbage than live values, if the total garbage is
-    /// over the threshold. Files without live values are about to be removed, and do not count.
-    pub(super) fn sparse_files(&self) -> BTreeSet<u64> {
-        let state = self.lock_shared();
-        let files = || state.files.iter().filter(|(_, info)| info.live > 0);
-        let live: u64 = files().map(|(_, info)| info.live).sum();
-        let bytes: u64 = files().map(|(_, info)| info.bytes).sum();
-        if bytes <= 2 * live + SLACK_BYTES {
-            return BTreeSet::new();
-        }
-        let sealed = files().filter(|(number, _)| state.active != Some(**number));
-        let sparse = sealed.filter(|(_, info)| info.bytes > 2 * info.live);
-        sparse.map(|(number, _)| *number).collect()
     }
 
     /// Returns the total size of all files.
@@ -365,18 +289,6 @@ impl ValueFile {
             live: 0,
         })
     }
-
-    /// Returns the file and its length, unless a reader still holds it.
-    fn into_exclusive(self) -> Option<(File, u64)> {
-        Some((Arc::into_inner(self.file)?, self.bytes))
-    }
-}
-
-/// Returns the bytes between syncs, given that `bytes` were appended in `elapsed`. Small steps keep
-/// WAL syncs fast under light load, but under heavy load their number limits the throughput.
-fn sync_bytes(bytes: u64, elapsed: Duration) -> u64 {
-    let per_period = bytes as f64 * SYNC_PERIOD.div_duration_f64(elapsed);
-    (per_period as u64).clamp(SYNC_BYTES, SYNC_BYTES_MAX)
 }
 
 fn write_all_vectored_at(
@@ -409,13 +321,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sync_step_follows_the_write_rate() {
-        let steps =
-            [60_000, 2048, 500, 0].map(|ms| sync_bytes(32 << 20, Duration::from_millis(ms)));
-        assert_eq!(steps.map(|bytes| bytes >> 10), [128, 512, 1024, 1024]);
-    }
-
-    #[test]
     fn batch_spans_files_and_partial_writes() {
         let dir = tempfile::tempdir().unwrap();
         let log = ValueLog::open(dir.path().to_owned()).unwrap();
@@ -426,17 +331,5 @@ mod tests {
         let read = pointers.iter().map(|it| log.read(*it).unwrap().unwrap());
         assert_eq!(read.collect::<Vec<_>>(), values);
         assert_eq!((pointers[2999].file, log.bytes()), (2, 3000 * 16));
-    }
-
-    #[test]
-    fn removal_leaves_another_link_intact() {
-        let dir = tempfile::tempdir().unwrap();
-        let log = ValueLog::open(dir.path().to_owned()).unwrap();
-        let pointer = log.append(&[vec![7; 2 << 20].into()]).unwrap()[0];
-        log.append(&["next file".into()]).unwrap();
-        let link = dir.path().join("link");
-        fs::hard_link(log.locate(pointer).0, &link).unwrap();
-        log.remove(&[pointer.file]).unwrap();
-        assert_eq!(link.metadata().unwrap().len(), 2 << 20);
     }
 }

@@ -90,6 +90,12 @@ impl Index {
             .is_some_and(|history| history.index_of(position).is_some())
     }
 
+    /// Returns the record of `key` at exactly `position`, which may be a tombstone.
+    pub(crate) fn record(&self, key: &[u8], position: Position) -> Option<Meta> {
+        let history = self.find(key)?;
+        Some(history.at(history.index_of(position)?))
+    }
+
     /// Returns whether the record exists and survives a compaction at `compacted`.
     pub(crate) fn is_live(&self, key: &[u8], position: Position, compacted: Revision) -> bool {
         let index = self.find(key).and_then(|history| {

@@ -21,7 +21,8 @@ use std::{
     sync::Arc,
 };
 
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
+use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_setfl, statvfs};
+use rustix::io::{ReadWriteFlags, preadv2};
 
 pub(crate) use self::descriptors::with_descriptor;
 pub use self::lock::{DirectoryLock, LockError};
@@ -64,6 +65,8 @@ impl Disk for OsDisk {
             .create_new(mode == OpenMode::CreateNew)
             .mode(0o600);
         let file = with_descriptor(|| options.open(path))?;
+        // Updating the access time could make a cached read wait for the journal.
+        let _needs_ownership = fcntl_setfl(&file, OFlags::NOATIME);
         Ok(Arc::new(OsFile(file)))
     }
 
@@ -136,6 +139,12 @@ impl File for OsFile {
         Ok(done)
     }
 
+    fn read_cached_at(&self, offset: u64, buffer: &mut [u8]) -> bool {
+        let len = buffer.len();
+        let buffers = &mut [io::IoSliceMut::new(buffer)];
+        preadv2(&self.0, buffers, offset, ReadWriteFlags::NOWAIT) == Ok(len)
+    }
+
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.0.write_all_at(bytes, offset)
     }
@@ -175,13 +184,9 @@ impl File for OsFile {
     }
 
     fn start_writeback(&self, offset: u64, len: u64) {
-        start_writeback(&self.0, offset, len);
+        // Linux starts writing the dirty pages, and drops only those that are already clean.
+        self.evict(offset, len);
     }
-}
-
-/// Linux starts writing the dirty pages of the range, and drops only those that are already clean.
-pub(crate) fn start_writeback(file: &fs::File, offset: u64, len: u64) {
-    let _only_a_hint = fadvise(file, offset, len.try_into().ok(), Advice::DontNeed);
 }
 
 impl OsFile {

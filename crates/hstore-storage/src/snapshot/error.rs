@@ -85,6 +85,10 @@ impl SnapshotError {
         }
     }
 
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, SnapshotError::Damaged { .. })
+    }
+
     /// Returns whether the error was caused by a full disk or an exceeded disk quota.
     pub fn is_disk_full(&self) -> bool {
         matches!(self, SnapshotError::Io { source, .. } if crate::disk::is_full(source))

@@ -17,8 +17,11 @@ use hstore_core::{
 use super::{CHUNK_BYTES_MAX, SnapshotHeader};
 
 const MAGIC: &[u8; 7] = b"hstsnap";
-/// The format version that this release writes, and the newest that it reads.
-pub(super) const VERSION: u8 = 1;
+/// The format version of a full snapshot.
+pub(super) const FULL_VERSION: u8 = 1;
+
+/// The format version of a manifest, and the newest that this release reads.
+pub(super) const VERSION: u8 = 2;
 /// The size of the magic, version, header length and header checksum.
 pub(super) const PREAMBLE_BYTES: usize = 16;
 /// A larger header length indicates corruption.
@@ -34,7 +37,11 @@ pub(super) const FOOTER_BYTES: usize = FRAME_BYTES + FOOTER_PAYLOAD_BYTES;
 /// The decoded first bytes of a file.
 pub(super) enum Preamble {
     /// A supported format, with the length and checksum of the header that follows.
-    Supported { header_bytes: usize, checksum: u32 },
+    Supported {
+        header_bytes: usize,
+        checksum: u32,
+        is_manifest: bool,
+    },
     /// A newer format version.
     TooNew(u8),
     /// Not a snapshot file.
@@ -50,7 +57,7 @@ pub(super) struct Frame {
     pub(super) kind: u8,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Footer {
     /// The number of chunks, excluding the footer.
     pub(super) chunks: u64,
@@ -61,11 +68,11 @@ pub(super) struct Footer {
 }
 
 /// Encodes the preamble and the header.
-pub(super) fn encode_header(header: &SnapshotHeader) -> Vec<u8> {
+pub(super) fn encode_header(header: &SnapshotHeader, version: u8) -> Vec<u8> {
     let membership = codec::encode_membership(&header.membership);
     let mut bytes = Vec::with_capacity(PREAMBLE_BYTES + FIXED_BYTES + membership.len());
     bytes.extend_from_slice(MAGIC);
-    bytes.push(VERSION);
+    bytes.push(version);
     bytes.extend_from_slice(&((FIXED_BYTES + membership.len()) as u32).to_le_bytes());
     bytes.extend_from_slice(&[0; 4]);
     bytes.put_u64_le(header.cluster_id.0);
@@ -83,7 +90,8 @@ pub(super) fn encode_header(header: &SnapshotHeader) -> Vec<u8> {
 pub(super) fn decode_preamble(bytes: &[u8; PREAMBLE_BYTES]) -> Preamble {
     match bytes[7] {
         _ if bytes[..7] != *MAGIC => Preamble::Invalid,
-        VERSION => Preamble::Supported {
+        FULL_VERSION | VERSION => Preamble::Supported {
+            is_manifest: bytes[7] == VERSION,
             header_bytes: (&bytes[8..]).get_u32_le() as usize,
             checksum: (&bytes[12..]).get_u32_le(),
         },

@@ -4,6 +4,8 @@
 //! checksum. It is written locally ([`SnapshotWriter`]) or received from a peer ([`Receiver`])
 //! under a temporary name, and renamed once it is complete and durable.
 //!
+//! A full snapshot contains the records. A manifest only lists the segment files that hold them.
+//!
 //! Invariants:
 //! 1. A file with a snapshot name was complete and durable when it got that name.
 //! 2. Corrupt data is never returned. It is reported as [`SnapshotError::Damaged`].
@@ -15,6 +17,7 @@ mod error;
 mod format;
 mod reader;
 mod receiver;
+mod stream;
 mod writer;
 
 use bytes::Bytes;
@@ -24,7 +27,9 @@ use hstore_core::{
 };
 
 use self::directory::TEMPORARY_SUFFIX;
+pub(crate) use self::directory::snapshots;
 pub(crate) use self::reader::check_preamble;
+pub(crate) use self::stream::{StreamDecoder, StreamEncoder, chunked_len};
 pub use self::{
     directory::{
         Newest, file_name, newest_unverified, newest_valid, parse_file_name, remove_older,

@@ -23,7 +23,7 @@ use crate::disk::{Disk, File, OpenMode};
 pub struct SnapshotReader {
     source: Source,
     header: SnapshotHeader,
-    footer: Footer,
+    is_manifest: bool,
     /// The offset and number of the next chunk.
     offset: u64,
     number: u32,
@@ -46,18 +46,33 @@ impl SnapshotReader {
         file: Arc<dyn File>,
         len: u64,
     ) -> Result<Self, SnapshotError> {
+        let name = path.to_owned();
+        let read = move |offset, len| {
+            let mut buffer = vec![0; len];
+            let read = file.read_exact_at(offset, &mut buffer);
+            read.map_err(|error| SnapshotError::io("read", &name, error))?;
+            Ok(Bytes::from(buffer))
+        };
+        let reader = SnapshotReader::generated(path, len, Arc::new(read))?;
+        reader.source.footer()?;
+        Ok(reader)
+    }
+
+    /// Returns a reader for the `len` bytes that `read` provides. It reads them in order, so the
+    /// footer is verified only at the end.
+    pub(crate) fn generated(
+        path: &Path,
+        len: u64,
+        read: Arc<ReadAt>,
+    ) -> Result<Self, SnapshotError> {
         let path = path.to_path_buf();
-        let source = Source { path, file, len };
-        let (header, checksum, offset) = source.header()?;
-        let footer = source.footer()?;
-        Ok(SnapshotReader {
-            source,
-            header,
-            footer,
-            offset,
-            number: 0,
-            checksum,
-        })
+        Source { path, read, len }.into_reader()
+    }
+
+    /// Returns whether the file only lists segments. See
+    /// [`resolve_manifest`](crate::store::resolve_manifest).
+    pub fn is_manifest(&self) -> bool {
+        self.is_manifest
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -66,8 +81,7 @@ impl SnapshotReader {
 
     /// Returns another reader of the same file, positioned at the first chunk.
     pub(crate) fn reopen(&self) -> Result<Self, SnapshotError> {
-        let Source { path, file, len } = &self.source;
-        SnapshotReader::from_file(path, Arc::clone(file), *len)
+        self.source.clone().into_reader()
     }
 
     /// Returns an error for damage that was found at the current position.
@@ -82,7 +96,7 @@ impl SnapshotReader {
 
     /// Returns the next verified chunk, or `None` after verifying the whole-file checksum.
     pub fn next_chunk(&mut self) -> Result<Option<Chunk>, SnapshotError> {
-        if self.offset >= self.footer.bytes {
+        if self.offset + FOOTER_BYTES as u64 >= self.source.len {
             return self.finish().map(|()| None);
         }
         let (frame, bytes) = self.source.chunk(self.offset)?;
@@ -122,9 +136,9 @@ impl SnapshotReader {
             bytes: self.offset,
             checksum: self.checksum,
         };
-        if computed != self.footer {
+        if computed != self.source.footer()? {
             let reason = "the chunks do not match the footer";
-            return Err(self.source.damaged(self.footer.bytes, reason));
+            return Err(self.source.damaged(self.offset, reason));
         }
         Ok(())
     }
@@ -144,30 +158,35 @@ pub(crate) fn check_preamble(path: &Path, file: &dyn File) -> Result<(), Snapsho
     }
 }
 
-fn too_new(path: &Path, found: u8) -> SnapshotError {
+pub(super) fn too_new(path: &Path, found: u8) -> SnapshotError {
     let (path, known) = (path.into(), VERSION);
     SnapshotError::TooNew { path, found, known }
 }
 
-/// An open snapshot file, with its path for error messages.
+/// Returns the bytes at an offset, up to a length.
+type ReadAt = dyn Fn(u64, usize) -> Result<Bytes, SnapshotError> + Send + Sync;
+
+/// The bytes of a snapshot, with its path for error messages.
+#[derive(Clone)]
 struct Source {
     path: PathBuf,
-    file: Arc<dyn File>,
+    read: Arc<ReadAt>,
     len: u64,
 }
 
 impl Source {
-    /// Returns the header, the checksum of all bytes up to its end, and its end offset.
-    fn header(&self) -> Result<(SnapshotHeader, u32, u64), SnapshotError> {
+    /// Verifies the header, and returns a reader that is positioned after it.
+    fn into_reader(self) -> Result<SnapshotReader, SnapshotError> {
         let preamble = self.read(0, PREAMBLE_BYTES)?;
         let first = preamble
             .first_chunk()
             .ok_or_else(|| self.damaged(0, "the file is too short"))?;
-        let (header_bytes, checksum) = match decode_preamble(first) {
+        let (header_bytes, checksum, is_manifest) = match decode_preamble(first) {
             Preamble::Supported {
                 header_bytes,
                 checksum,
-            } => (header_bytes, checksum),
+                is_manifest,
+            } => (header_bytes, checksum, is_manifest),
             Preamble::TooNew(found) => return Err(too_new(&self.path, found)),
             Preamble::Invalid => return Err(self.damaged(0, "not a snapshot file")),
         };
@@ -181,7 +200,14 @@ impl Source {
         let header =
             decode_header(&bytes).ok_or_else(|| self.damaged(0, "the header is damaged"))?;
         let checksum = crc32c_append(crc32c_append(0, &preamble), &bytes);
-        Ok((header, checksum, (PREAMBLE_BYTES + header_bytes) as u64))
+        Ok(SnapshotReader {
+            source: self,
+            header,
+            is_manifest,
+            offset: (PREAMBLE_BYTES + header_bytes) as u64,
+            number: 0,
+            checksum,
+        })
     }
 
     fn footer(&self) -> Result<Footer, SnapshotError> {
@@ -220,11 +246,11 @@ impl Source {
     /// Reads up to `bytes` bytes, stopping at the end of the snapshot.
     fn read(&self, offset: u64, bytes: usize) -> Result<Bytes, SnapshotError> {
         let bytes = self.len.saturating_sub(offset).min(bytes as u64);
-        let mut buffer = vec![0; bytes as usize];
-        self.file
-            .read_exact_at(offset, &mut buffer)
-            .map_err(|error| SnapshotError::io("read", &self.path, error))?;
-        Ok(Bytes::from(buffer))
+        let read = (self.read)(offset, bytes as usize)?;
+        if read.len() as u64 != bytes {
+            return Err(self.damaged(offset, "the data ends early"));
+        }
+        Ok(read)
     }
 
     fn damaged(&self, offset: u64, reason: &'static str) -> SnapshotError {

@@ -12,7 +12,9 @@ use std::sync::Arc;
 use crc32c::crc32c_append;
 use hstore_core::injected_bugs::{self, Bug};
 
-use super::format::{FOOTER_KIND, Footer, encode_chunk, encode_footer, encode_header};
+use super::format::{
+    FOOTER_KIND, FULL_VERSION, Footer, VERSION, encode_chunk, encode_footer, encode_header,
+};
 use super::{
     CHUNK_BYTES_MAX, SnapshotError, SnapshotHeader, SnapshotReader, TEMPORARY_SUFFIX, file_name,
 };
@@ -73,6 +75,17 @@ impl SnapshotWriter {
         Ok(writer)
     }
 
+    /// Like [`SnapshotWriter::create`], for a manifest.
+    pub(crate) fn create_manifest(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        header: &SnapshotHeader,
+    ) -> Result<Self, SnapshotError> {
+        let mut writer = Self::create(disk, dir, header)?;
+        writer.buffer = encode_header(header, VERSION);
+        Ok(writer)
+    }
+
     /// Starts a spool file: a snapshot for a single reader, which is unlinked so that it never
     /// outlives its handle. Writing fails if it would use disk space that the node needs.
     pub fn spool(
@@ -102,7 +115,7 @@ impl SnapshotWriter {
             path: dir.join(file_name(header.last)),
             temporary,
             file,
-            buffer: encode_header(header),
+            buffer: encode_header(header, FULL_VERSION),
             written: 0,
             synced: 0,
             checksum: 0,

@@ -1,85 +1,106 @@
-//! Tracks the position range and live record count of every block. Independent of keys and of the
-//! engine.
+//! Tracks the position range, location and live records of every block, and their totals by
+//! segment. Independent of keys and of the engine.
 //!
 //! Invariants:
-//! - Blocks are ordered by position and do not overlap.
+//! - Blocks are ordered by position and do not overlap, and neither do segments.
+//! - The engine's blocks follow those of all segments.
 //! - `live` counts the records that are still in the index.
-//! - Block numbers are unique within the process, even across snapshot installations, so a cached
-//!   block is never mistaken for its replacement.
-//! - `dirty` contains exactly the blocks that have a dead record.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::BTreeMap;
 
 use hstore_core::record::Position;
 
 use super::block_list::BlockList;
 use super::metadata::BlockCounts;
-use crate::blocks::PackedBlock;
+use crate::blocks::BlockInfo;
+use crate::segment::Segment;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BlockInfo {
-    /// The block's cache key.
-    pub(crate) number: u64,
-    pub(crate) first: Position,
-    /// The position of the last record, which determines the engine key.
-    pub(crate) last: Position,
-    pub(crate) records: u32,
-    /// Number of records still in the index.
-    pub(crate) live: u32,
-    /// The encoded size.
-    pub(crate) bytes: u32,
+/// Totals over some blocks. See [`BlockInfo`] for the accuracy of each.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    pub(crate) blocks: u64,
+    pub(crate) records: u64,
+    pub(crate) dead_records: u64,
+    pub(crate) dead_tombstones: u64,
+    pub(crate) bytes: u64,
+    pub(crate) live_bytes: u64,
+    pub(crate) garbage_bytes: u64,
+    pub(crate) dead_tombstone_bytes: u64,
 }
 
-impl BlockInfo {
-    /// Estimates the size of the live records.
-    fn live_bytes(&self) -> u64 {
-        let share = u64::from(self.bytes) * u64::from(self.live);
-        share.checked_div(u64::from(self.records)).unwrap_or(0)
+impl Usage {
+    fn update(&mut self, info: &BlockInfo, apply: &impl Fn(&mut u64, u64)) {
+        let tombstones = info.dead_tombstones();
+        apply(&mut self.blocks, 1);
+        apply(&mut self.records, info.records.into());
+        apply(&mut self.dead_records, (info.records - info.live).into());
+        apply(&mut self.dead_tombstones, tombstones.into());
+        apply(&mut self.bytes, info.bytes.into());
+        apply(&mut self.live_bytes, info.share(info.live));
+        apply(&mut self.garbage_bytes, info.garbage_bytes());
+        apply(&mut self.dead_tombstone_bytes, info.share(tombstones));
+    }
+
+    pub(super) fn counts(&self) -> BlockCounts {
+        BlockCounts {
+            blocks: self.blocks,
+            records: self.records,
+        }
     }
 }
 
-/// The engine's blocks.
+/// A segment of the store.
+#[derive(Clone, Debug)]
+pub(crate) struct SegmentEntry {
+    pub(crate) segment: Segment,
+    pub(crate) first: Position,
+    pub(crate) last: Position,
+    pub(crate) usage: Usage,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct BlockDirectory {
     blocks: BlockList,
-    records: u64,
-    live: u64,
-    bytes: u64,
-    live_bytes: u64,
-    dirty: BTreeSet<Position>,
+    segments: BTreeMap<u32, SegmentEntry>,
+    pub(crate) total: Usage,
+    pub(crate) in_engine: Usage,
 }
 
 impl BlockDirectory {
-    /// Adds a block that has `live` records in the index.
-    pub(crate) fn insert(&mut self, packed: &PackedBlock, live: u32) {
-        static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
-        let info = BlockInfo {
-            number: NEXT_NUMBER.fetch_add(1, Ordering::Relaxed),
-            first: packed.first,
-            last: packed.last,
-            records: packed.records,
-            live,
-            bytes: packed.bytes.len() as u32,
-        };
-        self.records += u64::from(info.records);
-        self.live += u64::from(info.live);
-        self.bytes += u64::from(info.bytes);
-        self.live_bytes += info.live_bytes();
-        if info.live < info.records {
-            self.dirty.insert(info.last);
+    /// Adds or updates `segments`, and adds `blocks`, which are in position order.
+    pub(crate) fn insert(&mut self, segments: Vec<Segment>, blocks: &[BlockInfo]) {
+        for segment in segments {
+            let entry = self.segments.entry(segment.info.number);
+            let entry = entry.and_modify(|entry| entry.segment = segment.clone());
+            entry.or_insert(SegmentEntry {
+                segment,
+                first: Position::default(),
+                last: Position::default(),
+                usage: Usage::default(),
+            });
         }
-        self.blocks.insert(info);
+        for info in blocks {
+            if let Some(entry) = self.segments.get_mut(&info.location.segment) {
+                if entry.usage.blocks == 0 {
+                    entry.first = info.first;
+                }
+                entry.last = info.last;
+            }
+            self.account(info, |total, it| *total += it);
+            self.blocks.insert(*info);
+        }
     }
 
-    pub(crate) fn remove(&mut self, last: Position) {
-        if let Some(info) = self.blocks.remove(last) {
-            self.records -= u64::from(info.records);
-            self.live -= u64::from(info.live);
-            self.bytes -= u64::from(info.bytes);
-            self.live_bytes -= info.live_bytes();
-            self.dirty.remove(&last);
+    /// Removes a block, and its segment if that has no others.
+    pub(crate) fn remove(&mut self, last: Position) -> BlockInfo {
+        let info = self
+            .blocks
+            .remove(last)
+            .expect("only one writer removes it");
+        if self.account(&info, |total, it| *total -= it).blocks == 0 {
+            self.segments.remove(&info.location.segment);
         }
+        info
     }
 
     /// Returns the block whose range contains `position`.
@@ -98,61 +119,56 @@ impl BlockDirectory {
         self.blocks.last().copied()
     }
 
+    /// Returns the blocks of a segment.
+    pub(crate) fn blocks_of(&self, entry: &SegmentEntry) -> impl Iterator<Item = BlockInfo> {
+        let blocks = self.blocks.iter_from(entry.first).copied();
+        blocks.take(entry.usage.blocks as usize)
+    }
+
+    pub(crate) fn engine_blocks(&self) -> impl Iterator<Item = BlockInfo> {
+        let from = self.segments.values().map(|entry| entry.last).max();
+        let blocks = self.blocks.iter_from(from.unwrap_or(super::MIN_POSITION));
+        blocks.filter(|info| info.location.is_in_engine()).copied()
+    }
+
+    pub(crate) fn segment(&self, number: u32) -> Option<&Segment> {
+        self.segments.get(&number).map(|entry| &entry.segment)
+    }
+
+    /// Returns the segments in position order.
+    pub(crate) fn segments(&self) -> Vec<SegmentEntry> {
+        let mut entries: Vec<_> = self.segments.values().cloned().collect();
+        entries.sort_by_key(|entry| entry.first);
+        entries
+    }
+
+    pub(crate) fn damaged_segments(&self) -> impl Iterator<Item = &SegmentEntry> {
+        let entries = self.segments.values();
+        entries.filter(|entry| entry.segment.file.is_damaged())
+    }
+
     /// Accounts for a record's removal from the index. Ignores records that are not in a block.
     pub(crate) fn mark_dead(&mut self, position: Position) {
-        let Some(info) = self.blocks.find_mut(position) else {
+        let info = self.blocks.find_mut(position);
+        let Some(info) = info.filter(|info| info.first <= position) else {
             return;
         };
-        if info.first > position {
-            return;
-        }
         debug_assert!(info.live > 0, "record marked dead twice");
-        self.live_bytes -= info.live_bytes();
+        let before = *info;
         info.live -= 1;
-        self.live_bytes += info.live_bytes();
-        self.live -= 1;
-        self.dirty.insert(info.last);
+        let after = *info;
+        self.account(&before, |total, it| *total -= it);
+        self.account(&after, |total, it| *total += it);
     }
 
-    /// Returns up to `max` of the oldest dirty blocks, stopping at the first with a live record.
-    pub(crate) fn oldest_dead(&self, max: usize) -> Vec<BlockInfo> {
-        let infos = self.oldest_dirty(max).into_iter();
-        infos.take_while(|info| info.live == 0).collect()
-    }
-
-    /// Returns up to `max` of the oldest dirty blocks.
-    pub(crate) fn oldest_dirty(&self, max: usize) -> Vec<BlockInfo> {
-        let dirty = self.dirty.iter().take(max);
-        let infos = dirty.filter_map(|last| self.blocks.find(*last));
-        infos.copied().collect()
-    }
-
-    pub(crate) fn dead_records(&self) -> u64 {
-        self.records - self.live
-    }
-
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    /// Returns the estimated size of all live records.
-    pub(crate) fn live_bytes(&self) -> u64 {
-        self.live_bytes
-    }
-
-    pub(super) fn counts(&self) -> BlockCounts {
-        BlockCounts {
-            blocks: self.blocks(),
-            records: self.records,
-        }
-    }
-
-    pub(crate) fn blocks(&self) -> u64 {
-        self.blocks.len()
-    }
-
-    /// Returns the number of records in blocks, including dead ones.
-    pub(crate) fn records(&self) -> u64 {
-        self.records
+    /// Applies a block to the totals, and returns those of its segment or of the engine.
+    fn account(&mut self, info: &BlockInfo, apply: impl Fn(&mut u64, u64)) -> &Usage {
+        self.total.update(info, &apply);
+        let usage = match self.segments.get_mut(&info.location.segment) {
+            Some(entry) => &mut entry.usage,
+            None => &mut self.in_engine,
+        };
+        usage.update(info, &apply);
+        usage
     }
 }

@@ -8,7 +8,7 @@
 
 use hstore_core::record::Position;
 
-use super::block_directory::BlockInfo;
+use crate::blocks::BlockInfo;
 
 /// A power of two, so that a full chunk has no spare capacity. Small in tests, to exercise splits.
 const CHUNK_LEN_MAX: usize = if cfg!(test) { 4 } else { 128 };
@@ -16,7 +16,6 @@ const CHUNK_LEN_MAX: usize = if cfg!(test) { 4 } else { 128 };
 #[derive(Debug, Default)]
 pub(super) struct BlockList {
     chunks: Vec<Chunk>,
-    len: u64,
 }
 
 #[derive(Debug)]
@@ -27,10 +26,6 @@ struct Chunk {
 }
 
 impl BlockList {
-    pub(super) fn len(&self) -> u64 {
-        self.len
-    }
-
     pub(super) fn last(&self) -> Option<&BlockInfo> {
         self.chunks.last()?.blocks.last()
     }
@@ -55,7 +50,6 @@ impl BlockList {
     }
 
     pub(super) fn insert(&mut self, info: BlockInfo) {
-        self.len += 1;
         let Some((chunk, index)) = self.search(info.last) else {
             return self.append(info);
         };
@@ -94,7 +88,7 @@ impl BlockList {
             return None;
         }
         let info = chunk.blocks.remove(index);
-        self.len -= 1;
+
         if chunk.blocks.len() < chunk.blocks.capacity() / 2 {
             chunk.blocks.shrink_to_fit();
         }

@@ -1,41 +1,55 @@
-//! Incremental compaction: sweeps dead records from the index, then removes them from the blocks.
+//! Incremental compaction: sweeps dead records from the index, then rewrites the segments with the
+//! most garbage, and removes the files that are no longer needed (ADR 0029).
 //!
-//! The oldest dirty blocks are deleted immediately if they have no live records. The others are
-//! rewritten once a quarter of all records in blocks are dead, so reclaiming one byte costs at most
-//! three bytes of writes.
-//!
-//! Dead records must leave the blocks oldest first. If a tombstone were removed before an older
-//! record of its key, the next startup would resurrect that record.
+//! A dead tombstone must outlast the older records of its key, or the next startup would resurrect
+//! one. It is dropped if no older segment has dead records, or by a pass, which rewrites every
+//! segment with dead records from the oldest on.
 //!
 //! Invariants:
 //! - A step blocks readers for at most a few milliseconds.
-//! - Blocks change only after the stored state records the compaction (store invariant 5).
-//! - Nothing is removed while a `CompactionGuard` exists.
-//! - The records of a key that remain in blocks are always a suffix of its flushed history.
+//! - No record leaves the index while a `CompactionGuard` or a rewrite exists.
+//! - Rewrites add about two segments to the disk use at most, until a checkpoint frees the old ones.
+
+mod plan;
+mod repair;
+mod segment_rewrite;
 
 use std::sync::atomic::Ordering;
 
-use super::block_directory::BlockInfo;
-use super::{Progress, Store, StoreFault, WriterState};
-use crate::blocks::{PackedBlock, Packer};
-use crate::engine::WriteBatch;
+use hstore_core::id::Revision;
+
+use self::plan::{Pass, Plan};
+pub use self::repair::{DamagedSegment, RecordRange};
+use self::segment_rewrite::SegmentRewrite;
+use super::{Progress, Store, StoreFault, flush};
 use crate::index::Sweep;
 
 /// Maximum keys swept per step.
 const SWEEP_KEYS: usize = 1024;
 
-/// Maximum dead blocks deleted per step.
-const DELETE_BLOCKS_MAX: usize = 256;
+/// The segments' worth of data that may be copied while a manifest keeps the originals.
+const COPIED_SEGMENTS_MAX: u64 = 2;
 
-/// Maximum dirty blocks merged per step: 2 MiB at the default block size.
-const REWRITE_BLOCKS_MAX: usize = 128;
+/// Copying a segment that is being streamed frees nothing, so it needs space for this many more.
+const STREAMED_RESERVE_SEGMENTS: u64 = 16;
 
-/// A step merges no further blocks once it reaches this size. This bounds the work for oversized
-/// blocks that hold one large record.
-const REWRITE_BYTES_MAX: u64 = 2 * 1024 * 1024;
+/// The steps that a flush runs per step of its own, while compaction is behind.
+const ASSIST_STEPS: usize = 2;
 
-/// Rewriting starts when `1 / DEAD_RATIO_DIVISOR` of the records in blocks are dead.
-const DEAD_RATIO_DIVISOR: u64 = 4;
+/// The progress of compaction.
+#[derive(Default)]
+pub(super) struct Compactor {
+    sweep: Option<Sweep>,
+    rewrite: Option<SegmentRewrite>,
+    pass: Option<Pass>,
+    /// The compaction revision for which a pass was requested.
+    requested: Option<Revision>,
+    /// The horizon of the last pass. Another one with the same horizon would achieve nothing.
+    last_horizon: Revision,
+    /// The steps that rewrites may take before the next sweep, so that neither starves the other.
+    rewrite_credit: u64,
+    copied_bytes: u64,
+}
 
 impl Store {
     /// Runs one bounded compaction step. May run concurrently with reads and `apply`.
@@ -47,145 +61,188 @@ impl Store {
     /// Like [`Store::maintain`], but also returns the step's start time according to `now`. Time
     /// spent waiting for a flush, or performing one, precedes that start.
     pub fn maintain_timed<T>(&self, now: impl Fn() -> T) -> Result<(Progress, T), StoreFault> {
+        let mut compactor = self.lock_compactor();
         self.check_healthy()?;
-        let mut writer = self.lock_writer();
+        if self.read().engine.is_none() {
+            return Ok((Progress::Idle, now()));
+        }
         let started_at = now();
-        let progress = match self.sweep(&mut writer.sweep) {
-            SweepStatus::Paused => Progress::Idle,
-            SweepStatus::More => Progress::More,
-            SweepStatus::Done => {
-                let result = self.reclaim(&mut writer);
-                match self.record_failure(result)? {
-                    ReclaimStatus::Flushed => return Ok((Progress::More, now())),
-                    ReclaimStatus::More => Progress::More,
-                    ReclaimStatus::Done => Progress::Idle,
-                }
-            }
-        };
-        Ok((progress, started_at))
+        Ok(match self.record_failure(self.step(&mut compactor))? {
+            Step::Idle => (Progress::Idle, started_at),
+            Step::Worked => (Progress::More, started_at),
+            Step::Flushed => (Progress::More, now()),
+        })
     }
 
-    /// Starts or advances the index sweep.
-    fn sweep(&self, sweep: &mut Option<Sweep>) -> SweepStatus {
-        let mut shared = self.write();
-        let shared = &mut *shared;
-        if shared.compaction_guards > 0 {
-            return SweepStatus::Paused;
-        }
-        if sweep.is_none() && shared.swept < shared.compacted {
-            shared.swept = shared.compacted;
-            *sweep = Some(Sweep::new(shared.compacted));
-        }
-        let Some(current) = sweep else {
-            return SweepStatus::Done;
-        };
-        let directory = &mut shared.directory;
-        let done = shared.index.sweep(current, SWEEP_KEYS, &mut |position| {
-            directory.mark_dead(position);
-        });
-        if done {
-            *sweep = None;
-        }
-        SweepStatus::More
-    }
-
-    /// Deletes or rewrites a few blocks.
-    fn reclaim(&self, writer: &mut WriterState) -> Result<ReclaimStatus, StoreFault> {
+    /// Returns whether the blocks take over 1.6 times the recent peak of the live data, so that
+    /// compaction should run without pauses.
+    pub fn is_compaction_behind(&self) -> bool {
         let shared = self.read();
-        let (dead_records, records) = (shared.directory.dead_records(), shared.directory.records());
-        let dead = shared.directory.oldest_dead(DELETE_BLOCKS_MAX);
-        let is_flushed = shared.flushed_compacted >= shared.swept;
-        drop(shared);
-        // Once started, rewriting continues until no block is dirty. The oldest blocks may have few
-        // dead records, so repeatedly restarting from them would be wasteful.
-        let forced = self.force_reclaim.swap(false, Ordering::AcqRel);
-        writer.is_rewriting |= forced || dead_records * DEAD_RATIO_DIVISOR >= records;
-        writer.is_rewriting &= dead_records > 0;
-        if dead.is_empty() && !writer.is_rewriting {
-            let mut shared = self.write();
-            shared.reclaimed = shared.swept;
-            return Ok(ReclaimStatus::Done);
-        }
-        if !is_flushed {
-            self.flush_locked()?;
-            return Ok(ReclaimStatus::Flushed);
-        }
-        if dead.is_empty() {
-            let mut dirty = self.read().directory.oldest_dirty(REWRITE_BLOCKS_MAX);
-            let mut bytes = 0;
-            dirty.retain(|info| {
-                let fits = bytes < REWRITE_BYTES_MAX;
-                bytes += u64::from(info.bytes);
-                fits
-            });
-            let merged = self.merge_blocks(&dirty)?;
-            self.replace_blocks(&dirty, &merged)?;
-        } else {
-            self.replace_blocks(&dead, &[])?;
-        }
-        Ok(ReclaimStatus::More)
+        let total = &shared.directory.total;
+        let peak = shared
+            .live_bytes_before_sweep
+            .max(total.bytes - total.garbage_bytes);
+        total.bytes > peak / 5 * 8 + self.segments.segment_bytes
     }
 
-    /// Repacks the live records of `dirty` into new blocks. Only adjacent blocks are merged, because
-    /// a new block must not overlap one that stays.
-    fn merge_blocks(&self, dirty: &[BlockInfo]) -> Result<Vec<PackedBlock>, StoreFault> {
-        let mut packer = Packer::new(self.setup.options.block_bytes);
-        packer.compresses = self.compresses();
-        let mut merged = Vec::new();
-        for (index, info) in dirty.iter().enumerate() {
-            if index > 0 && self.read().directory.next_after(dirty[index - 1].last) != Some(*info) {
-                merged.extend(packer.finish());
-            }
-            let block = self.load_block(*info)?;
-            let liveness: Vec<bool> = {
-                let index = &self.read().index;
-                let is_alive = |entry| index.contains(block.key(entry), entry.meta.position());
-                block.entries().iter().map(is_alive).collect()
-            };
-            for (entry, alive) in block.entries().iter().zip(liveness) {
-                if alive {
-                    merged.extend(packer.push(&block.record(entry)));
-                }
-            }
-        }
-        merged.extend(packer.finish());
-        Ok(merged)
+    /// Returns whether a [checkpoint](Store::checkpoint) would let compaction remove files.
+    pub fn needs_checkpoint(&self) -> bool {
+        let (listed, shared) = (self.segments.listed(), self.read());
+        listed
+            .iter()
+            .any(|it| shared.directory.segment(*it).is_none())
     }
 
-    /// Atomically replaces the `old` blocks with `new` ones, which contain only live records.
-    fn replace_blocks(&self, old: &[BlockInfo], new: &[PackedBlock]) -> Result<(), StoreFault> {
-        let active = self.active_engine()?;
-        let mut batch = WriteBatch::default();
-        self.put_blocks(&mut batch, old, new);
-        let _publishing = self.lock_publishing();
-        active.engine.write(batch)?;
-        let mut shared = self.write();
-        for info in old {
-            shared.directory.remove(info.last);
-        }
-        for packed in new {
-            shared.directory.insert(packed, packed.records);
+    /// Makes the writer of `bytes` pay for compaction that is behind, so that it cannot outrun it.
+    pub(super) fn assist_compaction(&self, bytes: usize) -> Result<(), StoreFault> {
+        for _ in 0..ASSIST_STEPS * bytes.div_ceil(flush::STEP_BYTES) {
+            if !self.is_compaction_behind() || self.maintain()? == Progress::Idle {
+                break;
+            }
         }
         Ok(())
     }
+
+    fn step(&self, compactor: &mut Compactor) -> Result<Step, StoreFault> {
+        if self.segments.remove_unused()? {
+            return Ok(Step::Worked);
+        }
+        if let Some(rewrite) = compactor.rewrite.take() {
+            compactor.rewrite_credit = compactor.rewrite_credit.saturating_sub(1);
+            return self.continue_rewrite(compactor, rewrite);
+        }
+        if compactor.sweep.is_some() {
+            return Ok(self.sweep(compactor));
+        }
+        if compactor.rewrite_credit == 0 && self.sweep(compactor) == Step::Worked {
+            return Ok(Step::Worked);
+        }
+        match self.start_rewrite(compactor)? {
+            Step::Idle => {
+                compactor.rewrite_credit = 0;
+                Ok(self.sweep(compactor))
+            }
+            step => Ok(step),
+        }
+    }
+
+    /// Starts or advances the index sweep.
+    fn sweep(&self, compactor: &mut Compactor) -> Step {
+        let shared = &mut *self.write();
+        if shared.compaction_guards > 0 {
+            return Step::Idle;
+        }
+        let directory = &mut shared.directory;
+        if compactor.sweep.is_none() && shared.swept < shared.compacted {
+            shared.swept = shared.compacted;
+            shared.live_bytes_before_sweep = directory.total.bytes - directory.total.garbage_bytes;
+            compactor.sweep = Some(Sweep::new(shared.compacted));
+        }
+        let Some(sweep) = &mut compactor.sweep else {
+            return Step::Idle;
+        };
+        let on_drop = &mut |position| directory.mark_dead(position);
+        if shared.index.sweep(sweep, SWEEP_KEYS, on_drop) {
+            compactor.sweep = None;
+        }
+        compactor.rewrite_credit += 1;
+        Step::Worked
+    }
+
+    fn start_rewrite(&self, compactor: &mut Compactor) -> Result<Step, StoreFault> {
+        self.start_pass(compactor);
+        let (segment_bytes, is_behind) = (self.segments.segment_bytes, self.is_compaction_behind());
+        let shared = self.read();
+        let planner = plan::Planner::new(&shared.directory, segment_bytes);
+        let (swept, is_flushed) = (shared.swept, shared.flushed_compacted >= shared.swept);
+        drop(shared);
+        match planner.next(swept, compactor.pass.as_mut(), is_behind) {
+            // Dead records may still be in the write buffer.
+            Plan::Done if compactor.pass.is_some() && !is_flushed => {
+                self.with_writer(|writer| self.flush_locked(writer))?;
+            }
+            Plan::Done => {
+                let pass = compactor.pass.take();
+                self.write().reclaimed = pass.as_ref().map_or(swept, |pass| pass.until);
+                return Ok(pass.map_or(Step::Idle, |_| Step::Worked));
+            }
+            Plan::Seal => drop(self.with_writer(|writer| self.seal(writer))?),
+            Plan::Rewrite { inputs, horizon } => {
+                if !self.needs_checkpoint() {
+                    compactor.copied_bytes = 0;
+                }
+                let live_bytes: u64 = inputs.iter().map(|it| it.usage.live_bytes).sum();
+                let mut needed = 2 * live_bytes;
+                if live_bytes > 0 && inputs.iter().any(plan::is_streamed) {
+                    needed += STREAMED_RESERVE_SEGMENTS * segment_bytes;
+                }
+                let free = self.setup.disk.free_bytes(&self.setup.snapshots);
+                if compactor.copied_bytes >= COPIED_SEGMENTS_MAX * segment_bytes
+                    || free.is_ok_and(|free| free < needed)
+                {
+                    return Ok(Step::Idle);
+                }
+                compactor.copied_bytes += live_bytes;
+                compactor.rewrite = Some(SegmentRewrite::new(self, inputs, horizon));
+                return Ok(Step::Worked);
+            }
+        }
+        Ok(Step::Flushed)
+    }
+
+    /// Starts a pass if one was requested, or if the dead tombstones are worth it.
+    fn start_pass(&self, compactor: &mut Compactor) {
+        let shared = self.read();
+        if compactor.requested.is_none() && self.force_reclaim.swap(false, Ordering::AcqRel) {
+            compactor.requested = Some(shared.compacted);
+        }
+        if compactor.pass.is_none()
+            && (compactor
+                .requested
+                .take_if(|it| *it <= shared.swept)
+                .is_some()
+                || compactor.last_horizon < shared.swept && plan::needs_pass(&shared.directory))
+        {
+            compactor.last_horizon = shared.swept;
+            compactor.pass = Some(Pass::new(shared.swept));
+        }
+    }
+
+    fn continue_rewrite(
+        &self,
+        compactor: &mut Compactor,
+        mut rewrite: SegmentRewrite,
+    ) -> Result<Step, StoreFault> {
+        match rewrite.step(self) {
+            Ok(Progress::More) => {
+                compactor.rewrite = Some(rewrite);
+                Ok(Step::Worked)
+            }
+            Ok(Progress::Idle) => {
+                if let Some(pass) = &mut compactor.pass {
+                    pass.advance();
+                }
+                rewrite.commit(self).map(|()| Step::Flushed)
+            }
+            // The store is unchanged, and a damaged segment is now marked for repair.
+            Err(error) if error.is_disk_full() || error.is_damage() => {
+                tracing::warn!(%error, "abandoned the rewrite of a segment");
+                drop(rewrite);
+                while self.segments.remove_unused()? {}
+                Ok(Step::Idle)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
 }
 
-enum SweepStatus {
-    /// Nothing is left to sweep.
-    Done,
-    /// A `CompactionGuard` exists.
-    Paused,
-    /// The sweep advanced by one step.
-    More,
-}
-
-enum ReclaimStatus {
-    /// Nothing more is worth reclaiming.
-    Done,
-    /// The compaction revision had to be flushed first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// No work is possible for now.
+    Idle,
+    Worked,
+    /// The step waited for the writer lock.
     Flushed,
-    /// Some blocks were deleted or rewritten.
-    More,
 }
 
 #[cfg(test)]

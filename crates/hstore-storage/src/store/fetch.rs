@@ -1,9 +1,10 @@
-//! Fetches values and blocks from memory or, without holding a lock, from the engine.
+//! Fetches values and blocks from memory or, without holding a lock, from disk.
 //!
 //! A value comes from the first source that has it: the write buffer, the value cache, its own
-//! extent, the block cache, its block's extent, and finally an engine lookup.
+//! extent, the block cache, its block's extent, and finally a block read.
 //!
-//! A block may be replaced between the directory lookup and the engine read. The reader then
+//! A block in the engine may be replaced between
+//! the directory lookup and the engine read. The reader then
 //! retries under the `publishing` lock, which guarantees that directory and engine agree.
 //!
 //! Invariants:
@@ -18,9 +19,8 @@ use bytes::Bytes;
 
 use hstore_core::record::Position;
 
-use super::block_directory::BlockInfo;
 use super::{ActiveEngine, Shared, Store, StoreFault};
-use crate::blocks::{self, Block, BlockError, Body, CachedBlock};
+use crate::blocks::{self, Block, BlockError, BlockInfo, Body, CachedBlock};
 use crate::cache::LARGE_VALUE_BYTES;
 use crate::engine::IoMode;
 
@@ -58,7 +58,7 @@ pub(super) enum Fetched {
     WouldBlock,
 }
 
-/// An undecoded block read from the engine, with its directory entry.
+/// An undecoded block, with its directory entry.
 pub(super) struct RawBlock {
     pub(super) info: BlockInfo,
     pub(super) bytes: Bytes,
@@ -111,7 +111,7 @@ impl Store {
         let value = match self.value_in_known_block(position, mode, access)? {
             Some(value) => Some(value),
             None if mode == IoMode::NonBlocking => return Ok(Fetched::WouldBlock),
-            None => self.value_in_engine(position, access)?,
+            None => self.value_on_disk(position, access)?,
         };
         self.cache.record_miss();
         let Some(value) = value else {
@@ -133,10 +133,10 @@ impl Store {
         let Some(info) = self.read().directory.locate(position) else {
             return Ok(None);
         };
-        if let Some(block) = self.cache.block(info.number) {
+        if let Some(block) = self.cache.block(info.location.cache_key()) {
             return copy_value(position, block.value(position));
         }
-        let Some(body) = self.read_block_extent(info.last, mode) else {
+        let Some(body) = self.read_block_extent(&info, mode) else {
             return Ok(None);
         };
         let value = copy_value(position, body.value(position))?;
@@ -146,7 +146,7 @@ impl Store {
         Ok(value)
     }
 
-    fn value_in_engine(
+    fn value_on_disk(
         &self,
         position: Position,
         access: Access,
@@ -160,7 +160,7 @@ impl Store {
             // The record was compacted, unless the engine returned the wrong block. Rule that out.
             decode(&raw)?;
         }
-        if !self.cache_extents(&self.active_engine()?, raw.info.last, &raw.bytes)
+        if !self.cache_extents(&self.active_engine()?, &raw.info, &raw.bytes)
             && access.keeps_block(value.as_ref())
         {
             self.cache_block(&raw.info, body);
@@ -172,11 +172,11 @@ impl Store {
         // For a single-record block, caching the value is enough.
         if info.records > 1 {
             let block = Arc::new(CachedBlock::new(body));
-            self.cache.insert_block(info.number, block);
+            self.cache.insert_block(info.location.cache_key(), block);
         }
     }
 
-    /// Reads the block selected by `choose` from the engine, or returns `None` if it selects none.
+    /// Reads the block selected by `choose`, or returns `None` if it selects none.
     pub(super) fn read_block(
         &self,
         choose: impl Fn(&Shared) -> Option<BlockInfo>,
@@ -184,14 +184,20 @@ impl Store {
         let mut chosen = None;
         for attempt in 0..ATTEMPTS_MAX {
             let _publishing = (attempt > 0).then(|| self.lock_publishing());
-            let (info, active) = {
+            let (info, file, active) = {
                 let shared = self.read();
                 let active = shared.engine.clone().ok_or(StoreFault::Closed)?;
-                (choose(&shared), active)
+                let info = choose(&shared);
+                let segment = info.and_then(|it| shared.directory.segment(it.location.segment));
+                (info, segment.map(|it| it.file.clone()), active)
             };
             let Some(info) = info else {
                 return Ok(None);
             };
+            if let Some(file) = file {
+                let bytes = file.read_block(info.location.offset, info.bytes)?;
+                return Ok(Some(RawBlock { info, bytes }));
+            }
             chosen = Some(info);
             match active.engine.get(&blocks::engine_key(info.last)) {
                 // A replacement block can have the same key but lack the first records.
@@ -210,10 +216,10 @@ impl Store {
         )))
     }
 
-    /// Reads and decodes a block. The caller holds the writer lock, so it cannot be replaced.
-    pub(super) fn load_block(&self, info: BlockInfo) -> Result<Block, StoreFault> {
+    /// Reads a block. The caller holds the writer lock, so it cannot be replaced.
+    pub(super) fn load_block(&self, info: BlockInfo) -> Result<RawBlock, StoreFault> {
         let raw = self.read_block(|_| Some(info))?;
-        decode(&raw.expect("a block was selected"))
+        Ok(raw.expect("a block was selected"))
     }
 
     fn is_active(&self, active: &ActiveEngine) -> bool {

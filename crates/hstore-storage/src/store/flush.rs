@@ -1,173 +1,250 @@
-//! Flushes the write buffer and the matching applied state to the engine.
+//! Flushes the write buffer and the matching applied state.
 //!
-//! A flush captures the state, then writes the records up to it in batches of about 1 MiB to keep
-//! engine stalls short. The last batch contains the state. A crash between batches leaves blocks
-//! beyond the stored state, which the next startup removes.
-//!
-//! A single-batch flush extends the newest block if it is small, so that frequent flushes do not
-//! create many small blocks. A multi-batch flush does not, because its first batch must not modify
-//! a block that the stored state depends on.
+//! A small flush goes to the engine, where it extends the newest block, so that frequent flushes do
+//! not create many small blocks. Once the engine's blocks and the buffer are large enough together,
+//! both go to the active segment.
 //!
 //! Invariants:
-//! - Blocks and block counts change in the same batch.
+//! - The engine's state, blocks, counts and segment list agree after every batch.
+//! - The engine lists only synced bytes of a segment. After a failed sync, the page cache may have
+//!   data that the disk never gets, and the next process must not put that in a manifest.
 //! - A record leaves the write buffer under the same lock that adds its block to the directory.
-//! - All blocks needed by the previous state remain until the new state is written.
 
-use hstore_core::record::Record;
+use bytes::Bytes;
+use hstore_core::record::{Position, Record};
 
-use super::block_directory::BlockInfo;
-use super::metadata::{COUNTS_KEY, STATE_KEY};
-use super::{MIN_POSITION, Store, StoreFault, end_of};
-use crate::blocks::{self, PackedBlock, Packer};
+use super::metadata::{COUNTS_KEY, SEGMENTS_KEY, STATE_KEY, encode_segments};
+use super::walk::CapturedState;
+use super::{ActiveEngine, MIN_POSITION, Store, StoreFault, end_of, fetch};
+use crate::blocks::{self, BlockInfo, Location, PackedBlock, Packer};
 use crate::cache::LARGE_VALUE_BYTES;
 use crate::engine::WriteBatch;
+use crate::segment::{Segment, SegmentWriter};
 use crate::slab;
 use crate::write_buffer::Entry;
 
-/// Record bytes per batch.
-const STEP_BYTES: usize = 1024 * 1024;
+/// Record bytes per step.
+pub(super) const STEP_BYTES: usize = 1024 * 1024;
 
 /// A flush extends the newest block if it is smaller than `block_bytes / TAIL_DIVISOR`.
 const TAIL_DIVISOR: usize = 2;
 
+/// A large flush syncs this often. With a fixed step, a busy disk would let the WAL outrun it.
+const SYNCS_MAX: usize = 4;
+
 impl Store {
-    /// Writes all applied entries to the engine. May run concurrently with reads and `apply`.
+    /// Writes all applied entries to disk. May run concurrently with reads and `apply`.
     pub fn flush(&self) -> Result<(), StoreFault> {
-        self.check_healthy()?;
-        let _writer = self.lock_writer();
-        let result = self.flush_locked();
-        self.record_failure(result)
+        let buffered = self.read().write_buffer.bytes();
+        self.with_writer(|writer| self.flush_locked(writer))?;
+        self.assist_compaction(buffered)
     }
 
-    /// Flushes the store. The caller must hold the writer lock.
-    pub(super) fn flush_locked(&self) -> Result<(), StoreFault> {
+    /// Runs `write` under the writer lock. An error fails the store.
+    pub(super) fn with_writer<T>(
+        &self,
+        write: impl FnOnce(&mut SegmentWriter) -> Result<T, StoreFault>,
+    ) -> Result<T, StoreFault> {
+        let mut writer = self.lock_writer();
+        self.check_healthy()?;
+        self.record_failure(write(&mut writer))
+    }
+
+    /// Flushes the store, and returns the state to which the blocks now correspond.
+    pub(super) fn flush_locked(
+        &self,
+        writer: &mut SegmentWriter,
+    ) -> Result<CapturedState, StoreFault> {
         let active = self.active_engine()?;
         let capture = self.capture()?;
-        if self.read().flushed == capture.applied {
-            return Ok(());
-        }
+        let (buffered, in_engine) = {
+            let shared = self.read();
+            if shared.flushed == capture.applied {
+                return Ok(capture);
+            }
+            (shared.write_buffer.bytes(), shared.directory.in_engine)
+        };
+        let mut batch = WriteBatch::default();
+        batch.put(STATE_KEY.into(), capture.encode());
         let until = end_of(capture.revision);
-        let mut tail = self.small_tail();
+        if in_engine.bytes + buffered as u64 <= self.setup.options.engine_bytes_max() {
+            self.flush_to_engine(&active, until, batch)?;
+        } else {
+            writer.sync_bytes = STEP_BYTES.max(buffered / SYNCS_MAX);
+            self.drain_engine(writer)?;
+            self.flush_to_segments(&active, until, writer)?;
+            self.save_segments(writer, batch)?;
+        }
+        let mut shared = self.write();
+        shared.flushed = capture.applied;
+        shared.flushed_compacted = capture.compacted;
+        Ok(capture)
+    }
+
+    /// Like `flush_locked`, but leaves every block in a sealed segment.
+    pub(super) fn seal(&self, writer: &mut SegmentWriter) -> Result<CapturedState, StoreFault> {
+        let capture = self.flush_locked(writer)?;
+        self.drain_engine(writer)?;
+        writer.seal()?;
+        self.save_segments(writer, WriteBatch::default())?;
+        self.active_engine()?.engine.flush()?;
+        Ok(capture)
+    }
+
+    /// Writes `batch` to the engine, together with the current segment list.
+    pub(super) fn save_segments(
+        &self,
+        writer: &mut SegmentWriter,
+        mut batch: WriteBatch,
+    ) -> Result<(), StoreFault> {
+        writer.sync()?;
+        let changed = writer.take_segments()?;
+        self.write().directory.insert(changed, &[]);
+        let entries = self.read().directory.segments();
+        let segments = entries.iter().map(|entry| &entry.segment);
+        batch.put(SEGMENTS_KEY.into(), encode_segments(segments));
+        Ok(self.active_engine()?.engine.write(batch)?)
+    }
+
+    /// Moves the engine's blocks to segments. It commits one segment's worth at a time, because the
+    /// engine of an earlier release holds all data.
+    pub(super) fn drain_engine(&self, writer: &mut SegmentWriter) -> Result<(), StoreFault> {
         loop {
-            let (buffered, more) = self
+            let mut bytes = 0;
+            let fits = |info: &BlockInfo| {
+                let before = bytes;
+                bytes += u64::from(info.bytes);
+                before < self.segments.segment_bytes
+            };
+            let shared = self.read();
+            let mut moved: Vec<_> = shared.directory.engine_blocks().take_while(fits).collect();
+            drop(shared);
+            if moved.is_empty() {
+                return Ok(());
+            }
+            let mut batch = WriteBatch::default();
+            for info in &mut moved {
+                let raw = self.load_block(*info)?;
+                *info = writer.append(&raw.bytes, &fetch::decode(&raw)?)?;
+                batch.delete(blocks::engine_key(info.last));
+            }
+            let segments = writer.take_segments()?;
+            {
+                let directory = &mut self.write().directory;
+                for info in &mut moved {
+                    info.live = directory.remove(info.last).live;
+                }
+                directory.insert(segments, &moved);
+                batch.put(COUNTS_KEY.into(), directory.in_engine.counts().encode());
+            }
+            self.save_segments(writer, batch)?;
+        }
+    }
+
+    fn flush_to_engine(
+        &self,
+        active: &ActiveEngine,
+        until: Position,
+        mut batch: WriteBatch,
+    ) -> Result<(), StoreFault> {
+        let shared = self.read();
+        let (buffered, _) = shared.write_buffer.copy(MIN_POSITION, until, usize::MAX);
+        let (last, mut counts) = (shared.directory.last(), shared.directory.in_engine.counts());
+        drop(shared);
+        let threshold = self.setup.options.block_bytes / TAIL_DIVISOR;
+        let mut step = FlushStep {
+            replaced: last.filter(|it| {
+                it.location.is_in_engine()
+                    && (it.bytes as usize) < threshold
+                    && !buffered.is_empty()
+            }),
+            ..FlushStep::default()
+        };
+        if let Some(tail) = step.replaced {
+            let block = fetch::decode(&self.load_block(tail)?)?;
+            step.records = block.entries().iter().map(|it| block.record(it)).collect();
+            batch.delete(blocks::engine_key(tail.last));
+            counts.blocks -= 1;
+            counts.records -= u64::from(tail.records);
+        }
+        step.records.extend(buffered);
+        for packed in self.pack(&step.records, false) {
+            let info = BlockInfo::new(&packed.decode(), packed.bytes.len(), Location::in_engine());
+            batch.put(blocks::engine_key(info.last), packed.bytes.clone());
+            counts.blocks += 1;
+            counts.records += u64::from(info.records);
+            step.blocks.push((info, packed.bytes));
+        }
+        batch.put(COUNTS_KEY.into(), counts.encode());
+        let _publishing = self.lock_publishing();
+        active.engine.write(batch)?;
+        self.publish(active, step);
+        Ok(())
+    }
+
+    fn flush_to_segments(
+        &self,
+        active: &ActiveEngine,
+        until: Position,
+        writer: &mut SegmentWriter,
+    ) -> Result<(), StoreFault> {
+        let mut more = true;
+        while more {
+            let mut step = FlushStep::default();
+            (step.records, more) = self
                 .read()
                 .write_buffer
                 .copy(MIN_POSITION, until, STEP_BYTES);
-            let mut batch = WriteBatch::default();
-            let mut step = FlushStep::default();
-            if !buffered.is_empty() {
-                step = self.pack(tail.take().filter(|_| !more), buffered, more)?;
-                self.put_blocks(&mut batch, step.replaced.as_slice(), &step.blocks);
+            for packed in self.pack(&step.records, more) {
+                let info = writer.append(&packed.bytes, &packed.decode())?;
+                step.blocks.push((info, packed.bytes));
             }
-            if !more {
-                batch.put(STATE_KEY.into(), capture.encode());
-            }
-            let flushed = {
-                let _publishing = self.lock_publishing();
-                active.engine.write(batch)?;
-                self.publish(&step)
-            };
-            for packed in &step.blocks {
-                self.cache_extents(&active, packed.last, &packed.bytes);
-            }
-            self.cache_newest(flushed);
-            if !more {
-                let mut shared = self.write();
-                shared.flushed = capture.applied;
-                shared.flushed_compacted = capture.compacted;
-                return Ok(());
-            }
+            step.segments = writer.take_segments()?;
+            self.publish(active, step);
         }
+        Ok(())
     }
 
-    /// Returns the newest block if it is small and there are buffered records to append.
-    fn small_tail(&self) -> Option<BlockInfo> {
-        let shared = self.read();
-        let threshold = self.setup.options.block_bytes / TAIL_DIVISOR;
-        let tail = shared.directory.last()?;
-        ((tail.bytes as usize) < threshold && shared.write_buffer.len() > 0).then_some(tail)
-    }
-
-    /// Packs the records of `tail`, if any, followed by `buffered` into blocks.
-    fn pack(
-        &self,
-        tail: Option<BlockInfo>,
-        buffered: Vec<Record>,
-        more: bool,
-    ) -> Result<FlushStep, StoreFault> {
-        let mut step = FlushStep::default();
-        if let Some(tail) = tail {
-            let block = self.load_block(tail)?;
-            let old = block.entries().iter().map(|entry| block.record(entry));
-            step.records.extend(old);
-            step.replaced = Some(tail);
-        }
-        step.records.extend(buffered);
+    pub(super) fn packer(&self) -> Packer {
         let mut packer = Packer::new(self.setup.options.block_bytes);
         packer.compresses = self.compresses();
-        for record in &step.records {
-            step.blocks.extend(packer.push(record));
-        }
-        // Leave a partial block for the next step, unless this step would make no progress.
-        if !more || step.blocks.is_empty() {
-            step.blocks.extend(packer.finish());
-        }
-        step.live = self.count_live(&step);
-        Ok(step)
+        packer
     }
 
-    /// Counts the records of each block that are still in the index.
-    fn count_live(&self, step: &FlushStep) -> Vec<u32> {
-        let mut records = step.records.iter();
-        let mut count = |packed: &PackedBlock| {
-            let shared = self.read();
-            let swept = shared.swept;
-            let in_index = records
-                .by_ref()
-                .take(packed.records as usize)
-                .filter(|record| {
-                    let meta = &record.meta;
-                    // Only records below `swept` can have been removed.
-                    meta.mod_revision >= swept
-                        || shared.index.contains(&record.key, meta.position())
-                });
-            in_index.count() as u32
-        };
-        step.blocks.iter().map(&mut count).collect()
+    /// Packs records into blocks. If there are `more`, a partial block is left for the next step,
+    /// unless this step would make no progress.
+    pub(super) fn pack(&self, records: &[Record], more: bool) -> Vec<PackedBlock> {
+        let mut packer = self.packer();
+        let mut blocks: Vec<_> = records.iter().filter_map(|it| packer.push(it)).collect();
+        if !more || blocks.is_empty() || packer.is_full() {
+            blocks.extend(packer.finish());
+        }
+        blocks
     }
 
-    /// Adds to `batch` the replacement of `old` blocks by `new` ones, and the updated counts.
-    pub(super) fn put_blocks(
-        &self,
-        batch: &mut WriteBatch,
-        old: &[BlockInfo],
-        new: &[PackedBlock],
-    ) {
-        let mut counts = self.read().directory.counts();
-        for info in old {
-            batch.delete(blocks::engine_key(info.last));
-            counts.blocks -= 1;
-            counts.records -= u64::from(info.records);
-        }
-        for packed in new {
-            batch.put(blocks::engine_key(packed.last), packed.bytes.clone());
-            counts.blocks += 1;
-            counts.records += u64::from(packed.records);
-        }
-        batch.put(COUNTS_KEY.into(), counts.encode());
-    }
-
-    /// Adds the step's blocks to the directory, and removes and returns their buffered records.
-    fn publish(&self, step: &FlushStep) -> Vec<Entry> {
+    /// Moves the records of the step's blocks from the write buffer to the directory and the cache.
+    fn publish(&self, active: &ActiveEngine, step: FlushStep) {
         let mut shared = self.write();
+        // Only records below `swept` can have left the index.
+        let is_live = |Record { key, meta, .. }: &&Record| {
+            meta.mod_revision >= shared.swept || shared.index.contains(key, meta.position())
+        };
+        let mut records = step.records.iter();
+        let mut infos: Vec<BlockInfo> = step.blocks.iter().map(|(info, _)| *info).collect();
+        for info in &mut infos {
+            let records = records.by_ref().take(info.records as usize);
+            info.live = records.filter(is_live).count() as u32;
+        }
         if let Some(replaced) = step.replaced {
             shared.directory.remove(replaced.last);
         }
-        for (packed, live) in step.blocks.iter().zip(&step.live) {
-            shared.directory.insert(packed, *live);
+        shared.directory.insert(step.segments, &infos);
+        let flushed = infos.last().map(|it| shared.write_buffer.take(it.last));
+        drop(shared);
+        for (info, bytes) in &step.blocks {
+            self.cache_extents(active, info, bytes);
         }
-        let last = step.blocks.last();
-        last.map_or_else(Vec::new, |last| shared.write_buffer.take(last.last))
+        self.cache_newest(flushed.unwrap_or_default());
     }
 
     /// Caches the newest value of each flushed key if it is small, and evicts the value it
@@ -186,14 +263,13 @@ impl Store {
     }
 }
 
-/// One batch of a flush.
+/// The blocks that become visible together.
 #[derive(Default)]
 struct FlushStep {
     /// The tail block that this step extends and replaces.
     replaced: Option<BlockInfo>,
     /// The records of `replaced`, then buffered ones. The last few may be left for the next step.
     records: Vec<Record>,
-    blocks: Vec<PackedBlock>,
-    /// The live record count of each block.
-    live: Vec<u32>,
+    blocks: Vec<(BlockInfo, Bytes)>,
+    segments: Vec<Segment>,
 }

@@ -14,8 +14,8 @@ use hstore_core::machine::Machine;
 use hstore_core::membership::Membership;
 use hstore_core::record::{Position, Record};
 
+use super::load::CatalogBuilder;
 use super::metadata::{AppliedState, MetadataError, encode_state};
-use super::snapshot_io::read_snapshot;
 use super::snapshot_parts::{self, Part, PartReader, invalid_snapshot};
 use super::{StoreError, StoreFault, StoreOptions, end_of};
 use crate::blocks::Packer;
@@ -52,11 +52,15 @@ impl Summary {
     /// Like [`inspect`]. `progress` receives the bytes of each block.
     pub fn read(reader: SnapshotReader, progress: &dyn Fn(u64)) -> Result<Summary, StoreError> {
         let header = reader.header().clone();
-        let (catalog, state, _) = read_snapshot(reader, |block, _| {
-            progress(block.bytes.len() as u64);
-            Ok(())
-        })?;
-        let index = catalog.index;
+        let (mut parts, mut builder) = (PartReader::new(reader), CatalogBuilder::default());
+        let state = read_state(&mut parts)?;
+        while let Some(bytes) = parts.next_block()? {
+            progress(bytes.len() as u64);
+            if builder.add(&bytes)?.last > end_of(header.revision) {
+                return Err(invalid_snapshot("records beyond its revision").into());
+            }
+        }
+        let index = builder.finish(header.compacted).index;
         Ok(Summary {
             keys: index.live_keys(),
             records: index.records(),
@@ -83,10 +87,7 @@ pub fn restore_snapshot(
     compacted: bool,
 ) -> Result<(PathBuf, SnapshotHeader), StoreError> {
     let mut parts = PartReader::new(reader);
-    let Some(Part::State(bytes)) = parts.next()? else {
-        return Err(invalid_snapshot("the first part is not the state").into());
-    };
-    let machine = decode_snapshot_state(&parts.reader, &bytes)?
+    let machine = read_state(&mut parts)?
         .machine
         .into_new_cluster(bump, compacted)
         .ok_or_else(|| invalid_snapshot("the revision bump is too large"))?;
@@ -102,11 +103,8 @@ pub fn restore_snapshot(
 }
 
 fn copy_blocks(parts: &mut PartReader, writer: &mut SnapshotWriter) -> Result<(), StoreError> {
-    while let Some(part) = parts.next()? {
-        match part {
-            Part::Block(bytes) => snapshot_parts::write_block(writer, &bytes)?,
-            Part::State(_) => return Err(invalid_snapshot("duplicate state").into()),
-        }
+    while let Some(bytes) = parts.next_block()? {
+        snapshot_parts::write(writer, &Part::Block(bytes))?;
     }
     Ok(())
 }
@@ -147,7 +145,7 @@ impl InitialSnapshotWriter {
         }
         self.last = Some(position);
         if let Some(packed) = self.packer.push(record) {
-            snapshot_parts::write_block(&mut self.writer, &packed.bytes)?;
+            snapshot_parts::write(&mut self.writer, &Part::Block(packed.bytes))?;
         }
         Ok(())
     }
@@ -155,7 +153,7 @@ impl InitialSnapshotWriter {
     /// Completes the snapshot, which is durable when this returns.
     pub fn finish(mut self) -> Result<(PathBuf, SnapshotHeader), StoreFault> {
         if let Some(packed) = self.packer.finish() {
-            snapshot_parts::write_block(&mut self.writer, &packed.bytes)?;
+            snapshot_parts::write(&mut self.writer, &Part::Block(packed.bytes))?;
         }
         Ok((self.writer.finish()?, self.header))
     }
@@ -181,24 +179,32 @@ fn start_snapshot(
         machine.revision(),
     );
     let mut writer = SnapshotWriter::create_offline(disk, dir, &header)?;
-    snapshot_parts::write_state(&mut writer, &state)?;
+    snapshot_parts::write(&mut writer, &Part::State(state))?;
     Ok((writer, header))
+}
+
+/// Reads the first part of a snapshot.
+pub(super) fn read_state(parts: &mut PartReader) -> Result<AppliedState, StoreFault> {
+    let Some(Part::State(bytes)) = parts.next()? else {
+        return Err(invalid_snapshot("the first part is not the state"));
+    };
+    decode_snapshot_state(parts.reader.header(), parts.reader.path(), &bytes)
 }
 
 /// Decodes a snapshot's state and checks it against the header.
 pub(super) fn decode_snapshot_state(
-    reader: &SnapshotReader,
+    header: &SnapshotHeader,
+    path: &Path,
     bytes: &Bytes,
 ) -> Result<AppliedState, StoreFault> {
     let state = AppliedState::decode(bytes).map_err(|error| match error {
         MetadataError::Damaged => invalid_snapshot("cannot decode the state"),
         MetadataError::TooNew(Some((found, known))) => {
-            let path = reader.path().into();
+            let path = path.into();
             SnapshotError::TooNew { path, found, known }.into()
         }
         MetadataError::TooNew(None) => invalid_snapshot("the state was written by a newer version"),
     })?;
-    let header = reader.header();
     let matches_header = state.applied == Some(header.last)
         && state.membership == header.membership
         && state.machine.revision() == header.revision

@@ -2,7 +2,7 @@
 //! installing a snapshot.
 //!
 //! Invariants:
-//! - Every block is fully verified.
+//! - The blocks of a segment are not read. Its outline and all other blocks are fully verified.
 //! - The loaded index contains no compacted records.
 //! - Loaded data is not used until `finish` has checked it against the block counts and the state.
 
@@ -11,14 +11,17 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use hstore_core::id::Revision;
 use hstore_core::injected_bugs::{self, Bug};
-use hstore_core::record::Position;
+use hstore_core::record::{Meta, Position};
 
 use super::block_directory::BlockDirectory;
-use super::metadata::{AppliedState, BlockCounts, COUNTS_KEY, MetadataError, STATE_KEY};
+use super::metadata::{
+    AppliedState, BlockCounts, COUNTS_KEY, MetadataError, SEGMENTS_KEY, STATE_KEY, decode_segments,
+};
 use super::record_sorter::RecordSorter;
-use super::{RebuildReason, StoreFault, end_of};
-use crate::blocks::{self, Block, PackedBlock};
+use super::{LogRange, RebuildReason, StoreFault, end_of, open};
+use crate::blocks::{self, Block, BlockInfo, Location};
 use crate::index::{Index, IndexBuilder};
+use crate::segment::{Segment, SegmentFiles};
 
 /// The in-memory structures that locate records.
 #[derive(Debug, Default)]
@@ -36,37 +39,44 @@ pub(super) struct CatalogBuilder {
 }
 
 impl CatalogBuilder {
-    /// Verifies and adds the next block, and returns it with its position range.
-    pub(super) fn add(&mut self, bytes: &Bytes) -> Result<PackedBlock, StoreFault> {
+    /// Verifies and adds the next block, which is not in a segment.
+    pub(super) fn add(&mut self, bytes: &Bytes) -> Result<BlockInfo, StoreFault> {
         let block = Block::decode(bytes).map_err(|error| {
             StoreFault::damaged(format!("block after {:?}: {error}", self.last))
         })?;
-        if self.last.is_some_and(|last| block.first() <= last) {
-            return Err(StoreFault::damaged(format!(
-                "blocks overlap at {:?}",
-                block.first()
-            )));
-        }
-        let packed = PackedBlock {
-            first: block.first(),
-            last: block.last(),
-            records: block.entries().len() as u32,
-            bytes: bytes.clone(),
-        };
-        self.last = Some(packed.last);
-        self.directory.insert(&packed, packed.records);
         for entry in block.entries() {
-            if injected_bugs::is_enabled(Bug::TombstoneLost) && entry.meta.is_tombstone() {
-                continue;
-            }
-            self.records.add(block.key(entry), entry.meta);
+            self.add_record(block.key(entry), &entry.meta);
         }
-        Ok(packed)
+        let info = BlockInfo::new(&block, bytes.len(), Location::in_engine());
+        self.add_blocks(None, &[info]).map(|()| info)
     }
 
-    /// Returns the counts of the blocks added so far.
-    pub(super) fn counts(&self) -> BlockCounts {
-        self.directory.counts()
+    /// Adds the next segment from its outline.
+    pub(super) fn add_segment(&mut self, segment: Segment) -> Result<(), StoreFault> {
+        let blocks = segment
+            .outline()?
+            .visit(|key, meta| self.add_record(key, meta))?;
+        self.add_blocks(Some(segment), &blocks)
+    }
+
+    fn add_record(&mut self, key: &[u8], meta: &Meta) {
+        if !(injected_bugs::is_enabled(Bug::TombstoneLost) && meta.is_tombstone()) {
+            self.records.add(key, *meta);
+        }
+    }
+
+    fn add_blocks(
+        &mut self,
+        segment: Option<Segment>,
+        blocks: &[BlockInfo],
+    ) -> Result<(), StoreFault> {
+        for BlockInfo { first, last, .. } in blocks {
+            if self.last.replace(*last) >= Some(*first) {
+                return Err(StoreFault::damaged(format!("blocks overlap at {first:?}")));
+            }
+        }
+        self.directory.insert(Vec::from_iter(segment), blocks);
+        Ok(())
     }
 
     /// Builds the index, without the records that are dead at `compacted`.
@@ -83,8 +93,9 @@ impl CatalogBuilder {
 }
 
 /// Loads and verifies the contents of an existing engine.
-#[derive(Debug, Default)]
-pub(super) struct EngineLoader {
+pub(super) struct EngineLoader<'s> {
+    segments: &'s SegmentFiles,
+    log: LogRange,
     builder: CatalogBuilder,
     state: Option<AppliedState>,
     expected: BlockCounts,
@@ -104,7 +115,20 @@ pub(super) struct EngineContents {
     pub(super) records: u64,
 }
 
-impl EngineLoader {
+impl EngineLoader<'_> {
+    pub(super) fn new(segments: &SegmentFiles, log: LogRange) -> EngineLoader<'_> {
+        EngineLoader {
+            segments,
+            log,
+            builder: CatalogBuilder::default(),
+            state: None,
+            expected: BlockCounts::default(),
+            seen: BlockCounts::default(),
+            leftover: Vec::new(),
+            error: None,
+        }
+    }
+
     /// Loads the engine's next key-value pair, in key order.
     pub(super) fn visit(&mut self, key: &[u8], value: &[u8]) -> ControlFlow<()> {
         if let Err(reason) = self.load_pair(key, value) {
@@ -122,10 +146,27 @@ impl EngineLoader {
         let value = Bytes::copy_from_slice(value);
         if key == STATE_KEY {
             self.state = Some(AppliedState::decode(&value).map_err(reason)?);
-            return Ok(());
+            return self.check_log();
         }
         if key == COUNTS_KEY {
             self.expected = BlockCounts::decode(&value).map_err(reason)?;
+            return Ok(());
+        }
+        if key == SEGMENTS_KEY {
+            let listed = self.segments.listed();
+            for info in decode_segments(&value).map_err(reason)? {
+                let segment = self
+                    .segments
+                    .get(info)
+                    .map_err(|_| RebuildReason::Damaged)?;
+                // The snapshot and the log can replace a segment that no manifest lists.
+                if segment.file.is_damaged() && !listed.contains(&info.number) {
+                    return Err(RebuildReason::Damaged);
+                }
+                self.builder
+                    .add_segment(segment)
+                    .map_err(|_| RebuildReason::Damaged)?;
+            }
             return Ok(());
         }
         let last = blocks::parse_engine_key(key).ok_or(RebuildReason::Damaged)?;
@@ -151,6 +192,14 @@ impl EngineLoader {
         }
     }
 
+    fn check_log(&self) -> Result<(), RebuildReason> {
+        let applied = self.state.as_ref().and_then(|state| state.applied);
+        let can_replay = open::can_replay_from(applied, &self.log);
+        can_replay
+            .then_some(())
+            .ok_or(RebuildReason::AppliedOutOfRange)
+    }
+
     /// Returns the contents if they are complete and valid.
     pub(super) fn finish(self) -> Result<EngineContents, RebuildReason> {
         if let Some(reason) = self.error {
@@ -159,13 +208,16 @@ impl EngineLoader {
         if self.expected != self.seen {
             return Err(RebuildReason::Damaged);
         }
+        self.check_log()?;
+        let directory = &self.builder.directory;
+        let records = directory.total.records - directory.in_engine.records + self.seen.records;
         // There is no state if the node stopped before completing its first flush.
         let state = self.state.unwrap_or_default();
         Ok(EngineContents {
             catalog: self.builder.finish(state.machine.compacted()),
             state,
             leftover: self.leftover,
-            records: self.seen.records,
+            records,
         })
     }
 }

@@ -14,7 +14,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use hstore_core::id::{ClusterId, LogId, LogIndex, NodeId, Term};
 
 /// The current format version.
-const VERSION: u8 = 2;
+const VERSION: u8 = 4;
+
+/// The version of an engine that holds all blocks itself. The marker's layout is the same.
+const VERSION_WITHOUT_SEGMENTS: u8 = 2;
 
 /// A marker with a longer boot ID is treated as damaged.
 const BOOT_ID_BYTES_MAX: usize = 256;
@@ -67,8 +70,8 @@ impl Marker {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Marker, MarkerError> {
         match bytes.first() {
             None | Some(0) => return Err(MarkerError::Damaged),
-            Some(version) if *version != VERSION => return Err(MarkerError::OtherVersion),
-            Some(_) => {}
+            Some(&(VERSION | VERSION_WITHOUT_SEGMENTS)) => {}
+            Some(_) => return Err(MarkerError::OtherVersion),
         }
         let (body, checksum) = bytes.split_last_chunk::<4>().ok_or(MarkerError::Damaged)?;
         if crc32c::crc32c(body) != u32::from_le_bytes(*checksum) {

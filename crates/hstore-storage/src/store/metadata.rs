@@ -1,11 +1,12 @@
-//! The metadata stored in the engine next to the blocks: the applied state and the block counts.
+//! The metadata stored in the engine next to the blocks: the applied state, the block counts and
+//! the list of segments.
 //!
 //! The counts are written in the same batch as their blocks, so startup detects a block that the
-//! engine silently lost. A flush writes the state last. Blocks beyond the state's revision come
-//! from an interrupted flush and are ignored.
+//! engine silently lost. Blocks beyond the state's revision come from an interrupted flush of an
+//! earlier release, and are ignored.
 //!
 //! Invariants:
-//! - Both keys sort before every block key.
+//! - The keys sort before every block key.
 //! - Decoding never panics.
 //!
 //! See docs/formats.md for the byte layout.
@@ -18,6 +19,8 @@ use hstore_core::id::{LogId, Revision};
 use hstore_core::machine::Machine;
 use hstore_core::membership::Membership;
 
+use crate::segment::{Segment, SegmentInfo};
+
 /// The current format version.
 const VERSION: u8 = 1;
 
@@ -29,6 +32,9 @@ pub(crate) const STATE_KEY: &[u8] = &[0, b's'];
 
 /// The engine key of the [`BlockCounts`].
 pub(crate) const COUNTS_KEY: &[u8] = &[0, b't'];
+
+/// The engine key of the list of segments.
+pub(crate) const SEGMENTS_KEY: &[u8] = &[0, b'u'];
 
 /// The store's state as of an applied entry, excluding the records.
 #[derive(Clone, Debug, Default)]
@@ -71,6 +77,12 @@ struct CountsMessage {
     blocks: u64,
     #[prost(uint64, tag = "2")]
     records: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct SegmentsMessage {
+    #[prost(message, repeated, tag = "1")]
+    segments: Vec<SegmentInfo>,
 }
 
 impl AppliedState {
@@ -125,6 +137,16 @@ impl BlockCounts {
             records: message.records,
         })
     }
+}
+
+pub(crate) fn encode_segments<'s>(segments: impl Iterator<Item = &'s Segment>) -> Bytes {
+    let segments = segments.map(|segment| segment.info).collect();
+    frame(&SegmentsMessage { segments })
+}
+
+pub(crate) fn decode_segments(bytes: &Bytes) -> Result<Vec<SegmentInfo>, MetadataError> {
+    let message = SegmentsMessage::decode(unframe(bytes)?);
+    Ok(message.map_err(|_| MetadataError::Damaged)?.segments)
 }
 
 fn frame(message: &impl Message) -> Bytes {

@@ -1,14 +1,15 @@
 //! The MVCC store: the records, their index, and the state machine that writes them.
 //!
 //! Writes go to the index and the write buffer, both in memory. `flush` packs buffered records into
-//! blocks in the engine. Reads find a record in the index, then fetch its value from the write
+//! blocks. The newest blocks are in the engine, and the others in segments.
+//! Reads find a record in the index, then fetch its value from the write
 //! buffer, the cache or a block.
 //!
 //! The store only receives log entries in order, and must not depend on Raft, sockets or clocks. It
 //! starts no threads: the caller schedules `flush` and `maintain`.
 //!
 //! Invariants:
-//! 1. The store is disposable: it can be rebuilt from a snapshot and the log.
+//! 1. The engine is disposable: it can be rebuilt from a snapshot and the log.
 //! 2. A record is either in the write buffer or in exactly one block, and stays readable while it
 //!    moves.
 //! 3. Entries become visible atomically: reads use a revision that advances only after all of an
@@ -25,14 +26,17 @@
 mod apply;
 mod block_directory;
 mod block_list;
+mod checkpoint;
 mod compaction;
 mod error;
 mod extents;
 mod fetch;
 mod flush;
+mod full_snapshot;
 mod hash;
 mod history;
 mod initial_snapshot;
+mod install;
 mod load;
 mod marker;
 mod metadata;
@@ -46,8 +50,8 @@ mod record_sorter;
 mod rewrite;
 mod scan;
 mod scrub;
-mod snapshot_io;
 mod snapshot_parts;
+mod snapshot_stream;
 mod types;
 mod walk;
 
@@ -73,20 +77,25 @@ use hstore_core::trust::TrustDocument;
 use hstore_core::version::ClusterVersion;
 
 use crate::cache::Cache;
-use crate::engine::{Engine, EngineNumber};
-use crate::index::{Index, Sweep};
+use crate::engine::{Engine, EngineNumber, WriteBatch};
+use crate::index::Index;
+use crate::segment::{SegmentFiles, SegmentWriter};
 use crate::slab::Slab;
 use crate::write_buffer::WriteBuffer;
+use compaction::Compactor;
 
 use block_directory::BlockDirectory;
 use marker::{CleanShutdown, Marker};
 
 pub use crate::deprecated::in_store::*;
 pub use crate::slab::detach;
+pub use checkpoint::resolve_manifest;
+pub use compaction::{DamagedSegment, RecordRange};
 pub use error::{StoreError, StoreFault};
 pub use hash::{HashWalk, KeyHash};
 pub use history::{HistoryChunk, HistoryRead};
 pub use initial_snapshot::{InitialSnapshotWriter, NewCluster, Summary, inspect, restore_snapshot};
+pub use install::{SnapshotReceiver, UnpackedSnapshot};
 pub use page::{Page, PageRequest};
 pub use read::{Attempt, HistoryRefusal, ResponseBudget, Unbounded};
 pub use record_reader::RecordReader;
@@ -115,6 +124,7 @@ fn end_of(revision: Revision) -> Position {
 /// A node's MVCC key-value store and state machine.
 pub struct Store {
     setup: StoreSetup,
+    segments: Arc<SegmentFiles>,
     cache: Cache,
     write_buffer_hits: AtomicU64,
     compresses: AtomicBool,
@@ -128,8 +138,12 @@ pub struct Store {
     failure: OnceLock<(ErrorCode, String)>,
     /// See [`Store::with_capture_hook`].
     capture_hook: Option<Box<dyn Fn() + Send + Sync>>,
-    /// Serializes engine writes. Held for an entire flush or compaction step.
-    writer: Mutex<WriterState>,
+    /// Held for an entire checkpoint or installation, so that manifests are written in order.
+    checkpointing: Mutex<()>,
+    /// Held for a compaction step.
+    compactor: Mutex<Compactor>,
+    /// Serializes engine writes and changes to the set of blocks. Held for an entire flush.
+    writer: Mutex<SegmentWriter>,
     /// Held while applying an entry, and briefly while a flush captures the state.
     machine: Mutex<Machine>,
     /// Allocates the keys and values of new records. Held while applying an entry.
@@ -138,15 +152,6 @@ pub struct Store {
     publishing: Mutex<()>,
     /// Only held briefly.
     shared: RwLock<Shared>,
-}
-
-/// Compaction progress, guarded by the writer lock.
-#[derive(Debug, Default)]
-struct WriterState {
-    /// The index sweep in progress.
-    sweep: Option<Sweep>,
-    /// Whether blocks are being rewritten to remove dead records.
-    is_rewriting: bool,
 }
 
 /// The state visible to readers. State machine fields are copies as of `applied`.
@@ -178,6 +183,8 @@ struct Shared {
     cluster_version: ClusterVersion,
     /// The compaction revision of the current or last index sweep.
     swept: Revision,
+    /// The size of the live records when that sweep began.
+    live_bytes_before_sweep: u64,
     /// The last compaction revision for which space reclamation has finished.
     reclaimed: Revision,
     /// The last entry flushed to the engine.
@@ -391,10 +398,10 @@ impl Store {
                 records: shared.index.records(),
                 recent_records: shared.write_buffer.len() as u64,
                 recent_bytes: shared.write_buffer.bytes() as u64,
-                blocks: shared.directory.blocks(),
-                block_records: shared.directory.records(),
-                block_bytes: shared.directory.bytes(),
-                live_bytes: shared.directory.live_bytes(),
+                blocks: shared.directory.total.blocks,
+                block_records: shared.directory.total.records,
+                block_bytes: shared.directory.total.bytes,
+                live_bytes: shared.directory.total.live_bytes,
                 state_hash: shared.state_hash,
                 ..StoreStats::default()
             }
@@ -415,13 +422,23 @@ impl Store {
         self.compresses.load(Ordering::Relaxed)
     }
 
-    /// Returns the engine's size on disk, including free space that it will reuse. This inspects
+    /// Returns the size of the engine's files and of the segments, including garbage. This inspects
     /// every file, so use it only for status reports.
     pub fn engine_bytes(&self) -> u64 {
+        self.engine_file_bytes() + self.segment_bytes()
+    }
+
+    /// Like [`Store::engine_bytes`], without the segments.
+    pub fn engine_file_bytes(&self) -> u64 {
         let engine = self.read().engine.clone();
         // An error here should not stop the node. A real disk failure will fail the next read.
         let bytes = engine.and_then(|active| active.engine.size_on_disk().ok());
         bytes.unwrap_or(0)
+    }
+
+    /// Returns the size of all segment files, including those that await removal.
+    pub fn segment_bytes(&self) -> u64 {
+        self.segments.bytes()
     }
 
     /// Flushes, syncs the engine and marks it clean. Every later call that needs the engine fails.
@@ -441,14 +458,20 @@ impl Store {
     }
 
     fn close_as(&self, is_current: bool) -> Result<(), StoreFault> {
-        self.flush()?;
+        let _compactor = self.lock_compactor();
+        self.with_writer(|writer| {
+            self.flush_locked(writer)?;
+            writer.seal()?;
+            self.segments.sync_dir()?;
+            self.save_segments(writer, WriteBatch::default())
+        })?;
         let _writer = self.lock_writer();
         let machine = self.lock_machine();
         let (active, clean) = {
             let mut shared = self.write();
             let clean = CleanShutdown {
                 applied: shared.applied,
-                records: shared.directory.records(),
+                records: shared.directory.total.records,
             };
             let is_flushed = shared.flushed == shared.applied;
             (shared.engine.take(), is_flushed.then_some(clean))
@@ -505,7 +528,11 @@ impl Store {
         self.machine.lock().expect(NOT_POISONED)
     }
 
-    fn lock_writer(&self) -> MutexGuard<'_, WriterState> {
+    fn lock_compactor(&self) -> MutexGuard<'_, Compactor> {
+        self.compactor.lock().expect(NOT_POISONED)
+    }
+
+    fn lock_writer(&self) -> MutexGuard<'_, SegmentWriter> {
         self.writer.lock().expect(NOT_POISONED)
     }
 

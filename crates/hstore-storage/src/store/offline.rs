@@ -16,10 +16,9 @@ use hstore_core::proposal::{Command, Proposal};
 use hstore_core::record::Meta;
 
 use super::apply::ApplyView;
-use super::open::LoadedEngine;
 use super::{
-    ActiveEngine, ApplyItem, NOT_POISONED, NewCluster, Store, StoreError, StoreFault, StoreSetup,
-    snapshot_io,
+    ApplyItem, NOT_POISONED, NewCluster, Store, StoreError, StoreFault, StoreSetup,
+    UnpackedSnapshot, checkpoint, open,
 };
 use crate::snapshot::{SnapshotHeader, SnapshotReader, SnapshotWriter};
 
@@ -31,18 +30,10 @@ impl Store {
         base: Option<SnapshotReader>,
         progress: &dyn Fn(u64),
     ) -> Result<Store, StoreError> {
-        let (number, engine) = setup.engines.create()?;
-        engine.set_offline();
-        let load = |reader| snapshot_io::load_parts(reader, engine.as_ref(), progress);
-        let (catalog, state) = base.map(load).transpose()?.unwrap_or_default();
-        setup.engines.switch(number)?;
-        let loaded = LoadedEngine {
-            active: ActiveEngine { number, engine },
-            catalog,
-            state,
-            was_closed_cleanly: false,
-        };
-        Ok(Store::new(setup, loaded))
+        let (segments, _manifest) = checkpoint::open_segments(&setup)?;
+        let snapshot = base.map(|reader| UnpackedSnapshot::unpack(reader, &segments, progress));
+        let loaded = open::build_engine(&setup, snapshot.transpose()?, false)?;
+        Ok(Store::new(setup, segments, loaded))
     }
 
     /// Applies a batch up to the first proposal that would take the revision beyond `last`. Breaks
@@ -102,17 +93,9 @@ impl Store {
             cluster.last,
             ApplyItem::Membership(cluster.membership.clone()),
         )?;
-        let stats = self.stats();
-        let block_bytes = stats.block_bytes / stats.blocks.max(1);
-        let (writer, header) = self.build_snapshot(
-            SnapshotWriter::create_offline,
-            Machine::encode_state,
-            &|| {
-                progress(block_bytes);
-                true
-            },
-        )?;
-        let path = writer.finish()?;
+        let reader = self.full_snapshot(Machine::encode_state, &|| true)?;
+        let (path, header) =
+            self.save_snapshot(reader, SnapshotWriter::create_offline, progress)?;
         self.close()?;
         Ok((path, header))
     }

@@ -10,7 +10,6 @@
 //! - `CURRENT` is switched only once the new engine is complete.
 //! - If the store cannot be rebuilt, opening fails instead of losing data.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
@@ -20,17 +19,18 @@ use tracing::{info, warn};
 use hstore_core::id::LogId;
 use hstore_core::injected_bugs::{self, Bug};
 
-use super::load::{Catalog, EngineContents, EngineLoader};
-use super::marker::{CleanShutdown, Marker, MarkerError};
-use super::metadata::{AppliedState, COUNTS_KEY};
+use super::load::{Catalog, CatalogBuilder, EngineContents, EngineLoader};
+use super::marker::{Marker, MarkerError};
+use super::metadata::{AppliedState, COUNTS_KEY, SEGMENTS_KEY, STATE_KEY, encode_segments};
 use super::recent_hashes::RecentHashes;
 use super::{
     ActiveEngine, LogRange, OpenOutcome, RebuildReason, Shared, Store, StoreError, StoreFault,
-    StoreSetup, WriterState, end_of, save_marker, snapshot_io,
+    StoreSetup, UnpackedSnapshot, checkpoint, end_of, flush, save_marker,
 };
 use crate::blocks;
 use crate::cache::Cache;
 use crate::engine::{EngineNumber, EngineSource, WriteBatch};
+use crate::segment::{SegmentFiles, SegmentWriter};
 use crate::snapshot;
 use crate::write_buffer::WriteBuffer;
 
@@ -46,10 +46,22 @@ impl Store {
     /// Opens the store. Reuses the existing engine if it can be trusted, and otherwise rebuilds it
     /// from the newest valid snapshot. The caller must replay the log after [`Store::applied`].
     pub fn open(setup: StoreSetup) -> Result<(Store, OpenOutcome), StoreError> {
-        let (loaded, outcome) = match reuse(&setup)? {
+        let (segments, manifest) = checkpoint::open_segments(&setup)?;
+        // The next checkpoint must supersede the manifest, so the store must not start behind it.
+        let purged = setup
+            .log
+            .purged
+            .into_iter()
+            .chain(manifest)
+            .max_by_key(|id| id.index);
+        let log = LogRange {
+            purged,
+            ..setup.log
+        };
+        let (loaded, outcome) = match reuse(&setup, &segments, log)? {
             Ok(loaded) => (loaded, OpenOutcome::Reused),
             Err(reason) => {
-                let loaded = rebuild(&setup, reason)?;
+                let loaded = rebuild(&setup, &segments, reason)?;
                 let is_new = reason == RebuildReason::Missing
                     && setup.log == LogRange::default()
                     && loaded.state.applied.is_none();
@@ -64,10 +76,31 @@ impl Store {
         remove_other_engines(setup.engines.as_ref(), loaded.active.number);
         let reused = outcome == OpenOutcome::Reused;
         info!(reused, opened = ?outcome, applied = ?loaded.state.applied, "opened the store");
-        Ok((Store::new(setup, loaded), outcome))
+        let store = Store::new(setup, segments, loaded);
+        while store.segments.remove_unused()? {}
+        store.migrate()?;
+        Ok((store, outcome))
     }
 
-    pub(super) fn new(setup: StoreSetup, loaded: LoadedEngine) -> Store {
+    /// Moves the blocks out of the engine of an earlier release. After a crash, this continues.
+    fn migrate(&self) -> Result<(), StoreFault> {
+        let bytes = self.read().directory.in_engine.bytes;
+        if bytes > self.setup.options.engine_bytes_max() {
+            info!(bytes, "moving the store's data to segment files");
+            self.with_writer(|writer| {
+                writer.sync_bytes = usize::MAX;
+                self.seal(writer)
+            })?;
+            self.rewrite_engine(&|| true)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn new(
+        setup: StoreSetup,
+        segments: Arc<SegmentFiles>,
+        loaded: LoadedEngine,
+    ) -> Store {
         let machine = loaded.state.machine.clone();
         Store {
             cache: Cache::new(setup.options.cache_bytes),
@@ -80,7 +113,10 @@ impl Store {
             force_reclaim: AtomicBool::new(false),
             capture_hook: None,
             failure: OnceLock::new(),
-            writer: Mutex::new(WriterState::default()),
+            checkpointing: Mutex::new(()),
+            compactor: Mutex::default(),
+            writer: Mutex::new(SegmentWriter::new(segments.clone(), flush::STEP_BYTES)),
+            segments,
             machine: Mutex::new(machine),
             slab: Mutex::default(),
             publishing: Mutex::new(()),
@@ -118,6 +154,7 @@ impl Shared {
             cluster_version: state.machine.cluster_version(),
             // Loading has already dropped compacted records from the index.
             swept: state.machine.compacted(),
+            live_bytes_before_sweep: 0,
             reclaimed: state.machine.compacted(),
             flushed: state.applied,
             flushed_compacted: state.machine.compacted(),
@@ -127,7 +164,11 @@ impl Shared {
 }
 
 /// Loads the existing engine, or returns the reason to rebuild it.
-fn reuse(setup: &StoreSetup) -> Result<Result<LoadedEngine, RebuildReason>, StoreError> {
+fn reuse(
+    setup: &StoreSetup,
+    segments: &SegmentFiles,
+    log: LogRange,
+) -> Result<Result<LoadedEngine, RebuildReason>, StoreError> {
     let engines = setup.engines.as_ref();
     let number = match engines.current() {
         Ok(Some(number)) => number,
@@ -142,12 +183,20 @@ fn reuse(setup: &StoreSetup) -> Result<Result<LoadedEngine, RebuildReason>, Stor
         Err(reason) => return Ok(Err(reason)),
     };
     save_marker(setup, number, None)?;
-    let (active, loaded) = match load(engines, number) {
+    let mut loader = EngineLoader::new(segments, log);
+    let active = match engines.open(number, &mut |key, value| loader.visit(key, value)) {
+        Ok(engine) => ActiveEngine { number, engine },
+        Err(fault) => {
+            warn!(%number, %fault, "cannot open the existing engine");
+            return Ok(Err(RebuildReason::Damaged));
+        }
+    };
+    let loaded = match loader.finish() {
         Ok(loaded) => loaded,
         Err(reason) => return Ok(Err(reason)),
     };
-    if let Err(reason) = validate(setup, clean, &loaded) {
-        return Ok(Err(reason));
+    if clean.is_some_and(|it| it.applied != loaded.state.applied || it.records != loaded.records) {
+        return Ok(Err(RebuildReason::Damaged));
     }
     delete_leftover_blocks(&active, &loaded)?;
     Ok(Ok(LoadedEngine {
@@ -185,42 +234,8 @@ fn check_marker(
     Ok(Ok(marker))
 }
 
-/// Opens an engine and verifies its entire contents.
-fn load(
-    engines: &dyn EngineSource,
-    number: EngineNumber,
-) -> Result<(ActiveEngine, EngineContents), RebuildReason> {
-    let mut loader = EngineLoader::default();
-    let outcome = engines.open(number, &mut |key, value| loader.visit(key, value));
-    let engine = outcome.map_err(|fault| {
-        warn!(%number, %fault, "cannot open the existing engine");
-        RebuildReason::Damaged
-    })?;
-    let loaded = loader.finish()?;
-    Ok((ActiveEngine { number, engine }, loaded))
-}
-
-/// Checks an engine's contents against the shutdown marker and the log.
-fn validate(
-    setup: &StoreSetup,
-    clean: Option<CleanShutdown>,
-    loaded: &EngineContents,
-) -> Result<(), RebuildReason> {
-    let applied = loaded.state.applied;
-    if let Some(clean) = clean
-        && (clean.applied != applied || clean.records != loaded.records)
-    {
-        return Err(RebuildReason::Damaged);
-    }
-    if can_replay_from(applied, &setup.log) {
-        Ok(())
-    } else {
-        Err(RebuildReason::AppliedOutOfRange)
-    }
-}
-
 /// Returns whether the log can be replayed starting after `applied`.
-fn can_replay_from(applied: Option<LogId>, log: &LogRange) -> bool {
+pub(super) fn can_replay_from(applied: Option<LogId>, log: &LogRange) -> bool {
     let agrees = |applied: LogId, known: LogId| applied.index != known.index || applied == known;
     match (applied, log.purged, log.last) {
         (None, None, _) => true,
@@ -251,13 +266,17 @@ fn delete_leftover_blocks(
     for last in &loaded.leftover {
         batch.delete(blocks::engine_key(*last));
     }
-    let counts = loaded.catalog.directory.counts().encode();
+    let counts = loaded.catalog.directory.in_engine.counts().encode();
     batch.put(Bytes::from_static(COUNTS_KEY), counts);
     Ok(active.engine.write(batch)?)
 }
 
 /// Builds and activates a new engine from the newest valid snapshot.
-fn rebuild(setup: &StoreSetup, reason: RebuildReason) -> Result<LoadedEngine, StoreError> {
+fn rebuild(
+    setup: &StoreSetup,
+    segments: &Arc<SegmentFiles>,
+    reason: RebuildReason,
+) -> Result<LoadedEngine, StoreError> {
     let newest = snapshot::newest_valid(setup.disk.as_ref(), &setup.snapshots)?;
     for (path, error) in &newest.damaged {
         warn!(path = %path.display(), %error, "skipping an unusable snapshot file");
@@ -270,41 +289,48 @@ fn rebuild(setup: &StoreSetup, reason: RebuildReason) -> Result<LoadedEngine, St
         return Err(StoreError::Gap { purged, snapshot });
     }
     info!(%reason, snapshot = ?snapshot.map(|index| index.0), "creating a new store");
-    build_engine(setup, path.as_deref())
+    // A full snapshot needs the space of the old store's segments. They are kept beside a manifest
+    // or a damaged snapshot, in case the rebuild fails.
+    while newest.damaged.is_empty() && segments.listed().is_empty() && segments.remove_unused()? {}
+    let snapshot = path.map(|path| UnpackedSnapshot::open(setup, segments, &path));
+    Ok(build_engine(setup, snapshot.transpose()?, true)?)
 }
 
-/// Creates an engine, loads `snapshot` into it if given, and makes it the current engine.
+/// Creates an engine for `snapshot`, or an empty one, and makes it the current engine. The next
+/// start may use it only if it `is_reusable` or has been closed.
 pub(super) fn build_engine(
     setup: &StoreSetup,
-    snapshot: Option<&Path>,
-) -> Result<LoadedEngine, StoreError> {
+    snapshot: Option<UnpackedSnapshot>,
+    is_reusable: bool,
+) -> Result<LoadedEngine, StoreFault> {
+    let (mut builder, mut batch) = (CatalogBuilder::default(), WriteBatch::default());
+    let mut state = AppliedState::default();
+    if let Some(snapshot) = snapshot {
+        let checkpoint = snapshot.checkpoint;
+        batch.put(STATE_KEY.into(), checkpoint.state);
+        batch.put(
+            SEGMENTS_KEY.into(),
+            encode_segments(checkpoint.segments.iter()),
+        );
+        for segment in checkpoint.segments {
+            builder.add_segment(segment)?;
+        }
+        state = snapshot.state;
+    }
     let engines = setup.engines.as_ref();
     let (number, engine) = engines.create()?;
-    let contents = match snapshot {
-        Some(path) => snapshot_io::load_snapshot(setup, path, engine.as_ref()),
-        None => Ok((Catalog::default(), AppliedState::default())),
-    };
-    let synced = contents.and_then(|contents| {
+    engine.write(batch)?;
+    if is_reusable {
         engine.sync()?;
         save_marker(setup, number, None)?;
-        engines.switch(number)?;
-        Ok(contents)
-    });
-    match synced {
-        Ok((catalog, state)) => Ok(LoadedEngine {
-            active: ActiveEngine { number, engine },
-            catalog,
-            state,
-            was_closed_cleanly: false,
-        }),
-        Err(error) => {
-            drop(engine);
-            if let Err(fault) = engines.remove(number) {
-                warn!(%number, %fault, "cannot remove an incomplete engine");
-            }
-            Err(error)
-        }
     }
+    engines.switch(number)?;
+    Ok(LoadedEngine {
+        active: ActiveEngine { number, engine },
+        catalog: builder.finish(state.machine.compacted()),
+        state,
+        was_closed_cleanly: false,
+    })
 }
 
 /// Removes every engine except `number`. Failures only waste disk space, so they are just logged.

@@ -1,5 +1,5 @@
 //! Copies the engine's contents to a new engine, which frees the space that the old one keeps for
-//! reuse. sled's file never shrinks, and the value log tolerates as much garbage as live data.
+//! reuse. sled's file never shrinks.
 //!
 //! Invariants:
 //! - The writer lock is held throughout, so both engines have the same contents, and a crash may

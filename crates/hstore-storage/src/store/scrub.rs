@@ -1,123 +1,138 @@
-//! Verifies the blocks and the metadata in the engine, bypassing the store's caches.
+//! Verifies the segments and the engine, bypassing the store's caches.
 //!
 //! Invariants:
-//! - A failed step is repeated under the writer lock before it is reported, which rules out a race
-//!   with a flush, a compaction or a snapshot installation.
+//! - A segment that is written after the scrub began is not verified, so writes cannot prolong it.
 //! - Damage does not mark the store as failed. The caller decides how to repair it.
 
-use std::ops::Range;
-use std::path::PathBuf;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use hstore_core::record::Position;
-
-use super::metadata::{COUNTS_KEY, STATE_KEY};
-use super::{MIN_POSITION, Store, StoreFault, fetch};
+use super::metadata::{COUNTS_KEY, SEGMENTS_KEY, STATE_KEY};
+use super::{Store, StoreFault, fetch};
 use crate::blocks;
-use crate::disk::OpenMode;
+use crate::disk::open_evicted;
 use crate::engine::EngineFault;
 use crate::scrub::{STEP_BYTES, Scrub, ScrubError, is_damage};
-
-/// Files are evicted in aligned ranges of this size, because the kernel skips a huge page that is
-/// only partly in the range.
-const EVICT_BYTES: u64 = 2 << 20;
+use crate::segment::{Segment, SegmentFile, SegmentReader};
+use crate::snapshot::SnapshotError;
 
 struct StoreScrub {
     store: Arc<Store>,
-    /// The last position verified, or `None` at the end.
-    cursor: Option<Position>,
-    /// The end of the newest block when the scrub began, so that writes cannot prolong it.
-    until: Position,
-    /// The file and the range that was evicted last.
-    evicted: Option<(PathBuf, Range<u64>)>,
+    is_engine_verified: bool,
+    /// The numbers of the remaining segments.
+    pending: Vec<u32>,
+    /// The segment in progress, and a reader with a handle of its own.
+    current: Option<(Segment, SegmentReader)>,
 }
 
 impl Store {
-    /// Returns a scrub of the flushed blocks. It ends at the first error, because the remedy for
-    /// any damage is to rebuild the store.
+    /// Returns a scrub of the flushed blocks. It reports at most one error for the engine, and one
+    /// for each segment, which it marks as [damaged](Store::damaged_segments).
     pub fn scrub(self: Arc<Store>) -> impl Scrub {
-        let newest = self.read().directory.last();
+        let entries = self.read().directory.segments();
         StoreScrub {
             store: self,
-            cursor: Some(MIN_POSITION),
-            until: newest.map_or(MIN_POSITION, |info| info.last),
-            evicted: None,
+            is_engine_verified: false,
+            pending: entries
+                .iter()
+                .rev()
+                .map(|it| it.segment.info.number)
+                .collect(),
+            current: None,
         }
+    }
+
+    /// Verifies the engine's contents, which are small, while they cannot change.
+    fn verify_engine(&self) -> Result<u64, ScrubError> {
+        let _writer = self.lock_writer();
+        let active = self.active_engine();
+        let engine = active
+            .map_err(|it| ScrubError::Failed(it.to_string()))?
+            .engine;
+        let mut evicted = BTreeSet::new();
+        let mut verify = |key: &[u8], read: &dyn Fn() -> Result<(), StoreFault>| {
+            let location = engine.locate(key);
+            if let Some((path, _)) = location.as_ref().filter(|it| evicted.insert(it.0.clone())) {
+                // Opening by name also detects a deleted file, which the engine can still read.
+                open_evicted(&*self.setup.disk, path).map_err(|it| ScrubError::io(path, &it))?;
+            }
+            read().map_err(|fault| match (is_lost(&fault), location) {
+                (false, _) => ScrubError::Failed(fault.to_string()),
+                (true, Some((path, offset))) => ScrubError::damaged(&path, offset),
+                (true, None) => ScrubError::Damaged {
+                    location: None,
+                    message: fault.to_string(),
+                },
+            })
+        };
+        for key in [STATE_KEY, COUNTS_KEY, SEGMENTS_KEY] {
+            verify(key, &|| Ok(engine.get(key).map(drop)?))?;
+        }
+        let infos: Vec<_> = self.read().directory.engine_blocks().collect();
+        for info in &infos {
+            let read = || fetch::decode(&self.load_block(*info)?).map(drop);
+            verify(&blocks::engine_key(info.last), &read)?;
+        }
+        Ok(infos.iter().map(|info| u64::from(info.bytes)).sum())
     }
 }
 
 impl Scrub for StoreScrub {
     fn step(&mut self) -> Result<Option<u64>, ScrubError> {
-        let Some(cursor) = self.cursor.take() else {
+        if !std::mem::replace(&mut self.is_engine_verified, true) {
+            return self.store.verify_engine().map(Some);
+        }
+        let (segment, reader) = self.current.take().unzip();
+        let Some(segment) = segment.or_else(|| self.next_segment()) else {
             return Ok(None);
         };
-        let verified = self.verify_from(cursor).or_else(|_suspected| {
-            let store = self.store.clone();
-            let _writer = store.lock_writer();
-            self.evicted = None;
-            self.verify_from(cursor)
-        });
-        verified.map(Some)
+        match self.advance(&segment, reader) {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(SnapshotError::Damaged { path, offset, .. }) => {
+                segment.file.mark_damaged();
+                Err(ScrubError::damaged(&path, offset))
+            }
+            Err(error) => Err(ScrubError::Failed(error.to_string())),
+        }
     }
 }
 
 impl StoreScrub {
-    /// Verifies the blocks of one step, and sets `cursor` if more remain.
-    fn verify_from(&mut self, mut cursor: Position) -> Result<u64, ScrubError> {
-        let store = self.store.clone();
-        if cursor == MIN_POSITION {
-            for key in [STATE_KEY, COUNTS_KEY] {
-                self.verify(key, || Ok(store.active_engine()?.engine.get(key)?))?;
-            }
-        }
-        let mut bytes = 0;
-        while cursor < self.until {
-            if bytes >= STEP_BYTES.into() {
-                self.cursor = Some(cursor);
-                break;
-            }
-            let Some(info) = store.read().directory.next_after(cursor) else {
-                break;
-            };
-            self.verify(&blocks::engine_key(info.last), || {
-                let raw = store.read_block(|_| Some(info))?;
-                fetch::decode(&raw.expect("a block was selected"))
-            })?;
-            bytes += u64::from(info.bytes);
-            cursor = info.last;
-        }
-        Ok(bytes)
+    /// Returns the next segment that has not been rewritten.
+    fn next_segment(&mut self) -> Option<Segment> {
+        let directory = &self.store.read().directory;
+        std::iter::from_fn(|| self.pending.pop()).find_map(|it| directory.segment(it).cloned())
     }
 
-    /// Evicts the value of `key` from the page cache, then reads it with `read`.
-    fn verify<T>(
+    fn advance(
         &mut self,
-        key: &[u8],
-        read: impl FnOnce() -> Result<T, StoreFault>,
-    ) -> Result<T, ScrubError> {
-        let engine = self.store.active_engine().ok().map(|active| active.engine);
-        let location = engine.as_ref().and_then(|engine| engine.locate(key));
-        let extent = engine.and_then(|engine| engine.extent(key));
-        if let Some((path, offset)) = &location {
-            let end = offset + extent.map_or(1, |extent| u64::from(extent.len));
-            let pages = offset - offset % EVICT_BYTES..end.next_multiple_of(EVICT_BYTES);
-            let range = (path.clone(), pages);
-            if self.evicted.as_ref() != Some(&range) {
-                // Opening by name also detects a deleted file, which the engine can still read.
-                let file = self.store.setup.disk.open(path, OpenMode::Read);
-                let file = file.map_err(|error| ScrubError::io(path, &error))?;
-                file.evict(range.1.start, range.1.end - range.1.start);
-                self.evicted = Some(range);
+        segment: &Segment,
+        reader: Option<SegmentReader>,
+    ) -> Result<u64, SnapshotError> {
+        let Some(mut reader) = reader else {
+            let setup = &self.store.setup;
+            let open = |path: &_| open_evicted(&*setup.disk, path);
+            let uncached = Segment {
+                file: Arc::new(SegmentFile::open(
+                    &setup.snapshots,
+                    segment.info.number,
+                    open,
+                )?),
+                ..segment.clone()
+            };
+            uncached.verify_metadata()?;
+            self.current = Some((segment.clone(), uncached.blocks()));
+            return Ok(segment.info.outline_bytes.into());
+        };
+        let mut bytes = 0;
+        while let Some(block) = reader.next()? {
+            bytes += block.len() as u64;
+            if bytes >= STEP_BYTES.into() {
+                self.current = Some((segment.clone(), reader));
+                break;
             }
         }
-        read().map_err(|fault| match (is_lost(&fault), location) {
-            (false, _) => ScrubError::Failed(fault.to_string()),
-            (true, Some((path, offset))) => ScrubError::damaged(&path, offset),
-            (true, None) => ScrubError::Damaged {
-                location: None,
-                message: fault.to_string(),
-            },
-        })
+        Ok(bytes)
     }
 }
 

@@ -1,5 +1,6 @@
-//! Frames the parts of a snapshot: the applied state, then the blocks in position order. A large
-//! part is split into several chunks, and the chunk kind marks the final one.
+//! Frames the parts of a snapshot: the applied state, then the blocks in position order or the list
+//! of segments. A large part is split into several chunks. The final one has the part's kind, and
+//! the others have the kind before it.
 //!
 //! Invariant: a reassembled part never exceeds `PART_BYTES_MAX`.
 //!
@@ -7,104 +8,120 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::{StoreError, StoreFault};
+use super::StoreFault;
 use crate::blocks;
-use crate::snapshot::{CHUNK_BYTES_MAX, SnapshotReader, SnapshotWriter};
+use crate::snapshot::{CHUNK_BYTES_MAX, Chunk, SnapshotError, SnapshotReader, SnapshotWriter};
 
-/// A non-final chunk of a block.
-const KIND_BLOCK_FRAGMENT: u8 = 1;
-/// The final chunk of a block.
 const KIND_BLOCK: u8 = 2;
-/// A non-final chunk of the state.
-const KIND_STATE_FRAGMENT: u8 = 3;
-/// The final chunk of the state.
 const KIND_STATE: u8 = 4;
+const KIND_SEGMENTS: u8 = 6;
 
 /// Maximum size of a part: the state, or a block with one maximum-size record.
 const PART_BYTES_MAX: usize = blocks::BODY_BYTES_MAX + 1024;
+
+/// Why a part is refused where a block is expected.
+pub(super) const UNEXPECTED_PART: &str = "a part is out of place, or the file is only a manifest";
 
 /// A part of a snapshot, in the same encoding as in the engine.
 pub(super) enum Part {
     Block(Bytes),
     State(Bytes),
+    Segments(Bytes),
 }
 
-/// Reassembles parts from the chunks of a snapshot file.
-pub(super) struct PartReader {
-    pub(super) reader: SnapshotReader,
+impl Part {
+    /// Returns the kind and the payload of each chunk.
+    pub(super) fn chunks(&self) -> impl Iterator<Item = (u8, &[u8])> {
+        let (kind, bytes) = match self {
+            Part::Block(bytes) => (KIND_BLOCK, bytes),
+            Part::State(bytes) => (KIND_STATE, bytes),
+            Part::Segments(bytes) => (KIND_SEGMENTS, bytes),
+        };
+        let from_end = bytes.chunks(CHUNK_BYTES_MAX).rev().enumerate();
+        from_end
+            .map(move |(later, payload)| (kind - u8::from(later > 0), payload))
+            .rev()
+    }
+}
+
+/// Reassembles parts from chunks.
+#[derive(Default)]
+pub(super) struct PartAssembler {
     part: BytesMut,
     pending_kind: Option<u8>,
 }
 
+impl PartAssembler {
+    pub(super) fn push(&mut self, chunk: Chunk) -> Result<Option<Part>, &'static str> {
+        let kind = chunk.kind.saturating_add(chunk.kind % 2);
+        let part = match kind {
+            KIND_BLOCK => Part::Block,
+            KIND_STATE => Part::State,
+            KIND_SEGMENTS => Part::Segments,
+            _ => return Err("unknown chunk kind"),
+        };
+        if self
+            .pending_kind
+            .take()
+            .is_some_and(|pending| pending != kind)
+            || self.part.len() + chunk.payload.len() > PART_BYTES_MAX
+        {
+            return Err("oversized or interleaved part");
+        }
+        if chunk.kind == kind && self.part.is_empty() {
+            return Ok(Some(part(chunk.payload)));
+        }
+        self.part.extend_from_slice(&chunk.payload);
+        if chunk.kind == kind {
+            return Ok(Some(part(self.part.split().freeze())));
+        }
+        self.pending_kind = Some(kind);
+        Ok(None)
+    }
+
+    pub(super) fn finish(&self) -> Result<(), &'static str> {
+        self.pending_kind
+            .map_or(Ok(()), |_| Err("the last part is truncated"))
+    }
+}
+
+/// Reads the parts of a snapshot file.
+pub(super) struct PartReader {
+    pub(super) reader: SnapshotReader,
+    assembler: PartAssembler,
+}
+
 impl PartReader {
     pub(super) fn new(reader: SnapshotReader) -> PartReader {
-        PartReader {
-            reader,
-            part: BytesMut::new(),
-            pending_kind: None,
-        }
+        let assembler = PartAssembler::default();
+        PartReader { reader, assembler }
     }
 
     /// Returns the next part, or `None` once the entire file is read and verified.
-    pub(super) fn next(&mut self) -> Result<Option<Part>, StoreError> {
+    pub(super) fn next(&mut self) -> Result<Option<Part>, SnapshotError> {
         while let Some(chunk) = self.reader.next_chunk()? {
-            let continues = self
-                .pending_kind
-                .is_none_or(|pending| chunk.kind == pending || chunk.kind == pending + 1);
-            if !continues || self.part.len() + chunk.payload.len() > PART_BYTES_MAX {
-                return Err(invalid_snapshot("oversized or interleaved part").into());
+            let part = self.assembler.push(chunk);
+            if let Some(part) = part.map_err(|reason| self.reader.damaged(reason))? {
+                return Ok(Some(part));
             }
-            let payload = match chunk.kind {
-                KIND_BLOCK | KIND_STATE if self.part.is_empty() => chunk.payload,
-                KIND_BLOCK | KIND_STATE => {
-                    self.part.extend_from_slice(&chunk.payload);
-                    self.part.split().freeze()
-                }
-                KIND_BLOCK_FRAGMENT | KIND_STATE_FRAGMENT => {
-                    self.part.extend_from_slice(&chunk.payload);
-                    self.pending_kind = Some(chunk.kind);
-                    continue;
-                }
-                _ => return Err(invalid_snapshot("unknown chunk kind").into()),
-            };
-            self.pending_kind = None;
-            return Ok(Some(match chunk.kind {
-                KIND_STATE => Part::State(payload),
-                _ => Part::Block(payload),
-            }));
         }
-        if self.pending_kind.is_some() {
-            return Err(invalid_snapshot("the last part is truncated").into());
+        let finished = self.assembler.finish().map(|()| None);
+        finished.map_err(|reason| self.reader.damaged(reason))
+    }
+
+    /// Like `next`, for the parts after the state of a full snapshot.
+    pub(super) fn next_block(&mut self) -> Result<Option<Bytes>, SnapshotError> {
+        match self.next()? {
+            None => Ok(None),
+            Some(Part::Block(bytes)) => Ok(Some(bytes)),
+            Some(_) => Err(self.reader.damaged(UNEXPECTED_PART)),
         }
-        Ok(None)
     }
 }
 
-pub(super) fn write_block(writer: &mut SnapshotWriter, block: &[u8]) -> Result<(), StoreFault> {
-    write_part(writer, KIND_BLOCK_FRAGMENT, KIND_BLOCK, block)
-}
-
-pub(super) fn write_state(writer: &mut SnapshotWriter, state: &[u8]) -> Result<(), StoreFault> {
-    write_part(writer, KIND_STATE_FRAGMENT, KIND_STATE, state)
-}
-
-/// Writes a part in as many chunks as it needs.
-fn write_part(
-    writer: &mut SnapshotWriter,
-    fragment: u8,
-    final_kind: u8,
-    part: &[u8],
-) -> Result<(), StoreFault> {
-    let mut chunks = part.chunks(CHUNK_BYTES_MAX).peekable();
-    while let Some(bytes) = chunks.next() {
-        let kind = if chunks.peek().is_some() {
-            fragment
-        } else {
-            final_kind
-        };
-        writer.chunk(kind, bytes)?;
-    }
-    Ok(())
+pub(super) fn write(writer: &mut SnapshotWriter, part: &Part) -> Result<(), SnapshotError> {
+    part.chunks()
+        .try_for_each(|(kind, payload)| writer.chunk(kind, payload))
 }
 
 pub(super) fn invalid_snapshot(reason: &str) -> StoreFault {

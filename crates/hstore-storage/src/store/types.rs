@@ -36,6 +36,19 @@ impl Default for StoreOptions {
     }
 }
 
+impl StoreOptions {
+    /// Returns the size at which a segment is sealed: 32 MiB by default. It shrinks faster than the
+    /// block size, so that small blocks exercise segments with little data.
+    pub(super) fn segment_bytes(self) -> u64 {
+        (self.block_bytes as u64).clamp(256, 16 * 1024).pow(2) / 8
+    }
+
+    /// Returns the most block bytes that the engine holds: 1 MiB by default.
+    pub(super) fn engine_bytes_max(self) -> u64 {
+        (self.segment_bytes() / 32).max(4 * self.block_bytes as u64)
+    }
+}
+
 /// The parameters for opening a store.
 #[derive(Clone)]
 pub struct StoreSetup {
@@ -45,7 +58,7 @@ pub struct StoreSetup {
     pub cluster_id: ClusterId,
     /// Creates and opens storage engines.
     pub engines: Arc<dyn EngineSource>,
-    /// The disk that holds snapshot files.
+    /// The disk that holds snapshot and segment files.
     pub disk: Arc<dyn Disk>,
     /// The snapshot directory, which must exist.
     pub snapshots: PathBuf,
@@ -156,7 +169,7 @@ pub struct StoreStats {
     pub cache_misses: u64,
     /// Current size of the cache.
     pub cache_bytes: u64,
-    /// Number of blocks in the engine.
+    /// Number of blocks.
     pub blocks: u64,
     /// Number of records in blocks, including dead ones not yet reclaimed.
     pub block_records: u64,

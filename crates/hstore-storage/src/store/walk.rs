@@ -1,5 +1,5 @@
 //! Walks all records in position order as of one applied index, concurrently with other operations.
-//! Used for snapshots and hashes.
+//! Used for hashes and repairs.
 //!
 //! Invariants:
 //! - A walk visits exactly the records that were readable when it started, once and in order.
@@ -11,7 +11,6 @@ use std::ops::Deref;
 use bytes::Bytes;
 
 use hstore_core::id::{LogId, Revision};
-use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::machine::Machine;
 use hstore_core::membership::Membership;
 use hstore_core::record::{Position, Record};
@@ -128,8 +127,7 @@ impl Store {
         capture: &CapturedState,
         visit: &mut dyn FnMut(WalkChunk) -> Result<(), StoreFault>,
     ) -> Result<(), StoreFault> {
-        let omitted = i64::from(injected_bugs::is_enabled(Bug::SnapshotOneRevisionShort));
-        let until = end_of(Revision(capture.revision.0 - omitted));
+        let until = end_of(capture.revision);
         let mut cursor = MIN_POSITION;
         while let Some((chunk, next)) = self.walk_step(capture, cursor, until)? {
             cursor = next;

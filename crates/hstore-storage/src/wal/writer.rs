@@ -32,7 +32,7 @@ use super::{
 use crate::disk::{Disk, remove_large};
 
 /// The number of purged segments kept for recycling. Further ones are removed.
-pub(super) const SPARES_MAX: usize = 2;
+pub(super) const SPARES_MAX: usize = 3;
 /// This many segments' worth of the newest records stay in the page cache.
 const CACHED_SEGMENTS: u64 = 2;
 /// A larger vote is rejected, because every segment head repeats the vote.

@@ -220,15 +220,20 @@ async fn digest(
             });
         }
         on_progress(STEP_BYTES.into());
-        shared.repair.throttle(STEP_BYTES.into()).await;
+        // Hashing holds up a compaction, and the disk use grows meanwhile.
+        let now = shared.store().stats();
+        if now.compacted == stats.compacted || now.block_bytes < stats.block_bytes / 8 * 9 {
+            shared.repair.throttle(STEP_BYTES.into()).await;
+        }
     }
 }
 
-/// Returns whether space is waiting to be reclaimed while over three quarters of the quota is used.
+/// Returns whether space is waiting to be reclaimed while the disk or the quota is nearly full.
 fn needs_compaction(shared: &Shared) -> bool {
     let (store, quota) = (shared.store(), shared.effective().quota_bytes);
     store.reclaimed() < store.compacted()
-        && quota.is_some_and(|quota| store.stats().used_bytes() > quota / 4 * 3)
+        && (shared.repair.is_disk_low()
+            || quota.is_some_and(|quota| store.stats().used_bytes() > quota / 4 * 3))
 }
 
 #[cfg(test)]

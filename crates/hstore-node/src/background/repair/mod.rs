@@ -5,9 +5,11 @@
 
 mod compare;
 mod consent;
+mod disk_space;
 mod reclaim;
 mod remedy;
 mod report;
+mod segments;
 mod spare;
 mod supersede;
 mod verify;
@@ -23,6 +25,7 @@ use crate::status::Recovered;
 
 pub(crate) use compare::respond_with_digest;
 pub(crate) use consent::respond_with_consent;
+pub(crate) use segments::{repair_segments, respond_with_records};
 
 /// How often the schedule and the disk use are checked.
 const TICK: Duration = Duration::from_secs(5);
@@ -57,6 +60,8 @@ pub(crate) async fn start(shared: &Arc<Shared>) {
     shared.repair.progress.lock().status = status;
     let tasks = &shared.tasks;
     tasks.spawn_critical("scrub", run(shared.clone(), has_restarted));
+    let executor = shared.env.lanes.lane("disk space");
+    tasks.spawn_critical("disk space", disk_space::run(shared.clone(), executor));
     tasks.spawn_critical("spare learner", spare::run(shared.clone()));
 }
 

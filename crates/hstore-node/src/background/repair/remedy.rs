@@ -1,7 +1,8 @@
 //! Runs one scrub: verifies everything, chooses the least disruptive repair and records the result.
 //!
-//! A node holds its data twice: in the store, and in the snapshot with the WAL. Either copy repairs
-//! the other. Peers are needed only if both are damaged, or if the data itself is wrong.
+//! A damaged segment gets its records from any other member. The store then supersedes a damaged
+//! snapshot or WAL, and those rebuild a damaged engine. A node gives up its data only if that fails,
+//! or if the data itself is wrong.
 //!
 //! Invariants:
 //! - A copy is used for a repair only if this scrub has verified all of it.
@@ -17,8 +18,8 @@ use hstore_storage::scrub::{ScrubError, keep_copy};
 use tokio::time::{Instant, timeout};
 
 use super::compare::{Verdict, compare, voters};
-use super::verify::{Component, Findings, rewrite_identity};
-use super::{Obstacle, TICK, consent, report, supersede};
+use super::verify::{Component, Finding, Findings, rewrite_identity};
+use super::{Obstacle, TICK, consent, report, segments, supersede};
 use crate::background::replacement;
 use crate::error::Halt;
 use crate::shared::Shared;
@@ -57,8 +58,11 @@ pub(super) async fn scrub(shared: &Shared, has_restarted: bool) -> bool {
     findings.verify_identity(shared).await;
     findings.verify_durable_files(shared).await;
     findings.verify_store(shared).await;
-    let mut remedy = choose(shared, &mut findings).await;
-    preserve(shared, &findings, &known).await;
+    let verified = findings.damage.len();
+    preserve(shared, &findings.damage, &known).await;
+    let segments = repair_segments(shared).await;
+    let mut remedy = choose(shared, &mut findings, segments.as_ref().err()).await;
+    preserve(shared, &findings.damage[verified..], &known).await;
     if has_restarted && matches!(remedy, Ok(Remedy::Rebuild | Remedy::Replace(_))) {
         remedy = Err("the damage is still there after a repair; check the hardware".into());
     }
@@ -76,8 +80,11 @@ pub(super) async fn scrub(shared: &Shared, has_restarted: bool) -> bool {
     };
     let mut damage = carry_over(known, &findings, has_restarted);
     damage.extend(findings.damage.iter().map(|finding| {
-        let is_identity = finding.component == Component::Identity;
-        let result = if is_identity { &identity } else { &data };
+        let result = match finding.component {
+            Component::Identity => &identity,
+            Component::Segment if segments.is_ok() => &segments,
+            _ => &data,
+        };
         let action = result.as_ref().map_or_else(|it| it.0.as_str(), |it| *it);
         Damage {
             component: finding.component.name().to_owned(),
@@ -117,21 +124,38 @@ async fn begin(shared: &Shared) {
     (status.is_running, status.verified_bytes, status.total_bytes) = (true, 0, total_bytes);
 }
 
+async fn repair_segments(shared: &Shared) -> Result<&'static str, Obstacle> {
+    let executor = shared.repair.executor.get().ok_or("self-repair is off")?;
+    segments::repair_all(shared, executor).await?;
+    supersede::release_segments(shared).await?;
+    Ok("rewritten, with any lost records from another member")
+}
+
 /// Compares hashes where that is needed, and returns the remedy for the findings.
-async fn choose(shared: &Shared, findings: &mut Findings) -> Result<Remedy, Obstacle> {
+async fn choose(
+    shared: &Shared,
+    findings: &mut Findings,
+    unrepaired: Option<&Obstacle>,
+) -> Result<Remedy, Obstacle> {
     let durable = [Component::Wal, Component::Snapshot];
-    if findings.is_damaged(Component::Store) {
-        if durable.iter().all(|it| findings.is_intact(*it))
+    if findings.is_damaged(Component::Store) || unrepaired.is_some() {
+        let lost = unrepaired.filter(|_| shared.store().is_checkpoint_damaged());
+        if lost.is_none() && durable.iter().all(|it| findings.is_intact(*it))
             || ExtensionBug::RebuildFromDamagedFiles.is_enabled()
         {
             return Ok(Remedy::Rebuild);
         }
-        if !durable.iter().any(|it| findings.is_damaged(*it)) {
+        if lost.is_none() && !durable.iter().any(|it| findings.is_damaged(*it)) {
             return Err("the snapshot and the WAL could not be verified".into());
         }
         return match compare(shared, false).await? {
             Verdict::Outvoted(majority) => Ok(Remedy::Replace(majority)),
-            _ => Err("both local copies are damaged, and no majority has an intact one".into()),
+            _ => Err(match lost {
+                Some(Obstacle(reason)) => {
+                    format!("{reason}; start one, or restore a backup").into()
+                }
+                None => "both local copies are damaged, and no majority has an intact one".into(),
+            }),
         };
     }
     if !findings.is_intact(Component::Store) {
@@ -158,8 +182,8 @@ async fn choose(shared: &Shared, findings: &mut Findings) -> Result<Remedy, Obst
 }
 
 /// Logs new findings and copies their files.
-async fn preserve(shared: &Shared, findings: &Findings, known: &[Damage]) {
-    for finding in &findings.damage {
+async fn preserve(shared: &Shared, findings: &[Finding], known: &[Damage]) {
+    for finding in findings {
         let description = &finding.description;
         if known.iter().any(|it| it.description == *description) {
             continue;
@@ -201,14 +225,12 @@ async fn apply(
         is_repaired: false,
         action: remedy.action().to_owned(),
     });
-    // The new store is built beside the old one, from files that may be much larger than the live
-    // data. A node that rejoins also receives such files.
-    let copies = if matches!(remedy, Remedy::Rebuild) {
-        1
-    } else {
-        2
-    };
-    supersede::check_free_space(shared, copies * durable_bytes(shared).await).await?;
+    // A node that rejoins keeps its old files, and a rebuild turns the log into new segments.
+    let mut needed = durable_bytes(shared).await;
+    if matches!(remedy, Remedy::Replace(_)) {
+        needed += shared.store().stats().used_bytes();
+    }
+    supersede::check_free_space(shared, needed).await?;
     shared.repair.progress.lock().status.damage = damage.collect();
     report::save(shared, &shared.repair.status()).await;
     let voters = voters(shared)?;

@@ -10,6 +10,7 @@ use hstore_storage::wal::Wal;
 use tokio::time::{Instant, sleep};
 
 use super::{Obstacle, POLL};
+use crate::raft::LogRetention;
 use crate::shared::Shared;
 
 /// How long to wait for entries to be applied, or for a purge.
@@ -72,8 +73,20 @@ pub(super) async fn write_snapshot(shared: &Shared) -> Result<(), Obstacle> {
     Ok(())
 }
 
-/// Fails unless there is space for another copy of the live data.
+/// Waits until no snapshot needs a segment that has been repaired.
+pub(super) async fn release_segments(shared: &Shared) -> Result<(), Obstacle> {
+    if shared.store().is_checkpoint_damaged() {
+        shared.consensus.snapshot_files().mark_damaged();
+        write_snapshot(shared).await?;
+    }
+    Ok(())
+}
+
+/// Fails unless there is space for another snapshot.
 pub(super) async fn check_space_for_copy(shared: &Shared) -> Result<(), Obstacle> {
+    if shared.store().uses_manifests() {
+        return Ok(());
+    }
     let stats = shared.store().stats();
     check_free_space(shared, stats.live_bytes + stats.recent_bytes).await
 }
@@ -92,7 +105,7 @@ pub(super) async fn purge_before(shared: &Shared, segment: u64) -> Result<(), Ob
         if Instant::now() >= deadline {
             return Err("a follower or the continuous backup still needs the log".into());
         }
-        shared.consensus.purge(0, 0).await?;
+        shared.consensus.purge(LogRetention::default()).await?;
         sleep(3 * POLL).await;
     }
 }

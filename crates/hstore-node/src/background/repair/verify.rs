@@ -19,17 +19,20 @@ pub(super) enum Component {
     /// The newest snapshot, without which the store cannot be rebuilt.
     Snapshot,
     OldSnapshot,
+    /// The engine.
     Store,
+    Segment,
     Hash,
 }
 
 impl Component {
-    pub(super) const ALL: [Component; 6] = [
+    pub(super) const ALL: [Component; 7] = [
         Component::Identity,
         Component::Wal,
         Component::Snapshot,
         Component::OldSnapshot,
         Component::Store,
+        Component::Segment,
         Component::Hash,
     ];
 
@@ -38,7 +41,7 @@ impl Component {
             Component::Identity => "identity",
             Component::Wal => "wal",
             Component::Snapshot | Component::OldSnapshot => "snapshot",
-            Component::Store => "store",
+            Component::Store | Component::Segment => "store",
             Component::Hash => "hash",
         }
     }
@@ -129,7 +132,17 @@ impl Findings {
 
     pub(super) async fn verify_store(&mut self, shared: &Shared) {
         let errors = drive(shared, shared.store().clone().scrub()).await;
-        self.add_all(Component::Store, errors);
+        let snapshots = shared.config.data_dir.join("snapshots");
+        for error in errors.unwrap_or_else(|Obstacle(reason)| vec![ScrubError::Failed(reason)]) {
+            let component = match &error {
+                ScrubError::Damaged {
+                    location: Some((path, _)),
+                    ..
+                } if path.starts_with(&snapshots) => Component::Segment,
+                _ => Component::Store,
+            };
+            self.add(component, error);
+        }
     }
 
     pub(super) async fn verify_identity(&mut self, shared: &Shared) {

@@ -28,7 +28,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         let store = self.store.clone();
         let build = move || {
             let failed = |fault| files.shutdown.store_failed(&store, &fault);
-            let (path, header) = store.write_snapshot().map_err(failed)?;
+            let (path, header) = store.checkpoint().map_err(failed)?;
             let snapshot = file_snapshot(path.clone(), &header)?;
             files.set_newest(path, header);
             Ok(snapshot)

@@ -11,23 +11,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use hstore_core::error::ErrorCode;
-use hstore_core::id::LogId;
+use hstore_core::id::{LogId, NodeId};
 use hstore_core::membership::{Member, Membership};
 use hstore_storage::disk::{Disk, OpenMode, is_out_of_descriptors};
-use hstore_storage::snapshot::{self, Receiver, SnapshotError, SnapshotHeader, SnapshotReader};
+use hstore_storage::snapshot::{self, SnapshotError, SnapshotHeader, SnapshotReader};
+use hstore_storage::store::{Store, UnpackedSnapshot};
 use openraft::storage::SnapshotMeta;
 
 use crate::env::Executor;
 use crate::raft::types::{LeaderId, raft_log_id, stored_membership};
 use crate::runtime::{Shutdown, io_error};
 use crate::sync::Mutex;
-
-/// The number of files to retain: the newest, and the previous one for readers about to open it.
-const RETAINED_FILES: usize = 2;
-
-/// From this size on, only the newest file is retained. A sender that misses the previous one
-/// retries.
-const LARGE_FILE_BYTES: u64 = 256 << 20;
 
 pub(crate) type Snapshot = openraft::storage::Snapshot<LeaderId, u64, Member, SnapshotData>;
 pub(crate) type Meta = SnapshotMeta<LeaderId, u64, Member>;
@@ -38,8 +32,8 @@ pub(crate) enum SnapshotData {
     File(PathBuf),
     /// No file, because nothing has been applied.
     Empty,
-    /// A complete, verified file from a peer, still under its temporary name.
-    Received(Box<Receiver>),
+    /// A complete, verified snapshot from a peer, to which no file refers yet.
+    Received(Box<UnpackedSnapshot>),
 }
 
 /// A file that is being sent. It is retained while its reader exists.
@@ -53,6 +47,8 @@ pub(crate) struct SnapshotFiles {
     sending: Arc<Mutex<Vec<Transfer>>>,
     /// Whether the newest file failed verification. A new file clears it.
     is_damaged: Arc<AtomicBool>,
+    sent: Arc<Mutex<BTreeMap<NodeId, u64>>>,
+    pub(super) store: Arc<Store>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     executor: Executor,
@@ -61,6 +57,7 @@ pub(crate) struct SnapshotFiles {
 
 impl SnapshotFiles {
     pub(crate) fn new(
+        store: Arc<Store>,
         newest: Option<(PathBuf, SnapshotHeader)>,
         disk: Arc<dyn Disk>,
         dir: PathBuf,
@@ -70,6 +67,8 @@ impl SnapshotFiles {
         SnapshotFiles {
             newest: Arc::new(Mutex::new(newest)),
             sending: Arc::default(),
+            sent: Arc::default(),
+            store,
             is_damaged: Arc::default(),
             disk,
             dir,
@@ -95,18 +94,32 @@ impl SnapshotFiles {
             .transpose()
     }
 
-    /// Creates a temporary file for an incoming snapshot.
-    pub(crate) fn receive(&self) -> Result<Receiver, SnapshotError> {
-        Receiver::create(self.disk.clone(), &self.dir)
+    /// Records that `node` is receiving the snapshot that ends at `index`.
+    pub(super) fn record_sent(&self, node: NodeId, index: u64) {
+        self.sent.lock().insert(node, index);
+    }
+
+    /// Returns the last snapshot sent to each follower that `is_catching_up` from it, and forgets
+    /// the others.
+    pub(crate) fn retain_sent(
+        &self,
+        is_catching_up: impl Fn(NodeId, u64) -> bool,
+    ) -> BTreeMap<NodeId, u64> {
+        let mut sent = self.sent.lock();
+        sent.retain(|node, index| is_catching_up(*node, *index));
+        sent.clone()
     }
 
     /// Opens a file for sending. It is not deleted while the reader exists.
     pub(crate) async fn open(&self, path: PathBuf) -> io::Result<Arc<SnapshotReader>> {
         let files = self.clone();
         let open = move || {
-            let opened = SnapshotReader::open(&*files.disk, &path);
+            let opened = files.store.open_snapshot(&path);
             let reader = Arc::new(opened.map_err(|error| io_error(snapshot_code(&error), &error))?);
-            files.sending.lock().push((path, Arc::downgrade(&reader)));
+            // The reader of a manifest needs only its segments.
+            if !files.store.has_manifest() {
+                files.sending.lock().push((path, Arc::downgrade(&reader)));
+            }
             Ok(reader)
         };
         self.executor.run(open).await?
@@ -150,7 +163,7 @@ impl SnapshotFiles {
     /// Deletes every file but the newest and those that are being sent.
     pub(crate) async fn remove_old(&self) -> io::Result<()> {
         let files = self.clone();
-        Ok(self.executor.run(move || files.retain(0)).await?)
+        Ok(self.executor.run(move || files.remove_unused()).await?)
     }
 
     /// Returns whether the newest file is waiting for a rebuild.
@@ -163,27 +176,20 @@ impl SnapshotFiles {
     }
 
     pub(super) fn set_newest(&self, path: PathBuf, header: SnapshotHeader) {
-        let file = self.disk.open(&path, OpenMode::Read);
-        let bytes = file.and_then(|file| file.len()).unwrap_or(0);
         *self.newest.lock() = Some((path, header));
         self.is_damaged.store(false, Ordering::Relaxed);
-        self.retain(if bytes < LARGE_FILE_BYTES {
-            RETAINED_FILES
-        } else {
-            0
-        });
+        self.remove_unused();
     }
 
-    /// Deletes the unused files that are not among the last `count`. The newest valid file may
-    /// precede damaged ones that were skipped at startup.
-    fn retain(&self, count: usize) {
+    /// The newest valid file may precede damaged ones that were skipped at startup.
+    fn remove_unused(&self) {
         let newest = self.newest().map(|(path, _header)| path);
         let mut sending = self.sending.lock();
         sending.retain(|(_path, reader)| reader.strong_count() > 0);
         let in_use = || sending.iter().map(|(path, _reader)| path).chain(&newest);
         let is_unused = |file: &Path| in_use().all(|path| path != file);
         // A leftover file is harmless, and the next snapshot retries the deletion.
-        let removed = snapshot::remove_older(&*self.disk, &self.dir, count, is_unused);
+        let removed = snapshot::remove_older(&*self.disk, &self.dir, 0, is_unused);
         if let Err(error) = removed {
             tracing::warn!("failed to delete old snapshot files: {error}");
         }

@@ -1,9 +1,9 @@
-//! Receives a snapshot file from the leader and passes it to openraft for installation.
+//! Receives a snapshot from the leader and passes it to openraft for installation.
 //!
 //! Invariants:
-//! - One partial file outlives its connection, so the leader can resume the transfer. Concurrent
-//!   connections write separate files, and `Receiver` limits their number.
-//! - openraft sees a file only after all its checksums are verified.
+//! - One partial snapshot outlives its connection, so the leader can resume the transfer. Concurrent
+//!   connections write separate segments.
+//! - openraft sees a snapshot only after all its checksums are verified.
 //! - The sender gets keepalives during verification and installation, so a timeout always indicates
 //!   a failed peer.
 
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use hstore_core::id::{ClusterId, NodeId};
-use hstore_storage::snapshot::Receiver;
+use hstore_storage::store::SnapshotReceiver;
 
 use super::files::{Meta, Snapshot, SnapshotData, SnapshotFiles, meta};
 use crate::env::Duplex;
@@ -25,17 +25,17 @@ use crate::sync::Mutex;
 
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
-struct PartialFile {
+struct Transfer {
     meta: Meta,
     len: u64,
-    receiver: Receiver,
+    receiver: Box<SnapshotReceiver>,
 }
 
 #[derive(Clone)]
 pub(crate) struct SnapshotInbox {
     cluster: ClusterId,
     snapshots: SnapshotFiles,
-    partial: Arc<Mutex<Option<PartialFile>>>,
+    partial: Arc<Mutex<Option<Transfer>>>,
     progress: Arc<AtomicU64>,
 }
 
@@ -87,7 +87,7 @@ impl SnapshotInbox {
         raft: &OpenRaft,
         duplex: &mut Duplex,
     ) -> Result<(), String> {
-        let mut partial = self.resume(meta, len).await?;
+        let mut partial = self.resume(meta, len);
         loop {
             let received = partial.receiver.received_bytes();
             self.progress.fetch_max(received, Ordering::Relaxed);
@@ -97,7 +97,7 @@ impl SnapshotInbox {
                 Err(_broken) => None,
             };
             let Some(request) = next else {
-                // Keep the partial file for the next connection.
+                // Keep the transfer for the next connection.
                 *self.partial.lock() = Some(partial);
                 return Err("connection lost".to_owned());
             };
@@ -106,76 +106,60 @@ impl SnapshotInbox {
         self.install(vote, partial, raft, duplex).await
     }
 
-    /// Writes a chunk on the snapshot executor. Discards the file on failure.
+    /// Writes a chunk on the snapshot executor. Discards the transfer on failure.
     async fn write(
         &self,
-        mut partial: PartialFile,
+        mut partial: Transfer,
         request: SnapshotChunk,
-    ) -> Result<PartialFile, String> {
+    ) -> Result<Transfer, String> {
         let writing = self.snapshots.executor().run(move || {
-            match partial.receiver.write_at(request.offset, &request.bytes) {
-                Ok(()) => Ok(partial),
-                Err(error) => Err(discard(partial, &error)),
-            }
+            let written = partial.receiver.write_at(request.offset, &request.bytes);
+            written.map(|()| partial).map_err(|error| error.to_string())
         });
         writing.await.map_err(|closed| closed.to_string())?
     }
 
-    /// Verifies the complete file on the snapshot executor. Discards it if it is corrupt or does
-    /// not match the announced metadata.
-    async fn verify(&self, mut partial: PartialFile) -> Result<PartialFile, String> {
-        let cluster = self.cluster;
-        let checking = self.snapshots.executor().run(move || {
-            let header = match partial.receiver.check() {
-                Ok(header) => header.clone(),
-                Err(error) => return Err(discard(partial, &error)),
-            };
-            let is_expected = meta(header.last, &header.membership)
-                .is_ok_and(|meta| meta == partial.meta && header.cluster_id == cluster);
-            if !is_expected {
-                let reason = "the snapshot does not match its announced metadata";
-                return Err(discard(partial, &reason));
-            }
-            Ok(partial)
-        });
-        checking.await.map_err(|closed| closed.to_string())?
+    /// Completes the snapshot on the snapshot executor, and checks it against its announcement.
+    async fn verify(&self, partial: Transfer) -> Result<Snapshot, String> {
+        let finishing = self
+            .snapshots
+            .executor()
+            .run(move || partial.receiver.finish());
+        let finished = finishing.await.map_err(|closed| closed.to_string())?;
+        let received = finished.map_err(|error| error.to_string())?;
+        let header = received.header();
+        let is_expected = meta(header.last, &header.membership)
+            .is_ok_and(|meta| meta == partial.meta && header.cluster_id == self.cluster);
+        if !is_expected {
+            return Err("the snapshot does not match its announced metadata".to_owned());
+        }
+        Ok(Snapshot {
+            meta: partial.meta,
+            snapshot: SnapshotData::Received(Box::new(received)),
+        })
     }
 
-    /// Returns the saved partial file if it is of the same snapshot, or creates a new one.
-    async fn resume(&self, meta: Meta, len: u64) -> Result<PartialFile, String> {
+    /// Returns the saved transfer if it is of the same snapshot, or starts a new one.
+    fn resume(&self, meta: Meta, len: u64) -> Transfer {
         let previous = self.partial.lock().take();
-        let snapshots = self.snapshots.clone();
-        let resumed = self.snapshots.executor().run(move || {
-            if let Some(previous) = previous {
-                if previous.meta == meta && previous.len == len {
-                    return Ok(previous);
-                }
-                previous.receiver.abandon().map_err(|e| e.to_string())?;
-            }
-            let receiver = snapshots.receive().map_err(|error| error.to_string())?;
-            Ok(PartialFile {
-                meta,
-                len,
-                receiver,
-            })
-        });
-        resumed.await.map_err(|closed| closed.to_string())?
+        let previous = previous.filter(|it| it.meta == meta && it.len == len);
+        previous.unwrap_or_else(|| Transfer {
+            meta,
+            len,
+            receiver: Box::new(self.snapshots.store.receive_snapshot()),
+        })
     }
 
     async fn install(
         &self,
         vote: Vote,
-        partial: PartialFile,
+        partial: Transfer,
         raft: &OpenRaft,
         duplex: &mut Duplex,
     ) -> Result<(), String> {
         let received = partial.len;
         let installing = async {
-            let partial = self.verify(partial).await?;
-            let snapshot = Snapshot {
-                meta: partial.meta,
-                snapshot: SnapshotData::Received(Box::new(partial.receiver)),
-            };
+            let snapshot = self.verify(partial).await?;
             let installed = raft.install_full_snapshot(vote, snapshot).await;
             installed.map_err(|fatal| fatal.to_string())
         };
@@ -192,14 +176,6 @@ impl SnapshotInbox {
                 () = tokio::time::sleep(KEEPALIVE_INTERVAL) => send_ack(duplex, received, None).await?,
             }
         }
-    }
-}
-
-fn discard(partial: PartialFile, reason: &impl ToString) -> String {
-    let reason = reason.to_string();
-    match partial.receiver.abandon() {
-        Ok(()) => reason,
-        Err(error) => format!("{reason}; {error}"),
     }
 }
 

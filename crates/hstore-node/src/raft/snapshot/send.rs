@@ -64,6 +64,7 @@ pub(crate) async fn send_snapshot(
         Progress::Done(response) => return Ok(response),
         Progress::Rejected(reason) => return Err(retry_later(&reason)),
     };
+    snapshots.record_sent(to, reader.header().last.index.0);
     let mut sent = received;
     loop {
         while sent < len && sent.saturating_sub(received) < BYTES_IN_FLIGHT_MAX {
@@ -81,12 +82,7 @@ pub(crate) async fn send_snapshot(
             Progress::Received(offset) => received = offset,
             Progress::Rejected(reason) => {
                 tracing::warn!(peer = %to, reason, "peer rejected the snapshot");
-                // The peer verifies checksums only after the last byte.
-                return Err(if received >= len {
-                    verify_and_retry(snapshots, &reason).await
-                } else {
-                    retry_later(&reason)
-                });
+                return Err(verify_and_retry(snapshots, &reason).await);
             }
             Progress::Done(response) => return Ok(response),
         }

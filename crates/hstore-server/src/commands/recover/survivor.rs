@@ -18,7 +18,7 @@ use hstore_runtime::{StartRecord, replay_target};
 use hstore_storage::disk::Disk;
 use hstore_storage::os::OsDisk;
 use hstore_storage::snapshot::{self, Newest, SnapshotError, SnapshotReader};
-use hstore_storage::store::{NewCluster, Store, StoreError};
+use hstore_storage::store::{NewCluster, Store, StoreError, resolve_manifest};
 use hstore_storage::wal::{WalError, WalReader};
 use hstore_term::progress::Progress;
 use hstore_term::{CommandError, command_error, output};
@@ -191,7 +191,7 @@ fn newest_snapshot(
 fn load_snapshot(target: ReplayTarget, path: Option<&Path>) -> Result<Replay, CommandError> {
     let subject = path.unwrap_or(&target.data_dir).to_owned();
     let failed = |error| damaged(&subject, &error);
-    let reader = path.map(|path| SnapshotReader::open(&OsDisk::new(), path));
+    let reader = path.map(|path| resolve_manifest(&OsDisk, SnapshotReader::open(&OsDisk, path)?));
     let reader = reader.transpose();
     let reader = reader.map_err(|error| failed(StoreError::from(error).into()))?;
     let total = reader.as_ref().map_or(0, SnapshotReader::len_bytes);

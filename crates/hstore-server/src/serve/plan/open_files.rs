@@ -27,7 +27,9 @@ pub(super) fn check(data: &Path) -> Result<(), CommandError> {
     let values = engines
         .map(|engine| count_files(&engine.path().join("values")))
         .max();
-    let files = count_files(&data.join("wal")) + values.unwrap_or(0);
+    let files = count_files(&data.join("wal"))
+        + count_files(&data.join("snapshots/segments"))
+        + values.unwrap_or(0);
     let needed = LIMIT_MIN.max(files + BESIDE_DATA_MIN);
     match open_files_max() {
         Some(limit) if limit < needed => Err(command_error!(

@@ -401,6 +401,13 @@ impl File for MemoryFile {
         }
     }
 
+    /// A third of the offsets count as not cached.
+    fn read_cached_at(&self, offset: u64, buffer: &mut [u8]) -> bool {
+        !offset.is_multiple_of(3)
+            && lock_online(&self.state).is_ok()
+            && lock(&self.node).read_at(offset, buffer) == buffer.len()
+    }
+
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let (mut state, fault) = self.begin(Operation::Write)?;
         if let Some(fault) = fault {

@@ -1,0 +1,123 @@
+//! Takes snapshots as the log grows, and purges the entries that they cover.
+//!
+//! Invariant: the log is only purged up to a synced snapshot file.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hstore_core::id::NodeId;
+use hstore_core::membership::Membership;
+use tokio::time::{Instant, sleep};
+
+use crate::raft::LogRetention;
+use crate::shared::Shared;
+
+const POLL: Duration = Duration::from_millis(100);
+
+/// How long to wait for a snapshot before requesting it again.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How often a purge that a follower held up is repeated.
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A full snapshot of less data is not worth replacing early.
+const FULL_SNAPSHOT_BYTES_MIN: u64 = 1 << 20;
+
+/// Runs until the node stops.
+pub(crate) async fn run(shared: Arc<Shared>) {
+    let (consensus, store) = (&shared.consensus, shared.store());
+    let initial_bytes = consensus.log_stats().bytes;
+    let mut covered = consensus.snapshot_log_id();
+    let mut baseline = 0;
+    // The time of the pending request, and the size of the log then.
+    let mut request: Option<(Instant, u64)> = None;
+    let mut purge_at = None;
+    loop {
+        sleep(POLL).await;
+        let total_bytes = initial_bytes + consensus.appended_bytes();
+        if consensus.snapshot_log_id() != covered {
+            // A snapshot was built or installed, so the log before it is no longer needed.
+            covered = consensus.snapshot_log_id();
+            baseline = request.take().map_or(total_bytes, |(_, bytes)| bytes);
+            purge_at = Some(Instant::now());
+        }
+        if purge_at.take_if(|at| *at <= Instant::now()).is_some() {
+            match consensus.purge(retention(&shared)).await {
+                Ok(is_done) => purge_at = (!is_done).then(|| Instant::now() + PURGE_INTERVAL),
+                Err(error) => tracing::warn!("failed to purge the log: {error}"),
+            }
+        }
+        if consensus.is_snapshot_damaged() {
+            // openraft ignores the request while a build is in progress.
+            consensus.build_snapshot().await;
+        }
+        let stats = store.stats();
+        let log_bytes = total_bytes.saturating_sub(baseline);
+        let is_due = log_bytes > threshold(&shared) && stats.applied != covered;
+        // A restore or an earlier release left a second copy of the data.
+        let is_duplicate = covered.is_some()
+            && stats.block_bytes >= FULL_SNAPSHOT_BYTES_MIN
+            && store.uses_manifests()
+            && !store.has_manifest();
+        if (is_due || is_duplicate)
+            && request.is_none_or(|(at, _)| at.elapsed() >= REQUEST_INTERVAL)
+        {
+            tracing::debug!(log_bytes, "starting a snapshot");
+            request = Some((Instant::now(), total_bytes));
+            consensus.build_snapshot().await;
+        }
+    }
+}
+
+/// Returns the size of the log at which a snapshot is due.
+fn threshold(shared: &Shared) -> u64 {
+    let (config, store) = (&shared.config, shared.store());
+    let configured = config.snapshot_log_bytes_min;
+    if !store.uses_manifests() {
+        let threshold = configured.max(store.stats().used_bytes() / 2);
+        stagger(
+            threshold,
+            shared.identity.node,
+            &shared.leader_state.borrow().membership,
+        )
+    } else if shared.repair.is_disk_low() {
+        configured.min(u64::from(config.segment_bytes) / 4)
+    } else {
+        configured
+    }
+}
+
+fn retention(shared: &Shared) -> LogRetention {
+    if shared.repair.is_disk_low() {
+        return LogRetention::default();
+    }
+    let (config, live_bytes) = (&shared.config, shared.store().stats().live_bytes);
+    LogRetention {
+        entries: config.log_keep_entries_max,
+        bytes: config.log_keep_bytes_max,
+        lagging_bytes: live_bytes / 4,
+        joining_bytes: 2 * live_bytes
+            + config.snapshot_log_bytes_min.saturating_mul(4).min(1 << 30),
+    }
+}
+
+/// Scales the threshold of full snapshots by the node's rank in the membership. Members have the
+/// same log and would otherwise all write one at once.
+fn stagger(threshold: u64, node: NodeId, membership: &Membership) -> u64 {
+    let rank = membership.members.range(..node).count() as u64;
+    threshold + threshold * rank / membership.members.len().max(1) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::voters;
+
+    #[test]
+    fn snapshots_are_staggered_across_members() {
+        assert_eq!(stagger(900, NodeId(7), &Membership::default()), 900);
+        let membership = voters(1, &[3, 7, 20]);
+        let threshold = [3, 7, 20].map(|node| stagger(900, NodeId(node), &membership));
+        assert_eq!(threshold, [900, 1200, 1500]);
+    }
+}

@@ -1,0 +1,70 @@
+//! Purges the log up to the newest snapshot, except for the entries that spare a follower one.
+
+use std::io;
+
+use hstore_core::id::NodeId;
+use openraft::async_runtime::WatchReceiver as _;
+
+use super::Consensus;
+
+/// How much of the log before the newest snapshot is retained. The default is none.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LogRetention {
+    /// A tail of at most this many entries and bytes is always retained.
+    pub(crate) entries: u64,
+    pub(crate) bytes: u64,
+    /// The limit for a follower that still needs the entries.
+    pub(crate) lagging_bytes: u64,
+    /// The limit for a follower that is catching up from a snapshot. Without the entries after that
+    /// snapshot, it would need another, and might never finish.
+    pub(crate) joining_bytes: u64,
+}
+
+impl Consensus {
+    /// Purges the log. Returns false if more can be purged once the followers have caught up.
+    pub(crate) async fn purge(&self, retention: LogRetention) -> io::Result<bool> {
+        let Some(covered) = self.snapshots.last_log_id().map(|id| id.index.0) else {
+            return Ok(true);
+        };
+        let tail = self
+            .log
+            .keep_from(covered, retention.entries, retention.bytes)
+            .await?;
+        let matched = self.matched_indexes();
+        let sent = self.snapshots.retain_sent(|node, index| {
+            let is_behind = |it: u64| it < index || it + 1 < tail;
+            matched.iter().any(|it| it.0 == node && is_behind(it.1))
+        });
+        let mut keep_from = tail;
+        for (node, matched) in matched {
+            let sent = sent.get(&node);
+            let next = sent.map_or(matched, |sent| matched.max(*sent)) + 1;
+            let limit = if sent.is_some() && self.is_responsive(node) {
+                retention.joining_bytes
+            } else {
+                retention.lagging_bytes
+            };
+            if next < keep_from && self.log.keep_from(covered, u64::MAX, limit).await? <= next {
+                keep_from = next;
+            }
+        }
+        let purged = self.log.bounds().0.map(|purged| purged.index.0);
+        if let Some(upto) = keep_from.checked_sub(1)
+            && purged < Some(upto)
+            && upto <= covered
+        {
+            let _stopped = self.raft.trigger().purge_log(upto).await;
+        }
+        Ok(keep_from == tail)
+    }
+
+    /// Returns the last index that each member is known to have, if this node leads.
+    fn matched_indexes(&self) -> Vec<(NodeId, u64)> {
+        let data = self.raft.data_metrics();
+        let data = data.borrow_watched();
+        let members = data.replication.iter().flatten();
+        members
+            .map(|(node, id)| (NodeId(*node), id.map_or(0, |id| id.index)))
+            .collect()
+    }
+}

@@ -1,0 +1,115 @@
+//! Takes full snapshots, which contain the applied state and every readable record, as blocks in
+//! position order.
+//!
+//! Invariants:
+//! - A snapshot reflects exactly one applied index.
+//! - Stores at the same applied index write the same records, regardless of block layout.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use hstore_core::machine::Machine;
+
+use super::block_directory::SegmentEntry;
+use super::snapshot_stream::SnapshotStream;
+use super::walk::{CompactionGuard, EncodeMachine};
+use super::{Store, StoreFault, fetch};
+use crate::blocks::Block;
+use crate::disk::Disk;
+use crate::snapshot::{SnapshotError, SnapshotHeader, SnapshotReader, SnapshotWriter};
+
+type NewWriter = fn(Arc<dyn Disk>, &Path, &SnapshotHeader) -> Result<SnapshotWriter, SnapshotError>;
+
+impl Store {
+    /// Writes a full snapshot of the current state to the snapshot directory. Runs concurrently
+    /// with all other operations.
+    pub fn write_snapshot(&self) -> Result<(PathBuf, SnapshotHeader), StoreFault> {
+        let reader = self.full_snapshot(Machine::encode_state, &|| true)?;
+        Ok(self.save_snapshot(reader, SnapshotWriter::create, &|_bytes| {})?)
+    }
+
+    /// Like [`Store::write_snapshot`], but for a backup: it omits the trust document, and is read
+    /// from the segments, which are not removed while the reader exists. Fails with
+    /// [`StoreFault::Unwanted`] once `is_wanted` returns false.
+    pub fn spool_snapshot(
+        &self,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<SnapshotReader, StoreFault> {
+        self.full_snapshot(Machine::encode_backup_state, is_wanted)
+    }
+
+    /// Pauses compaction while it finds the dead records, but not while the result is read.
+    pub(super) fn full_snapshot(
+        &self,
+        encode: EncodeMachine,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<SnapshotReader, StoreFault> {
+        let _guard = CompactionGuard::new(self);
+        let (checkpoint, entries, tail, engine) = self.with_writer(|writer| {
+            let mut capture = self.flush_locked(writer)?;
+            let machine = Machine::decode_state(capture.machine.clone());
+            capture.machine = encode(&machine.map_err(|it| StoreFault::damaged(it.to_string()))?);
+            let tail: Vec<_> = self.read().directory.engine_blocks().collect();
+            let tail: Result<Vec<_>, _> = tail.into_iter().map(|it| self.load_block(it)).collect();
+            let (entries, engine) = (self.read().directory.segments(), capture.engine);
+            Ok((self.describe(capture), entries, tail?, engine))
+        })?;
+        let mut stream = SnapshotStream::new(checkpoint?);
+        let compacted = stream.checkpoint.header.compacted;
+        let is_swept = self.reclaimed() >= compacted;
+        let check_wanted = || is_wanted().then_some(()).ok_or(StoreFault::Unwanted);
+        let select = |block: &Block| {
+            check_wanted()?;
+            let shared = self.read();
+            // An installed snapshot has the same history, but may lack older records.
+            if shared.bounds().engine.ok_or(StoreFault::Closed)? != engine {
+                return Err(StoreFault::Replaced);
+            }
+            let kept = block.entries().iter().map(|entry| {
+                entry.meta.mod_revision >= compacted
+                    || shared
+                        .index
+                        .is_live(block.key(entry), entry.meta.position(), compacted)
+            });
+            Ok(kept.collect::<Vec<bool>>())
+        };
+        for (index, SegmentEntry { first, usage, .. }) in entries.iter().enumerate() {
+            check_wanted()?;
+            if first.revision < compacted && (usage.dead_records > 0 || !is_swept) {
+                stream.filter(index, select)?;
+            }
+        }
+        let (mut packer, mut packed) = (self.packer(), Vec::new());
+        for raw in tail {
+            let block = fetch::decode(&raw)?;
+            packed.extend(packer.repack(raw.bytes, &block, &select(&block)?));
+        }
+        packed.extend(packer.finish());
+        stream.tail = packed.into_iter().map(|it| it.bytes).collect();
+        Ok(stream.into_reader(&self.setup.snapshots)?)
+    }
+
+    /// Copies a full snapshot to the snapshot directory. `progress` receives the bytes of each step.
+    pub(super) fn save_snapshot(
+        &self,
+        mut reader: SnapshotReader,
+        create: NewWriter,
+        progress: &dyn Fn(u64),
+    ) -> Result<(PathBuf, SnapshotHeader), SnapshotError> {
+        let header = reader.header().clone();
+        let mut writer = create(self.setup.disk.clone(), &self.setup.snapshots, &header)?;
+        let mut copy = || {
+            while let Some(chunk) = reader.next_chunk()? {
+                writer.chunk(chunk.kind, &chunk.payload)?;
+                progress(chunk.payload.len() as u64);
+            }
+            Ok(())
+        };
+        if let Err(error) = copy() {
+            // Report the original error even if the cleanup fails too.
+            let _removed = writer.abandon();
+            return Err(error);
+        }
+        Ok((writer.finish()?, header))
+    }
+}

@@ -1,0 +1,183 @@
+//! Presents segments as a full snapshot, which is generated as it is read and takes no disk space.
+//!
+//! Invariants:
+//! - Every pass over the stream yields the same bytes, whatever the store does meanwhile.
+//! - Reading in order costs one pass, and going back starts another.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+
+use super::checkpoint::Checkpoint;
+use super::snapshot_parts::Part;
+use super::{NOT_POISONED, StoreFault, StoreOptions};
+use crate::blocks::{Block, Packer};
+use crate::segment::SegmentReader;
+use crate::snapshot::{SnapshotError, SnapshotReader, StreamEncoder, chunked_len};
+
+pub(super) struct SnapshotStream {
+    pub(super) checkpoint: Checkpoint,
+    /// The blocks that follow the segments.
+    pub(super) tail: Vec<Bytes>,
+    /// By the index of the segment. Those without a filter are included whole.
+    filters: BTreeMap<usize, Filter>,
+}
+
+#[derive(Default)]
+struct Filter {
+    /// Whether each record of the segment is included.
+    kept: Vec<bool>,
+    snapshot_bytes: u64,
+}
+
+impl SnapshotStream {
+    pub(super) fn new(checkpoint: Checkpoint) -> SnapshotStream {
+        for segment in &checkpoint.segments {
+            segment.file.streams.fetch_add(1, Ordering::Relaxed);
+        }
+        SnapshotStream {
+            checkpoint,
+            tail: Vec::new(),
+            filters: BTreeMap::new(),
+        }
+    }
+
+    /// Includes only the records of a segment that `select` keeps. This reads the segment, because
+    /// the length of the stream must be known in advance.
+    pub(super) fn filter(
+        &mut self,
+        index: usize,
+        select: impl Fn(&Block) -> Result<Vec<bool>, StoreFault>,
+    ) -> Result<(), StoreFault> {
+        let (mut blocks, mut packer) = (self.checkpoint.segments[index].blocks(), packer());
+        let filter = self.filters.entry(index).or_default();
+        while let Some(bytes) = blocks.next()? {
+            let block = blocks.decode(&bytes)?;
+            let kept = select(&block)?;
+            for packed in packer.repack(bytes, &block, &kept) {
+                filter.snapshot_bytes += chunked_len(packed.bytes.len());
+            }
+            filter.kept.extend(kept);
+        }
+        filter.snapshot_bytes += packer.finish().map_or(0, |it| chunked_len(it.bytes.len()));
+        filter.kept.shrink_to_fit();
+        Ok(())
+    }
+
+    /// Returns a reader whose errors refer to `path`.
+    pub(super) fn into_reader(self, path: &Path) -> Result<SnapshotReader, SnapshotError> {
+        let pass = Pass::new(&self.checkpoint);
+        let segments = self.checkpoint.segments.iter().enumerate();
+        let segments = segments.map(|(index, segment)| match self.filters.get(&index) {
+            Some(filter) => filter.snapshot_bytes,
+            None => segment.info.snapshot_bytes,
+        });
+        let tail = self.tail.iter().map(|block| chunked_len(block.len()));
+        let len = segments
+            .chain(tail)
+            .fold(pass.encoder.finished_len(), u64::saturating_add);
+        let pass = Mutex::new(pass);
+        let read = move |offset, len| {
+            let mut pass = pass.lock().expect(NOT_POISONED);
+            if offset < pass.start {
+                *pass = Pass::new(&self.checkpoint);
+            }
+            // After an error, the next read starts over.
+            pass.read(&self, offset, len)
+                .inspect_err(|_| pass.start = u64::MAX)
+        };
+        SnapshotReader::generated(path, len, Arc::new(read))
+    }
+}
+
+impl Drop for SnapshotStream {
+    fn drop(&mut self) {
+        for segment in &self.checkpoint.segments {
+            segment.file.streams.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+fn packer() -> Packer {
+    Packer::new(StoreOptions::default().block_bytes)
+}
+
+struct Pass {
+    encoder: StreamEncoder,
+    /// The offset of the encoder's output in the stream.
+    start: u64,
+    /// The index of the current segment, with its reader and the number of records read.
+    index: usize,
+    segment: Option<(SegmentReader, usize)>,
+    packer: Packer,
+    is_finished: bool,
+}
+
+impl Pass {
+    fn new(checkpoint: &Checkpoint) -> Pass {
+        let mut pass = Pass {
+            encoder: StreamEncoder::new(&checkpoint.header),
+            start: 0,
+            index: 0,
+            segment: None,
+            packer: packer(),
+            is_finished: false,
+        };
+        pass.emit(&Part::State(checkpoint.state.clone()));
+        pass
+    }
+
+    fn read(
+        &mut self,
+        stream: &SnapshotStream,
+        offset: u64,
+        len: usize,
+    ) -> Result<Bytes, SnapshotError> {
+        loop {
+            let output = &mut self.encoder.output;
+            let skipped = (offset - self.start).min(output.len() as u64) as usize;
+            if skipped + len <= output.len() || self.is_finished {
+                let end = output.len().min(skipped + len);
+                return Ok(Bytes::copy_from_slice(&output[skipped..end]));
+            }
+            output.drain(..skipped);
+            self.start += skipped as u64;
+            for block in self.next_blocks(stream)? {
+                self.emit(&Part::Block(block));
+            }
+            if self.is_finished {
+                self.encoder.finish();
+            }
+        }
+    }
+
+    fn next_blocks(&mut self, stream: &SnapshotStream) -> Result<Vec<Bytes>, SnapshotError> {
+        let Some(segment) = stream.checkpoint.segments.get(self.index) else {
+            self.is_finished = true;
+            return Ok(stream.tail.clone());
+        };
+        let (blocks, records) = self.segment.get_or_insert_with(|| (segment.blocks(), 0));
+        let Some(bytes) = blocks.next()? else {
+            (self.index, self.segment) = (self.index + 1, None);
+            return Ok(Vec::from_iter(self.packer.finish().map(|it| it.bytes)));
+        };
+        let Some(filter) = stream.filters.get(&self.index) else {
+            return Ok(vec![bytes]);
+        };
+        let block = blocks.decode(&bytes)?;
+        let kept = filter.kept.get(*records..*records + block.entries().len());
+        let kept = kept.ok_or_else(|| segment.file.damaged(0, "the segment has changed"))?;
+        *records += kept.len();
+        let packed = self.packer.repack(bytes, &block, kept);
+        Ok(packed.into_iter().map(|it| it.bytes).collect())
+    }
+
+    fn emit(&mut self, part: &Part) {
+        for (kind, payload) in part.chunks() {
+            self.encoder.chunk(kind, payload);
+        }
+    }
+}
