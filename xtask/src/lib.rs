@@ -46,6 +46,11 @@ const TOOLS: &[(&str, &str, &str)] = &[
     ),
     ("bench-nodes", "hstore-bench", "Simulate Kubernetes nodes"),
     ("bench-restore", "hstore-bench", "Time recover and restore"),
+    (
+        "bench-sustained",
+        "hstore-bench",
+        "Benchmark sustained updates",
+    ),
     ("chaos", "hstore-chaos", "Inject faults into a real cluster"),
     ("clients", "hstore-interop", "Run third-party clients"),
     ("cluster", "hstore-chaos", "Show a local cluster recovering"),

@@ -20,7 +20,7 @@ pub(crate) const LOWER_BOUND: &str = "≥ ";
 const IMAGE_PATH: &str = "docs/images/benchmarks.svg";
 const README_PATH: &str = "README.md";
 
-const PANEL_WIDTH: usize = 400;
+pub(crate) const PANEL_WIDTH: usize = 400;
 const PANEL_HEIGHT: usize = 128;
 const MARGIN: usize = 20;
 const BAR_LEFT: usize = 56;
@@ -117,13 +117,19 @@ pub(crate) fn draw(document: &str) -> Result<Option<Chart>> {
         ));
     }
     let description = format!("Bar charts. {}", sentences.join(" "));
-    let (width, height) = (
-        2 * PANEL_WIDTH,
-        sentences.len().div_ceil(2) * PANEL_HEIGHT + 8,
-    );
-    let svg = format!(
+    let height = sentences.len().div_ceil(2) * PANEL_HEIGHT + 8;
+    let title = "hstore and etcd under Kubernetes load";
+    let svg = image(title, &description, height, &body);
+    let link = format!("![{description}]({IMAGE_PATH})");
+    Ok((!sentences.is_empty()).then_some(Chart { svg, link }))
+}
+
+/// Returns an SVG document that is two panels wide.
+pub(crate) fn image(title: &str, description: &str, height: usize, body: &str) -> String {
+    let width = 2 * PANEL_WIDTH;
+    format!(
         r#"<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" viewBox="0 0 {width} {height}" role="img">
-<title>hstore and etcd under Kubernetes load</title>
+<title>{title}</title>
 <desc>{description}</desc>
 <style>
 {STYLE}</style>
@@ -132,9 +138,7 @@ pub(crate) fn draw(document: &str) -> Result<Option<Chart>> {
 "#,
         width - 1,
         height - 1,
-    );
-    let link = format!("![{description}]({IMAGE_PATH})");
-    Ok((!sentences.is_empty()).then_some(Chart { svg, link }))
+    )
 }
 
 fn draw_panel(svg: &mut String, index: usize, panel: &Panel, figures: Figures) -> Result<()> {

@@ -15,6 +15,7 @@ use hstore_proto::etcdserverpb::PutRequest;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
 use tokio::time::{sleep, timeout};
 
+use super::disk_usage::{self, Usage};
 use super::generator::Servers;
 use super::layout::{LINK_DELAY, Layout};
 use super::operation;
@@ -45,7 +46,7 @@ pub(super) struct Cluster {
     pub(super) first_write: Duration,
     /// Time from the first process start until all nodes are voters.
     pub(super) all_voters: Duration,
-    fleet: Fleet,
+    pub(super) fleet: Fleet,
 }
 
 impl Cluster {
@@ -140,9 +141,13 @@ impl Cluster {
     /// or `None` if it has no statistics. Per-process counters are unusable: rewriting a page
     /// counts its whole folio, which inflated one measurement 53-fold.
     pub(super) fn written_bytes(&self) -> Result<Option<u64>> {
-        let dir = File::open(self.fleet.node(0).disk.path())?;
-        rustix::fs::syncfs(&dir)?;
-        let device = dir.metadata()?.dev();
+        rustix::fs::syncfs(File::open(self.fleet.node(0).disk.path())?)?;
+        self.written_bytes_without_sync()
+    }
+
+    /// Like `written_bytes`, but omits dirty pages, and so does not disturb a running load.
+    pub(super) fn written_bytes_without_sync(&self) -> Result<Option<u64>> {
+        let device = self.fleet.node(0).disk.path().metadata()?.dev();
         let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
         let Ok(text) = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")) else {
             return Ok(None);
@@ -152,6 +157,13 @@ impl Cluster {
             .context("malformed block device statistics")?
             .parse()?;
         Ok(Some(sectors * SECTOR_BYTES))
+    }
+
+    /// Returns the disk space that a node's data occupies.
+    pub(super) fn disk_usage(&self, index: usize) -> Result<Usage> {
+        let node = self.fleet.node(index);
+        let process = node.process().context("a node is not running")?;
+        disk_usage::measure(&node.data(), process.id())
     }
 
     /// Kills and restarts all nodes. Returns the time from restart to the first acknowledged write.

@@ -5,10 +5,11 @@
 //! coordinated omission.
 //!
 //! Invariants:
-//! - Any failed operation fails the phase.
+//! - Any failed operation fails the phase, except that a load with a `Progress` counts rejections.
 //! - For every system, the load is spread evenly over all nodes and connections.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -17,7 +18,7 @@ use hdrhistogram::Histogram;
 use hstore_client::Tls;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::grpc::{Connection, Event, StreamId};
 use super::operation::{Client, Dataset, Expected, Operation};
@@ -29,6 +30,10 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// With more requests in flight on one connection, the server is considered overloaded.
 const IN_FLIGHT_MAX: usize = 10_000;
+
+/// How long a closed loop waits after a rejection. Immediate retries would take the CPU from an
+/// overloaded server.
+const BACKOFF: Duration = Duration::from_millis(50);
 
 /// How requests are paced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,6 +57,41 @@ pub(super) struct LoadResult {
     pub(super) operations: u64,
     /// Latencies in microseconds.
     pub(super) latency: Histogram<u64>,
+}
+
+/// The results of a load that is still running.
+#[derive(Clone)]
+pub(super) struct Progress(Arc<Mutex<Counts>>);
+
+pub(super) struct Counts {
+    /// Successful operations since the start.
+    pub(super) completed: u64,
+    /// Errors and latencies since the last `take_recent`.
+    pub(super) errors: u64,
+    latency: Histogram<u64>,
+}
+
+impl Default for Progress {
+    fn default() -> Progress {
+        Progress(Arc::new(Mutex::new(Counts {
+            completed: 0,
+            errors: 0,
+            latency: histogram(),
+        })))
+    }
+}
+
+impl Progress {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Counts> {
+        self.0.lock().expect("counting does not panic")
+    }
+
+    /// Returns the latencies and the number of errors since the last call.
+    pub(super) fn take_recent(&self) -> (Histogram<u64>, u64) {
+        let mut counts = self.lock();
+        let latency = std::mem::replace(&mut counts.latency, histogram());
+        (latency, std::mem::take(&mut counts.errors))
+    }
 }
 
 /// The client addresses of the cluster under test.
@@ -126,6 +166,14 @@ pub(super) struct PreparedLoad {
 }
 
 impl PreparedLoad {
+    /// Reports each response to `progress`, and continues after a rejected request.
+    pub(super) fn with_progress(mut self, progress: &Progress) -> PreparedLoad {
+        for worker in &mut self.workers {
+            worker.progress = Some(progress.clone());
+        }
+        self
+    }
+
     /// Runs the load to completion.
     pub(super) async fn run(self) -> Result<LoadResult> {
         let PreparedLoad { load, workers } = self;
@@ -163,6 +211,8 @@ struct Worker {
     clients: Vec<Client>,
     calls: BTreeMap<StreamId, Call>,
     events: Vec<Event>,
+    progress: Option<Progress>,
+    was_rejected: bool,
     latency: Histogram<u64>,
 }
 
@@ -182,6 +232,8 @@ impl Worker {
             clients,
             calls: BTreeMap::new(),
             events: Vec::new(),
+            progress: None,
+            was_rejected: false,
             latency: histogram(),
         }
     }
@@ -192,16 +244,19 @@ impl Worker {
         for client in 0..self.clients.len() {
             self.send(client, start);
         }
+        let mut ready = Vec::new();
         while !self.calls.is_empty() {
             self.exchange().await?;
-            let now = Instant::now();
+            let mut now = Instant::now();
             for event in std::mem::take(&mut self.events) {
-                let Some(client) = self.handle(event)? else {
-                    continue;
-                };
-                if now < end {
-                    self.send(client, now);
-                }
+                ready.extend(self.handle(event)?);
+            }
+            if std::mem::take(&mut self.was_rejected) {
+                sleep(BACKOFF).await;
+                now = Instant::now();
+            }
+            for client in ready.drain(..).filter(|_| now < end) {
+                self.send(client, now);
             }
             if now >= end {
                 // Streaming RPCs never end on their own.
@@ -287,6 +342,10 @@ impl Worker {
                 if self.clients[call.client].on_response(call.expected, message)? {
                     let time = call.started_at.elapsed().as_micros();
                     self.latency.saturating_record(time as u64);
+                    if let Some(mut counts) = self.progress.as_ref().map(Progress::lock) {
+                        counts.completed += 1;
+                        counts.latency.saturating_record(time as u64);
+                    }
                 }
                 call.has_response = true;
                 Ok((!call.unary).then_some(call.client))
@@ -296,7 +355,11 @@ impl Worker {
                     return Ok(None);
                 };
                 if !call.has_response {
-                    bail!("a request was rejected; expected {:?}", call.expected);
+                    let Some(progress) = &self.progress else {
+                        bail!("a request was rejected; expected {:?}", call.expected);
+                    };
+                    progress.lock().errors += 1;
+                    self.was_rejected = true;
                 }
                 Ok(Some(call.client))
             }
@@ -319,9 +382,7 @@ mod tests {
 
     const VALUE: &[u8] = b"a value!";
 
-    /// Returns the number of completed writes when all are due at once and the server responds only
-    /// after receiving all of them.
-    async fn run_open_loop(requests: u8) -> u64 {
+    async fn connect() -> (TcpListener, Worker) {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = server.local_addr().unwrap().to_string();
         let dataset = Dataset {
@@ -331,6 +392,13 @@ mod tests {
         };
         let client = Client::new(0, Operation::Put, dataset, Bytes::from_static(VALUE));
         let worker = Worker::new(Connection::open(&address).await.unwrap(), vec![client]);
+        (server, worker)
+    }
+
+    /// Returns the number of completed writes when all are due at once and the server responds only
+    /// after receiving all of them.
+    async fn run_open_loop(requests: u8) -> u64 {
+        let (server, worker) = connect().await;
         let (sender, ticks) = unbounded_channel();
         for _request in 0..requests {
             sender.send(Instant::now()).unwrap();
@@ -356,6 +424,26 @@ mod tests {
         };
         let (latency, _stream) = tokio::join!(worker.open_loop(ticks), serve);
         latency.unwrap().len()
+    }
+
+    #[tokio::test]
+    async fn rejection_fails_the_load_unless_it_is_counted() {
+        let (_server, mut worker) = connect().await;
+        let respond = |worker: &mut Worker, event: fn(StreamId) -> Event| {
+            worker.send(0, Instant::now());
+            let id = *worker.calls.last_key_value().unwrap().0;
+            worker.handle(event(id))
+        };
+        respond(&mut worker, Event::Ended).unwrap_err();
+        let progress = Progress::default();
+        worker.progress = Some(progress.clone());
+        assert_eq!(respond(&mut worker, Event::Ended).unwrap(), Some(0));
+        respond(&mut worker, |id| Event::Message(id, vec![10, 0].into())).unwrap();
+        for expected in [(1, 1), (0, 0)] {
+            let (latency, errors) = progress.take_recent();
+            assert_eq!((latency.len(), errors), expected);
+            assert_eq!(progress.lock().completed, 1);
+        }
     }
 
     #[tokio::test]

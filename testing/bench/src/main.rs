@@ -18,6 +18,7 @@ mod compare;
 mod connections;
 mod count;
 mod custom;
+mod disk_usage;
 mod document;
 mod generator;
 mod grpc;
@@ -35,6 +36,7 @@ mod restore;
 mod results;
 mod scale;
 mod setup;
+mod sustained;
 mod system;
 mod ticker;
 mod tls_cost;
@@ -67,6 +69,8 @@ enum Task {
     BenchNodes(nodes::Options),
     /// Compare `recover` and `restore` with etcd's restore, each until the first write.
     BenchRestore(restore::Options),
+    /// Measure minutes of updates with compaction, and update docs/benchmarks.md.
+    BenchSustained(sustained::Options),
     /// Compare the instruction counts of the microbenchmarks with docs/counts.txt.
     Count(count::Options),
     /// Measure resource usage by key count, and write latency during background work.
@@ -93,6 +97,7 @@ fn main() -> ExitCode {
         Task::BenchIsolation(options) => isolation::run(&options),
         Task::BenchNodes(options) => nodes::run(&options),
         Task::BenchRestore(options) => restore::run(&options),
+        Task::BenchSustained(options) => sustained::run(&options),
         Task::Count(options) => count::run(&options),
         Task::Scale(options) => scale::run(&options),
         Task::TlsCost(options) => tls_cost::run(&options),

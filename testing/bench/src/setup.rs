@@ -101,10 +101,22 @@ pub(crate) struct Comparison {
     #[arg(long, value_parser = ["etcd", "hstore"])]
     only: Option<String>,
     #[command(flatten)]
-    setup: Setup,
+    pub(crate) setup: Setup,
 }
 
 impl Comparison {
+    /// Returns the selected stores in measurement order.
+    pub(crate) fn systems(&self) -> Vec<System> {
+        let mut systems = System::ALL.to_vec();
+        systems.retain(|system| self.only.as_ref().is_none_or(|only| only == system.name()));
+        systems
+    }
+
+    /// Returns whether both etcd and this tree's server are measured.
+    pub(crate) fn is_full_run(&self) -> bool {
+        self.only.is_none() && self.setup.is_own_build()
+    }
+
     /// Runs `measure` with the stores and the directory of their binaries, and prints the report:
     /// `introduction`, the conditions of the run, and the result of `measure`. The report of a full
     /// run replaces `section`.
@@ -115,15 +127,13 @@ impl Comparison {
         task: &str,
         measure: impl AsyncFnOnce(&[System], &Path) -> Result<String>,
     ) -> Result<()> {
-        let Comparison { only, setup } = self;
-        let mut systems = System::ALL.to_vec();
-        systems.retain(|system| only.as_ref().is_none_or(|only| only == system.name()));
-        setup.run(&systems, async |binaries| {
+        let systems = self.systems();
+        self.setup.run(&systems, async |binaries| {
             let conditions = conditions(task, &systems, binaries).await?;
             let results = measure(&systems, binaries).await?;
             let text = format!("{introduction}\n{conditions}{results}");
             println!("\n{text}");
-            if only.is_none() && setup.is_own_build() {
+            if self.is_full_run() {
                 document::write_section(section, &text)?;
                 chart::update()?;
             }

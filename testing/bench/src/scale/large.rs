@@ -22,6 +22,7 @@ use super::cgroup::MemoryCgroup;
 use super::objects::{self, Objects, PAGE_KEYS, Request, VALUE_BYTES};
 use super::{Options, Phase, bulk, snapshot};
 use crate::cluster::Cluster;
+use crate::disk_usage::free_bytes;
 use crate::generator::{Load, LoadResult, Pace};
 use crate::operation::{Dataset, Operation};
 
@@ -271,11 +272,6 @@ impl<'a> DiskMonitor<'a> {
         self.sample()?;
         Ok(self.peak_bytes.swap(0, Ordering::Relaxed))
     }
-}
-
-fn free_bytes(dir: &Path) -> Result<u64> {
-    let stats = rustix::fs::statvfs(dir)?;
-    Ok(stats.f_bavail * stats.f_frsize)
 }
 
 /// Hashes a backup without storing it.
