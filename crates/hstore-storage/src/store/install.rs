@@ -219,7 +219,9 @@ impl Store {
         self.check_healthy()?;
         check_cluster(&self.setup, snapshot.header(), StreamDecoder::path())?;
         let path = if snapshot.state.machine.cluster_version() >= ClusterVersion::MANIFESTS {
-            self.write_manifest(&snapshot.checkpoint)?
+            // The manifest may exist even after an error.
+            let written = self.write_manifest(&snapshot.checkpoint);
+            self.record_failure(written.map_err(StoreFault::from))?
         } else {
             let stream = SnapshotStream::new(snapshot.checkpoint.clone());
             let reader = stream.into_reader(StreamDecoder::path())?;
