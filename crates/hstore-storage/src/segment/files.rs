@@ -177,7 +177,7 @@ impl fmt::Debug for SegmentFiles {
 }
 
 impl SegmentFiles {
-    /// Opens all segments. `listed` are those that the existing manifests need.
+    /// Opens all segments. `listed` are those that the newest manifest needs.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         snapshots: &Path,

@@ -71,7 +71,8 @@ pub(super) fn open_segments(
         let read = SnapshotReader::open(&*disk, &dir.join(name)).and_then(|reader| {
             if reader.is_manifest() {
                 let last = reader.header().last;
-                listed.extend(read_manifest(reader)?.1.iter().map(|it| it.number));
+                let (_state, infos) = read_manifest(reader)?;
+                listed = infos.iter().map(|it| it.number).collect();
                 newest = Some(last);
             }
             Ok(())
@@ -85,7 +86,7 @@ pub(super) fn open_segments(
         })?;
     }
     if newest.is_some() {
-        // The last process may have ended right after it replaced a manifest of the same name.
+        // The last process may have ended before the newest manifest was durable.
         disk.sync_dir(dir)
             .map_err(|error| SnapshotError::io("sync", dir, error))?;
     }
