@@ -41,6 +41,11 @@ impl Usage {
         apply(&mut self.dead_tombstone_bytes, info.share(tombstones));
     }
 
+    /// Returns the size without the garbage and the dead tombstones.
+    pub(super) fn retained_bytes(&self) -> u64 {
+        (self.bytes - self.garbage_bytes).saturating_sub(self.dead_tombstone_bytes)
+    }
+
     pub(super) fn counts(&self) -> BlockCounts {
         BlockCounts {
             blocks: self.blocks,

@@ -74,15 +74,14 @@ impl Store {
         })
     }
 
-    /// Returns whether the blocks take over 1.6 times the recent peak of the live data, so that
-    /// compaction should run without pauses.
+    /// Returns whether the blocks take over 1.6 times the recent peak of the live data, or writes
+    /// outrun the sweep that finds the garbage, so that compaction should run without pauses.
     pub fn is_compaction_behind(&self) -> bool {
         let shared = self.read();
         let total = &shared.directory.total;
-        let peak = shared
-            .live_bytes_before_sweep
-            .max(total.bytes - total.garbage_bytes);
-        total.bytes > peak / 5 * 8 + self.segments.segment_bytes
+        let peak = shared.live_bytes_before_sweep.max(total.retained_bytes());
+        let slack = self.segments.segment_bytes;
+        total.bytes > peak / 5 * 8 + slack || shared.sweep_lag_bytes > Some(slack.max(peak / 8))
     }
 
     /// Returns whether a [checkpoint](Store::checkpoint) would let compaction remove files.
@@ -135,7 +134,8 @@ impl Store {
         let directory = &mut shared.directory;
         if compactor.sweep.is_none() && shared.swept < shared.compacted {
             shared.swept = shared.compacted;
-            shared.live_bytes_before_sweep = directory.total.bytes - directory.total.garbage_bytes;
+            shared.live_bytes_before_sweep = directory.total.retained_bytes();
+            shared.sweep_lag_bytes.get_or_insert(0);
             compactor.sweep = Some(Sweep::new(shared.compacted));
         }
         let Some(sweep) = &mut compactor.sweep else {
@@ -144,6 +144,9 @@ impl Store {
         let on_drop = &mut |position| directory.mark_dead(position);
         if shared.index.sweep(sweep, SWEEP_KEYS, on_drop) {
             compactor.sweep = None;
+            if shared.swept == shared.compacted {
+                shared.sweep_lag_bytes = None;
+            }
         }
         compactor.rewrite_credit += 1;
         Step::Worked

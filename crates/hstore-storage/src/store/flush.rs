@@ -78,6 +78,9 @@ impl Store {
         let mut shared = self.write();
         shared.flushed = capture.applied;
         shared.flushed_compacted = capture.compacted;
+        if shared.swept < shared.compacted || shared.sweep_lag_bytes.is_some() {
+            *shared.sweep_lag_bytes.get_or_insert(0) += buffered as u64;
+        }
         Ok(capture)
     }
 

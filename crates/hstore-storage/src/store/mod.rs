@@ -185,6 +185,8 @@ struct Shared {
     swept: Revision,
     /// The size of the live records when that sweep began.
     live_bytes_before_sweep: u64,
+    /// The bytes flushed since a sweep became due. `None` once the index is swept.
+    sweep_lag_bytes: Option<u64>,
     /// The last compaction revision for which space reclamation has finished.
     reclaimed: Revision,
     /// The last entry flushed to the engine.

@@ -155,6 +155,7 @@ impl Shared {
             // Loading has already dropped compacted records from the index.
             swept: state.machine.compacted(),
             live_bytes_before_sweep: 0,
+            sweep_lag_bytes: None,
             reclaimed: state.machine.compacted(),
             flushed: state.applied,
             flushed_compacted: state.machine.compacted(),
