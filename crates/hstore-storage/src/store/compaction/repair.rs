@@ -1,7 +1,7 @@
 //! Rewrites a damaged segment, with another replica's records in place of its unreadable blocks.
 //!
 //! Invariant: the result has every live record that the index expects, with the same key and
-//! metadata, and every tombstone of the old segment.
+//! metadata, and every tombstone of the old segment that is still needed.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -188,7 +188,7 @@ impl Store {
     }
 
     /// Completes the provided records with the dead tombstones, which only the outline still has.
-    /// Returns false if that is damaged too.
+    /// Returns false if that is damaged too, and they are still needed.
     fn add_tombstones(&self, damaged: &mut DamagedSegment) -> Result<bool, SnapshotError> {
         let mut blocks: Vec<_> = self.read().directory.blocks_of(&damaged.entry).collect();
         blocks.retain(|it| it.dead_tombstones() > 0 && damaged.provided.contains_key(&it.last));
@@ -196,7 +196,7 @@ impl Store {
             return Ok(true);
         }
         let outline = match damaged.entry.segment.outline() {
-            Err(error) if error.is_damage() => return Ok(false),
+            Err(error) if error.is_damage() => return Ok(self.release_tombstones(&damaged.entry)),
             outline => outline?,
         };
         let (mut blocks, mut records) = (blocks.iter().peekable(), Vec::new());
@@ -216,5 +216,17 @@ impl Store {
             }
         })?;
         Ok(true)
+    }
+
+    /// Returns whether no older segment has a record that the dead tombstones of `entry` may hide.
+    /// Otherwise requests a pass, which removes those records.
+    fn release_tombstones(&self, entry: &SegmentEntry) -> bool {
+        let entries = self.read().directory.segments();
+        let mut older = entries.iter().take_while(|it| it.first < entry.first);
+        let are_needed = older.any(|it| it.usage.dead_records > 0);
+        if are_needed {
+            self.request_full_reclaim();
+        }
+        !are_needed
     }
 }
