@@ -1,4 +1,4 @@
-//! Reads a damaged snapshot, as `restore` does.
+//! Reads a damaged snapshot, as `restore` does, and receives it, as a follower does.
 //!
 //! Properties:
 //! - Any change to the file is detected.
@@ -13,8 +13,12 @@ use hstore_core::machine::Machine;
 use hstore_core::membership::Membership;
 use hstore_core::record::{Meta, Record};
 use hstore_storage::disk::memory::MemoryDisk;
+use hstore_storage::engine::memory::MemorySource;
 use hstore_storage::snapshot::{SnapshotReader, SnapshotWriter};
-use hstore_storage::store::{InitialSnapshotWriter, NewCluster, inspect};
+use hstore_storage::store::{
+    InitialSnapshotWriter, LogRange, NewCluster, Store, StoreError, StoreOptions, StoreSetup,
+    inspect,
+};
 
 use crate::mutation::{Mutation, edit_file, mutate};
 
@@ -51,6 +55,7 @@ pub fn run(input: &Input) -> bool {
         Target::File => {
             let changed = edit_file(&*disk, &path, |file| mutate(file, &input.mutations));
             assert_eq!(is_valid(&path), !changed);
+            assert_eq!(receive(&disk, &path).is_ok(), !changed);
             return !changed;
         }
     };
@@ -65,9 +70,29 @@ pub fn run(input: &Input) -> bool {
         }
         writer.chunk(chunk.kind, &payload).unwrap();
     }
-    let accepted = is_valid(&writer.finish().unwrap());
+    let forged = writer.finish().unwrap();
+    let is_received = receive(&disk, &forged).is_ok();
+    let accepted = is_valid(&forged) && is_received;
     assert!(accepted || !input.mutations.is_empty(), "forging is broken");
     accepted
+}
+
+fn receive(disk: &Arc<MemoryDisk>, path: &Path) -> Result<(), StoreError> {
+    let mut bytes = Vec::new();
+    edit_file(&**disk, path, |file| bytes.clone_from(file));
+    let (store, _outcome) = Store::open(StoreSetup {
+        options: StoreOptions::default(),
+        cluster_id: ClusterId(1),
+        engines: Arc::new(MemorySource::new()),
+        disk: disk.clone(),
+        snapshots: "/follower".into(),
+        log: LogRange::default(),
+    })?;
+    let mut receiver = store.receive_snapshot();
+    for piece in bytes.chunks(61) {
+        receiver.write_at(receiver.received_bytes(), piece)?;
+    }
+    store.install_received(receiver.finish()?).map(drop)
 }
 
 pub(crate) fn write(disk: &Arc<MemoryDisk>, value_len: usize) -> PathBuf {

@@ -346,9 +346,9 @@ mod tests {
         let fixture = SledFixture::new();
         let (number, engine) = fixture.source().create().unwrap();
         let mut model = Pairs::new();
-        // Every eighth value stays live, so no file ever becomes entirely garbage.
+        // Values are replaced in the order in which they were written.
         for n in 0u32..2000 {
-            let key = if n % 8 == 0 { n } else { n % 8 }.to_be_bytes();
+            let key = (n % 64).to_be_bytes();
             let value = vec![n as u8; 2000];
             put(engine.as_ref(), &key, &value);
             model.insert(key.to_vec(), value);

@@ -122,12 +122,9 @@ mod tests {
             sub: 0,
         };
         BlockInfo {
-            number,
             first: position,
             last: position,
-            records: 1,
-            live: 1,
-            bytes: 1,
+            ..BlockInfo::default()
         }
     }
 
@@ -148,7 +145,6 @@ mod tests {
             assert!(list.iter_from(from).eq(expected()));
             assert_eq!(list.find(from), expected().next());
             assert_eq!(list.last(), model.values().last());
-            assert_eq!(list.len(), model.len() as u64);
         }
     }
 

@@ -158,10 +158,10 @@ mod tests {
     }
 
     #[test]
-    fn version_2_encoding_is_stable() {
+    fn version_4_encoding_is_stable() {
         let bytes = markers()[2].encode();
         let golden = [
-            2, 2, 1, 0, 0, 0, 0, 0, 0, 4, 0, b'b', b'o', b'o', b't', 1, 1, 2, 0, 0, 0, 0, 0, 0, 0,
+            4, 2, 1, 0, 0, 0, 0, 0, 0, 4, 0, b'b', b'o', b'o', b't', 1, 1, 2, 0, 0, 0, 0, 0, 0, 0,
             3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0,
         ];
         let (body, checksum) = bytes.split_last_chunk::<4>().unwrap();

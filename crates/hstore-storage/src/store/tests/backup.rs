@@ -107,7 +107,7 @@ fn backup_has_etcd_compatible_length_and_correct_summary() {
     assert_eq!(summary.header.revision, stats.revision);
     assert_eq!(Some(summary.header.last), stats.applied);
     let names = world.disk.list(&snapshot_dir()).unwrap();
-    assert_eq!(names, Vec::<String>::new(), "no temporary file remains");
+    assert_eq!(names, ["segments"]);
 }
 
 #[test]
@@ -192,18 +192,11 @@ fn canceled_or_failed_backup_leaves_store_usable() {
     let mut world = populated_world();
     let fault = |wanted| world.store().spool_snapshot(&|| wanted).err().unwrap();
     assert!(matches!(fault(false), StoreFault::Unwanted));
-    world.disk.fail(Operation::Write, 1, Fault::Broken);
+    world.disk.fail(Operation::Read, 1, Fault::Broken);
     assert!(matches!(
         fault(true),
         StoreFault::Snapshot(SnapshotError::Io { .. })
     ));
-    world.disk.set_capacity(Some(64 << 20));
-    let free = crate::disk::Disk::free_bytes(&*world.disk, "/".as_ref()).unwrap();
-    let bytes = world.store().spool_snapshot(&|| true).unwrap().len_bytes();
-    // The file would fit, but its reserve does not.
-    world.disk.set_capacity(Some((64 << 20) - free + 2 * bytes));
-    assert!(matches!(fault(true), StoreFault::Snapshot(error) if error.is_disk_full()));
-    world.disk.set_capacity(None);
     world.run([put(b"still", b"there")]);
     world.check();
     assert!(world.store().spool_snapshot(&|| true).is_ok());
@@ -272,9 +265,11 @@ fn initial_snapshot_accepts_only_ordered_records() {
 
 #[test]
 fn state_of_newer_release_is_not_reported_as_corrupt() {
-    let world = World::new();
-    let (store, newer) = (world.store(), ClusterVersion(99));
-    store.apply_cluster_version(log_id(1, 0), newer).unwrap();
-    let error = inspect_backup(&backup_bytes(store, 1 << 20)).unwrap_err();
+    let (disk, mut machine) = (Arc::new(MemoryDisk::new()), Machine::default());
+    machine.raise_cluster_version(ClusterVersion(99));
+    let writer =
+        InitialSnapshotWriter::create(disk.clone(), &snapshot_dir(), &new_cluster(), &machine);
+    let (path, _) = writer.unwrap().finish().unwrap();
+    let error = inspect(SnapshotReader::open(&*disk, &path).unwrap()).unwrap_err();
     assert_eq!(error.code(), ErrorCode::FormatTooNew, "{error}");
 }

@@ -7,8 +7,8 @@ use hstore_core::key::KeyRange;
 use hstore_core::outcome::Refusal;
 use hstore_core::proposal::Command;
 
+use super::super::Progress;
 use super::super::walk::{CompactionGuard, WalkChunk};
-use super::super::{MIN_POSITION, Progress, fetch};
 use super::world::*;
 
 fn world_with_overwrites(times: u32) -> World {
@@ -120,56 +120,73 @@ fn small_flushes_extend_the_last_block() {
     world.check();
 }
 
-#[test]
-fn deleted_key_stays_deleted_after_crash_during_compaction() {
-    let mut world = World::new();
-    // The put is in a mostly live block and the tombstone in a mostly dead one, so a policy based
-    // only on the dead ratio would remove the tombstone first.
+/// Returns a world with a deleted key whose put is in the first segment, which is otherwise live.
+/// Its tombstone is in the first block of the last segment, which is mostly dead.
+pub(super) fn world_with_tombstone(block_bytes: usize) -> World {
+    let mut world = World::with_manifests(block_bytes);
     world.run([put(b"gone", b"old")]);
-    world.run((0..60u8).map(|key| put(&[key], &[key; 60])));
-    world.store().flush().unwrap();
-    for round in 0..40u8 {
-        world.run([put(b"churn", &[round; 60])]);
-        if round == 20 {
-            world.run([delete(KeyRange::One(b"gone".as_slice().into()))]);
-        }
-    }
+    world.run((0..40).map(|key| put(&[key], &noise(key.into(), 100))));
+    world.snapshot_and_purge();
+    world.run([put(b"left", b"1"), delete_key(b"gone"), put(b"right", b"2")]);
+    world.run((0..20).map(|n| put(b"hot", &noise(n, 300))));
     world.compact_all();
-    world.store().flush().unwrap();
-    loop {
-        let progress = world.store().maintain().unwrap();
-        world.crash();
-        world.check();
-        // A restart does not repeat the sweep, so this loop terminates.
-        if progress == Progress::Idle {
-            break;
-        }
+    world.snapshot_and_purge();
+    world
+}
+
+pub(super) fn assert_dead_tombstones_after_restarts(world: &mut World, expected: u64) {
+    world.snapshot_and_purge();
+    for restart in [World::crash, World::lose_power] {
+        restart(world);
+        world.check_keys();
+        let total = world.store().read().directory.total;
+        assert_eq!(total.dead_tombstones, expected);
     }
-    assert_eq!(read(world.store(), &get(b"gone")).count, 0);
 }
 
 #[test]
-fn read_detects_concurrently_replaced_block() {
-    let mut world = World::new();
-    world.run((0..28u8).map(|key| put(&[key], &[key; 60])));
-    world.store().flush().unwrap();
-    let after = |position| world.store().read().directory.next_after(position).unwrap();
-    let old_block = after(after(MIN_POSITION).last);
-    // Overwrite records in the first two blocks so that they are merged. The second block's first
-    // and last records stay live.
-    let second = old_block.first.revision.0 as u8 - 1;
-    world.run([0, 1, 2, second].map(|key| put(&[key], b"again")));
-    world.compact_all();
+fn tombstone_outlasts_older_records_until_a_pass_drops_both() {
+    for steps in 0..10 {
+        let mut world = world_with_tombstone(256);
+        world.maintain_all();
+        assert_eq!(world.store().stats().block_records, 43 + 2);
+        assert_dead_tombstones_after_restarts(&mut world, 1);
+        world.store().request_full_reclaim();
+        for _ in 0..steps {
+            world.store().maintain().unwrap();
+        }
+        world.crash();
+        world.check_keys();
+        world.store().request_full_reclaim();
+        world.maintain_all();
+        assert_dead_tombstones_after_restarts(&mut world, 0);
+    }
+}
+
+#[test]
+fn pass_keeps_the_tombstones_after_a_damaged_segment() {
+    let mut world = world_with_tombstone(256);
+    let path = world.segments()[0].segment.file.path.clone();
+    world.disk.flip(&path, 1000, 1);
     world.store().request_full_reclaim();
+    // The first run ends when it finds the damage.
     world.maintain_all();
-    // Simulate a directory lookup before the merge and an engine read after it.
-    let stale = Cell::new(Some(old_block));
+    world.maintain_all();
+    assert_eq!(world.store().reclaimed(), world.store().compacted());
+    world.disk.flip(&path, 1000, 1);
+    assert_dead_tombstones_after_restarts(&mut world, 1);
+    assert_eq!(world.store().damaged_segments(), [path]);
+}
+
+#[test]
+fn read_follows_a_block_that_leaves_the_engine() {
+    let mut world = World::with_manifests(256);
+    world.run([put(b"key", b"value")]);
     let store = world.store();
-    let raw = store.read_block(|shared| {
-        let now = || shared.directory.locate(old_block.first);
-        stale.take().or_else(now)
-    });
-    let block = fetch::decode(&raw.unwrap().unwrap()).unwrap();
-    let mut entries = block.entries().iter();
-    assert!(entries.any(|entry| entry.meta.position() == old_block.first));
+    store.flush().unwrap();
+    // Simulate a directory lookup before the move and an engine read after it.
+    let stale = Cell::new(store.read().directory.last());
+    store.checkpoint().unwrap();
+    let raw = store.read_block(|shared| stale.take().or(shared.directory.last()));
+    assert!(!raw.unwrap().unwrap().info.location.is_in_engine());
 }

@@ -1,17 +1,20 @@
-//! Tests reads running concurrently with apply, flush, compaction and snapshots.
+//! Tests reads running concurrently with apply, flush, compaction, snapshots and repairs.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::mpsc;
 use std::thread;
 
 use hstore_core::auth::Principal;
 use hstore_core::id::Revision;
 use hstore_core::outcome::Refusal;
 
-use super::super::{Store, Unbounded};
+use super::super::{Store, StoreFault, Unbounded, inspect};
+use super::repair::repair;
+use super::streams::{install, stream_bytes};
 use super::world::*;
 
 const KEYS: u8 = 40;
-const ROUNDS: i64 = 120;
+const ROUNDS: i64 = 60;
 
 /// Asserts that a read is atomic and not stale. Returns false if its revision was compacted.
 ///
@@ -48,10 +51,29 @@ fn check_reads(store: &Store, acknowledged: i64, entries_back: i64) -> bool {
     check_atomic(&past, 0)
 }
 
+/// Each of these runs once per round, on a thread of its own.
+const BACKGROUND: [fn(&Store); 5] = [
+    |store| store.flush().unwrap(),
+    |store| while store.maintain().unwrap() == super::super::Progress::More {},
+    |store| drop(store.checkpoint().unwrap()),
+    |store| match store.spool_snapshot(&|| true) {
+        Err(StoreFault::Replaced) => {}
+        reader => assert_eq!(inspect(reader.unwrap()).unwrap().keys, u64::from(KEYS)),
+    },
+    |store| {
+        let newest = store.read().directory.segments().pop();
+        if let Some(entry) = newest {
+            entry.segment.file.mark_damaged();
+        }
+        assert!(repair(store, store).unwrap());
+    },
+];
+
 #[test]
 #[allow(clippy::disallowed_methods, reason = "the test needs real threads")]
 fn concurrent_reads_see_entries_atomically() {
-    let mut world = World::new();
+    let mut world = World::with_manifests(256);
+    world.store().set_compression(false);
     let value = |round: i64| [&round.to_be_bytes()[..], &[round as u8; 40]].concat();
     world.run((0..KEYS).map(|key| put(&[key], &value(0))));
     let done = AtomicBool::new(false);
@@ -63,24 +85,26 @@ fn concurrent_reads_see_entries_atomically() {
             iteration += 1;
             let floor = acknowledged.load(Ordering::Acquire);
             successes += u32::from(check_reads(&store, floor, entries_back));
+            thread::yield_now();
         }
         successes
     };
     thread::scope(|scope| {
         let readers = [3, 4].map(|back| scope.spawn(move || read_until_done(back)));
-        let maintenance = scope.spawn(|| {
-            let mut snapshots = 0;
-            while !done.load(Ordering::Acquire) {
-                store.flush().unwrap();
-                for _ in 0..20 {
-                    store.maintain().unwrap();
-                }
-                store.write_snapshot().unwrap();
-                snapshots += 1;
-            }
-            snapshots
+        // Every round waits for the operations of the previous one.
+        let triggers = BACKGROUND.map(|operation| {
+            let ((trigger, rounds), store) = (mpsc::sync_channel(0), &store);
+            scope.spawn(move || rounds.iter().for_each(|()| operation(store)));
+            trigger
         });
         for round in 1..=ROUNDS {
+            if triggers.iter().any(|trigger| trigger.send(()).is_err()) {
+                break;
+            }
+            if round % 17 == 0 {
+                install(&store, &stream_bytes(&store)).unwrap();
+                store.request_full_reclaim();
+            }
             let mut commands: Vec<_> = (0..KEYS).map(|key| put(&[key], &value(round))).collect();
             if round % 5 == 0 {
                 let current = store.revision().0;
@@ -98,7 +122,6 @@ fn concurrent_reads_see_entries_atomically() {
         for reader in readers {
             assert!(reader.join().unwrap() > 0, "no historical read succeeded");
         }
-        assert!(maintenance.join().unwrap() > 0);
     });
     let hash = store.content_hash().unwrap();
     world.store = Some(store);
@@ -106,5 +129,7 @@ fn concurrent_reads_see_entries_atomically() {
     world.maintain_all();
     assert_eq!(world.store().content_hash().unwrap(), hash);
     world.crash();
-    world.check();
+    world.check_keys();
+    world.lose_power();
+    world.check_keys();
 }

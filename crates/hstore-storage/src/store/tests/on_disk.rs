@@ -64,7 +64,7 @@ impl Fixture {
 
 #[test]
 fn store_recovers_after_shutdown_crash_and_power_loss() {
-    let fixture = Fixture::new();
+    let mut fixture = Fixture::new();
     let (store, outcome) = fixture.open();
     assert_eq!(outcome, rebuilt(RebuildReason::Missing));
     store.flush().unwrap();
@@ -74,9 +74,12 @@ fn store_recovers_after_shutdown_crash_and_power_loss() {
     // Process crash, simulated by copying the files of the open store.
     let killed = tempfile::tempdir().unwrap();
     copy_dir(fixture.dir.path(), killed.path());
+    let segments = Arc::new(fixture.world.disk.copy());
+    let original = std::mem::replace(&mut fixture.world.disk, segments);
     store.close().unwrap();
     drop(store);
     assert_eq!(fixture.open_in(killed.path()).1, OpenOutcome::Reused);
+    fixture.world.disk = original;
 
     // Clean shutdown, then a reboot: the engine is reused.
     "second".clone_into(&mut fixture.boot_id.lock().unwrap());
@@ -100,7 +103,7 @@ fn store_recovers_after_shutdown_crash_and_power_loss() {
 #[test]
 fn damaged_directory_is_rebuilt() {
     use RebuildReason::{Damaged, Missing};
-    let fixture = Fixture::new();
+    let mut fixture = Fixture::new();
     fixture.open().0.close().unwrap();
     let garbage: Damage = |path| fs::write(path, vec![0x5a; 3_000_000]).unwrap();
     let remove_dir: Damage = |path| fs::remove_dir_all(path).unwrap();
@@ -114,9 +117,11 @@ fn damaged_directory_is_rebuilt() {
         ("engine-1.marker", remove_file, Missing),
         ("CURRENT", |path| fs::write(path, b"?").unwrap(), Damaged),
     ];
+    let segments = fixture.world.disk.clone();
     for (case, (name, damage, reason)) in cases.into_iter().enumerate() {
         let copy = tempfile::tempdir().unwrap();
         copy_dir(fixture.dir.path(), copy.path());
+        fixture.world.disk = Arc::new(segments.copy());
         damage(&copy.path().join(name));
         for expected in [rebuilt(reason), OpenOutcome::Reused] {
             let (store, outcome) = fixture.open_in(copy.path());

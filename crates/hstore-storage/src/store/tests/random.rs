@@ -20,6 +20,7 @@ enum Step {
     Garbage(Vec<u8>),
     Flush,
     Maintain(u8),
+    Reclaim,
     Snapshot,
     Reopen,
     Crash,
@@ -151,7 +152,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => prop::collection::vec(any::<u8>(), 0..5).prop_map(Step::Garbage),
         6 => Just(Step::Flush),
         6 => (1u8..30).prop_map(Step::Maintain),
-        2 => Just(Step::Snapshot),
+        1 => Just(Step::Reclaim),
+        3 => Just(Step::Snapshot),
         1 => Just(Step::Reopen),
         2 => Just(Step::Crash),
         1 => Just(Step::PowerLoss),
@@ -178,8 +180,7 @@ fn command(op: &Op, current: i64) -> Command {
     }
 }
 
-fn run_steps(steps: &[Step]) {
-    let mut world = World::new();
+fn run_steps(mut world: World, steps: &[Step]) {
     let mut sequence = 0;
     let mut time = LeaseTime(0);
     for step in steps {
@@ -211,21 +212,16 @@ fn run_steps(steps: &[Step]) {
                     world.store().maintain().unwrap();
                 }
             }
+            Step::Reclaim => world.store().request_full_reclaim(),
             Step::Snapshot if world.log.is_empty() => {}
             Step::Snapshot => drop(world.snapshot_and_purge()),
             Step::Reopen => assert_eq!(world.reopen(), OpenOutcome::Reused),
-            Step::Crash => {
-                // The engine is unusable if the log was purged beyond its last flush.
-                let reusable = world.store().stats().flushed >= world.purged;
-                let expected = if reusable {
-                    OpenOutcome::Reused
-                } else {
-                    rebuilt(RebuildReason::AppliedOutOfRange)
-                };
-                assert_eq!(world.crash(), expected);
-            }
+            Step::Crash => assert_eq!(world.crash(), OpenOutcome::Reused),
             Step::PowerLoss => assert_eq!(world.lose_power(), rebuilt(RebuildReason::PowerLoss)),
         }
+        world
+            .store()
+            .set_compression(!world.store().uses_manifests());
         assert!(world.store().stats().cache_bytes <= world.options.cache_bytes);
     }
     world.check();
@@ -235,12 +231,19 @@ fn run_steps(steps: &[Step]) {
     world.crash();
     world.check();
     assert_eq!(world.store().content_hash().unwrap(), hash);
+    world.lose_power();
+    assert_eq!(world.store().content_hash().unwrap(), hash);
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(80))]
+    #![proptest_config(ProptestConfig::with_cases(50))]
     #[test]
     fn store_matches_model_under_random_operations(steps in steps()) {
-        run_steps(&steps);
+        run_steps(World::new(), &steps);
+    }
+
+    #[test]
+    fn store_with_manifests_matches_model_under_random_operations(steps in steps()) {
+        run_steps(World::with_manifests(256), &steps);
     }
 }

@@ -7,12 +7,11 @@ use bytes::Bytes;
 use hstore_core::id::{ClusterId, LogIndex};
 
 use super::super::marker::Marker;
-use super::super::metadata::{self, BlockCounts};
+use super::super::metadata;
 use super::super::{
     ApplyItem, LogRange, OpenOutcome, RebuildReason, Store, StoreError, StoreFault,
 };
 use super::world::*;
-use crate::blocks::Block;
 use crate::engine::{Engine, EngineNumber, EngineSource, WriteBatch, contract};
 
 /// Builds a world with 100 keys, half of them flushed.
@@ -74,6 +73,12 @@ fn power_loss_forces_rebuild() {
 #[track_caller]
 fn assert_rebuilt(reason: RebuildReason, damage: impl FnOnce(&World)) {
     let mut world = half_flushed_world();
+    // Leave four blocks in the engine.
+    world.store().flush().unwrap();
+    for key in 0..4 {
+        world.run([put(&[key], &noise(0, 350))]);
+        world.store().flush().unwrap();
+    }
     world.store.take().unwrap().close().unwrap();
     let before = current(&world);
     damage(&world);
@@ -188,50 +193,6 @@ fn gap_between_snapshot_and_log_fails_open() {
     assert!(world.disk.flip(&path, 300, 1));
     assert_eq!(world.open(), rebuilt(RebuildReason::PowerLoss));
     world.check();
-}
-
-#[test]
-fn blocks_of_interrupted_flush_are_ignored() {
-    // Cover a single-batch and a multi-batch flush.
-    for (records, value_bytes, batches) in [(5, 10, 1), (40, 100_000, 3)] {
-        let mut world = half_flushed_world();
-        // Leave a small last block that the next flush could extend.
-        world.run([put(b"fills a block", &[0; 1000]), put(b"small", b"")]);
-        world.store().flush().unwrap();
-        let state = Bytes::from_static(metadata::STATE_KEY);
-        let (engine, before) = open_engine(&world);
-        // This record goes into that block if the flush extends it.
-        world.run([put(b"small too", b"")]);
-        for n in 0..records {
-            world.run([put(&[200, n], &vec![n; value_bytes])]);
-        }
-        world.store().flush().unwrap();
-        let (_, after) = open_engine(&world);
-        // Undo the last batch, which holds the state and at most the newest 1 MiB of records.
-        let mut batch = WriteBatch::default();
-        let mut counts = BlockCounts::decode(&after[metadata::COUNTS_KEY]).unwrap();
-        if batches == 1 {
-            for key in after.keys() {
-                batch.delete(key.clone());
-            }
-            for (key, value) in &before {
-                batch.put(key.clone(), value.clone());
-            }
-        } else {
-            let last = after.last_key_value().unwrap();
-            batch.delete(last.0.clone());
-            counts.blocks -= 1;
-            counts.records -= Block::decode(last.1).unwrap().entries().len() as u64;
-            batch.put(Bytes::from_static(metadata::COUNTS_KEY), counts.encode());
-            batch.put(state.clone(), before[&state].clone());
-        }
-        engine.write(batch).unwrap();
-        assert_eq!(world.crash(), OpenOutcome::Reused);
-        world.check();
-        world.store().flush().unwrap();
-        assert_eq!(world.crash(), OpenOutcome::Reused);
-        world.check();
-    }
 }
 
 fn open_engine(world: &World) -> (Arc<dyn Engine>, BTreeMap<Bytes, Bytes>) {

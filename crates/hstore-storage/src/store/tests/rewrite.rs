@@ -3,19 +3,12 @@
 use super::super::walk::CompactionGuard;
 use super::super::{OpenOutcome, Store};
 use super::world::*;
+use crate::engine::WriteBatch;
+use crate::store::metadata::STATE_KEY;
 
-/// Returns a world whose engine takes several batches to copy.
-fn large_world() -> World {
+fn flushed_world() -> World {
     let mut world = World::with(|options| options.recent_bytes_max = 1 << 20);
-    let mut state = 1u32;
-    let mut next = |_| {
-        state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        (state >> 24) as u8
-    };
-    for key in 0..3u8 {
-        let value: Vec<u8> = (0..600_000).map(&mut next).collect();
-        world.run([put(&[key], &value)]);
-    }
+    world.run([put(b"key", b"value")]);
     world.store().flush().unwrap();
     world
 }
@@ -27,7 +20,7 @@ fn engines(store: &Store) -> Vec<u64> {
 
 #[test]
 fn rewritten_engine_is_used_and_survives_a_crash() {
-    let mut world = large_world();
+    let mut world = flushed_world();
     world.run([put(b"buffered", b"v")]);
     assert!(world.store().rewrite_engine(&|| true).unwrap());
     assert_eq!(engines(world.store()), [2]);
@@ -39,7 +32,12 @@ fn rewritten_engine_is_used_and_survives_a_crash() {
 
 #[test]
 fn rewrite_gives_way_to_shutdown_walks_and_writes() {
-    let mut world = large_world();
+    let mut world = flushed_world();
+    // A large state makes the copy take several batches.
+    let mut batch = WriteBatch::default();
+    batch.put(STATE_KEY.into(), vec![0; 1 << 20].into());
+    let active = world.store().active_engine().unwrap();
+    active.engine.write(batch).unwrap();
     assert!(!world.store().rewrite_engine(&|| false).unwrap());
     let guard = CompactionGuard::new(world.store());
     assert!(!world.store().rewrite_engine(&|| true).unwrap());

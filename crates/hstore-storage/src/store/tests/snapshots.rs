@@ -112,6 +112,7 @@ fn power_loss_recovers_from_snapshot_and_log() {
 #[test]
 fn failed_snapshot_write_leaves_store_unchanged() {
     let world = populated_world();
+    world.store().flush().unwrap();
     for fault in [Fault::Broken, Fault::Full] {
         world.disk.fail(Operation::Write, 1, fault);
         let result = world.store().write_snapshot();

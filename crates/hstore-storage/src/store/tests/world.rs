@@ -1,7 +1,7 @@
 //! A test harness that runs a store next to the model, with a log and disk that survive restarts.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,15 +14,19 @@ use hstore_core::machine::View;
 use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::{Range, RangeResult};
 use hstore_core::reply::Outcome;
+use hstore_core::version::ClusterVersion;
 
 use super::super::{
-    ApplyItem, LogRange, OpenOutcome, Progress, RebuildReason, Store, StoreOptions, StoreSetup,
+    ApplyItem, LogRange, OpenOutcome, Progress, RebuildReason, Store, StoreFault, StoreOptions,
+    StoreSetup,
 };
 use super::model::Model;
-use crate::disk::Disk;
 use crate::disk::memory::MemoryDisk;
+use crate::disk::memory::rng::mix;
+use crate::disk::{Disk, OpenMode};
 use crate::engine::EngineSource;
 use crate::engine::memory::MemorySource;
+use crate::store::block_directory::SegmentEntry;
 
 pub(super) const CLUSTER: ClusterId = ClusterId(0x00c1_a57e_4000_0001);
 
@@ -76,6 +80,20 @@ pub(super) fn put_request(key: &[u8], value: &[u8]) -> Put {
 
 pub(in crate::store) fn put(key: &[u8], value: &[u8]) -> Command {
     Command::Put(put_request(key, value))
+}
+
+/// Returns incompressible bytes.
+pub(in crate::store) fn noise(seed: u64, len: usize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while bytes.len() < len {
+        bytes.extend_from_slice(&mix(seed << 32 | bytes.len() as u64).to_le_bytes());
+    }
+    bytes.truncate(len);
+    bytes
+}
+
+pub(super) fn delete_key(key: &[u8]) -> Command {
+    delete(KeyRange::One(key.to_vec().into()))
 }
 
 pub(super) fn delete(keys: KeyRange) -> Command {
@@ -147,6 +165,57 @@ impl World {
         world
     }
 
+    /// Creates a world whose first entry enables manifests. Blocks of 256 bytes give segments of
+    /// 8 KiB.
+    pub(super) fn with_manifests(block_bytes: usize) -> World {
+        let mut world = World::with(|options| options.block_bytes = block_bytes);
+        world.log.push((log_id(1, 0), ApplyItem::Blank));
+        world.outcomes.push(Vec::new());
+        world.model.applied = Some(log_id(1, 0));
+        let machine = &mut world.model.machine;
+        machine.raise_cluster_version(ClusterVersion::MANIFESTS);
+        world.replay(world.store());
+        world
+    }
+
+    /// Adds several segments of cold, overwritten and deleted keys, of which a checkpoint has two
+    /// thirds. The last writes and a compaction are not flushed.
+    pub(super) fn filled(mut self) -> World {
+        for n in 0..36u8 {
+            let value = noise(n.into(), 900);
+            self.run([put(&[9, n], &value[..150]), put(&[n % 5], &value[150..])]);
+            if n % 4 == 3 {
+                self.run([delete_key(&[9, n / 3])]);
+            }
+            match n {
+                23 => drop(self.snapshot_and_purge()),
+                5 | 12 | 26 => self.store().flush().unwrap(),
+                _ => {}
+            }
+        }
+        self.run([compact(self.store().revision().0 - 6)]);
+        self
+    }
+
+    pub(super) fn segments(&self) -> Vec<SegmentEntry> {
+        self.store().read().directory.segments()
+    }
+
+    pub(super) fn content(&self, path: &Path) -> Vec<u8> {
+        let file = self.disk.open(path, OpenMode::Read).unwrap();
+        let mut bytes = vec![0; file.len().unwrap() as usize];
+        file.read_exact_at(0, &mut bytes).unwrap();
+        bytes
+    }
+
+    /// Returns the size of each file in the segment directory.
+    pub(super) fn file_sizes(&self) -> Vec<u64> {
+        let dir = snapshot_dir().join("segments");
+        let names = self.disk.list(&dir).unwrap_or_default();
+        let open = |name| self.disk.open(&dir.join(name), OpenMode::Read).unwrap();
+        names.iter().map(|it| open(it).len().unwrap()).collect()
+    }
+
     pub(super) fn setup(&self) -> StoreSetup {
         StoreSetup {
             log: self.log_range(),
@@ -177,6 +246,11 @@ impl World {
         assert!(applied >= self.purged, "the log is purged past {applied:?}");
         let from = applied.map_or(0, |id| id.index.0 as usize + 1);
         for (index, (id, item)) in self.log.iter().enumerate().skip(from) {
+            let version = self.model.machine.cluster_version();
+            if index == 0 && version == ClusterVersion::MANIFESTS {
+                store.apply_cluster_version(*id, version).unwrap();
+                continue;
+            }
             let outcomes = store.apply_entry(*id, item.clone()).unwrap();
             assert_eq!(outcomes, self.outcomes[index], "replay is deterministic");
         }
@@ -202,7 +276,7 @@ impl World {
     }
 
     pub(super) fn maintain_all(&self) {
-        while self.store().maintain().unwrap() == Progress::More {}
+        settle(self.store()).unwrap();
     }
 
     /// Restarts after a clean shutdown.
@@ -214,18 +288,25 @@ impl World {
     /// Restarts after a process crash.
     pub(super) fn crash(&mut self) -> OpenOutcome {
         drop(self.store.take());
+        self.disk = Arc::new(self.disk.kill());
         self.open()
     }
 
     /// Restarts after a power loss.
     pub(super) fn lose_power(&mut self) -> OpenOutcome {
+        self.lose_power_with(self.log.len() as u64)
+    }
+
+    /// Like `lose_power`. `seed` selects the unsynced changes that survive.
+    pub(super) fn lose_power_with(&mut self, seed: u64) -> OpenOutcome {
         drop(self.store.take());
-        self.engines.crash_machine();
+        self.disk = Arc::new(self.disk.crash(seed));
+        self.engines.lose_power(seed);
         self.open()
     }
 
     pub(super) fn snapshot_and_purge(&mut self) -> PathBuf {
-        let (path, header) = self.store().write_snapshot().unwrap();
+        let (path, header) = self.store().checkpoint().unwrap();
         self.purged = Some(header.last);
         path
     }
@@ -234,6 +315,26 @@ impl World {
     pub(super) fn check(&self) {
         assert_matches_model(self.store(), &self.model);
     }
+
+    /// A faster `check` that reads only the newest and the oldest revision.
+    pub(super) fn check_keys(&self) {
+        for range in [all_at(0), all_at(self.store().compacted().0)] {
+            let result = self.store().range(&range).unwrap().result;
+            assert!(result == self.model.range(&range), "{range:?}");
+        }
+    }
+}
+
+/// Runs compaction, and the checkpoints that it needs, until it is idle.
+pub(super) fn settle(store: &Store) -> Result<(), StoreFault> {
+    for _ in 0..2000 {
+        match store.maintain()? {
+            Progress::More => {}
+            Progress::Idle if store.needs_checkpoint() => drop(store.checkpoint()?),
+            Progress::Idle => return Ok(()),
+        }
+    }
+    panic!("compaction never becomes idle");
 }
 
 pub(super) fn snapshot_dir() -> PathBuf {

@@ -1,0 +1,141 @@
+//! Tests for full snapshots that are generated from segments, or received into them.
+
+use super::world::*;
+use crate::disk::memory::Operation;
+use crate::snapshot::SnapshotReader;
+use crate::store::{RecordReader, Store, StoreError, resolve_manifest};
+
+fn read_all(reader: &SnapshotReader) -> Vec<u8> {
+    let offsets = (0..reader.len_bytes()).step_by(777);
+    let pieces: Vec<_> = offsets
+        .map(|it| reader.read_raw(it, 777).unwrap())
+        .collect();
+    pieces.concat()
+}
+
+pub(super) fn stream_bytes(store: &Store) -> Vec<u8> {
+    read_all(&store.spool_snapshot(&|| true).unwrap())
+}
+
+pub(super) fn install(store: &Store, bytes: &[u8]) -> Result<(), StoreError> {
+    let mut receiver = store.receive_snapshot();
+    receiver.write_at(0, bytes)?;
+    store.install_received(receiver.finish()?).map(drop)
+}
+
+#[test]
+fn backup_writes_nothing_and_has_only_readable_records() {
+    let world = World::with_manifests(256).filled();
+    let (store, mut counts) = (world.store(), Vec::new());
+    store.checkpoint().unwrap();
+    for _ in 0..12 {
+        let writes = world.disk.count(Operation::Write);
+        let reader = store.spool_snapshot(&|| true).unwrap();
+        let (bytes, replica) = (read_all(&reader), World::new());
+        assert_eq!(bytes.len() as u64, reader.len_bytes());
+        assert_eq!(world.disk.count(Operation::Write), writes);
+        install(replica.store(), &bytes).unwrap();
+        assert_eq!(read(replica.store(), &all_at(0)), read(store, &all_at(0)));
+        let (_, mut blocks) = RecordReader::open(&reader).unwrap();
+        let records = std::iter::from_fn(move || blocks.next_block().unwrap());
+        counts.push(records.flatten().count() as u64);
+        drop(reader);
+        store.maintain().unwrap();
+    }
+    assert_eq!(counts, [store.stats().records; 12]);
+}
+
+#[test]
+fn backup_is_unchanged_by_compaction_and_installation() {
+    let world = World::with_manifests(256).filled();
+    let reader = world.store().spool_snapshot(&|| true).unwrap();
+    let (bytes, sizes) = (read_all(&reader), world.file_sizes());
+    world.maintain_all();
+    assert_eq!(world.file_sizes(), sizes, "a rewrite would free nothing");
+    let world = world.filled();
+    world.store().request_full_reclaim();
+    world.maintain_all();
+    assert!(read_all(&reader) == bytes);
+    install(world.store(), &stream_bytes(world.store())).unwrap();
+    world.maintain_all();
+    assert!(read_all(&reader) == bytes);
+    drop(reader);
+    world.maintain_all();
+    assert_eq!(world.file_sizes().len(), world.segments().len());
+}
+
+#[test]
+fn receiver_resumes_and_writes_one_copy() {
+    let mut leader = World::with_manifests(256).filled();
+    let path = leader.snapshot_and_purge();
+    let bytes = read_all(&leader.store().open_snapshot(&path).unwrap());
+    let replica = World::with_manifests(256);
+    replica
+        .disk
+        .set_capacity(Some(bytes.len() as u64 / 10 * 11));
+    let mut receiver = replica.store().receive_snapshot();
+    for offset in (0..bytes.len()).step_by(700) {
+        let piece = &bytes[offset..bytes.len().min(offset + 1000)];
+        receiver.write_at(offset as u64, piece).unwrap();
+        receiver.write_at(0, &bytes[..10]).unwrap();
+        assert_eq!(receiver.received_bytes(), (offset + piece.len()) as u64);
+        replica.maintain_all();
+    }
+    let snapshot = receiver.finish().unwrap();
+    replica.store().install_received(snapshot).unwrap();
+    (leader.disk, leader.engines) = (replica.disk, replica.engines);
+    leader.lose_power();
+    leader.check();
+}
+
+#[test]
+fn receiver_rejects_every_flip_and_truncation() {
+    let [mut leader, replica] = [256; 2].map(World::with_manifests);
+    leader.run((0..3).map(|key| put(&[key], &noise(key.into(), 100))));
+    let (bytes, store) = (stream_bytes(leader.store()), replica.store());
+    for offset in 0..bytes.len() {
+        let mut flipped = bytes.clone();
+        flipped[offset] ^= 1 << (offset % 8);
+        assert!(install(store, &flipped).is_err(), "byte {offset}");
+        assert!(install(store, &bytes[..offset]).is_err(), "length {offset}");
+        replica.maintain_all();
+        assert!(replica.file_sizes().is_empty());
+    }
+    let manifest = leader.snapshot_and_purge();
+    assert!(install(store, &leader.content(&manifest)).is_err());
+    assert!(install(store, &[&bytes[..], &[0]].concat()).is_err());
+    assert!(store.receive_snapshot().write_at(1, &bytes).is_err());
+    replica.check();
+    install(store, &bytes).unwrap();
+    assert_matches_model(store, &leader.model);
+}
+
+#[test]
+fn manifest_resolves_to_a_full_snapshot() {
+    let mut world = World::with_manifests(256).filled();
+    let path = world.snapshot_and_purge();
+    let manifest = SnapshotReader::open(&*world.disk, &path).unwrap();
+    assert!(manifest.is_manifest());
+    let bytes = read_all(&resolve_manifest(&*world.disk, manifest).unwrap());
+    let replica = World::new();
+    install(replica.store(), &bytes).unwrap();
+    assert_matches_model(replica.store(), &world.model);
+
+    #[cfg(feature = "os")]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let copy = |from: &std::path::Path| {
+            let to = dir.path().join(from.strip_prefix(snapshot_dir()).unwrap());
+            std::fs::create_dir_all(to.parent().unwrap()).unwrap();
+            std::fs::write(&to, world.content(from)).unwrap();
+            to
+        };
+        let backup = crate::backup::Backup::open(&crate::os::OsDisk, &copy(&path)).unwrap();
+        for entry in world.segments() {
+            let error = backup.read().err().unwrap().to_string();
+            assert!(error.contains("the segment is missing"), "{error}");
+            copy(&entry.segment.file.path);
+        }
+        assert!(read_all(&backup.read().unwrap()) == bytes);
+    }
+}
