@@ -67,7 +67,8 @@ impl Store {
         let mut batch = WriteBatch::default();
         batch.put(STATE_KEY.into(), capture.encode());
         let until = end_of(capture.revision);
-        if in_engine.bytes + buffered as u64 <= self.setup.options.engine_bytes_max() {
+        let fits = in_engine.bytes + buffered as u64 <= self.setup.options.engine_bytes_max();
+        if fits && self.read().engine_written_bytes < self.segments.segment_bytes {
             self.flush_to_engine(&active, until, batch)?;
         } else {
             writer.sync_bytes = STEP_BYTES.max(buffered / SYNCS_MAX);
@@ -123,6 +124,7 @@ impl Store {
             let mut moved: Vec<_> = shared.directory.engine_blocks().take_while(fits).collect();
             drop(shared);
             if moved.is_empty() {
+                self.write().engine_written_bytes = 0;
                 return Ok(());
             }
             let mut batch = WriteBatch::default();
@@ -179,6 +181,7 @@ impl Store {
             step.blocks.push((info, packed.bytes));
         }
         batch.put(COUNTS_KEY.into(), counts.encode());
+        self.write().engine_written_bytes += batch.bytes() as u64;
         let _publishing = self.lock_publishing();
         active.engine.write(batch)?;
         self.publish(active, step);

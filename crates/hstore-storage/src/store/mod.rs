@@ -191,6 +191,9 @@ struct Shared {
     reclaimed: Revision,
     /// The last entry flushed to the engine.
     flushed: Option<LogId>,
+    /// The bytes flushed to the engine since it was drained. Its blocks keep their files, and the
+    /// replaced states and blocks in them, on disk.
+    engine_written_bytes: u64,
     /// The compaction revision in the engine's stored state.
     flushed_compacted: Revision,
     /// Number of live `CompactionGuard`s. Compaction pauses while it is nonzero.

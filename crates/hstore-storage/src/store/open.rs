@@ -158,6 +158,7 @@ impl Shared {
             sweep_lag_bytes: None,
             reclaimed: state.machine.compacted(),
             flushed: state.applied,
+            engine_written_bytes: 0,
             flushed_compacted: state.machine.compacted(),
             compaction_guards: 0,
         }

@@ -114,3 +114,14 @@ fn small_segments_of_checkpoints_and_crashes_are_merged() {
     assert!(segments.iter().all(|it| it.segment.info.outline_bytes > 0));
     world.check_keys();
 }
+
+#[test]
+fn block_leaves_the_engine_after_many_small_flushes() {
+    let mut world = World::with_manifests(256);
+    world.run([write(0, 0, 10)]);
+    for _ in 0..300 {
+        world.run([]);
+        world.store().flush().unwrap();
+    }
+    assert_eq!(world.store().read().directory.in_engine.blocks, 0);
+}
