@@ -215,8 +215,8 @@ fn newest_valid_skips_and_reports_corrupt_snapshots() {
     assert_eq!(newest.damaged.len(), 2, "name and header must match");
     assert_eq!(index_of(newest.snapshot), Some(9));
 
-    assert!(disk.flip(&paths[2], 7, 3));
-    assert_err!(find(), SnapshotError::TooNew { found, known, .. } if (found, known) == (2, 1));
+    assert!(disk.flip(&paths[2], 7, 5));
+    assert_err!(find(), SnapshotError::TooNew { found, known, .. } if (found, known) == (4, 2));
 }
 
 #[test]

@@ -55,6 +55,7 @@ fn scrub_finds_every_flip_truncation_and_deletion() {
     }
     world.disk.remove_file(&path).unwrap();
     assert_eq!(scrub(&mut world), 1);
+    world.run([put(b"in a later manifest", b"")]);
     // The open file still has the records.
     assert!(repair(world.store(), World::new().store()).unwrap());
     assert!(world.store().is_checkpoint_damaged());
