@@ -64,7 +64,7 @@ impl BackupStream {
     pub fn new(reader: SnapshotReader) -> BackupStream {
         BackupStream {
             padding: padding(reader.len_bytes()),
-            reader,
+            reader: reader.single_pass(),
             sent: 0,
             hasher: Sha256::new(),
         }

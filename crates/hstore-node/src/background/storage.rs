@@ -84,8 +84,11 @@ pub(crate) async fn compact(shared: Arc<Shared>, executor: Executor) {
         let store = shared.store();
         publish_if_changed(&shared.reclaimed, store.reclaimed());
         if progress == Progress::More {
-            let is_urgent =
-                is_full(&shared) || shared.repair.is_disk_low() || store.is_compaction_behind();
+            // A physical compaction subscribes while it waits.
+            let is_urgent = shared.reclaimed.receiver_count() > 0
+                || is_full(&shared)
+                || shared.repair.is_disk_low()
+                || store.is_compaction_behind();
             sleep(compaction_pause(elapsed, is_urgent)).await;
             continue;
         }
@@ -103,7 +106,7 @@ pub(crate) async fn compact(shared: Arc<Shared>, executor: Executor) {
     }
 }
 
-/// Returns the pause after a compaction step. It is minimal while writes depend on compaction.
+/// Returns the pause after a compaction step. It is minimal while requests depend on it.
 fn compaction_pause(elapsed: Duration, is_urgent: bool) -> Duration {
     let factor = if is_urgent { 0 } else { COMPACT_PAUSE_FACTOR };
     (factor * elapsed).clamp(COMPACT_PAUSE, COMPACT_POLL)

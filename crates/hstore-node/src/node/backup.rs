@@ -1,7 +1,7 @@
 //! Streams a backup of this node's applied state.
 //!
-//! The backup is read from the store's segments, which stay on disk until it ends. A slow client
-//! delays the reclamation of their space, but blocks neither writes nor the rest of compaction.
+//! The backup is read from the store's segments, which stay on disk until they are sent. A slow
+//! client delays the reclamation of their space, but blocks neither writes nor other compaction.
 //!
 //! Invariants:
 //! - At most [`BACKUPS_MAX`] backups run at a time; further requests are rejected.

@@ -47,7 +47,7 @@ impl SnapshotReader {
         len: u64,
     ) -> Result<Self, SnapshotError> {
         let name = path.to_owned();
-        let read = move |offset, len| {
+        let read = move |offset, len, _is_last_pass| {
             let mut buffer = vec![0; len];
             let read = file.read_exact_at(offset, &mut buffer);
             read.map_err(|error| SnapshotError::io("read", &name, error))?;
@@ -66,7 +66,21 @@ impl SnapshotReader {
         read: Arc<ReadAt>,
     ) -> Result<Self, SnapshotError> {
         let path = path.to_path_buf();
-        Source { path, read, len }.into_reader()
+        Source {
+            path,
+            read,
+            len,
+            is_last_pass: false,
+        }
+        .into_reader()
+    }
+
+    /// Promises that reads only move forward, so that a snapshot that is generated from segments
+    /// can release each one once it has been read.
+    #[must_use]
+    pub fn single_pass(mut self) -> SnapshotReader {
+        self.source.is_last_pass = true;
+        self
     }
 
     /// Returns whether the file only lists segments. See
@@ -163,8 +177,9 @@ pub(super) fn too_new(path: &Path, found: u8) -> SnapshotError {
     SnapshotError::TooNew { path, found, known }
 }
 
-/// Returns the bytes at an offset, up to a length.
-type ReadAt = dyn Fn(u64, usize) -> Result<Bytes, SnapshotError> + Send + Sync;
+/// Returns the bytes at an offset, up to a length. The flag promises that no earlier bytes will be
+/// read again.
+type ReadAt = dyn Fn(u64, usize, bool) -> Result<Bytes, SnapshotError> + Send + Sync;
 
 /// The bytes of a snapshot, with its path for error messages.
 #[derive(Clone)]
@@ -172,6 +187,7 @@ struct Source {
     path: PathBuf,
     read: Arc<ReadAt>,
     len: u64,
+    is_last_pass: bool,
 }
 
 impl Source {
@@ -246,7 +262,7 @@ impl Source {
     /// Reads up to `bytes` bytes, stopping at the end of the snapshot.
     fn read(&self, offset: u64, bytes: usize) -> Result<Bytes, SnapshotError> {
         let bytes = self.len.saturating_sub(offset).min(bytes as u64);
-        let read = (self.read)(offset, bytes as usize)?;
+        let read = (self.read)(offset, bytes as usize, self.is_last_pass)?;
         if read.len() as u64 != bytes {
             return Err(self.damaged(offset, "the data ends early"));
         }

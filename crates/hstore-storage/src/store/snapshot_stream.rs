@@ -5,6 +5,7 @@
 //! - Reading in order costs one pass, and going back starts another.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -24,6 +25,8 @@ pub(super) struct SnapshotStream {
     pub(super) tail: Vec<Bytes>,
     /// By the index of the segment. Those without a filter are included whole.
     filters: BTreeMap<usize, Filter>,
+    /// The number of segments that have been removed from the start of the checkpoint.
+    released: usize,
 }
 
 #[derive(Default)]
@@ -42,6 +45,7 @@ impl SnapshotStream {
             checkpoint,
             tail: Vec::new(),
             filters: BTreeMap::new(),
+            released: 0,
         }
     }
 
@@ -79,25 +83,38 @@ impl SnapshotStream {
         let len = segments
             .chain(tail)
             .fold(pass.encoder.finished_len(), u64::saturating_add);
-        let pass = Mutex::new(pass);
-        let read = move |offset, len| {
-            let mut pass = pass.lock().expect(NOT_POISONED);
+        let (state, name) = (Mutex::new((self, pass)), path.to_owned());
+        let read = move |offset, len, is_last_pass| {
+            let (stream, pass) = &mut *state.lock().expect(NOT_POISONED);
             if offset < pass.start {
-                *pass = Pass::new(&self.checkpoint);
+                if stream.released > 0 {
+                    let error = io::Error::other("its first segments have been released");
+                    return Err(SnapshotError::io("rewind", &name, error));
+                }
+                *pass = Pass::new(&stream.checkpoint);
+            }
+            if is_last_pass {
+                stream.release(pass.index - stream.released);
             }
             // After an error, the next read starts over.
-            pass.read(&self, offset, len)
+            pass.read(stream, offset, len)
                 .inspect_err(|_| pass.start = u64::MAX)
         };
         SnapshotReader::generated(path, len, Arc::new(read))
+    }
+
+    /// Lets compaction collect the next `count` segments.
+    fn release(&mut self, count: usize) {
+        for segment in self.checkpoint.segments.drain(..count) {
+            segment.file.streams.fetch_sub(1, Ordering::Relaxed);
+        }
+        self.released += count;
     }
 }
 
 impl Drop for SnapshotStream {
     fn drop(&mut self) {
-        for segment in &self.checkpoint.segments {
-            segment.file.streams.fetch_sub(1, Ordering::Relaxed);
-        }
+        self.release(self.checkpoint.segments.len());
     }
 }
 
@@ -155,7 +172,7 @@ impl Pass {
     }
 
     fn next_blocks(&mut self, stream: &SnapshotStream) -> Result<Vec<Bytes>, SnapshotError> {
-        let Some(segment) = stream.checkpoint.segments.get(self.index) else {
+        let Some(segment) = stream.checkpoint.segments.get(self.index - stream.released) else {
             self.is_finished = true;
             return Ok(stream.tail.clone());
         };

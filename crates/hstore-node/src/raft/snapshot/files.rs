@@ -114,7 +114,10 @@ impl SnapshotFiles {
     pub(crate) async fn open(&self, path: PathBuf) -> io::Result<Arc<SnapshotReader>> {
         let files = self.clone();
         let open = move || {
-            let opened = files.store.open_snapshot(&path);
+            let opened = files
+                .store
+                .open_snapshot(&path)
+                .map(SnapshotReader::single_pass);
             let reader = Arc::new(opened.map_err(|error| io_error(snapshot_code(&error), &error))?);
             // The reader of a manifest needs only its segments.
             if !files.store.has_manifest() {

@@ -65,6 +65,20 @@ fn backup_is_unchanged_by_compaction_and_installation() {
 }
 
 #[test]
+fn single_pass_releases_the_segments_that_it_has_read() {
+    let world = World::with_manifests(256).filled();
+    let reader = world.store().spool_snapshot(&|| true).unwrap();
+    let (bytes, sizes) = (read_all(&reader), world.file_sizes());
+    let reader = reader.single_pass();
+    for (index, expected) in bytes.chunks(777).enumerate() {
+        assert_eq!(reader.read_raw(777 * index as u64, 777).unwrap(), expected);
+        world.maintain_all();
+    }
+    assert_ne!(world.file_sizes(), sizes);
+    assert!(reader.read_raw(0, 1).is_err());
+}
+
+#[test]
 fn receiver_resumes_and_writes_one_copy() {
     let mut leader = World::with_manifests(256).filled();
     let path = leader.snapshot_and_purge();
