@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 use super::share::Share;
 use crate::client::ClientId;
 
+/// The virtual time of an empty queue. The tag before it is for returned items.
+const START: u64 = 1;
+
 #[derive(Debug)]
 pub(super) struct FairQueue<T> {
     /// The items by tag and arrival.
@@ -26,7 +29,7 @@ impl<T> Default for FairQueue<T> {
         FairQueue {
             items: BTreeMap::new(),
             last_tags: BTreeMap::new(),
-            time: 0,
+            time: START,
             arrivals: 0,
         }
     }
@@ -48,7 +51,7 @@ impl<T> FairQueue<T> {
         backlog
     }
 
-    /// Returns an item that has had its turn. It is due at once, at no further cost.
+    /// Returns an item that has had its turn. It precedes all that have not, at no further cost.
     pub(super) fn push_front(&mut self, item: T) {
         self.insert(0, Share::default(), item);
     }
@@ -68,7 +71,7 @@ impl<T> FairQueue<T> {
         self.time = (self.time + share.cost.div_ceil(len)).max(tag.saturating_sub(share.cost));
         if self.items.is_empty() {
             self.last_tags.clear();
-            self.time = 0;
+            self.time = START;
         }
         Some(item)
     }
@@ -144,6 +147,17 @@ mod tests {
             queue.pop() == Some(0)
         });
         assert!(is_served);
+    }
+
+    #[test]
+    fn returned_items_precede_a_burst_in_their_order() {
+        let mut queue = FairQueue::default();
+        for _ in 0..2 {
+            queue.push(Share::internal(), 100, 3);
+            queue.push_front(1);
+            queue.push_front(2);
+            assert!(std::iter::from_fn(|| queue.pop()).eq([1, 2, 3]));
+        }
     }
 
     #[test]
