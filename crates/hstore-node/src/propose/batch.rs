@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Proposals are submitted in fair order.
 //! - While a light client is writing, heavy clients are held to the pipeline's window. The
-//!   node's own proposals count as a light client's.
+//!   node's own proposals pass them too, but do not hold them to it.
 //! - A batch is bounded in bytes and in count, but holds at least one proposal.
 //! - On a low-latency link, only a full batch is submitted while an entry is in flight. This avoids
 //!   many small entries.
@@ -37,6 +37,9 @@ const LIGHT_BACKLOG_MAX: u64 = 16 * 1024;
 /// How long a client stays heavy, and how long a light one is expected to write again.
 const CLIENT_MEMORY: Duration = Duration::from_secs(5);
 
+/// How long another light write is expected after one that had no recent predecessor.
+const ISOLATED_MEMORY: Duration = Duration::from_millis(250);
+
 /// The proposals that have not been submitted yet.
 #[derive(Debug, Default)]
 pub(super) struct Batcher {
@@ -46,22 +49,27 @@ pub(super) struct Batcher {
     from_peers: usize,
     /// When each heavy client last had a backlog.
     heavy: BTreeMap<ClientId, Instant>,
-    /// The last light client that wrote.
+    /// The last light client that wrote, and until when another write is expected.
     light: Option<(ClientId, Instant)>,
+    light_wrote_at: Option<Instant>,
 }
 
 impl Batcher {
     pub(super) fn push(&mut self, pending: PendingProposal, now: Instant) {
         self.account(&pending);
-        let client = pending.share.client;
+        let (client, is_internal) = (pending.share.client, pending.share.is_internal());
         let is_light = !self.heavy.contains_key(&client);
         // Behind even one heavy proposal, a light one would wait for the window to open.
         let burst = if is_light { LIGHT_BACKLOG_MAX } else { 0 };
         if self.queue.push(pending.share, burst, pending) > LIGHT_BACKLOG_MAX {
             self.heavy.insert(client, now);
             self.light.take_if(|(light, _)| *light == client);
-        } else if is_light {
-            self.light = Some((client, now));
+        } else if is_light && !is_internal {
+            let memory = match self.light_wrote_at.replace(now) {
+                Some(previous) if now < previous + CLIENT_MEMORY => CLIENT_MEMORY,
+                _ => ISOLATED_MEMORY,
+            };
+            self.light = Some((client, now + memory));
         }
     }
 
@@ -135,7 +143,7 @@ impl Batcher {
             pending.expire();
         }
         self.heavy.retain(|_, at| now < *at + CLIENT_MEMORY);
-        self.light.take_if(|(_, at)| now >= *at + CLIENT_MEMORY);
+        self.light.take_if(|(_, until)| now >= *until);
     }
 
     fn account(&mut self, pending: &PendingProposal) {
@@ -151,15 +159,23 @@ impl Batcher {
 
 #[cfg(test)]
 mod tests {
+    use hstore_core::auth::Principal;
+    use hstore_core::id::{Incarnation, NodeId};
+    use hstore_core::proposal::{Command, Proposal};
+
     use super::*;
     use crate::propose::Share;
     use crate::propose::pipeline::{FRAMES_AHEAD_MAX, IN_FLIGHT_MAX, WINDOW_MIN};
 
     /// Queues a proposal, and returns its caller.
     fn push(batcher: &mut Batcher, client: u64, cost: u64) -> impl Sized + use<> {
-        let (mut pending, caller) = PendingProposal::for_test();
         let client = ClientId(client);
-        pending.share = Share { client, cost };
+        push_share(batcher, Share { client, cost })
+    }
+
+    fn push_share(batcher: &mut Batcher, share: Share) -> impl Sized + use<> {
+        let (mut pending, caller) = PendingProposal::for_test();
+        pending.share = share;
         pending.deadline += 2 * CLIENT_MEMORY;
         batcher.push(pending, Instant::now());
         caller
@@ -190,6 +206,53 @@ mod tests {
         pipeline.submit(WINDOW_MIN);
         let _queued = [(1, 300), (2, 900)].map(|(client, cost)| push(&mut batcher, client, cost));
         assert_eq!(batcher.take(&pipeline)[0].share.client, ClientId(2));
+    }
+
+    #[tokio::test]
+    async fn urgent_commands_pass_their_own_clients_backlog() {
+        let allocate = Command::AllocateNode {
+            incarnation: Incarnation(1),
+            peer_address: String::new(),
+        };
+        for (command, expected) in [
+            (Command::RenewLease { lease: 1 }, 0),
+            (allocate, 0),
+            (Command::ReleaseNode { node: NodeId(1) }, 0),
+            (Command::RevokeLease { lease: 1 }, 3),
+        ] {
+            let (mut batcher, pipeline) = (Batcher::default(), Pipeline::for_frames());
+            let _backlog = [20_000; 3].map(|cost| push(&mut batcher, 7, cost));
+            let proposal = Proposal::new(Principal::Nobody, command);
+            let share = ClientId(7)
+                .scope(async { Share::new(&proposal, 20, 0) })
+                .await;
+            let _caller = push_share(&mut batcher, share);
+            let batch = batcher.take(&pipeline);
+            let position = batch.iter().position(|it| it.share.cost == share.cost);
+            assert_eq!(position, Some(expected), "{proposal:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_repeated_writes_of_clients_keep_the_window_in_force() {
+        let of_client = Share::forwarded(ClientId(2), 1, 0);
+        for (share, writes, is_held) in [
+            (of_client, 2, true),
+            (of_client, 1, false),
+            (Share::default(), 2, false),
+            (Share::internal(), 2, false),
+            (Share::evaluated(), 2, false),
+        ] {
+            let (mut batcher, mut pipeline) = (Batcher::default(), Pipeline::for_frames());
+            for _ in 0..writes {
+                push_share(&mut batcher, share);
+                tokio::time::advance(CLIENT_MEMORY / 2).await;
+                batcher.sweep(Instant::now());
+            }
+            pipeline.submit(WINDOW_MIN);
+            let _heavy = push(&mut batcher, 7, WINDOW_MIN);
+            assert_eq!(batcher.is_due(&pipeline), !is_held, "{writes} of {share:?}");
+        }
     }
 
     #[test]

@@ -20,6 +20,9 @@ const COST_MAX: u64 = 4 * 1024 * 1024;
 /// them would stop all other writes.
 const URGENT_WEIGHT: u64 = 16;
 
+/// The client of the results of user functions.
+const EVALUATOR: ClientId = ClientId(u64::MAX - 1);
+
 /// The client that a proposal counts against, and how much.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Share {
@@ -55,8 +58,10 @@ impl Share {
     /// Returns the share of a user function's result. The call has had its turn, and proposals
     /// without a cost stay adjacent, as the guards of a chain need.
     pub(super) fn evaluated() -> Share {
-        let client = ClientId(1);
-        Share { client, cost: 0 }
+        Share {
+            client: EVALUATOR,
+            cost: 0,
+        }
     }
 
     /// Returns the share that a peer stated. Earlier releases state none.
@@ -66,6 +71,11 @@ impl Share {
             _ => cost.min(COST_MAX),
         };
         Share { client, cost }
+    }
+
+    /// Returns whether a node made the proposal, rather than a client.
+    pub(super) fn is_internal(self) -> bool {
+        [ClientId::default(), Share::internal().client, EVALUATOR].contains(&self.client)
     }
 
     fn urgent(self) -> Share {
