@@ -7,6 +7,8 @@
 mod changes;
 #[path = "cluster/fairness.rs"]
 mod fairness;
+#[path = "cluster/flush.rs"]
+mod flush;
 #[path = "cluster/members.rs"]
 mod members;
 #[path = "cluster/quota.rs"]
@@ -148,11 +150,16 @@ impl Host {
     }
 
     async fn start(&self, address: &str) -> Node {
+        self.start_with(address, |_config| {}).await
+    }
+
+    async fn start_with(&self, address: &str, configure: fn(&mut NodeConfig)) -> Node {
         let (name, address) = (self.name.clone(), address.to_owned());
         let mut config = NodeConfig::new(DATA.into(), name, address.clone(), address.clone());
         config.segment_bytes = 1 << 18;
         config.snapshot_log_bytes_min = 1 << 16;
         config.log_keep_entries_max = 0;
+        configure(&mut config);
         let env = Env {
             transport: self.network.clone(),
             disk: self.disk.clone(),

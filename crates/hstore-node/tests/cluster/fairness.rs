@@ -19,7 +19,7 @@ use super::{Lanes, READS, cluster, deadline, until};
 
 const KEYS: u64 = 3000;
 
-fn put(key: u64, value: impl Into<Bytes>) -> Put {
+pub(super) fn put(key: u64, value: impl Into<Bytes>) -> Put {
     Put {
         key: format!("{key:04}").into(),
         value: value.into(),
@@ -39,7 +39,7 @@ fn txn(compare: Vec<Compare>, then: Vec<Operation>) -> Command {
     })
 }
 
-async fn submit(node: &Node, client: &str, command: Command) -> Outcome {
+pub(super) async fn submit(node: &Node, client: &str, command: Command) -> Outcome {
     let submitting = node.submit(Proposal::new(Principal::Nobody, command), deadline());
     ClientId::new(client).scope(submitting).await.unwrap().1
 }
