@@ -16,7 +16,7 @@ use hstore_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::Request;
 
 use super::call::RpcResult;
@@ -27,6 +27,9 @@ use crate::usage::{Continuation, Meter};
 /// Bounds on counting the keys that one request scans.
 const COUNTED_RANGES_MAX: usize = 8;
 const COUNT_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// A read that finishes within this time is charged by the count in its response.
+const COUNT_DELAY: Duration = Duration::from_millis(10);
 
 pub(super) struct MeteredKv(pub(super) KvService);
 
@@ -40,10 +43,16 @@ impl Kv for MeteredKv {
         if !is_health_check(range) && request.extensions().get::<Continuation>().is_none() {
             usage.with(Meter::admit).transpose()?;
         }
-        let scanned = Vec::from_iter(scanned_range(range));
-        join(self.count(&usage, scanned), self.0.range(request))
-            .await
-            .1
+        let Some(scanned) = scanned_range(range) else {
+            return self.0.range(request).await;
+        };
+        let mut reading = self.0.range(request);
+        let Ok(result) = timeout(COUNT_DELAY, &mut reading).await else {
+            return join(self.count(&usage, vec![scanned]), reading).await.1;
+        };
+        let response = result?;
+        usage.with(|meter| meter.add_keys(response.get_ref().count.unsigned_abs()));
+        Ok(response)
     }
 
     async fn range_stream(

@@ -109,7 +109,11 @@ pub(crate) fn with_token<T>(token: &str, message: T) -> Request<T> {
 /// Starts a node with authentication enabled and returns it with root's token. The other users are
 /// `writer`, with write access to the key "w", and `plain`, with no role.
 pub(crate) async fn world_with_auth() -> (World, String) {
-    let world = world().await;
+    with_auth(world().await).await
+}
+
+/// Like `world_with_auth`, for a running node.
+pub(crate) async fn with_auth(world: World) -> (World, String) {
     world.add_user("", "root", ROOT_PASSWORD).await;
     world.grant_role("", "root", "root").await;
     world.add_user("", "writer", "w").await;

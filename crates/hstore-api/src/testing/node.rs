@@ -11,8 +11,8 @@ use hstore_core::id::{ClusterId, Incarnation};
 use hstore_core::limits::Limits;
 use hstore_core::version::ClusterVersion;
 use hstore_node::{
-    Duplex, Env, Hello, Identity, InlineExecutors, Node, NodeConfig, PeerAddress, Transport,
-    TransportError,
+    Duplex, Env, Executors, Hello, Identity, InlineExecutors, Node, NodeConfig, PeerAddress,
+    Transport, TransportError,
 };
 use hstore_proto::etcdserverpb::kv_client::KvClient;
 use hstore_proto::etcdserverpb::lease_client::LeaseClient;
@@ -102,7 +102,15 @@ pub(crate) async fn world() -> World {
 
 /// Like `world`, with a custom node configuration.
 pub(crate) async fn world_with(configure: impl FnOnce(&mut NodeConfig)) -> World {
-    let (context, lifecycle) = api_context_with(configure).await;
+    world_on(Arc::new(InlineExecutors), configure).await
+}
+
+/// Like `world_with`, with custom executors.
+pub(crate) async fn world_on(
+    lanes: Arc<dyn Executors>,
+    configure: impl FnOnce(&mut NodeConfig),
+) -> World {
+    let (context, lifecycle) = api_context_on(lanes, configure).await;
     let node = context.node.clone();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -125,6 +133,13 @@ pub(crate) async fn world_with(configure: impl FnOnce(&mut NodeConfig)) -> World
 pub(crate) async fn api_context_with(
     configure: impl FnOnce(&mut NodeConfig),
 ) -> (ApiContext, Arc<MockLifecycle>) {
+    api_context_on(Arc::new(InlineExecutors), configure).await
+}
+
+async fn api_context_on(
+    lanes: Arc<dyn Executors>,
+    configure: impl FnOnce(&mut NodeConfig),
+) -> (ApiContext, Arc<MockLifecycle>) {
     let data_dir = Path::new("/data");
     let disk = Arc::new(MemoryDisk::new());
     Identity::bootstrap(CLUSTER, "test".to_owned(), Incarnation(7))
@@ -141,7 +156,7 @@ pub(crate) async fn api_context_with(
     let env = Env {
         transport: Arc::new(NoPeers),
         disk,
-        lanes: Arc::new(InlineExecutors),
+        lanes,
         clock: Arc::new(SystemClock),
         engine: Arc::new(MemorySource::new()),
         seed: 1,

@@ -6,6 +6,7 @@ mod callers;
 mod client_locks;
 mod discovery;
 mod elections;
+mod fairness;
 mod functions;
 mod gzip;
 mod health_and_reflection;

@@ -104,3 +104,26 @@ async fn small_requests_are_charged_for_the_keys_that_they_touch() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn connections_with_one_request_add_up_by_host() {
+    let world = world().await;
+    // Each comparison is recorded separately.
+    let compare = [r#"{"key":"YQ==","range_end":"eg=="}"#; 8].join(",");
+    let txn = format!(r#"{{"compare":[{compare}]}}"#);
+    let clients = within(async {
+        loop {
+            let reply = send(world.address, "POST", "/v3/kv/txn", &[], txn.as_bytes()).await;
+            assert_eq!(reply.status, 200);
+            let clients = get(world.address, LOAD).await.json()["clients"].take();
+            if !clients[0].is_null() {
+                break clients;
+            }
+        }
+    })
+    .await;
+    assert!(
+        clients[0]["name"] == "127.0.0.1" && clients[1].is_null(),
+        "{clients}"
+    );
+}
