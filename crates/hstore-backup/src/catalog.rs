@@ -218,9 +218,12 @@ impl Catalog {
     /// Returns the objects that are not needed to restore `time_us` or any later point. Deleting
     /// them in this order never creates a gap. The newest snapshot is always kept.
     pub fn expired(&self, time_us: u64) -> Vec<ObjectName> {
-        let is_old = |snapshot: &Object<SnapshotName>| snapshot.name.point.time_us <= time_us;
-        // Clocks can disagree, so stop at the first snapshot that is too new.
-        let old = self.snapshots.iter().take_while(|it| is_old(it)).count();
+        self.expired_ignoring(time_us, u64::MAX)
+    }
+
+    /// Like `expired`, but a snapshot dated after `future_us` expires with the next one.
+    pub(crate) fn expired_ignoring(&self, time_us: u64, future_us: u64) -> Vec<ObjectName> {
+        let old = count_old(&self.snapshots, time_us, future_us);
         let Some((base, snapshots)) = self.snapshots[..old].split_last() else {
             return Vec::new();
         };
@@ -229,6 +232,16 @@ impl Catalog {
         let segments = segments.filter(|name| name.last.index <= base.name.point.index);
         snapshots.chain(segments.map(ObjectName::Segment)).collect()
     }
+}
+
+/// Returns how many of the first `snapshots` were taken by `time_us`. A date after `future_us` is
+/// wrong, so only a later snapshot shows the age of that one.
+pub(crate) fn count_old(snapshots: &[Object<SnapshotName>], time_us: u64, future_us: u64) -> usize {
+    let times = snapshots.iter().map(|it| it.name.point.time_us).zip(1..);
+    let credible = times.filter(|(us, _)| *us <= future_us);
+    // Clocks can disagree, so stop at the first snapshot that is too new.
+    let old = credible.take_while(|(us, _)| *us <= time_us);
+    old.last().map_or(0, |(_, count)| count)
 }
 
 impl Range {
@@ -328,6 +341,23 @@ mod tests {
         catalog.set_head(point(12));
         assert_eq!(catalog.ranges()[0].last, point(9));
         assert_eq!(gaps(&catalog), [(10, 12)]);
+    }
+
+    #[test]
+    fn only_a_later_old_snapshot_makes_one_from_the_future_old() {
+        for (times, expected) in [
+            ([10, 999, 20], 3),
+            ([10, 999, 60], 1),
+            ([999, 999, 999], 0),
+            // The last one may come from a slow clock.
+            ([10, 60, 20], 1),
+        ] {
+            let mut snapshots = catalog(&[1, 2, 3].map(snapshot)).snapshots;
+            for (snapshot, time_us) in snapshots.iter_mut().zip(times) {
+                snapshot.name.point.time_us = time_us;
+            }
+            assert_eq!(count_old(&snapshots, 50, 100), expected, "{times:?}");
+        }
     }
 
     #[test]

@@ -22,7 +22,7 @@ use super::clock::time_us;
 use super::report::{Progress, Report};
 use super::sink::{ArchiveError, Sink};
 use super::{INTERVAL, read_deadline, recipients};
-use crate::catalog::{Catalog, Object};
+use crate::catalog::{Catalog, Object, count_old};
 use crate::format::{ObjectName, Point, SnapshotName};
 
 /// A snapshot is due when the log after the last one exceeds both this and that snapshot's size.
@@ -141,6 +141,11 @@ fn ago_us(age: Duration) -> u64 {
     time_us(Instant::now()).saturating_sub(age_us)
 }
 
+/// Returns the time after which the date of an object must be wrong.
+fn future_us() -> u64 {
+    time_us(Instant::now()) + CLOCK_OFFSET_US_MAX
+}
+
 fn marker(recipients: Option<&Recipients>) -> Bytes {
     recipients
         .map(ToString::to_string)
@@ -151,9 +156,7 @@ fn marker(recipients: Option<&Recipients>) -> Bytes {
 impl Maintenance<'_> {
     async fn step(&mut self) -> Result<(), ArchiveError> {
         let retention = retention(&self.node.options());
-        let is_expired = |it: &Object<SnapshotName>| it.name.point.time_us <= ago_us(retention);
-        let oldest = self.snapshots.first_chunk::<2>();
-        let is_superseded = oldest.is_some_and(|both| both.iter().all(is_expired));
+        let is_superseded = count_old(&self.snapshots, ago_us(retention), future_us()) > 1;
         let mut catalog = None;
         if is_superseded && self.may_delete() || !self.is_confirmed().await? {
             catalog = Some(self.refresh().await?);
@@ -204,7 +207,7 @@ impl Maintenance<'_> {
         let is_old = point.time_us <= ago_us(SNAPSHOT_AGE_MAX.min(retention / 2));
         let is_log_large = progress.log_bytes >= LOG_BYTES_MIN.max(newest.bytes);
         // A restore to a time cannot pass an object that a wrong clock dated later.
-        let is_misdated = self.latest_us > ago_us(Duration::ZERO) + CLOCK_OFFSET_US_MAX;
+        let is_misdated = self.latest_us > future_us();
         progress.archived > point.index && (is_old || is_log_large || is_misdated)
     }
 
@@ -251,7 +254,7 @@ impl Maintenance<'_> {
             .map(|it| ObjectName::Segment(it.name));
         let kept = [last, self.report.get().last_object];
         let expired = |options: &Options| {
-            let mut names = catalog.expired(ago_us(retention(options)));
+            let mut names = catalog.expired_ignoring(ago_us(retention(options)), future_us());
             names.retain(|name| !kept.contains(&Some(*name)));
             names
         };

@@ -181,3 +181,20 @@ fn time_after_the_correction_of_a_fast_clock_is_restorable() {
         assert_eq!(bucket.restore(time).await.unwrap(), expected);
     });
 }
+
+#[test]
+fn snapshot_from_a_fast_clock_expires() {
+    simulate(async |bucket, mut writer| {
+        writer.set_retention("40s").await;
+        let epoch = EPOCH.get().unwrap();
+        EPOCH.set(epoch.checked_sub(Duration::from_mins(30)));
+        writer.put_slowly(&["ahead"]).await;
+        EPOCH.set(Some(epoch));
+        writer.put_slowly(&["corrected"]).await;
+        sleep(SETTLE).await;
+        assert_eq!(bucket.names(".snap").await.len(), 3);
+        sleep(Duration::from_mins(2)).await;
+        assert_eq!(bucket.names(".snap").await.len(), 1);
+        writer.assert_restorable(&bucket).await;
+    });
+}

@@ -29,7 +29,7 @@ use tokio::time::sleep;
 use super::clock::{EntryClock, EntryTime, time_us};
 use super::*;
 use crate::catalog::Catalog;
-use crate::format::{Entry, ObjectName, decode_segment};
+use crate::format::{Entry, ObjectName, Point, SnapshotName, decode_segment};
 
 /// The log size that triggers a node's snapshot. A hold keeps four times as much.
 const LOG_BYTES: usize = 64 << 10;
@@ -341,4 +341,28 @@ async fn snapshots_during_writes_are_not_reported_as_gaps() {
         }
     };
     cluster.archive(test).await;
+}
+
+#[tokio::test]
+async fn abandoned_uploads_are_removed_before_the_next_one_begins() {
+    let (dir, cluster) = (TempDir::new().unwrap(), ClusterId(1));
+    let point = Point {
+        index: LogIndex(1),
+        revision: hstore_core::id::Revision(1),
+        time_us: 1,
+    };
+    let name = ObjectName::Snapshot(SnapshotName { cluster, point });
+    let sink = Sink::new(dir.path().to_str().unwrap(), cluster, dir.path());
+    let temporary = |number: u32| dir.path().join(format!("{name}#{number}"));
+    let begin = async || sink.begin_upload(name, 0).await.unwrap();
+    let mut uploads = vec![begin().await, begin().await];
+    // A concurrent cleanup would often finish first too.
+    for _ in 0..200 {
+        let file = std::fs::File::open(temporary(1)).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        // An upload takes the lowest free number.
+        uploads.push(begin().await);
+        let exists = [1, 2, 3].map(|it| temporary(it).exists());
+        assert_eq!(exists, [true, true, false]);
+    }
 }
