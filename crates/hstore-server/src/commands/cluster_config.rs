@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use crate::args::{ClusterSelector, ConfigGet, ConfigTarget, Output};
 use crate::connect::connect;
 use crate::discover::{ClusterView, find_cluster};
+use crate::settings::Timing;
 
 /// Sets a setting to `value`, or resets it if there is none.
 pub(super) async fn change(
@@ -151,10 +152,15 @@ pub(super) async fn print(
         output::print_line(Value::Object(object));
         return Ok(Exit::Ok);
     }
+    let timing = Timing::from_origins(|key| {
+        let row = settings.effective.iter().find(|row| row.key == key)?;
+        Some(row.origin.clone())
+    });
     for row in settings.effective {
         // These are not valid in a settings file.
         let is_runtime_only = row.key == "type" || ClusterOption::find(&row.key).is_some();
-        let comment = if is_runtime_only { "# " } else { "" };
+        let is_omitted = is_runtime_only || timing.omits(&row.key);
+        let comment = if is_omitted { "# " } else { "" };
         let line = format!("{comment}{} = {}", row.key, toml::Value::from(row.value));
         if origin {
             output::print_line(format_args!("{line:<40} # {}", row.origin));

@@ -13,6 +13,7 @@ use hstore_term::units::format_bytes;
 
 use super::error::{Problem, SettingsError};
 use super::keys::{KEYS, Key, Kind};
+use super::timing::Timing;
 
 /// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -199,7 +200,7 @@ impl Layer {
 
     /// Formats the layer as a settings file, optionally with origins as comments.
     pub(crate) fn to_toml(&self, with_origin: bool) -> String {
-        let mut text = String::new();
+        let (mut text, timing) = (String::new(), Timing::of(self));
         for (key, entry) in self.iter() {
             let value = match key.kind {
                 Kind::Count | Kind::Switch => entry.value.clone(),
@@ -209,11 +210,12 @@ impl Layer {
                     toml::Value::from(items).to_string()
                 }
             };
+            let comment = if timing.omits(key.name) { "# " } else { "" };
+            let line = format!("{comment}{} = {value}", key.name);
             let written = if with_origin {
-                let line = format!("{} = {value}", key.name);
                 writeln!(text, "{line:<40} # {}", entry.origin)
             } else {
-                writeln!(text, "{} = {value}", key.name)
+                writeln!(text, "{line}")
             };
             written.expect("writing to a String cannot fail");
         }

@@ -13,7 +13,7 @@ use super::error::SettingsError;
 use super::file;
 use super::layers::{Layer, Origin};
 use super::parse::Settings;
-use super::timing::{TIMING_KEYS, Timing};
+use super::timing::Timing;
 
 /// The sources that settings are merged from.
 #[derive(Clone, Debug, Default)]
@@ -85,7 +85,7 @@ impl Sources {
 impl Layer {
     /// Records the explicit settings. Defaults are omitted so that a new version can change them.
     pub(crate) fn save(&self, record: &mut StartRecord) {
-        let is_explicit = Timing::of(self) == Timing::Explicit;
+        let timing = Timing::of(self);
         record.settings = self
             .iter()
             .filter(|(_, entry)| entry.origin != Origin::Default)
@@ -94,7 +94,7 @@ impl Layer {
             // etcd's command line always sets this, and release 0.1.0 refuses an unknown key.
             .filter(|(key, _)| key.name != "ready-with-leader")
             // Once recorded, etcd's default timing would count as explicit.
-            .filter(|(key, _)| is_explicit || !TIMING_KEYS.contains(&key.name))
+            .filter(|(key, _)| !timing.omits(key.name))
             .map(|(key, entry)| {
                 let value = toml::Value::from(portable(key.name, &entry.value));
                 (key.name.to_owned(), value)

@@ -256,15 +256,14 @@ fn printed_settings_round_trip() {
         ("insecure", "true"),
         ("name", "n1"),
         ("data", "/a b\"c"),
-        // Any file that states the timing makes it explicit.
-        ("election", "400ms"),
     ]);
-    let merged = sources.merge().unwrap();
-    for with_origin in [false, true] {
+    let explicit = flags(&[("election", "400ms")]);
+    for (sources, with_origin) in [(&sources, false), (&sources, true), (&explicit, false)] {
+        let merged = sources.merge().unwrap();
         let text = merged.to_toml(with_origin);
         let read = Layer::from_toml(&text, Path::new("x"), &Origin::Flag).unwrap();
         assert_eq!(
-            Settings::parse(&read).unwrap(),
+            Settings::parse(&read.over(Layer::defaults(None))).unwrap(),
             Settings::parse(&merged).unwrap()
         );
     }

@@ -2,7 +2,9 @@
 
 use super::layers::{Layer, Origin};
 
-pub(super) const TIMING_KEYS: [&str; 2] = ["heartbeat", "election"];
+const TIMING_KEYS: [&str; 2] = ["heartbeat", "election"];
+
+const DEFAULTS: [Origin; 2] = [Origin::Default, Origin::EtcdDefault];
 
 /// How a silent leader is detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,11 +17,22 @@ pub(crate) enum Timing {
 
 impl Timing {
     pub(super) fn of(layer: &Layer) -> Timing {
-        let mut values = TIMING_KEYS.iter().filter_map(|key| layer.get(key));
-        if values.all(|value| matches!(value.origin, Origin::Default | Origin::EtcdDefault)) {
+        Timing::from_origins(|key| Some(layer.get(key)?.origin.to_string()))
+    }
+
+    /// Decides by the origin of each setting, in the form that a node reports.
+    pub(crate) fn from_origins(origin: impl Fn(&str) -> Option<String>) -> Timing {
+        let defaults = DEFAULTS.map(|origin| origin.to_string());
+        let mut origins = TIMING_KEYS.into_iter().filter_map(origin);
+        if origins.all(|origin| defaults.contains(&origin)) {
             Timing::Adaptive
         } else {
             Timing::Explicit
         }
+    }
+
+    /// Returns whether a settings file must omit `key`, which would make the timing explicit.
+    pub(crate) fn omits(self, key: &str) -> bool {
+        self == Timing::Adaptive && TIMING_KEYS.contains(&key)
     }
 }

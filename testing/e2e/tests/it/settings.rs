@@ -4,7 +4,8 @@
 use tonic::Code;
 
 use crate::harness::{
-    CommandOutput, Node, World, assert_code, noise, parse_json, restart_all, until, wait_for,
+    CommandOutput, Node, World, assert_code, noise, parse_json, restart_all, server_binary, until,
+    wait_for,
 };
 
 use crate::catch_up::{SMALL_LOG, purge_beyond};
@@ -233,4 +234,16 @@ fn invalid_and_conflicting_changes_are_rejected() {
         table.contains("log-level") && table.contains("version 1"),
         "{table}"
     );
+}
+
+#[test]
+fn default_timing_is_printed_as_comments() {
+    let world = World::new();
+    let mut command = world.command(server_binary(), "");
+    command.env_remove("HSTORE_HEARTBEAT");
+    let _node = world.launch_with("n1", command, "start").ready();
+    let printed = world.server("config print --node n1").ok();
+    for line in ["\n# heartbeat = ", "\n# election = "] {
+        assert!(printed.contains(line), "{printed}");
+    }
 }
