@@ -159,3 +159,16 @@ fn disk(disk: &DiskExamination) -> Value {
         "problem": disk.problem,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unmeasured_free_space_differs_from_a_full_disk() {
+        let mut disk = DiskExamination::default();
+        assert_eq!(free_space(&disk), "-");
+        disk.total_bytes = 100;
+        assert_eq!(free_space(&disk), "0 B of 100 B");
+    }
+}

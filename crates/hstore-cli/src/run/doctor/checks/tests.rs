@@ -222,6 +222,16 @@ fn clock_offset_is_relative_to_median() {
 }
 
 #[test]
+fn single_clock_is_compared_with_the_local_one() {
+    for ahead_us in [9_000_000, -9_000_000] {
+        check("problem clock_offset n1", |facts| {
+            facts.nodes[0].clock.as_mut().unwrap().ahead_us = ahead_us;
+            (facts.nodes[1].clock, facts.nodes[2].clock) = (None, None);
+        });
+    }
+}
+
+#[test]
 fn responding_member_that_cannot_serve_is_a_problem() {
     let lag = "problem lag n2; problem quorum_risk n2";
     check("", |facts| facts.view().members[1].lag = 51);
