@@ -43,16 +43,18 @@ pub(crate) async fn send_snapshot(
     if snapshots.is_damaged() {
         return Err(retry_later("the snapshot is being rebuilt"));
     }
-    // A newer file may just have replaced this one. openraft then retries with the newest.
-    let reader = match snapshots.open(path).await {
-        Ok(reader) => reader,
-        Err(error) => return Err(verify_and_retry(snapshots, &error.to_string()).await),
-    };
+    // Connect first: a reader that waits for an unreachable peer would hold up compaction.
     let connecting = timeout(ttl, directory.connect(to, Class::Snapshot)).await;
     let mut duplex = match connecting {
         Ok(connected) => connected.map_err(|error| unreachable(&error))?,
         Err(_elapsed) => return Err(network_error("connection timed out").into()),
     };
+    // A newer file may just have replaced this one. openraft then retries with the newest.
+    let reader = match snapshots.open(path).await {
+        Ok(reader) => reader,
+        Err(error) => return Err(verify_and_retry(snapshots, &error.to_string()).await),
+    };
+    snapshots.record_sent(to, reader.header().last.index.0);
     let len = reader.len_bytes();
     let first = SnapshotChunk {
         begin: Some(encode_snapshot_begin(&vote, &snapshot.meta, len)),
@@ -64,7 +66,6 @@ pub(crate) async fn send_snapshot(
         Progress::Done(response) => return Ok(response),
         Progress::Rejected(reason) => return Err(retry_later(&reason)),
     };
-    snapshots.record_sent(to, reader.header().last.index.0);
     let mut sent = received;
     loop {
         while sent < len && sent.saturating_sub(received) < BYTES_IN_FLIGHT_MAX {
