@@ -39,9 +39,6 @@ use crate::trace::Timeline;
 
 const SNAPSHOT_DIR: &str = "snapshots";
 
-/// How long a starting node waits for the repair of known damage before it applies entries.
-const REPAIR_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(10);
-
 /// The inputs for opening a replica.
 pub(crate) struct ConsensusBuilder<'a> {
     pub(crate) config: &'a NodeConfig,
@@ -165,7 +162,7 @@ impl ConsensusBuilder<'_> {
             ),
             flusher: self.flusher.clone(),
             flush: None,
-            repair_deadline: Some(tokio::time::Instant::now() + REPAIR_WAIT_MAX),
+            opened_at: Some(tokio::time::Instant::now()),
             executor: executors.lane("apply"),
             log: log.writer().clone(),
             start_term: log.term(),

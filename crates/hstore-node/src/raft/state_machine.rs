@@ -81,7 +81,7 @@ pub(crate) struct StateMachine {
     /// The last flush that apply started, unless it has seen the result.
     pub(super) flush: Option<Flush>,
     /// Set until the first entry is applied.
-    pub(super) repair_deadline: Option<Instant>,
+    pub(super) opened_at: Option<Instant>,
     /// Applies entries that may touch any number of keys.
     pub(super) executor: Executor,
     pub(super) log: LogWriter,
@@ -297,11 +297,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        // An entry or a read that stopped the last process at a damaged block would do so again.
-        if let Some(deadline) = self.repair_deadline.take() {
-            while !self.store.damaged_segments().is_empty() && Instant::now() < deadline {
-                tokio::time::sleep(FLUSH_POLL).await;
-            }
+        if let Some(opened_at) = self.opened_at.take() {
+            super::wait_for_repair(&self.store, opened_at).await;
         }
         let mut chunks = entries.ready_chunks(CHUNK_ENTRIES_MAX);
         while let Some(chunk) = chunks.next().await {

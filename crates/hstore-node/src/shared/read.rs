@@ -134,6 +134,10 @@ impl Shared {
         deadline: Instant,
     ) -> Result<(), NodeError> {
         self.check_serving()?;
+        if !self.has_recovered(Recovered::Everything) {
+            // Boxed to keep the future of every read small.
+            Box::pin(self.repaired(deadline)).await?;
+        }
         match consistency {
             Consistency::Serializable => self.recovered(deadline).await,
             Consistency::Linearizable => match self.wait_read_index(deadline).await {

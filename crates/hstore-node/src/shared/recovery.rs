@@ -7,10 +7,11 @@
 use std::time::Duration;
 
 use hstore_core::error::ErrorCode;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Shared;
 use crate::error::NodeError;
+use crate::raft::wait_for_repair;
 use crate::status::Recovered;
 
 /// How long a request waits for recovery while there is no leader.
@@ -37,6 +38,12 @@ impl Shared {
         }
         // Boxed to keep the future of every read small.
         Box::pin(self.wait_for(Recovered::Everything, deadline)).await
+    }
+
+    /// Waits for the repair of the damage that stopped the last process, if any.
+    pub(super) async fn repaired(&self, deadline: Instant) -> Result<(), NodeError> {
+        let repaired = timeout_at(deadline, wait_for_repair(self.store(), self.started)).await;
+        repaired.map_err(|_elapsed| self.not_recovered())
     }
 
     pub(crate) async fn wait_for(
