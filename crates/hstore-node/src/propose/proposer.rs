@@ -319,7 +319,7 @@ impl Proposer {
     }
 
     fn propose(&mut self) {
-        while self.batcher.is_due(&self.pipeline) {
+        while self.batcher.is_due(&self.pipeline) && !self.consensus.is_log_paused() {
             let batch = self.calls.divert(self.batcher.take(&self.pipeline));
             if batch.is_empty() {
                 continue;

@@ -382,6 +382,16 @@ impl Consensus {
         self.log.appended_bytes()
     }
 
+    /// Lets clients' proposals add `bytes` more to the log, or any amount.
+    pub(crate) fn pace_log(&self, bytes: Option<u64>) {
+        self.log.pace(bytes);
+    }
+
+    /// Returns whether proposals must wait for the next call of `pace_log`.
+    pub(crate) fn is_log_paused(&self) -> bool {
+        self.log.is_paused()
+    }
+
     /// Returns the last entry covered by a synced snapshot file.
     pub(crate) fn snapshot_log_id(&self) -> Option<LogId> {
         self.snapshots.last_log_id()

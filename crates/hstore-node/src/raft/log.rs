@@ -32,6 +32,9 @@ use crate::sync::Mutex;
 /// The maximum payload bytes per read, unless the first entry alone is larger.
 pub(crate) const READ_BYTES_MAX: usize = 1024 * 1024;
 
+/// Bounds the pause after a large entry, in calls of `Log::pace`.
+const PACE_DEBT_MAX: u64 = 10;
+
 /// The bounds of the log, including unwritten entries.
 #[derive(Clone, Copy, Default)]
 struct Extent {
@@ -41,6 +44,8 @@ struct Extent {
     last: Option<LogId>,
     /// The payload bytes appended since startup, used to trigger snapshots.
     appended_bytes: u64,
+    /// The value of `appended_bytes` at which a leader stops proposing.
+    pause_at: Option<u64>,
 }
 
 /// A handle to the Raft log. Clones share the log.
@@ -77,6 +82,7 @@ impl Log {
                 first: 0,
                 last: recovered.last,
                 appended_bytes: 0,
+                pause_at: None,
             })),
             vote: Arc::new(Mutex::new(vote)),
             backlog: Arc::default(),
@@ -128,6 +134,21 @@ impl Log {
     /// Returns the payload bytes appended since startup.
     pub(crate) fn appended_bytes(&self) -> u64 {
         self.extent.lock().appended_bytes
+    }
+
+    /// Unused bytes expire, and an excess of up to `PACE_DEBT_MAX` times `bytes` is carried over.
+    pub(super) fn pace(&self, bytes: Option<u64>) {
+        let mut extent = self.extent.lock();
+        let appended = extent.appended_bytes;
+        let excess = extent.pause_at.map_or(0, |at| appended.saturating_sub(at));
+        extent.pause_at = bytes.map(|bytes| appended - excess.min(PACE_DEBT_MAX * bytes) + bytes);
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        let extent = self.extent.lock();
+        extent
+            .pause_at
+            .is_some_and(|at| extent.appended_bytes >= at)
     }
 
     /// Returns the IDs of the last purged entry and the last entry.

@@ -1,65 +1,126 @@
 //! Watches the free disk space. A node that runs short first reclaims what it can, and then raises
 //! the `NoSpace` alarm while there is still room to log deletes and compactions.
+//!
+//! Rejected writes are logged too, so a leader that is short of space also paces its log. Clients
+//! then cannot use up the reserve between two measurements, or faster than the log is purged.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use hstore_core::alarm::AlarmKind;
+use hstore_storage::wal::Wal;
 use tokio::time::sleep;
 
+use super::{Obstacle, POLL, supersede};
 use crate::env::Executor;
 use crate::shared::Shared;
 use crate::shared::repair::DiskSpace;
 
-/// Little enough is written in this time that the reserve suffices.
-const POLL: Duration = Duration::from_millis(100);
+/// The WAL needs this many segments to continue. They always count as used.
+const WAL_SEGMENTS_MIN: u64 = 2;
 
-/// The reserve, in WAL segments: for the next two, the write buffer and a rewrite.
-const RESERVE_SEGMENTS: u64 = 8;
+/// The reserve, in WAL segments: for a longer log, the writes in flight and a rewrite.
+const RESERVE_SEGMENTS: u64 = 7;
 
-/// A small volume reserves this fraction of the space that the node could use.
+/// A small volume reserves this fraction of the space that the data could use.
 const RESERVE_DIVISOR: u64 = 3;
+
+/// Between two measurements, the log may take this fraction of the space that is left for it.
+const PACE_DIVISOR: u64 = 16;
+const PACE_BYTES_MIN: u64 = 16 << 10;
+
+/// One measurement, in bytes.
+struct Space {
+    segment: u64,
+    free: u64,
+    /// The free space after a flush, beside the smallest WAL.
+    for_data: u64,
+    /// The room in the existing WAL segments and in as many new ones as fit.
+    for_log: u64,
+    reserve: u64,
+}
 
 /// Runs until the node stops.
 pub(super) async fn run(shared: Arc<Shared>, executor: Executor) {
-    let segment_bytes = u64::from(shared.config.segment_bytes);
     loop {
-        let (disk, dir) = (shared.env.disk.clone(), shared.config.data_dir.clone());
-        let free = executor.run(move || disk.free_bytes(&dir)).await;
-        let free = free.ok().and_then(Result::ok).unwrap_or(u64::MAX);
-        let used =
-            shared.store().segment_bytes() + shared.consensus.log_stats().segments * segment_bytes;
-        let reserve =
-            (RESERVE_SEGMENTS * segment_bytes).min(used.saturating_add(free) / RESERVE_DIVISOR);
-        let stats = shared.store().stats();
         let before = shared.repair.disk_space();
-        let now = grade(free.saturating_sub(stats.recent_bytes), reserve, before);
+        let mut space = Space::measure(&shared, &executor).await;
+        if space.grade(before) != DiskSpace::Ample
+            && shared.consensus.log_stats().segments > WAL_SEGMENTS_MIN
+            && remove_spares(&shared).await.is_ok()
+        {
+            space = Space::measure(&shared, &executor).await;
+        }
+        let now = space.grade(before);
         if now != before {
             shared.repair.set_disk_space(now);
-            tracing::warn!(
-                free_bytes = free,
-                reserve_bytes = reserve,
-                "{}",
-                describe(now)
-            );
+            let (free_bytes, reserve_bytes) = (space.free, space.reserve);
+            tracing::warn!(free_bytes, reserve_bytes, "{}", describe(now));
         }
         // A pass over a large store is not worth a little garbage.
-        if now != DiskSpace::Ample && stats.block_bytes - stats.live_bytes > reserve / 8 {
+        let stats = shared.store().stats();
+        if now != DiskSpace::Ample && stats.block_bytes - stats.live_bytes > space.reserve / 8 {
             shared.store().request_full_reclaim();
             shared.wake_compaction.notify_one();
         }
-        sleep(if free / 8 > reserve { 10 * POLL } else { POLL }).await;
+        let pace = space.pace(&shared);
+        shared.consensus.pace_log(pace);
+        sleep(if pace.is_some() { POLL } else { 10 * POLL }).await;
     }
 }
 
-/// Each grade lasts until an eighth more space is free than caused it, so that it does not flap.
-fn grade(free: u64, reserve: u64, before: DiskSpace) -> DiskSpace {
-    let is_below = |limit: u64, grade| free < limit + u64::from(before >= grade) * limit / 8;
-    if is_below(reserve, DiskSpace::Exhausted) {
-        DiskSpace::Exhausted
-    } else if is_below(2 * reserve, DiskSpace::Low) {
-        DiskSpace::Low
-    } else {
-        DiskSpace::Ample
+async fn remove_spares(shared: &Shared) -> Result<(), Obstacle> {
+    let has_spares = |wal: &mut Wal| Ok(wal.stats().segments > wal.segments().count() as u64);
+    if shared.consensus.with_wal(has_spares).await? {
+        supersede::purge_before(shared, 0).await?;
+    }
+    Ok(())
+}
+
+impl Space {
+    async fn measure(shared: &Shared, executor: &Executor) -> Space {
+        let (disk, dir) = (shared.env.disk.clone(), shared.config.data_dir.clone());
+        let free = executor.run(move || disk.free_bytes(&dir)).await;
+        let free = free.ok().and_then(Result::ok).unwrap_or(u64::MAX);
+        let (store, log) = (shared.store(), shared.consensus.log_stats());
+        let segment = u64::from(shared.config.segment_bytes);
+        let (wal, wal_min) = (log.segments * segment, WAL_SEGMENTS_MIN * segment);
+        let total = free.saturating_add(wal + store.segment_bytes());
+        let flushed = free.saturating_sub(store.stats().recent_bytes);
+        Space {
+            segment,
+            free,
+            for_data: flushed.saturating_sub(wal_min.saturating_sub(wal)),
+            for_log: (flushed - flushed % segment).saturating_add(wal.saturating_sub(log.bytes)),
+            reserve: (total.saturating_sub(wal_min) / RESERVE_DIVISOR)
+                .min(RESERVE_SEGMENTS * segment),
+        }
+    }
+
+    /// A grade lasts until an eighth more space is free than caused it, so that it does not flap.
+    fn grade(&self, before: DiskSpace) -> DiskSpace {
+        let is_within =
+            |limit: u64, grade| self.for_data <= limit + u64::from(before >= grade) * limit / 8;
+        if is_within(self.reserve, DiskSpace::Exhausted) {
+            DiskSpace::Exhausted
+        } else if is_within(2 * (self.reserve + self.segment), DiskSpace::Low) {
+            DiskSpace::Low
+        } else {
+            DiskSpace::Ample
+        }
+    }
+
+    /// Returns by how much the log may grow until the next measurement, if there is a limit.
+    fn pace(&self, shared: &Shared) -> Option<u64> {
+        let alarms = &shared.store().notices().alarms;
+        let room = if alarms.iter().any(|it| it.kind == AlarmKind::NoSpace) {
+            // The full disk may be a follower's.
+            self.for_log.min(WAL_SEGMENTS_MIN * self.segment)
+        } else if self.for_data / 8 <= self.reserve {
+            self.for_log
+        } else {
+            return None;
+        };
+        Some(PACE_BYTES_MIN.max(room / PACE_DIVISOR))
     }
 }
 
