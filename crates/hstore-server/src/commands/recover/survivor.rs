@@ -65,7 +65,7 @@ impl Survivor {
         };
         // Loading verifies the file, so a separate pass is only needed to find a substitute.
         let mut replay = match load(snapshot::newest_unverified) {
-            Err(error) if error.code == ErrorCode::DataCorrupt => load(snapshot::newest_valid)?,
+            Err(error) if error.code == ErrorCode::DataCorrupt => load(newest_intact)?,
             replay => replay?,
         };
         replay_log(&mut replay, &wal).map_err(|error| damaged(&wal_dir, &error))?;
@@ -80,7 +80,7 @@ impl Survivor {
                 wal_dir.display()
             );
             return Err(command_error!(DataCorrupt, "{message}").hint(format!(
-                "{DAMAGE_HINT}; hstore-server restore also reads the files in snapshots/"
+                "{DAMAGE_HINT}; hstore-server restore also reads the .snap file in snapshots/"
             )));
         }
         let record = StartRecord::read(data)?.unwrap_or_else(|| {
@@ -143,6 +143,20 @@ impl Survivor {
         self.staging
             .commit((self.identity.cluster, self.identity.node))
     }
+}
+
+/// Like [`snapshot::newest_valid`], but also verifies the segments of a manifest.
+fn newest_intact(disk: &dyn Disk, dir: &Path) -> Result<Newest, SnapshotError> {
+    let mut newest = snapshot::newest_valid(disk, dir)?;
+    if let Some((path, _header)) = newest.snapshot.take() {
+        let reader = resolve_manifest(disk, SnapshotReader::open(disk, &path)?);
+        match reader.and_then(SnapshotReader::verify) {
+            Ok(header) => newest.snapshot = Some((path, header)),
+            Err(error @ SnapshotError::Damaged { .. }) => newest.damaged.push((path, error)),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(newest)
 }
 
 /// Returns the snapshot from which the log continues, or `None` if the log is complete.
