@@ -15,6 +15,12 @@ mod members;
 mod quota;
 #[path = "cluster/repair.rs"]
 mod repair;
+#[path = "cluster/segments.rs"]
+mod segments;
+#[path = "cluster/space.rs"]
+mod space;
+#[path = "cluster/transfers.rs"]
+mod transfers;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -50,6 +56,11 @@ struct Network {
     generation: AtomicU64,
     /// The number of forwarding connections opened so far.
     forwards: AtomicU64,
+    /// The number of snapshot connections opened so far, and the time that each frame takes.
+    transfers: AtomicU64,
+    transfer_delay: Option<Duration>,
+    /// Determines the size of the store's segments too.
+    block_bytes: Option<usize>,
     lanes: Lanes,
 }
 
@@ -65,7 +76,18 @@ impl Transport for Network {
         if hello.class == Class::Forward {
             self.forwards.fetch_add(1, Ordering::Relaxed);
         }
-        let (near, far) = Duplex::pair();
+        let (near, mut far) = Duplex::pair();
+        if let (Class::Snapshot, Some(delay)) = (hello.class, self.transfer_delay) {
+            self.transfers.fetch_add(1, Ordering::Relaxed);
+            let (tx, rx) = tokio::sync::mpsc::channel(1);
+            let mut sent = std::mem::replace(&mut far.rx, rx);
+            tokio::spawn(async move {
+                while let Some(frame) = sent.recv().await {
+                    sleep(delay).await;
+                    let _closed = tx.send(frame).await;
+                }
+            });
+        }
         let result = node.accept(&hello, far).map(|()| near).map_err(|error| {
             let (code, reason) = (error.code(), error.to_string());
             TransportError::Refused { code, reason }
@@ -157,6 +179,7 @@ impl Host {
         let (name, address) = (self.name.clone(), address.to_owned());
         let mut config = NodeConfig::new(DATA.into(), name, address.clone(), address.clone());
         config.segment_bytes = 1 << 18;
+        config.block_bytes = self.network.block_bytes.unwrap_or(config.block_bytes);
         config.snapshot_log_bytes_min = 1 << 16;
         config.log_keep_entries_max = 0;
         configure(&mut config);
@@ -193,31 +216,52 @@ async fn until(condition: impl Fn() -> bool) {
 
 /// Starts members named and listening at `a`, `b` and `c`.
 async fn cluster() -> (Vec<Host>, Vec<Node>) {
-    let network = Arc::default();
+    cluster_on(Network::default(), 3).await
+}
+
+/// Returns a network whose stores have segments of about the WAL's size.
+fn small_segments() -> Network {
+    Network {
+        block_bytes: Some(1448),
+        ..Network::default()
+    }
+}
+
+async fn cluster_on(network: Network, voters: u8) -> (Vec<Host>, Vec<Node>) {
+    let network = Arc::new(network);
     let founder = Identity::bootstrap(CLUSTER, "test".to_owned(), Incarnation(1));
     let mut hosts = vec![Host::new(&network, "a", &founder)];
     let mut nodes = vec![hosts[0].start("a").await];
-    for (name, incarnation) in [("b", Incarnation(2)), ("c", Incarnation(3))] {
-        let allocating = nodes[0].allocate(&Principal::Node, incarnation, name, deadline());
-        let id = allocating.await.unwrap().node;
-        let identity = Identity::unassigned(incarnation).join(CLUSTER, "test".to_owned(), id);
-        let host = Host::new(&network, name, &identity);
-        nodes.push(host.start(name).await);
+    for index in 1..voters {
+        let (host, node) = join(&network, &nodes[0], index).await;
         hosts.push(host);
-        let member = Member {
-            name: name.to_owned(),
-            peer_address: name.to_owned(),
-            client_address: name.to_owned(),
-            incarnation,
-            ..Member::default()
-        };
-        let mut progress = nodes[0].add_member(id, member, deadline());
-        while progress.recv().await.transpose().unwrap().is_some() {}
+        nodes.push(node);
     }
     for node in &nodes {
         node.caught_up(deadline()).await.unwrap();
     }
     (hosts, nodes)
+}
+
+/// Adds the voter whose name is the letter at `index`.
+async fn join(network: &Arc<Network>, leader: &Node, index: u8) -> (Host, Node) {
+    let name = char::from(b'a' + index).to_string();
+    let incarnation = Incarnation((index + 1).into());
+    let allocating = leader.allocate(&Principal::Node, incarnation, &name, deadline());
+    let id = allocating.await.unwrap().node;
+    let identity = Identity::unassigned(incarnation).join(CLUSTER, "test".to_owned(), id);
+    let host = Host::new(network, &name, &identity);
+    let node = host.start(&name).await;
+    let member = Member {
+        peer_address: name.clone(),
+        client_address: name.clone(),
+        name,
+        incarnation,
+        ..Member::default()
+    };
+    let mut progress = leader.add_member(id, member, deadline());
+    while progress.recv().await.transpose().unwrap().is_some() {}
+    (host, node)
 }
 
 async fn replace(node: &Node, expected: u64, bytes: impl Into<Bytes>) -> Result<u64, ErrorCode> {

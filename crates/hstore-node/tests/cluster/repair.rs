@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{CLUSTER, DATA, Host, cluster, deadline, until};
 
-const SEGMENT_BYTES: u64 = 1 << 18;
+pub(super) const SEGMENT_BYTES: u64 = 1 << 18;
 
 pub(super) async fn propose(node: &Node, command: Command) {
     let proposal = Proposal::new(Principal::Node, command);
@@ -30,24 +30,39 @@ pub(super) async fn propose(node: &Node, command: Command) {
 
 /// Writes an incompressible value.
 pub(super) async fn put(node: &Node, key: u64, bytes: usize) {
+    propose(node, Command::Put(noise(node, key, bytes))).await;
+}
+
+pub(super) fn noise(node: &Node, key: u64, bytes: usize) -> Put {
     let mut state = node.status().store.revision.0 as u32;
     let noise = std::iter::repeat_with(|| {
         state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         (state >> 24) as u8
     });
-    let put = Put {
+    Put {
         key: key.to_string().into(),
         value: noise.take(bytes).collect(),
         lease: 0,
         prev_kv: false,
         ignore_value: false,
         ignore_lease: false,
-    };
-    propose(node, Command::Put(put)).await;
+    }
+}
+
+pub(super) async fn compact(node: &Node) {
+    let revision = node.status().store.revision;
+    propose(node, Command::Compact(Compact { revision })).await;
+}
+
+/// Gives the engines a block, after any snapshot that is due has moved theirs to a segment.
+async fn fill_engines(leader: &Node) {
+    sleep(Duration::from_secs(1)).await;
+    put(leader, 15, 10_000).await;
+    sleep(Duration::from_secs(6)).await;
 }
 
 /// Returns a cluster of `voters` nodes, each with a snapshot, a log after it and flushed blocks.
-async fn filled(voters: usize) -> (Vec<Host>, Vec<Node>) {
+pub(super) async fn filled(voters: usize) -> (Vec<Host>, Vec<Node>) {
     let (mut hosts, mut nodes) = cluster().await;
     for node in nodes.split_off(voters) {
         let removing = nodes[0].remove_member(node.status().node, deadline());
@@ -66,10 +81,19 @@ async fn filled(voters: usize) -> (Vec<Host>, Vec<Node>) {
 }
 
 impl Host {
-    fn files(&self, dir: &str) -> Vec<PathBuf> {
+    pub(super) fn files(&self, dir: &str) -> Vec<PathBuf> {
         let dir = Path::new(DATA).join(dir);
-        let names = self.disk.list(&dir).unwrap_or_default();
+        let mut names = self.disk.list(&dir).unwrap_or_default();
+        names.retain(|name| name != "segments");
         names.iter().map(|name| dir.join(name)).collect()
+    }
+
+    pub(super) fn bytes(&self, dir: &str) -> u64 {
+        let open = |path: &PathBuf| self.disk.open(path, OpenMode::Read).unwrap();
+        self.files(dir)
+            .iter()
+            .map(|it| open(it).len().unwrap())
+            .sum()
     }
 
     /// Flips a bit in the newest file of a directory.
@@ -77,7 +101,7 @@ impl Host {
         assert!(self.disk.flip(&self.files(dir).pop().unwrap(), 200, 1));
     }
 
-    /// Changes a value in the first block. With a matching checksum, only hashes reveal that.
+    /// Changes a value in the engine. With a matching checksum, only hashes reveal that.
     fn change_block(&self, mask: u8, fixes_checksum: bool) {
         let mut first = None;
         let number = self.engine.current().unwrap().unwrap();
@@ -98,7 +122,7 @@ impl Host {
         engine.unwrap().write(batch).unwrap();
     }
 
-    async fn restart(&self, node: &mut Node) {
+    pub(super) async fn restart(&self, node: &mut Node) {
         node.stop(deadline()).await;
         *node = self.start(&self.name).await;
         node.start_self_repair().await;
@@ -117,14 +141,14 @@ impl Host {
         }
     }
 
-    async fn scrub(&self, node: &mut Node) -> (Vec<Halt>, ScrubStatus) {
+    pub(super) async fn scrub(&self, node: &mut Node) -> (Vec<Halt>, ScrubStatus) {
         node.start_scrub().unwrap();
         self.supervise(node).await
     }
 }
 
 /// Returns each finding's component, with `!` if it is not repaired.
-fn summary(status: &ScrubStatus) -> String {
+pub(super) fn summary(status: &ScrubStatus) -> String {
     let findings = status.damage.iter().map(|damage| {
         let mark = if damage.is_repaired { "" } else { "!" };
         format!("{}{mark}", damage.component)
@@ -132,7 +156,7 @@ fn summary(status: &ScrubStatus) -> String {
     findings.collect::<Vec<_>>().join(" ")
 }
 
-async fn hash(node: &Node) -> u32 {
+pub(super) async fn hash(node: &Node) -> u32 {
     node.caught_up(deadline()).await.unwrap();
     let (_header, hash) = node.hash(Revision(0), deadline()).await.unwrap();
     hash.unwrap().hash
@@ -155,7 +179,7 @@ fn configure(nodes: &[Node], edit: impl FnOnce(&mut RepairConfig)) {
 async fn single_node_repairs_each_kind_of_file_and_survives_a_power_loss() {
     let (mut hosts, mut nodes) = filled(1).await;
     let (host, node) = (&mut hosts[0], &mut nodes[0]);
-    let (expected, term) = (hash(node).await, node.status().standing.term);
+    let term = node.status().standing.term;
     host.damage("wal");
     host.damage("snapshots");
     assert!(host.disk.flip(&Path::new(DATA).join("identity"), 5, 1));
@@ -169,6 +193,8 @@ async fn single_node_repairs_each_kind_of_file_and_survives_a_power_loss() {
     host.disk.remove_file(&host.files("snapshots")[0]).unwrap();
     assert_eq!(summary(&host.scrub(node).await.1), "snapshot");
 
+    fill_engines(node).await;
+    let expected = hash(node).await;
     host.change_block(1, false);
     let (halts, status) = host.scrub(node).await;
     assert_eq!(
@@ -231,6 +257,7 @@ async fn repaired_learner_still_needs_a_promotion() {
     let mut node = host.start("d").await;
     join(&node).await;
     host.restart(&mut node).await;
+    fill_engines(leader).await;
     host.change_block(1, false);
     host.damage("snapshots");
     host.scrub(&mut node).await;
@@ -242,15 +269,15 @@ async fn repaired_learner_still_needs_a_promotion() {
 #[tokio::test(start_paused = true)]
 async fn node_keeps_its_data_without_an_intact_majority() {
     type Damage = fn(&[Host], &[Node]);
-    let both_copies: Damage = |hosts, _| {
+    let store_and_wal: Damage = |hosts, _| {
         for host in hosts.iter().take(2) {
             host.change_block(1, false);
             host.damage("wal");
         }
     };
     let cases: [(usize, Damage, &str); 5] = [
-        (1, both_copies, "wal! store!"),
-        (3, both_copies, "wal! store!"),
+        (1, store_and_wal, "wal! store!"),
+        (3, store_and_wal, "wal! store!"),
         (2, |hosts, _| hosts[0].change_block(1, true), "hash!"),
         (
             3,
@@ -337,8 +364,7 @@ async fn damage_that_outlasts_a_rebuild_does_not_cause_a_restart_loop() {
     node.failed().await;
     node.stop(deadline()).await;
     *node = host.start("a").await;
-    // The snapshot that follows the start must not read the damaged block.
-    sleep(Duration::from_secs(1)).await;
+    fill_engines(node).await;
     host.change_block(1, false);
     node.start_self_repair().await;
     let (halts, status) = host.supervise(node).await;
@@ -381,7 +407,7 @@ async fn hashing_gives_way_to_a_compaction_near_the_quota() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rebuild_needs_space_for_the_snapshot_even_if_little_data_is_live() {
+async fn rebuild_needs_space_for_the_log_even_if_little_data_is_live() {
     let (hosts, mut nodes) = filled(1).await;
     let (host, node) = (&hosts[0], &mut nodes[0]);
     for key in 0..16 {
@@ -390,6 +416,9 @@ async fn rebuild_needs_space_for_the_snapshot_even_if_little_data_is_live() {
     let revision = node.status().store.revision;
     propose(node, Command::Compact(Compact { revision })).await;
     node.reclaimed(revision, deadline()).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    put(node, 0, 1).await;
+    sleep(Duration::from_secs(6)).await;
     host.disk.set_capacity(Some(1 << 30));
     let used = (1 << 30) - host.disk.free_bytes(Path::new(DATA)).unwrap();
     host.disk.set_capacity(Some(used + SEGMENT_BYTES + 50_000));
@@ -416,7 +445,7 @@ async fn repair_does_not_fill_the_disk() {
     hosts[0].damage("wal");
     hosts[0].disk.set_capacity(Some(2 * SEGMENT_BYTES));
     assert_eq!(summary(&hosts[0].scrub(&mut nodes[0]).await.1), "wal!");
-    put(&nodes[0], 0, 1).await;
+    compact(&nodes[0]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -455,13 +484,10 @@ async fn scheduled_scrubs_are_throttled_and_find_nothing_under_load() {
 async fn disk_use_falls_after_a_compaction_once_writes_pause() {
     let (hosts, nodes) = filled(1).await;
     let (host, node) = (&hosts[0], &nodes[0]);
-    let disk_bytes = || {
-        let files = [host.files("wal"), host.files("snapshots")].concat();
-        let open = |path: &PathBuf| host.disk.open(path, OpenMode::Read).unwrap();
-        let sizes = files.iter().map(|path| open(path).len().unwrap());
-        sizes.sum::<u64>() + node.status().store.engine_bytes
+    let is_small = || {
+        let store = node.status().store;
+        host.bytes("wal") == SEGMENT_BYTES && store.engine_bytes <= 2 * store.live_bytes
     };
-    let is_small = || disk_bytes() <= 2 * node.status().store.live_bytes + 2 * SEGMENT_BYTES;
     // Few records are dead, but they are large. The oldest block stays partly live.
     for key in [100, 101, 100].into_iter().chain(200..600) {
         put(node, key, 1).await;

@@ -169,14 +169,13 @@ fn limit_that_is_too_low_is_refused_at_startup() {
     refuse(64, 192);
     assert!(!world.data("n1").exists());
     world.start("n1", "").stop();
-    for number in 100..300 {
-        fs::write(
-            world
-                .data("n1")
-                .join(format!("store/engine-1/values/{number}.values")),
-            "",
-        )
-        .unwrap();
+    // Earlier releases keep their data in value files.
+    for dir in ["snapshots/segments", "store/engine-1/values"] {
+        let dir = world.data("n1").join(dir);
+        fs::create_dir_all(&dir).unwrap();
+        for number in 100..200 {
+            fs::write(dir.join(number.to_string()), "").unwrap();
+        }
     }
     refuse(256, 329);
 }

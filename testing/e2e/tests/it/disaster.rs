@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use crate::harness::*;
+use crate::volumes::snapshot_file;
 
 const BUMP: i64 = 1_000_000_000;
 
@@ -47,8 +48,7 @@ fn crashed_survivor_keeps_its_log_fences_old_members_and_grows_again() {
     nodes[2].put("blob", noise(2, 1 << 20));
     nodes[2].put("blob", noise(3, 1 << 20));
     wait_for("the survivor has a snapshot", || {
-        let mut names = files(&world.data("n3").join("snapshots")).into_keys();
-        names.any(|name| name.extension().is_some_and(|suffix| suffix == "snap"))
+        snapshot_file(&world.data("n3")).is_some()
     });
     nodes[1].stop();
     // Without n2, every acknowledged write is in the log of n3.
@@ -113,14 +113,11 @@ fn damaged_snapshot_is_replaced_by_the_log_or_named() {
     let world = World::new();
     let mut node = world.start("n1", "--snapshot-log-bytes 1MiB");
     let dir = world.data("n1").join("snapshots");
-    let snapshots = || {
-        let names = fs::read_dir(&dir)
-            .unwrap()
-            .map(|entry| entry.unwrap().path());
-        names.filter(|path| path.extension().is_some_and(|suffix| suffix == "snap"))
-    };
-    let revision = (0..3).map(|n| node.put("k", noise(n, 1 << 20))).max();
-    wait_for("the node has a snapshot", || snapshots().count() > 0);
+    // The first value is applied before a snapshot is due.
+    let revision = (0..3).map(|n| node.put("k", noise(n, 700 << 10))).max();
+    wait_for("the node has a snapshot", || {
+        snapshot_file(&node.data).is_some()
+    });
     node.stop();
     let (wal, aside) = (world.data("n1").join("wal"), world.path("wal"));
     let without_log = || {
@@ -131,12 +128,16 @@ fn damaged_snapshot_is_replaced_by_the_log_or_named() {
         refused
     };
     without_log().stderr_has("data-n1/wal is empty");
-    for path in snapshots() {
-        let file = fs::File::options().write(true).open(path).unwrap();
-        file.write_all_at(&[0xff; 8], 100_000).unwrap();
+    for suffix in [".seg", ".snap"] {
+        let paths = files_under(&dir).into_iter();
+        for path in paths.filter(|path| path.to_string_lossy().ends_with(suffix)) {
+            let file = fs::File::options().write(true).open(path).unwrap();
+            file.write_all_at(&[0xff; 8], file.metadata().unwrap().len() / 2)
+                .unwrap();
+        }
+        assert_eq!(dry_run(&world, "n1")["last_revision"], revision.unwrap());
+        without_log().stderr_has("data_corrupt").stderr_has(suffix);
     }
-    assert_eq!(dry_run(&world, "n1")["last_revision"], revision.unwrap());
-    without_log().stderr_has("data_corrupt").stderr_has(".snap");
 }
 
 #[test]

@@ -77,13 +77,17 @@ fn full_disk_stops_the_node_without_data_loss() {
         .launch_in("n1", &mount.path().join("data"), "start")
         .ready();
     let mut kv = node.kv();
-    // Incompressible values fill the disk no matter how often the log is purged.
     let pair = |n: u64| (format!("big/{n:04}"), noise(n, 1 << 20));
-    let acknowledged = (0..200)
-        .map(pair)
-        .take_while(|(key, value)| kv.put(key.clone(), value.clone()).is_ok())
-        .count() as u64;
-    assert!(acknowledged < 200, "the disk cannot hold them all");
+    let mut put = |(key, value)| kv.put(key, value).is_ok();
+    assert!((0..5).map(pair).all(&mut put));
+    // Another program takes the node's reserve. Even rejected writes then need a snapshot.
+    let filler = fs::File::create(mount.path().join("filler")).unwrap();
+    let mut acknowledged = 5;
+    wait_for("the node stops", || {
+        std::io::copy(&mut std::io::repeat(0), &mut &filler).unwrap_err();
+        acknowledged += u64::from(put(pair(acknowledged)));
+        node.process.has_exited()
+    });
     assert_stops_with(&mut node, "disk_full");
 
     mount.remount("size=1200m").unwrap();
@@ -92,7 +96,7 @@ fn full_disk_stops_the_node_without_data_loss() {
     for (key, value) in (0..acknowledged).map(pair) {
         assert!(kv.get(&key).unwrap() == Some(value), "{key}");
     }
-    kv.put("after", "1").expect("space is available again");
+    until("the alarm is cleared", || kv.put("after", "1").ok());
 }
 
 #[test]

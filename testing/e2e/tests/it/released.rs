@@ -17,7 +17,9 @@ use hstore_harness::clock::compile_shim;
 use serde_json::{Value, json};
 use xtask::releases::{RELEASES, Release};
 
-use crate::harness::{CommandOutput, Host, Node, cli_binary, require, server_binary, wait_for};
+use crate::harness::{
+    CommandOutput, Host, Node, STRACE, cli_binary, probe, require, server_binary, wait_for,
+};
 
 /// The properties that differ between samples.
 struct Contents {
@@ -71,6 +73,42 @@ fn a_cleanly_stopped_data_directory_opens() {
 fn the_data_directory_of_a_killed_node_opens() {
     for contents in &SAMPLES {
         require!(Sample::unpack(contents, "killed")).assert_complete("killed");
+    }
+}
+
+#[test]
+fn a_data_directory_opens_after_kills_during_its_first_start() {
+    require!(probe(STRACE));
+    for (contents, directory) in SAMPLES
+        .iter()
+        .flat_map(|it| [(it, "stopped"), (it, "killed")])
+    {
+        let sample = require!(Sample::unpack(contents, directory));
+        let world = &sample.host.world;
+        let mut kills = 0;
+        // Each start continues with the files that the last one left.
+        for nth in 1..=6 {
+            let fault = format!("-f -o /dev/null -efsync -einject=fsync:signal=KILL:when={nth}");
+            let mut command = sample.command("strace", &fault);
+            command.arg(server_binary()).arg("start");
+            command.args(sample.has_tls().then_some("--tls"));
+            let mut node = Node::start(world, "n0", &mut command, &world.path(directory));
+            wait_for("the node is killed or ready", || {
+                node.process.has_exited() || node.output().contains("cluster id")
+            });
+            kills += u32::from(
+                node.process
+                    .exit_status()
+                    .is_some_and(|it| it.code().is_none()),
+            );
+            node.kill();
+            let lock = fs::File::open(node.data.join("LOCK"));
+            wait_for("the node is gone", || {
+                lock.iter().all(|it| it.try_lock().is_ok())
+            });
+        }
+        assert!(kills >= 3, "{kills}");
+        sample.assert_complete(directory);
     }
 }
 

@@ -73,14 +73,20 @@ fn scrub_repairs_flipped_bits_in_every_kind_of_file() {
 
     // n3 has no intact copy left, so it needs its peers.
     let old_id = nodes[2].status().unwrap().member.unwrap().node_id;
-    flip(&n1.join("snapshots"), "snap", 50_000);
+    flip(&n1.join("snapshots"), "snap", 100);
     flip(&n3.join("wal"), "wal", 50_000);
     flip(&n3.join("store"), "values", 50_000);
     let counts: Vec<usize> = scrub(&nodes[0]).iter().map(Vec::len).collect();
     assert_eq!(counts, [1, 0, 2]);
     assert!(n3.join(format!("replaced-{old_id}/wal")).is_dir());
 
-    // The repaired snapshot and WAL are all that n1 has after a power loss.
+    let id = || nodes[0].status().unwrap().member.unwrap().node_id;
+    let (old_id, segment) = (id(), flip(&n1.join("snapshots"), "seg", 50_000));
+    assert_contains(&scrub(&nodes[0])[0][0].to_string(), "from another member");
+    wait_for("the segment is removed", || !segment.exists());
+    assert_eq!(id(), old_id);
+
+    // The repaired snapshot, segment and WAL are all that n1 has after a power loss.
     nodes[0].kill();
     fs::remove_dir_all(n1.join("store")).unwrap();
     nodes[0].restart();
@@ -104,11 +110,11 @@ fn compaction_frees_disk_space_without_defragmentation() {
             .filter_map(|path| Some(512 * fs::metadata(path).ok()?.blocks()))
             .sum::<u64>()
     };
-    let bytes_max = 2 * value.len() as u64 + (128 << 20);
+    let bytes_max = 2 * value.len() as u64 + (64 << 20);
     assert!(disk_bytes() > bytes_max);
     kv.compact(revisions[69]).unwrap();
     node.process.await_output("reclaimed disk space");
-    assert!(disk_bytes() <= bytes_max);
+    wait_for("the files shrink", || disk_bytes() <= bytes_max);
     node.kill();
     node.restart();
     assert_eq!(node.get("k"), value);

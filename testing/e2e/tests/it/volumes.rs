@@ -1,15 +1,17 @@
-//! Backups on small volumes, hard links to a node's files, and damage below the page cache.
+//! Small volumes, hard links to a node's files, and damage below the page cache.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
 
 use crate::continuous_backup::await_current;
 use crate::harness::{
-    Disk, Host, World, files_under, noise, probe, require, server_binary, until, wait_for,
+    Disk, Host, Kv, TIMEOUT, World, code_of, concurrently, files_under, noise, probe, require,
+    server_binary, until, wait_for,
 };
 
 #[test]
-fn backups_work_on_small_volumes_and_name_a_full_disk() {
+fn backups_work_on_small_volumes_and_need_no_space() {
     let world = World::new();
     let data = require!(Disk::tmpfs(world.dir(), "mount", "size=150m"));
     let backup = require!(Disk::tmpfs(world.dir(), "backup", "size=20m"));
@@ -24,14 +26,37 @@ fn backups_work_on_small_volumes_and_name_a_full_disk() {
         .ok();
     await_current(&node);
 
-    // The WAL takes 64 MiB.
-    data.remount("size=82m").unwrap();
-    let refused = node.cli("snapshot save refused");
-    refused
-        .stderr_has("disk_full")
-        .stderr_has("mount/data/snapshots");
-    assert!(!refused.stderr.contains("restart"), "{}", refused.stderr);
-    node.put("still", "serving");
+    // The WAL takes 32 MiB, so a second copy of the data does not fit.
+    data.remount("size=40m").unwrap();
+    node.cli("snapshot save again").ok();
+    assert_eq!(node.get("k0"), noise(0, 1 << 20));
+}
+
+#[test]
+fn writes_at_full_speed_raise_the_alarm_instead_of_filling_the_volume() {
+    let world = World::new();
+    let mount = require!(Disk::tmpfs(world.dir(), "mount", "size=150m"));
+    let mut node = world
+        .launch_in("n1", &mount.path().join("data"), "start")
+        .ready();
+    let (address, value) = (node.address(), noise(1, 1 << 20));
+    // The clients ignore the alarm, and send more than the volume holds.
+    concurrently(&[0, 1, 2, 3, 4, 5, 6, 7], |client| {
+        let mut kv = Kv::connect(&address);
+        for n in 0..20 {
+            if let Err(error) = kv.put_within(format!("big/{client}/{n}"), value.clone(), TIMEOUT) {
+                assert_eq!(code_of(&error).1, "no_space", "{error}");
+            }
+        }
+    });
+    node.process.await_output("the disk is nearly full");
+    let mut kv = node.kv();
+    assert!(kv.count().unwrap() > 20);
+    assert!((0..8).any(|it| kv.get(&format!("big/{it}/0")).unwrap().as_ref() == Some(&value)));
+    let deleted = node.cli("delete big/ --prefix --yes --json").json();
+    kv.compact(deleted["revision"].as_i64().unwrap()).unwrap();
+    until("writes resume", || kv.put("after", value.clone()).ok());
+    node.stop();
 }
 
 /// An overlay shares the space of its upper directory under another device number, as a btrfs
@@ -52,26 +77,52 @@ fn backup_keeps_the_reserve_on_another_device_that_shares_the_space() {
 }
 
 #[test]
-fn link_to_a_deleted_snapshot_still_restores() {
+fn links_to_a_deleted_manifest_and_its_segments_still_restore() {
     let world = World::new();
     let mut node = world.start("n1", "--snapshot-log-bytes 2MiB");
-    let write = || {
-        node.kv()
-            .compact(node.put("key", noise(1, 1200 << 10)))
-            .unwrap();
-    };
-    let snapshot = until("a snapshot is linked", || {
-        write();
-        let mut files = files_under(&world.data("n1").join("snapshots")).into_iter();
-        let file = files.rfind(|it| it.extension().is_some_and(|it| it == "snap"))?;
-        fs::hard_link(&file, world.path("link")).ok().map(|()| file)
-    });
-    wait_for("the snapshot is deleted", || {
-        write();
-        !snapshot.exists()
+    let (dir, value) = (node.data.join("snapshots"), noise(1, 1200 << 10));
+    until("a snapshot has the value", || {
+        node.put("key", value.clone());
+        snapshot_file(&node.data)
     });
     node.stop();
-    world.server("restore link --name r --data data-r").ok();
+    world
+        .run(&mut world.command("cp", "-al data-n1/snapshots links"))
+        .ok();
+    let (files, manifest) = (files_under(&dir), snapshot_file(&node.data).unwrap());
+    node.restart();
+    node.kv().compact(node.put("key", "new")).unwrap();
+    wait_for("the files are deleted", || {
+        !files.iter().any(|it| it.exists())
+    });
+    node.stop();
+
+    let name = manifest.file_name().unwrap().display();
+    fs::copy(world.path(&format!("links/{name}")), world.path("alone")).unwrap();
+    world
+        .server("restore alone --name r --data data-r")
+        .stderr_has("the segment is missing");
+    world
+        .server(format!("restore links/{name} --name r --data data-r"))
+        .ok();
+
+    // The restore writes a full snapshot, which the node replaces with a manifest.
+    let bytes = || Some(fs::metadata(snapshot_file(&world.data("r"))?).ok()?.len());
+    assert!(bytes() > Some(1 << 20));
+    let mut restored = world.start("r", "");
+    wait_for("the data is stored once", || {
+        bytes().is_some_and(|it| it < 4096)
+    });
+    restored.kill();
+    fs::remove_dir_all(restored.data.join("store")).unwrap();
+    restored.restart();
+    assert!(restored.get("key") == value);
+}
+
+/// Returns the oldest snapshot file of a data directory.
+pub(crate) fn snapshot_file(data: &Path) -> Option<PathBuf> {
+    let mut files = files_under(&data.join("snapshots")).into_iter();
+    files.find(|path| path.extension().is_some_and(|it| it == "snap"))
 }
 
 #[test]

@@ -55,8 +55,9 @@ impl Bucket {
     pub(super) async fn restore(&self, point: RestorePoint) -> Result<Vec<Bytes>, CommandError> {
         let data = tempfile::tempdir().unwrap();
         restore_to(&data, &self.archive().await?, point).await?;
-        let mut files = std::fs::read_dir(data.path().join("snapshots")).unwrap();
-        let file = SnapshotFile::open(&files.next().unwrap().unwrap().path())?;
+        let entries = std::fs::read_dir(data.path().join("snapshots")).unwrap();
+        let mut paths = entries.map(|entry| entry.unwrap().path());
+        let file = SnapshotFile::open(&paths.find(|path| path.is_file()).unwrap())?;
         let (_machine, mut reader) = RecordReader::open(&file.read()?).unwrap();
         let blocks = std::iter::from_fn(|| reader.next_block().unwrap());
         Ok(blocks.flatten().map(|record| record.value).collect())

@@ -1,0 +1,102 @@
+//! The log and the segments that a leader retains for its followers.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use hstore_node::Node;
+use tokio::time::sleep;
+
+use super::repair::{SEGMENT_BYTES, compact, hash, put};
+use super::segments::SEGMENTS;
+use super::{Host, Network, cluster_on, deadline, join, small_segments, until};
+
+const KEYS: u64 = 100;
+const VALUE_BYTES: usize = 20_000;
+const DATA_BYTES: u64 = KEYS * VALUE_BYTES as u64;
+
+/// Returns a cluster whose snapshot takes about three seconds to transfer.
+async fn loaded(voters: u8) -> (Vec<Host>, Vec<Node>) {
+    let transfer_delay = Some(Duration::from_millis(300));
+    let network = Network {
+        transfer_delay,
+        ..small_segments()
+    };
+    let (hosts, nodes) = cluster_on(network, voters).await;
+    for key in 0..KEYS {
+        put(&nodes[0], key, VALUE_BYTES).await;
+    }
+    sleep(Duration::from_secs(2)).await;
+    (hosts, nodes)
+}
+
+async fn update(leader: &Node, round: u64) {
+    put(leader, round % KEYS, VALUE_BYTES).await;
+    compact(leader).await;
+    sleep(Duration::from_millis(40)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_joins_with_one_snapshot_while_checkpoints_pass() {
+    let (hosts, nodes) = loaded(1).await;
+    let (network, leader) = (&hosts[0].network, &nodes[0]);
+    let mut checkpoints = BTreeSet::new();
+    let writing = async {
+        for round in 0..3 * KEYS {
+            update(leader, round).await;
+            checkpoints.insert(leader.status().snapshot);
+        }
+    };
+    let (_host, node) = tokio::select! {
+        biased;
+        joined = join(network, leader, 1) => joined,
+        () = writing => panic!("the node did not catch up"),
+    };
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(hash(&node).await, hash(leader).await);
+    assert!(checkpoints.len() > 5);
+    assert_eq!(network.transfers.load(Ordering::Relaxed), 1);
+    assert!(leader.status().log_bytes <= 2 * SEGMENT_BYTES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_needs_no_snapshot_after_a_short_outage() {
+    let (hosts, mut nodes) = loaded(3).await;
+    nodes[2].stop(deadline()).await;
+    sleep(Duration::from_secs(5)).await;
+    for round in 0..KEYS / 6 {
+        update(&nodes[0], round).await;
+    }
+    sleep(Duration::from_secs(5)).await;
+    hosts[2].restart(&mut nodes[2]).await;
+    assert_eq!(hash(&nodes[2]).await, hash(&nodes[0]).await);
+    assert_eq!(hosts[0].network.transfers.load(Ordering::Relaxed), 0);
+    let leader = &nodes[0];
+    until(|| {
+        leader.status().purged.unwrap().index.0 + 1 >= leader.status().snapshot.unwrap().index.0
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn unreachable_follower_holds_little_log_and_no_segments() {
+    let (hosts, mut nodes) = loaded(3).await;
+    let (network, leader) = (&hosts[0].network, nodes[0].clone());
+    // The second time, it dies while it receives a snapshot.
+    for transfers in 1..=2 {
+        nodes[2].abort();
+        network.nodes.lock().unwrap().remove("c");
+        sleep(Duration::from_secs(5)).await;
+        for round in 0..2 * KEYS {
+            update(&leader, round).await;
+            let (log, segments) = (leader.status().log_bytes, hosts[0].bytes(SEGMENTS));
+            // A purge also waits until the last request to the follower has timed out.
+            assert!(log < DATA_BYTES, "{log} at {round}");
+            assert!(segments < DATA_BYTES * 3 / 2, "{segments} at {round}");
+        }
+        hosts[2].restart(&mut nodes[2]).await;
+        until(|| network.transfers.load(Ordering::Relaxed) >= transfers).await;
+        until(|| nodes[2].snapshot_progress() > 0).await;
+    }
+    assert_eq!(hash(&nodes[2]).await, hash(&leader).await);
+}
