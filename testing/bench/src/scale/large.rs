@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use super::activity::{backup, compact, kv_client, measure_during};
 use super::cgroup::MemoryCgroup;
 use super::objects::{self, Objects, PAGE_KEYS, Request, VALUE_BYTES};
-use super::{Options, Phase, bulk, snapshot};
+use super::{Options, Phase, bulk};
 use crate::cluster::Cluster;
 use crate::disk_usage::free_bytes;
 use crate::generator::{Load, LoadResult, Pace};
@@ -28,9 +28,11 @@ use crate::operation::{Dataset, Operation};
 
 const GB: f64 = 1e9;
 
-/// The disk holds the store, a snapshot, a WAL of up to half the data, and a new snapshot or a
-/// backup. The rest is for their overhead and for updates.
-const DISK_FACTOR: f64 = 3.6;
+/// The disk holds the data once. The rest is for its overhead and for updates.
+const DISK_FACTOR: f64 = 1.25;
+
+/// The space for the WAL and for rewrites, which does not depend on the data.
+const WAL_BYTES: u64 = 256 << 20;
 
 /// The run stops when less disk space than this is free.
 const DISK_RESERVE_BYTES: u64 = 512 << 20;
@@ -136,10 +138,6 @@ impl Run<'_> {
 
         let name = "compaction, with puts";
         report(self.during_puts(name, options.rate, compact(address)).await);
-        // A backup during a snapshot would be a fourth copy of the data.
-        let start = Instant::now();
-        snapshot::wait_until_finished(address).await?;
-        self.record("wait for a snapshot in progress", start.elapsed(), None)?;
         self.cluster.wait_until_idle().await?;
         let mut digest = DigestSink::default();
         let saving = backup(address, &mut digest);
@@ -225,7 +223,7 @@ impl Run<'_> {
     }
 }
 
-/// Measures disk use as the loss of free space, which includes the unlinked file of a backup.
+/// Measures disk use as the loss of free space.
 struct DiskMonitor<'a> {
     dir: &'a Path,
     initial_free_bytes: u64,
@@ -237,7 +235,7 @@ impl<'a> DiskMonitor<'a> {
     fn new(dir: &'a Path, data_gb: f64) -> Result<DiskMonitor<'a>> {
         let free_bytes = free_bytes(dir)?;
         let free_gb = free_bytes as f64 / GB;
-        let needed_gb = data_gb * DISK_FACTOR + DISK_RESERVE_BYTES as f64 / GB;
+        let needed_gb = data_gb * DISK_FACTOR + (WAL_BYTES + DISK_RESERVE_BYTES) as f64 / GB;
         ensure!(
             free_gb >= needed_gb,
             "{} has {free_gb:.1} GB free, but {data_gb} GB of data need {needed_gb:.1} GB; free \

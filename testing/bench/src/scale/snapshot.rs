@@ -1,7 +1,7 @@
 //! Measures write latency while nodes take snapshots.
 //!
-//! Each node independently takes a snapshot when its log exceeds a fraction of its store size. This
-//! module grows the log between measurements and detects snapshots from the nodes' files.
+//! Each node takes a snapshot when its log has grown by `--snapshot-log-bytes`. This module
+//! grows the log between measurements and detects snapshots from the nodes' files.
 //!
 //! Invariant: latency is not measured while the log is being grown.
 
@@ -17,7 +17,6 @@ use hstore_proto::etcdserverpb::request_op::Request as AnyRequest;
 use hstore_proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
 use hstore_proto::hstore::v1::NodeStatusRequest;
 use hstore_proto::hstore::v1::node_client::NodeClient;
-use tokio::time::sleep;
 use tonic::transport::Channel;
 
 use super::Phase;
@@ -73,16 +72,6 @@ async fn snapshot_dir(address: &str) -> Result<PathBuf> {
     Ok(Path::new(&process.data_folder).join("snapshots"))
 }
 
-/// Waits until the node at `address` has no snapshot in progress.
-pub(super) async fn wait_until_finished(address: &str) -> Result<()> {
-    let (dirs, start) = ([snapshot_dir(address).await?], Instant::now());
-    while files(&dirs).iter().any(|file| has_extension(file, "tmp")) {
-        ensure!(start.elapsed() < TIMEOUT, "a snapshot did not finish");
-        sleep(Duration::from_secs(1)).await;
-    }
-    Ok(())
-}
-
 /// Lists the snapshot files of all nodes, including incomplete ones.
 fn files(dirs: &[PathBuf]) -> BTreeSet<PathBuf> {
     // The directory may not exist before the first snapshot.
@@ -106,7 +95,7 @@ fn has_extension(file: &Path, extension: &str) -> bool {
     file.extension().is_some_and(|actual| actual == extension)
 }
 
-/// Grows the log with no-op transactions. Growing the store would raise the snapshot threshold.
+/// Grows the log with no-op transactions, so that the store keeps its size.
 async fn grow_log(kv: &mut KvClient<Channel>, pool: &Bytes) -> Result<()> {
     let put = PutRequest {
         key: key(0),
