@@ -73,14 +73,7 @@ pub(super) async fn start(
     } else {
         node.backup(call.deadline).await
     };
-    let backup = backup.map_err(|error| match error.code() {
-        // The usual text would make etcd's clients report an exceeded quota.
-        code @ ErrorCode::DiskFull => {
-            let text = "hstore: the member's disk has too little free space for a snapshot";
-            with_remedy(code, text, error)
-        }
-        _other => node_error(error),
-    })?;
+    let backup = backup.map_err(node_error)?;
     let (responses, receiver) = mpsc::channel(QUEUE_CAPACITY + 1);
     let sender = SnapshotSender {
         node: node.clone(),

@@ -3,7 +3,7 @@
 //! This runs beside the log's loop, so a long upload does not delay new entries.
 //!
 //! Invariants:
-//! - Nothing is spooled while the log cannot be written. Retention continues, to free a full disk.
+//! - No snapshot starts while the log cannot be written. Retention continues, to free a full disk.
 //! - Snapshots and retention fail independently.
 //! - Objects are only deleted according to the retention that a quorum has just confirmed.
 
@@ -47,8 +47,8 @@ const POLL: Duration = Duration::from_millis(100);
 /// The pause after a failure doubles up to this limit, since an attempt may copy the whole store.
 const BACKOFF_MAX: Duration = Duration::from_mins(5);
 
-/// The time allowed for copying the store to a temporary file, and for each read from that file.
-const SPOOL_TIMEOUT: Duration = Duration::from_hours(1);
+/// The time allowed for preparing a backup, and for each read from it.
+const BACKUP_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// The size of an upload's parts, unless that would need more than S3's 10,000 parts.
 const PART_BYTES: u64 = 8 << 20;
@@ -278,7 +278,7 @@ impl Maintenance<'_> {
     }
 
     async fn upload(&self) -> Result<(), ArchiveError> {
-        let backup = self.node.backup(Instant::now() + SPOOL_TIMEOUT).await?;
+        let backup = self.node.backup(Instant::now() + BACKUP_TIMEOUT).await?;
         let point = Point {
             index: backup.applied().index,
             revision: backup.header().revision,
@@ -320,7 +320,7 @@ impl Maintenance<'_> {
     ) -> Result<(), ArchiveError> {
         let bytes = backup.remaining_bytes();
         let part_bytes = PART_BYTES.max(bytes / PARTS_MAX);
-        let deadline = || Instant::now() + SPOOL_TIMEOUT;
+        let deadline = || Instant::now() + BACKUP_TIMEOUT;
         let (mut pending, mut sent, mut is_complete) = (BytesMut::new(), 0, false);
         while !is_complete {
             let chunk = backup.next(READ_BYTES, deadline()).await?;

@@ -69,8 +69,8 @@ pub(super) fn raft_config(cluster_name: &str, timing: Timing) -> Result<Config, 
         backoff: "20ms 50ms 100ms 200ms ...1s".to_owned(),
         reset_backoff_on_transfer_leader: Some(true),
 
-        // `background::storage` triggers snapshots and purges by bytes, and `snapshot::send` sizes
-        // its own chunks.
+        // `background::checkpoints` triggers snapshots and purges by bytes, and `snapshot::send`
+        // sizes its own chunks.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         purge_batch_size: 1,

@@ -154,7 +154,7 @@ async fn choose(
                 Some(Obstacle(reason)) => {
                     format!("{reason}; start one, or restore a backup").into()
                 }
-                None => "both local copies are damaged, and no majority has an intact one".into(),
+                None => "a rebuild needs damaged files, and no majority has intact data".into(),
             }),
         };
     }

@@ -267,7 +267,8 @@ pub(crate) fn failure(name: &str, reason: &StopReason) -> Option<CommandError> {
             Some(err.hint("no acknowledged write is lost; check the disk, then restart the node"))
         }
         StopReason::DataCorrupt(_) => Some(err.hint(
-            "if other nodes are running, remove this one and rejoin with an empty data directory",
+            "restart the node, which repairs itself from other members. If that fails, remove it \
+             and rejoin with an empty data directory, or restore a backup",
         )),
         StopReason::Internal(_) => Some(err),
     }

@@ -350,7 +350,7 @@ fn check_alarms(facts: &Facts, findings: &mut Vec<Finding>) {
                     "{name} is out of space, so the whole cluster rejects writes (alarm NOSPACE)"
                 ),
                 "hstore-cli delete PREFIX --prefix, then hstore-cli compact; or hstore-cli config \
-                 set quota-bytes 8GiB",
+                 set quota-bytes 8GiB; or, if its disk is nearly full, free space there",
             ),
             other => (
                 format!("{name} raised the alarm {other}"),

@@ -13,8 +13,8 @@ const SYNC_NOTE_US: u64 = 10_000;
 /// Fsync latency that is reported as a problem, because it slows the whole cluster.
 const SYNC_SLOW_US: u64 = 50_000;
 
-/// Twice the 128 MiB that a node keeps free.
-const FREE_BYTES_MIN: u64 = 256 << 20;
+/// Twice the free space at which a node with a large disk raises the NOSPACE alarm.
+const FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// File descriptors needed for the WAL, the store and peers, on top of client connections and of
 /// the reserves that grow with the limit.
@@ -85,13 +85,12 @@ fn check_free_space(name: &str, disk: &DiskExamination, store_bytes: u64) -> Opt
     if disk.sync_us.is_empty() && disk.free_bytes == 0 {
         return None;
     }
-    // A snapshot is about as large as the store, and is written while the previous one still
-    // exists.
+    // Garbage may double the store, and so does a snapshot from the leader until it is installed.
     let required = FREE_BYTES_MIN.max(store_bytes);
     (disk.free_bytes < required).then(|| {
         let message = format!(
-                "{name}: {} of disk space is free, but {} is needed; a node stops when its disk \
-                 is full",
+                "{name}: {} of disk space is free, but {} is needed; the cluster rejects writes \
+                 when a voter's disk is nearly full",
                 text::size(disk.free_bytes),
                 text::size(required)
             );
