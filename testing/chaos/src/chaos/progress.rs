@@ -97,6 +97,8 @@ async fn check_progress(
 async fn ready_leader(fleet: &Fleet) -> Result<usize> {
     for index in 0..fleet.nodes.len() {
         ensure!(get(fleet, index, "/readyz").await? == "ok\n");
+        // The alarm of a full disk outlasts that fault by a moment.
+        ensure!(!get(fleet, index, "/health").await?.contains("NOSPACE"));
     }
     fleet.healthy_leader(HEALTHY_TIMEOUT).await
 }
