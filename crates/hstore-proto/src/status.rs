@@ -158,7 +158,9 @@ pub fn advice(code: ErrorCode) -> &'static str {
         ErrorCode::Compacted => "Read at a newer revision, or at the current one.",
         ErrorCode::Conflict => "Read the current state, then retry if still appropriate.",
         ErrorCode::CrossOrigin => "Use the node's own dashboard or a non-browser client.",
-        ErrorCode::DataCorrupt => "Remove the node and rejoin it with an empty data directory.",
+        ErrorCode::DataCorrupt => {
+            "Use another node, and run hstore-cli scrub. Keep the data directory."
+        }
         ErrorCode::DataInUse => "Stop the process using the data directory, or choose another.",
         ErrorCode::DataUnusable => "Check the data directory's path, owner and permissions.",
         ErrorCode::DiskFailed => "Check the disk, then restart the node.",

@@ -48,7 +48,7 @@ pub(crate) async fn run(shared: Arc<Shared>, flusher: Executor) {
                 AlarmChange::Raise(alarm) => ("raising", alarm.kind, alarm.node),
                 AlarmChange::Clear { kind, node } => ("clearing", kind, node),
             };
-            tracing::warn!(alarm = kind.as_str(), %node, ?change, "{verb} an alarm");
+            tracing::warn!(alarm = kind.as_str(), %node, "{verb} an alarm");
             if let Err(error) = shared.propose_internal(Command::Alarm(change)).await {
                 // The next poll retries.
                 tracing::debug!("failed to change the alarm: {error}");

@@ -18,6 +18,7 @@ must join again with empty data directories.";
 
 /// Arguments of `recover`.
 #[derive(Clone, Debug, Args)]
+#[allow(clippy::struct_excessive_bools, reason = "independent flags")]
 pub(crate) struct Recover {
     /// Data directory of the stopped survivor.
     #[arg(long, visible_alias = "data-dir", value_name = "DIR")]
@@ -40,4 +41,7 @@ pub(crate) struct Recover {
     /// as behind a proxy.
     #[arg(long)]
     pub(crate) assume_down: bool,
+    /// Delete the keys whose values are damaged on disk, and list them, instead of failing.
+    #[arg(long)]
+    pub(crate) discard_damaged: bool,
 }

@@ -24,7 +24,7 @@ use crate::snapshot::SnapshotError;
 
 /// The subdirectory of the snapshot directory.
 const DIR: &str = "segments";
-const EXTENSION: &str = "seg";
+pub(crate) const EXTENSION: &str = "seg";
 
 /// An empty file that reports the damage to the next process, which does not read all blocks.
 const DAMAGED_EXTENSION: &str = "damaged";

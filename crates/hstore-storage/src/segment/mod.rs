@@ -19,7 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
 
-pub(crate) use self::files::{SegmentFile, SegmentFiles};
+pub(crate) use self::files::{EXTENSION, SegmentFile, SegmentFiles};
 pub(crate) use self::outline::Outline;
 use self::outline::OutlineBuilder;
 pub(crate) use self::writer::SegmentWriter;

@@ -19,7 +19,7 @@ pub enum SnapshotError {
         source: io::Error,
     },
     /// The file is corrupt or truncated.
-    #[error("snapshot {} is damaged at byte {offset}: {reason}", path.display())]
+    #[error("{} {} is damaged at byte {offset}: {reason}", file_kind(path), path.display())]
     Damaged {
         /// The path of the file.
         path: PathBuf,
@@ -66,6 +66,13 @@ pub enum SnapshotError {
         /// The offset of the rejected data.
         found: u64,
     },
+}
+
+fn file_kind(path: &Path) -> &'static str {
+    match path.extension() {
+        Some(extension) if extension == crate::segment::EXTENSION => "segment",
+        _ => "snapshot",
+    }
 }
 
 impl SnapshotError {

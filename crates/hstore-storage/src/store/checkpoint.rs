@@ -100,14 +100,22 @@ pub fn resolve_manifest(
     disk: &dyn Disk,
     reader: SnapshotReader,
 ) -> Result<SnapshotReader, SnapshotError> {
-    let dir = reader.path().parent().unwrap_or(Path::new("")).to_owned();
-    resolve(reader, |info| {
-        let file = SegmentFile::open(&dir, info.number, |path| disk.open(path, OpenMode::Read))?;
-        Ok(Segment {
-            file: Arc::new(file),
-            info,
-            is_active: false,
-        })
+    let path = reader.path().to_owned();
+    resolve(reader, |info| open_beside(disk, &path, info))
+}
+
+/// Opens a segment of the manifest at `path` for reading.
+pub(super) fn open_beside(
+    disk: &dyn Disk,
+    path: &Path,
+    info: SegmentInfo,
+) -> Result<Segment, SnapshotError> {
+    let dir = path.parent().unwrap_or(Path::new(""));
+    let file = SegmentFile::open(dir, info.number, |path| disk.open(path, OpenMode::Read))?;
+    Ok(Segment {
+        file: Arc::new(file),
+        info,
+        is_active: false,
     })
 }
 

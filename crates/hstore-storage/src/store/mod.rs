@@ -48,6 +48,7 @@ mod recent_hashes;
 mod record_reader;
 mod record_sorter;
 mod rewrite;
+mod salvage;
 mod scan;
 mod scrub;
 mod snapshot_parts;
@@ -99,6 +100,7 @@ pub use install::{SnapshotReceiver, UnpackedSnapshot};
 pub use page::{Page, PageRequest};
 pub use read::{Attempt, HistoryRefusal, ResponseBudget, Unbounded};
 pub use record_reader::RecordReader;
+pub use salvage::salvage_manifest;
 pub use types::{
     ApplyItem, LogRange, OpenOutcome, Progress, ReadOutcome, RebuildReason, StoreOptions,
     StoreSetup, StoreStats,

@@ -31,6 +31,8 @@ impl Store {
         progress: &dyn Fn(u64),
     ) -> Result<Store, StoreError> {
         let (segments, _manifest) = checkpoint::open_segments(&setup)?;
+        // An earlier attempt may have left some.
+        while segments.remove_unused()? {}
         let snapshot = base.map(|reader| UnpackedSnapshot::unpack(reader, &segments, progress));
         let loaded = open::build_engine(&setup, snapshot.transpose()?, false)?;
         Ok(Store::new(setup, segments, loaded))

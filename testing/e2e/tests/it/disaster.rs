@@ -221,3 +221,39 @@ fn missing_damaged_or_possibly_running_node_is_left_alone() {
     assert_eq!(files(&wal), before);
     assert!(!world.data("n1").join("recover.tmp").exists());
 }
+
+#[test]
+fn only_member_gives_up_its_damaged_keys_on_request() {
+    let world = World::new();
+    let mut node = world.start("n1", "");
+    let names = ["lost\x1b", "rewritten", "intact"];
+    let values = [1, 2, 3].map(|seed| noise(seed, 600 << 10));
+    for (name, value) in names.iter().zip(&values) {
+        node.put(name, value.clone());
+    }
+    // A recovered node has no log from which it could rebuild these values.
+    node.stop();
+    recover(&world, "n1").ok();
+    node.restart();
+    wait_for("the snapshot is a manifest", || {
+        let file = snapshot_file(&node.data).and_then(|it| fs::metadata(it).ok());
+        file.is_some_and(|it| it.len() < 4096)
+    });
+    node.put("rewritten", "new");
+    node.stop();
+    let path = files_under(&node.data.join("snapshots/segments")).remove(0);
+    let file = fs::File::options().write(true).open(path).unwrap();
+    for offset in [300 << 10, 900 << 10] {
+        file.write_all_at(&[0xff; 8], offset).unwrap();
+    }
+
+    recover(&world, "n1").stderr_has("--discard-damaged");
+    world
+        .server("recover --data data-n1 --yes --discard-damaged")
+        .stderr_has("lost key: \"lost\\x1b\"")
+        .stderr_has("check it: \"rewritten\"")
+        .ok();
+    assert_eq!(dry_run(&world, "n1")["keys"], 2);
+    node.restart();
+    assert!(node.get("rewritten") == "new" && node.get("intact") == values[2]);
+}

@@ -70,7 +70,7 @@ impl Reclaimer {
             supersede::write_snapshot(shared).await?;
             consensus.snapshot_files().remove_old().await?;
             supersede::purge_before(shared, *segments.end()).await?;
-            tracing::info!("reclaimed disk space");
+            tracing::info!("reclaimed disk space from the WAL");
         }
         self.settled = compacted;
         Ok(())

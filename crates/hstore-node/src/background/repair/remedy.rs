@@ -128,7 +128,7 @@ async fn repair_segments(shared: &Shared) -> Result<&'static str, Obstacle> {
     let executor = shared.repair.executor.get().ok_or("self-repair is off")?;
     segments::repair_all(shared, executor).await?;
     supersede::release_segments(shared).await?;
-    Ok("rewritten, with any lost records from another member")
+    Ok("replaced by a new segment")
 }
 
 /// Compares hashes where that is needed, and returns the remedy for the findings.
@@ -152,7 +152,7 @@ async fn choose(
             Verdict::Outvoted(majority) => Ok(Remedy::Replace(majority)),
             _ => Err(match lost {
                 Some(Obstacle(reason)) => {
-                    format!("{reason}; start one, or restore a backup").into()
+                    format!("{reason}; start one, restore a backup, or run hstore-server recover --discard-damaged").into()
                 }
                 None => "a rebuild needs damaged files, and no majority has intact data".into(),
             }),

@@ -7,6 +7,7 @@
 //! the time it takes to write the snapshot.
 
 mod assessment;
+mod lost_keys;
 mod survivor;
 
 use std::fs::{self, File, TryLockError};
@@ -42,7 +43,7 @@ pub(super) async fn run(args: &Recover, output: Output) -> Result<Exit, CommandE
     // Locking would create a mistyped directory.
     member_identity(data)?;
     if args.dry_run {
-        return dry_run(data, args.assume_down, output).await;
+        return dry_run(data, args, output).await;
     }
     let _lock = lock(data)?;
     let details = recover(data, args, output).await?;
@@ -71,6 +72,7 @@ pub(crate) async fn force_new_cluster(data: &Path, is_set: bool) -> Result<(), C
             yes: true,
             bump_revision: BUMP_DEFAULT,
             assume_down: false,
+            discard_damaged: false,
         };
         if recover(data, &args, Output::Table).await?.is_some() {
             output::eprint_line("--force-new-cluster: this node is now a one-node cluster");
@@ -102,7 +104,7 @@ async fn recover(
     if recovery::is_committed(data) {
         return recovery::install(data).map(|()| None);
     }
-    let survivor = read(data)?;
+    let survivor = read(data, args)?;
     if survivor.last.term == Term(0) && survivor.membership.is_voter(survivor.identity.node) {
         // This is a restored or recovered one-node cluster that has never elected a leader.
         return Ok(None);
@@ -123,10 +125,10 @@ async fn recover(
     Ok(Some(details))
 }
 
-async fn dry_run(data: &Path, assume_down: bool, output: Output) -> Result<Exit, CommandError> {
+async fn dry_run(data: &Path, args: &Recover, output: Output) -> Result<Exit, CommandError> {
     let _lock = lock_without_writing(data)?;
-    let survivor = read(data)?;
-    let assessment = Assessment::new(&survivor, assume_down).await?;
+    let survivor = read(data, args)?;
+    let assessment = Assessment::new(&survivor, args.assume_down).await?;
     if output.is_json() {
         let mut details = assessment.json();
         details["result"] = "dry_run".into();
@@ -141,10 +143,10 @@ async fn dry_run(data: &Path, assume_down: bool, output: Output) -> Result<Exit,
     Ok(Exit::Ok)
 }
 
-fn read(data: &Path) -> Result<Survivor, CommandError> {
+fn read(data: &Path, args: &Recover) -> Result<Survivor, CommandError> {
     bootstrap::check_finished(data)?;
     let (identity, staging) = (member_identity(data)?, Staging::create(data)?);
-    block_in_place(|| Survivor::read(data, identity, staging))
+    block_in_place(|| Survivor::read(data, identity, staging, args.discard_damaged))
 }
 
 fn member_identity(data: &Path) -> Result<Identity, CommandError> {

@@ -6,10 +6,12 @@
 //!   have been acknowledged.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, Incarnation, LogId, LogIndex, NodeId, Term};
 use hstore_core::membership::{Member, Membership};
+use hstore_core::record::Record;
 use hstore_node::{Identity, Replay, ReplayError, ReplayTarget};
 use hstore_runtime::data_dir::write_identity;
 use hstore_runtime::random::{random_cluster_id, random_nonzero};
@@ -18,10 +20,12 @@ use hstore_runtime::{StartRecord, replay_target};
 use hstore_storage::disk::Disk;
 use hstore_storage::os::OsDisk;
 use hstore_storage::snapshot::{self, Newest, SnapshotError, SnapshotReader};
-use hstore_storage::store::{NewCluster, Store, StoreError, resolve_manifest};
+use hstore_storage::store::{NewCluster, Store, StoreError, resolve_manifest, salvage_manifest};
 use hstore_storage::wal::{WalError, WalReader};
 use hstore_term::progress::Progress;
-use hstore_term::{CommandError, command_error, output};
+use hstore_term::{CommandError, IoContext as _, command_error, output};
+
+use super::lost_keys;
 
 /// Log bytes per read.
 const READ_BYTES: usize = 4 * 1024 * 1024;
@@ -30,6 +34,7 @@ const READ_BYTES: usize = 4 * 1024 * 1024;
 const OLD_CLUSTER_SETTINGS: [&str; 3] = ["seeds", "bootstrap-expect", "join-peers"];
 
 const DAMAGE_HINT: &str = "nothing was changed; recover another survivor, or restore a backup";
+const DISCARD_HINT: &str = "; failing that, --discard-damaged gives up the damaged keys";
 
 type FindSnapshot = fn(&dyn Disk, &Path) -> Result<Newest, SnapshotError>;
 
@@ -54,6 +59,7 @@ impl Survivor {
         data: &Path,
         identity: Identity,
         staging: Staging,
+        discards_damaged: bool,
     ) -> Result<Survivor, CommandError> {
         let new_cluster = random_cluster_id();
         let wal_dir = data.join("wal");
@@ -64,9 +70,22 @@ impl Survivor {
             load_snapshot(replay_target(staging.path(), new_cluster)?, path.as_deref())
         };
         // Loading verifies the file, so a separate pass is only needed to find a substitute.
-        let mut replay = match load(snapshot::newest_unverified) {
-            Err(error) if error.code == ErrorCode::DataCorrupt => load(newest_intact)?,
-            replay => replay?,
+        let replay = match load(snapshot::newest_unverified) {
+            Err(error) if error.code == ErrorCode::DataCorrupt => load(newest_intact),
+            replay => replay,
+        };
+        let (mut replay, lost) = match replay {
+            Err(error) if error.code == ErrorCode::DataCorrupt => {
+                let path = newest_snapshot(data, &identity, &wal, snapshot::newest_valid)?;
+                match path.filter(|it| is_manifest(it)) {
+                    Some(path) if discards_damaged => {
+                        salvage(replay_target(staging.path(), new_cluster)?, &path)?
+                    }
+                    Some(_) => return Err(error.hint(format!("{DAMAGE_HINT}{DISCARD_HINT}"))),
+                    None => return Err(error),
+                }
+            }
+            replay => (replay?, Vec::new()),
         };
         replay_log(&mut replay, &wal).map_err(|error| damaged(&wal_dir, &error))?;
         let (Some(last), membership) = replay.store().applied() else {
@@ -83,6 +102,7 @@ impl Survivor {
                 "{DAMAGE_HINT}; hstore-server restore also reads the .snap file in snapshots/"
             )));
         }
+        lost_keys::discard(replay.store(), lost).map_err(|it| damaged(data, &it.into()))?;
         let record = StartRecord::read(data)?.unwrap_or_else(|| {
             let own = membership.members.get(&identity.node);
             StartRecord {
@@ -211,6 +231,21 @@ fn load_snapshot(target: ReplayTarget, path: Option<&Path>) -> Result<Replay, Co
     let total = reader.as_ref().map_or(0, SnapshotReader::len_bytes);
     let progress = Progress::new("reading the snapshot", total);
     Replay::open(target, reader, &|bytes| progress.add(bytes)).map_err(failed)
+}
+
+fn is_manifest(path: &Path) -> bool {
+    SnapshotReader::open(&OsDisk, path).is_ok_and(|reader| reader.is_manifest())
+}
+
+/// Loads a manifest with damaged segments. Also returns the current records whose values are lost.
+fn salvage(target: ReplayTarget, manifest: &Path) -> Result<(Replay, Vec<Record>), CommandError> {
+    let failed = |error: StoreError| damaged(manifest, &error.into());
+    let salvaged = salvage_manifest(Arc::new(OsDisk), manifest, &target.data_dir);
+    let (path, lost) = salvaged.map_err(|error| failed(error.into()))?;
+    let replay = load_snapshot(target, Some(&path))?;
+    std::fs::remove_file(&path).io_context(path.display())?;
+    let lost = lost_keys::current(replay.store(), lost).map_err(|error| failed(error.into()))?;
+    Ok((replay, lost))
 }
 
 fn replay_log(replay: &mut Replay, wal: &WalReader) -> Result<(), ReplayError> {

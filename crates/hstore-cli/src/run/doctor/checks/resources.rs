@@ -85,8 +85,8 @@ fn check_free_space(name: &str, disk: &DiskExamination, store_bytes: u64) -> Opt
     if disk.sync_us.is_empty() && disk.free_bytes == 0 {
         return None;
     }
-    // Garbage may double the store, and so does a snapshot from the leader until it is installed.
-    let required = FREE_BYTES_MIN.max(store_bytes);
+    // Garbage and the log for a lagging follower grow with the store.
+    let required = FREE_BYTES_MIN.max(store_bytes / 4);
     (disk.free_bytes < required).then(|| {
         let message = format!(
                 "{name}: {} of disk space is free, but {} is needed; the cluster rejects writes \

@@ -13,8 +13,8 @@ pub(super) fn check(node: &NodeFacts, findings: &mut Vec<Finding>) {
             Note.finding(Code::DamageRepaired, &[name], message, help)
         } else {
             let message = format!("{name} has unrepaired damage: {description} ({action})");
-            let help = "do not restart the node; save a backup, bring the other voters into \
-                        service and run `hstore-cli scrub`";
+            let help = "do not restart the node; save a backup if possible, bring the other \
+                        voters into service and run `hstore-cli scrub`";
             Problem.finding(Code::Damaged, &[name], message, help)
         });
     }
