@@ -1,8 +1,10 @@
 //! Data directories that were rolled back, cloned or damaged.
 
+use hstore_core::command::Compact;
 use hstore_core::settings::{NodeType, SettingValue};
 use hstore_node::{Halt, Role};
-use hstore_storage::disk::Disk;
+use hstore_storage::disk::{Disk, OpenMode};
+use hstore_storage::snapshot::newest_valid;
 
 use crate::support::*;
 
@@ -171,7 +173,8 @@ fn replacement_reaches_a_leader_that_joined_in_the_lost_entries() {
 
 #[test]
 fn leader_rebuilds_a_damaged_or_missing_snapshot() {
-    for offset in [Some(20), Some(600), None] {
+    // The header, the contents, and the whole file.
+    for percent in [Some(5), Some(75), None] {
         run(4, async |world| {
             snapshot_early(&world);
             let leader = world.bootstrap().await;
@@ -179,13 +182,45 @@ fn leader_rebuilds_a_damaged_or_missing_snapshot() {
             until("the log is purged", || leader.status().purged).await;
             sleep(Duration::from_secs(1)).await;
             let (disk, dir) = (world.disk(0), data_dir().join("snapshots"));
-            let newest = dir.join(disk.list(&dir).unwrap().pop().unwrap());
-            match offset {
-                Some(offset) => assert!(disk.flip(&newest, offset, 1)),
+            let (newest, _header) = newest_valid(&disk, &dir).unwrap().snapshot.unwrap();
+            let len = disk.open(&newest, OpenMode::Read).unwrap().len().unwrap();
+            match percent {
+                Some(percent) => assert!(disk.flip(&newest, len * percent / 100, 1)),
                 None => disk.remove_file(&newest).unwrap(),
             }
             let joined = world.join(world.add_host(), &leader).await;
             assert_eq!(read_all(&joined).await.len(), 40);
         });
     }
+}
+
+/// The peers no longer have some records that the restarted node's index still expects.
+#[test]
+fn segment_repair_waits_for_a_missed_compaction() {
+    run(6, async |world| {
+        snapshot_early(&world);
+        let nodes = world.cluster(3).await;
+        fill(&nodes[0], 40, 2000).await;
+        wait_purged(&world).await;
+        sleep(Duration::from_secs(1)).await;
+        world.kill(2).await;
+        let revision = write(&nodes[0], "k0", "new").await.unwrap();
+        execute(&nodes[0], Command::Compact(Compact { revision })).await;
+        for peer in &nodes[..2] {
+            peer.reclaimed(revision, soon()).await.unwrap();
+            peer.start_self_repair().await;
+        }
+        let node = world.start(2).await;
+        node.caught_up(soon()).await.unwrap();
+        let (disk, dir) = (world.disk(2), data_dir().join("snapshots/segments"));
+        assert!(disk.flip(&dir.join(&disk.list(&dir).unwrap()[0]), 40, 1));
+        node.start_self_repair().await;
+        node.start_scrub().unwrap();
+        wait_for("the segment is repaired", || {
+            assert_eq!(node.halted(), None);
+            node.scrub_status().repairs > 0
+        })
+        .await;
+        assert_eq!(read_all(&node).await, read_all(&nodes[0]).await);
+    });
 }

@@ -15,11 +15,11 @@ use std::future::pending;
 use hstore_core::id::NodeId;
 use hstore_core::injected_bugs::ExtensionBug;
 use hstore_storage::scrub::{ScrubError, keep_copy};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::compare::{Verdict, compare, voters};
 use super::verify::{Component, Finding, Findings, rewrite_identity};
-use super::{Obstacle, TICK, consent, report, segments, supersede};
+use super::{Obstacle, POLL, TICK, consent, report, segments, supersede};
 use crate::background::replacement;
 use crate::error::Halt;
 use crate::shared::Shared;
@@ -60,8 +60,13 @@ pub(super) async fn scrub(shared: &Shared, has_restarted: bool) -> bool {
     findings.verify_store(shared).await;
     let verified = findings.damage.len();
     preserve(shared, &findings.damage, &known).await;
-    let segments = repair_segments(shared).await;
+    let mut segments = repair_segments(shared).await;
     let mut remedy = choose(shared, &mut findings, segments.as_ref().err()).await;
+    if segments.is_err() && matches!(remedy, Ok(Remedy::Replace(_))) {
+        // The comparison waited for the peers and their compactions, which the repair did not.
+        segments = retry_segments(shared).await;
+        remedy = choose(shared, &mut findings, segments.as_ref().err()).await;
+    }
     preserve(shared, &findings.damage[verified..], &known).await;
     if has_restarted && matches!(remedy, Ok(Remedy::Rebuild | Remedy::Replace(_))) {
         remedy = Err("the damage is still there after a repair; check the hardware".into());
@@ -129,6 +134,19 @@ async fn repair_segments(shared: &Shared) -> Result<&'static str, Obstacle> {
     segments::repair_all(shared, executor).await?;
     supersede::release_segments(shared).await?;
     Ok("replaced by a new segment")
+}
+
+/// Repeats a repair while the index drops the compacted records, which no peer may still have.
+async fn retry_segments(shared: &Shared) -> Result<&'static str, Obstacle> {
+    let deadline = Instant::now() + TICK;
+    loop {
+        shared.wake_compaction.notify_one();
+        sleep(5 * POLL).await;
+        let result = repair_segments(shared).await;
+        if result.is_ok() || Instant::now() >= deadline {
+            return result;
+        }
+    }
 }
 
 /// Compares hashes where that is needed, and returns the remedy for the findings.
