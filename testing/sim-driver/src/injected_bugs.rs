@@ -154,7 +154,12 @@ fn detect(
                     start.elapsed().as_millis(),
                     truncate(&reasons)
                 );
-                return Some(Detection::new(bug, seed, &scenario, &reasons));
+                let mut detection = Detection::new(bug, seed, &scenario, &reasons);
+                // The first reason is often only a consequence of the recorded one.
+                if let Some(known) = known.filter(|known| known.matches(&reasons)) {
+                    detection.invariant.clone_from(&known.invariant);
+                }
+                return Some(detection);
             }
             Verdict::Violation(reasons) => println!(
                 "{bug}: seed {seed} of {scenario} did not violate the recorded invariant: {}",
