@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use crate::content::key_history;
 use crate::coverage::Count;
 use crate::impostor;
+use crate::invariants::snapshot::{self, RemovalChecker};
 use crate::invariants::{ClusterSample, InvariantChecker, LogCache, ServedRevisions};
 use crate::ledger::CommittedLog;
 use crate::operator::Operator;
@@ -21,6 +22,9 @@ use crate::workload::Clients;
 use crate::world::World;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Shorter than the pause between two compaction steps.
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Disks are inspected and writes collected once in this many checks.
 const DISK_CHECK_PERIOD: u64 = 20;
@@ -87,7 +91,15 @@ impl Observer {
     pub fn check(&self, check_disks: bool) {
         let mut logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
         let logs = check_disks.then_some(&mut *logs);
-        let sample = ClusterSample::capture(&self.world, self.operator.lost_disk(), logs);
+        let mut sample = ClusterSample::capture(&self.world, self.operator.lost_disk(), logs);
+        for disk in sample.logs.iter_mut().flatten() {
+            disk.lost |= self.operator.has_damaged_segment(disk.at);
+        }
+        for disk in sample.logs.iter().flatten() {
+            if let Some(violation) = snapshot::check(&self.world, &sample, disk) {
+                self.report(violation);
+            }
+        }
         if let Some(log) = &self.committed_log {
             let mut log = log.lock().unwrap_or_else(PoisonError::into_inner);
             log.observe(&sample);
@@ -100,6 +112,25 @@ impl Observer {
         }
         for violation in self.checker().check(&sample) {
             self.world.trace.record(&format!("violation: {violation}"));
+        }
+    }
+
+    fn report(&self, violation: String) {
+        self.world.trace.record(&format!("violation: {violation}"));
+        self.checker().record(violation);
+    }
+
+    /// Checks after each directory change that no segment was removed too early, until one is.
+    pub(crate) async fn check_removals(self) {
+        let mut checker = RemovalChecker::default();
+        loop {
+            sleep(REMOVAL_CHECK_INTERVAL).await;
+            let lost = self.operator.lost_disk();
+            for host in (0..self.world.host_count()).filter(|host| Some(*host) != lost) {
+                if let Some(violation) = checker.check(host, &self.world.disk(host)) {
+                    return self.report(violation);
+                }
+            }
         }
     }
 

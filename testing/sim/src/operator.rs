@@ -8,14 +8,18 @@
 //! 3. An exit or failed start that no injected fault explains fails the run. That includes a node
 //!    that replaces itself, because it does so only after losing data.
 //! 4. Restarts for a repair leave a majority running, and succeed.
+//! 5. A member that starts with a damaged segment keeps its ID, unless the others have compacted
+//!    the records that it needs. Such damage may affect several members, in different revisions.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hstore_core::error::ErrorCode;
-use hstore_core::id::{Incarnation, NodeId};
+use hstore_core::id::{Incarnation, NodeId, Revision};
 use hstore_node::{Halt, Node, NodeError, StartError, StopReason};
+use hstore_storage::disk::Disk as _;
 use tokio::time::{Instant, sleep};
 
 use crate::world::World;
@@ -47,6 +51,10 @@ struct HostState {
     starting: bool,
     /// The disk was damaged, so the node may fail to start.
     damaged: bool,
+    /// Startup reads no values, so this damage can stop the node for as long as the files exist.
+    damaged_segments: Vec<PathBuf>,
+    /// Whether one of them has stopped the node, so that its next start knows of the damage.
+    has_hit_segment: bool,
     repair: Repair,
 }
 
@@ -104,6 +112,8 @@ impl Operator {
             down_until: Instant::now(),
             starting: false,
             damaged: false,
+            damaged_segments: Vec::new(),
+            has_hit_segment: false,
             repair: Repair::NotNeeded,
         };
         self.state().hosts.insert(index, host);
@@ -182,6 +192,33 @@ impl Operator {
     pub fn mark_damaged(&self, index: usize) {
         if let Some(host) = self.state().hosts.get_mut(&index) {
             host.damaged = true;
+        }
+    }
+
+    /// Records that a data segment was damaged.
+    pub(crate) fn mark_segment_damaged(&self, index: usize, path: &Path) {
+        if let Some(host) = self.state().hosts.get_mut(&index) {
+            host.damaged_segments.push(path.to_owned());
+            host.has_hit_segment = false;
+        }
+    }
+
+    /// Returns whether a segment that was damaged is still on the host's disk.
+    pub(crate) fn has_damaged_segment(&self, index: usize) -> bool {
+        let state = self.state();
+        let host = state.hosts.get(&index);
+        host.is_some_and(|host| !host.damaged_segments.is_empty())
+    }
+
+    /// Forgets the damaged segments that a repair or a rewrite has removed.
+    fn forget_removed_segments(&self, index: usize) {
+        let disk = self.world.disk(index);
+        if let Some(host) = self.state().hosts.get_mut(&index) {
+            host.damaged_segments
+                .retain(|path| disk.exists(path).unwrap_or(true));
+        }
+        if self.world.node(index).is_some() {
+            self.clear_harmless_damage(index);
         }
     }
 
@@ -290,6 +327,9 @@ impl Operator {
                 if let Some(reason) = self.world.stop_reason(index) {
                     self.handle_exit(index, &reason);
                 }
+                if self.has_damaged_segment(index) {
+                    self.forget_removed_segments(index);
+                }
                 if self.try_begin_start(index) {
                     tokio::spawn(self.clone().start(index));
                 }
@@ -303,7 +343,9 @@ impl Operator {
         self.trace(&format!("stopped {index}: {reason}"));
         // Killing the process resets the disk's fault count, so read it first.
         let has_faults = self.has_faults(index);
-        let halt = self.world.node(index).and_then(|node| node.halted());
+        let node = self.world.node(index);
+        let halt = node.as_ref().and_then(Node::halted);
+        let compacted = node.map(|node| node.status().store.compacted);
         self.world.kill_now(index);
         let intent = self.intent(index);
         match reason {
@@ -318,6 +360,14 @@ impl Operator {
             }
             StopReason::Removed if matches!(intent, Some(Intent::Leaving | Intent::Removed)) => {
                 self.set_intent(index, Intent::Removed);
+            }
+            StopReason::DataCorrupt(_) if self.has_damaged_segment(index) => {
+                // A disk fault may have kept the node from recording the damage.
+                if has_faults {
+                    self.hold_down(index, RESTART_DELAY);
+                } else {
+                    self.handle_damaged_read(index, compacted);
+                }
             }
             StopReason::DataCorrupt(_) if self.is_damaged(index) => self.replace(index),
             // A request read the damaged store first. The restart rebuilds it.
@@ -336,6 +386,25 @@ impl Operator {
         }
     }
 
+    /// Restarts a node that read a damaged segment, so that it repairs that. If this has not helped
+    /// and the others have compacted further than it has, its records may be gone.
+    fn handle_damaged_read(&self, index: usize, compacted: Option<Revision>) {
+        let mut state = self.state();
+        let host = state.hosts.get_mut(&index);
+        let is_repeated = host.is_some_and(|it| std::mem::replace(&mut it.has_hit_segment, true));
+        drop(state);
+        let is_ahead = |node: &Node| Some(node.status().store.compacted) > compacted;
+        if is_repeated
+            && self.world.running().iter().any(is_ahead)
+            && (self.is_damaged(index) || self.lost_disk().is_none())
+        {
+            self.state().lost_disk = Some(index);
+            self.replace(index);
+        } else {
+            self.hold_down(index, RESTART_DELAY);
+        }
+    }
+
     /// Checks that a node had a reason to stop itself, and that the cluster can spare it.
     fn handle_halt(&self, index: usize, halt: &Halt) {
         let id = self.world.id(index);
@@ -343,6 +412,11 @@ impl Operator {
         self.hold_down(index, RESTART_DELAY);
         match halt {
             Halt::Replaced(_) if self.is_damaged(index) => {}
+            Halt::Replaced(_) if self.repair(index) != Repair::NotNeeded => {
+                self.record_failure(format!(
+                    "repair_in_place: node {id} gave up its ID for damage that it could repair"
+                ))
+            }
             Halt::Replaced(_) => self.record_failure(format!(
                 "follower_durability: node {id} lost acknowledged entries on an undamaged disk"
             )),
@@ -440,8 +514,7 @@ impl Operator {
         true
     }
 
-    /// Adopts the new ID of a node that replaced itself. Unless a scrub is to decide that, the
-    /// damage of a node that started was harmless.
+    /// Adopts the new ID of a node that replaced itself.
     fn handle_started(&self, index: usize) {
         if self
             .world
@@ -451,8 +524,17 @@ impl Operator {
             self.world.reload_identity(index);
             self.record_id(index);
         }
+        self.clear_harmless_damage(index);
+    }
+
+    /// The damage of a running node was harmless, unless a scrub or a read may still find it.
+    fn clear_harmless_damage(&self, index: usize) {
         let is_member = self.intent(index) == Some(Intent::Member);
-        if self.is_damaged(index) && is_member && self.repair(index) == Repair::NotNeeded {
+        if self.is_damaged(index)
+            && !self.has_damaged_segment(index)
+            && is_member
+            && self.repair(index) == Repair::NotNeeded
+        {
             self.clear_damage(index);
         }
     }

@@ -17,6 +17,9 @@ pub(crate) const RENEWALS_SCENARIO: &str = "renewals";
 /// The name of the scenario in which nodes are damaged and repair themselves.
 pub(crate) const REPAIR_SCENARIO: &str = "repair";
 
+/// The name of the scenario in which many small segments are rewritten and removed.
+pub(crate) const SEGMENTS_SCENARIO: &str = "segments";
+
 /// The name of the scenario in which faulty leaders must be replaced within a deadline.
 pub(crate) const PARTIAL_FAILURES_SCENARIO: &str = "partial-failures";
 
@@ -63,7 +66,7 @@ pub struct Knobs {
     pub tail_bytes: usize,
     /// The size of the write buffer.
     pub recent_bytes: usize,
-    /// The size of a block.
+    /// The size of a block, which determines that of a segment: 256 bytes give 8 KiB.
     pub block_bytes: usize,
     /// The size of the cache.
     pub cache_bytes: u64,
@@ -184,6 +187,11 @@ impl Plan {
     /// Returns whether the nodes run self-repair and are damaged while they run.
     pub(crate) fn has_self_repair(&self) -> bool {
         self.scenario == REPAIR_SCENARIO
+    }
+
+    /// Returns whether every removal of a file is checked, which is too slow for all runs.
+    pub(crate) fn checks_removals(&self) -> bool {
+        self.scenario == SEGMENTS_SCENARIO
     }
 
     /// Returns whether clients send late duplicates, which network faults alone rarely produce.

@@ -31,10 +31,11 @@ use crate::progress;
 use crate::repair::{ROUNDS_MIN, RepairTest};
 use crate::report::{FullReport, Report, Verdict};
 use crate::workload::Clients;
-use crate::world::{World, run_with, within};
+use crate::world::{World, run_with, soon, within};
 
 /// Time for every host to reach its desired state after the fault phase.
 const SETTLE_TIMEOUT: Duration = Duration::from_mins(1);
+const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Time for a leader to emerge once the hosts have settled.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -122,6 +123,9 @@ impl Run<'_> {
         let mut monitors = JoinSet::new();
         monitors.spawn(self.operator.clone().run());
         monitors.spawn(self.observer.clone().run());
+        if self.plan.checks_removals() {
+            monitors.spawn(self.observer.clone().check_removals());
+        }
         if self.plan.mix.wardens > 0 {
             self.clients.set_up_auth().await;
         }
@@ -237,8 +241,7 @@ impl Run<'_> {
     async fn recovery_phase(&self) -> Vec<String> {
         let mut violations = Vec::new();
         let world = &self.world;
-        let settled = || self.operator.is_settled().then_some(());
-        if within(SETTLE_TIMEOUT, settled).await.is_none() {
+        if timeout(SETTLE_TIMEOUT, self.settle()).await.is_err() {
             let hosts = self.operator.describe_hosts();
             return vec![format!(
                 "host_recovery: after {SETTLE_TIMEOUT:?}: {hosts:?}"
@@ -285,6 +288,25 @@ impl Run<'_> {
         }
         world.trace.record(&format!("states {:?}", self.states()));
         violations
+    }
+
+    /// Waits until every host is in its desired state, and no read can stop one. Startup does not
+    /// find a damaged value, so this reads all records of the hosts that may have one.
+    async fn settle(&self) {
+        loop {
+            let mut is_readable = self.operator.is_settled();
+            for host in self.operator.members() {
+                if self.operator.has_damaged_segment(host)
+                    && let Some(node) = self.world.node(host)
+                {
+                    is_readable &= node.hash(Revision(0), soon()).await.is_ok();
+                }
+            }
+            if is_readable && self.operator.is_settled() {
+                return;
+            }
+            sleep(SETTLE_POLL_INTERVAL).await;
+        }
     }
 
     /// Deletes all keys and compacts until the quota alarms clear. Returns a violation on timeout.

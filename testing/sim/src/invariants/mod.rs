@@ -14,6 +14,7 @@ mod no_rollback;
 mod quorum;
 mod sample;
 mod settings;
+pub(crate) mod snapshot;
 mod state_hash;
 mod vote;
 

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_node::NodeStatus;
 use hstore_storage::disk::memory::{Edition, MemoryDisk};
-use hstore_storage::snapshot;
 use hstore_storage::wal::{Wal, WalError, WalOptions};
 
+use super::snapshot;
 use crate::world::{World, data_dir};
 
 /// The state of the cluster at one instant.
@@ -64,7 +64,7 @@ pub struct DurableLog {
     pub term: Term,
     /// The last entry.
     pub last: Option<LogId>,
-    /// The last entry covered by the newest snapshot file.
+    /// The last entry covered by the newest snapshot, if that and its segments are intact.
     pub snapshot: Option<LogId>,
     /// The ID and payload checksum of each entry.
     pub entries: Vec<(LogId, u32)>,
@@ -95,13 +95,11 @@ impl DurableLog {
             .iter()
             .map(|entry| (entry.id, crc32c::crc32c(&entry.payload)))
             .collect();
-        let newest = snapshot::newest_unverified(disk, &data_dir().join("snapshots"));
-        let newest = newest.map_err(|error| error.to_string())?.snapshot;
         Ok(DurableLog {
             purged: recovered.purged,
             term: recovered.vote.as_deref().map_or(Term(0), term_of_vote),
             last: recovered.last,
-            snapshot: newest.map(|(_path, header)| header.last),
+            snapshot: snapshot::verify_newest(disk).ok().flatten(),
             entries,
             payloads: read.into_iter().map(|entry| entry.payload).collect(),
         })
@@ -116,8 +114,7 @@ impl DurableLog {
 
     /// Returns whether the log or a snapshot contains the entry.
     pub fn holds(&self, id: LogId) -> bool {
-        let covered = |upto: Option<LogId>| upto.is_some_and(|upto| upto.index >= id.index);
-        covered(self.purged) || covered(self.snapshot) || self.at(id.index) == Some(id)
+        self.snapshot.is_some_and(|last| last.index >= id.index) || self.at(id.index) == Some(id)
     }
 }
 

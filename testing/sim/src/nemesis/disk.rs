@@ -153,6 +153,7 @@ fn files(disk: &MemoryDisk) -> Vec<(PathBuf, u64)> {
         data_dir(),
         data_dir().join("wal"),
         data_dir().join("snapshots"),
+        data_dir().join("snapshots/segments"),
     ] {
         let Ok(names) = disk.list(&dir) else {
             continue;
@@ -179,13 +180,26 @@ async fn flip_bits(nemesis: &Nemesis, event: &FaultEvent, host: usize, rng: &mut
     // After a power loss the node starts from its files alone.
     terminate(nemesis, host, downtime, event.strength.is_multiple_of(2));
     let disk = world.disk(host);
-    let targets = damageable_files(&disk);
+    // Segments can far outnumber the other files.
+    let segments = segment_files(&disk);
+    let is_segment = !segments.is_empty() && rng.random_bool(0.4);
+    let targets = if is_segment {
+        segments
+    } else {
+        damageable_files(&disk)
+    };
     let mut had_effect = false;
     if !targets.is_empty() {
         let (path, len) = &targets[rng.random_range(0..targets.len())];
         for _ in 0..=event.strength / 20 {
             let offset = rng.random_range(0..(*len).max(1));
             had_effect |= disk.flip(path, offset, 1 << rng.random_range(0..8));
+            world
+                .trace
+                .record(&format!("flip {} at {offset}", path.display()));
+        }
+        if is_segment {
+            nemesis.steward.mark_segment_damaged(host, path);
         }
     }
     if had_effect {
@@ -195,6 +209,13 @@ async fn flip_bits(nemesis: &Nemesis, event: &FaultEvent, host: usize, rng: &mut
     }
     nemesis.wait_out(event).await;
     had_effect
+}
+
+/// Returns the data segments that are not empty, oldest first, with their lengths.
+pub(crate) fn segment_files(disk: &MemoryDisk) -> Vec<(PathBuf, u64)> {
+    let mut files = files(disk);
+    files.retain(|(path, len)| *len > 0 && path.extension().is_some_and(|it| it == "seg"));
+    files
 }
 
 /// Returns the snapshots and WAL segments, each with the length in which damage is detectable. In

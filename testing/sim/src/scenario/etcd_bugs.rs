@@ -82,7 +82,7 @@ fn small_limits(mut plan: Plan) -> Plan {
     plan.knobs.keep_entries = 4;
     plan.knobs.keep_bytes = 1024;
     plan.knobs.recent_bytes = 32 * 1024;
-    plan.knobs.block_bytes = 1024;
+    plan.knobs.block_bytes = 256;
     plan.knobs.cache_bytes = 4 * 1024;
     plan.mix.value_bytes_max = 600;
     compacting(plan)

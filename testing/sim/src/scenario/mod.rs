@@ -24,6 +24,7 @@ mod locks;
 mod partial_failures;
 mod renewals;
 mod repair;
+mod segments;
 mod settings;
 mod split_reads;
 mod swarm;
@@ -56,6 +57,7 @@ pub fn all() -> Vec<Scenario> {
     all.push(changes::scenario());
     all.push(renewals::scenario());
     all.push(repair::scenario());
+    all.push(segments::scenario());
     all.push(deferred_syncs::scenario());
     all.push(partial_failures::scenario());
     all
@@ -76,7 +78,7 @@ mod tests {
     fn scenarios_have_unique_names_and_deterministic_plans() {
         let names: BTreeSet<&str> = all().iter().map(|scenario| scenario.name).collect();
         assert_eq!(names.len(), all().len());
-        assert_eq!(all().len(), 2 + 12 + 19 + 2 + 8);
+        assert_eq!(all().len(), 2 + 12 + 19 + 2 + 9);
         for scenario in all() {
             let (one, two) = ((scenario.plan)(7), (scenario.plan)(7));
             assert_eq!(one.strikes, two.strikes);

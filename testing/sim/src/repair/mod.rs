@@ -5,14 +5,15 @@
 //!
 //! 1. `repair_liveness`: after the faults end, every damaged node finishes a scrub that leaves no
 //!    damage.
-//! 2. `repair_completeness`: such a node's WAL and newest snapshot can be recovered.
+//! 2. `repair_completeness`: such a node's WAL, newest snapshot and segments can be recovered.
 
-use std::ops::ControlFlow;
+mod blocks;
+
+use std::ops::Range;
+use std::path::Path;
 use std::time::Duration;
 
-use bytes::Bytes;
 use hstore_node::WallClock as _;
-use hstore_storage::engine::{EngineSource as _, WriteBatch};
 use hstore_storage::snapshot;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -20,8 +21,10 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use self::blocks::{EngineBlock, SegmentBlock};
 use crate::invariants::DurableLog;
-use crate::nemesis::damageable_files;
+use crate::invariants::snapshot::verify_newest;
+use crate::nemesis::{damageable_files, segment_files};
 use crate::operator::Operator;
 use crate::world::{World, data_dir};
 
@@ -36,18 +39,20 @@ const REPAIR_TIMEOUT: Duration = Duration::from_mins(1);
 /// The minimum number of rounds for a valid run.
 pub(crate) const ROUNDS_MIN: u64 = 2;
 
-/// The first byte of a block's engine key (docs/formats.md).
-const BLOCK_PREFIX: u8 = 1;
-
 /// What a round damages. Each needs a different remedy.
 #[derive(Clone, Copy, Debug)]
 enum Damage {
     /// A WAL segment or the newest snapshot of one node, which a new snapshot supersedes.
     File,
-    /// The stores of all nodes, which must be rebuilt without losing the majority.
-    AllStores,
-    /// A file and the store of one node, which must rejoin under a new ID.
-    BothCopies,
+    /// Any byte of a data segment of one node, which rewrites it.
+    Segment,
+    /// The engines of most nodes, which must be rebuilt without losing the majority.
+    Engines,
+    /// A block in a segment of every node. No replica is complete, but every revision is intact on
+    /// all nodes but one.
+    AllSegments,
+    /// A file and the engine of one node, which must rejoin under a new ID.
+    FileAndEngine,
 }
 
 /// Runs rounds of damage and repair.
@@ -71,19 +76,27 @@ impl RepairTest {
 
     /// Runs until `stop` is set. Returns the number of rounds, or the first violation.
     pub(crate) async fn run(mut self) -> Result<u64, String> {
-        let kinds = [Damage::File, Damage::AllStores, Damage::BothCopies];
+        let kinds = [
+            Damage::File,
+            Damage::Segment,
+            Damage::Engines,
+            Damage::AllSegments,
+            Damage::FileAndEngine,
+        ];
         let first = self.rng.random_range(0..kinds.len());
         let mut rounds = 0;
         loop {
             sleep(Duration::from_millis(self.rng.random_range(200..1_500))).await;
-            if *self.stop.borrow() {
-                return Ok(rounds);
-            }
             let damage = kinds[(first + rounds as usize) % kinds.len()];
-            let hosts = self.inject(damage);
-            if hosts.is_empty() {
-                continue;
-            }
+            let hosts = loop {
+                if *self.stop.borrow() {
+                    return Ok(rounds);
+                }
+                match self.inject(damage) {
+                    Some(hosts) => break hosts,
+                    None => sleep(POLL_INTERVAL).await,
+                }
+            };
             self.world
                 .trace
                 .record(&format!("damage {damage:?} at {hosts:?}"));
@@ -93,28 +106,45 @@ impl RepairTest {
         }
     }
 
-    /// Returns the hosts that were damaged, which are none if the cluster is not ready for it.
-    fn inject(&mut self, damage: Damage) -> Vec<usize> {
+    /// Returns the hosts that were damaged, or `None` if the cluster is not ready for it.
+    fn inject(&mut self, damage: Damage) -> Option<Vec<usize>> {
         let mut hosts = self.world.running_hosts();
         // A running scrub may have verified a file already, and would then trust it.
         hosts.retain(|host| {
             let node = self.world.node(*host);
             node.is_some_and(|node| !node.scrub_status().is_running)
         });
-        if matches!(damage, Damage::AllStores) {
-            hosts.retain(|host| self.damage_store(*host));
-        } else {
-            let host = hosts.choose(&mut self.rng).copied();
-            let host = host.filter(|host| self.damage_file(*host));
-            if let (Some(host), Damage::BothCopies) = (host, damage) {
-                self.damage_store(host);
+        let host = *hosts.choose(&mut self.rng)?;
+        let hosts = match damage {
+            Damage::File => self.damage_file(host).then(|| vec![host])?,
+            Damage::Segment => {
+                let files = segment_files(&self.world.disk(host));
+                let (path, len) = files.choose(&mut self.rng)?;
+                self.damage_segment(host, path, 0..*len);
+                vec![host]
             }
-            hosts = Vec::from_iter(host);
-        }
+            Damage::Engines => self.damage_engines(hosts)?,
+            Damage::AllSegments => self.damage_all_segments(hosts)?,
+            Damage::FileAndEngine => {
+                let block = EngineBlock::oldest(&*self.world.engines(host))?;
+                self.damage_file(host).then(|| block.damage())?;
+                vec![host]
+            }
+        };
         for host in &hosts {
             self.operator.begin_repair(*host);
         }
-        hosts
+        Some(hosts)
+    }
+
+    fn flip(&mut self, host: usize, path: &Path, offsets: Range<u64>) {
+        let (offset, bit) = (self.rng.random_range(offsets), self.rng.random_range(0..8));
+        let flip = format!("flip {} at {offset}", path.display());
+        assert!(
+            self.world.disk(host).flip(path, offset, 1 << bit),
+            "cannot {flip}"
+        );
+        self.world.trace.record(&flip);
     }
 
     /// Flips a bit in the WAL or the newest snapshot. Returns whether that was possible.
@@ -131,35 +161,48 @@ impl RepairTest {
         if !self.operator.try_reserve_disk_loss(host) {
             return false;
         }
-        let (offset, bit) = (self.rng.random_range(0..*len), self.rng.random_range(0..8));
-        let flip = format!("flip {} at {offset}", path.display());
-        assert!(disk.flip(path, offset, 1 << bit), "cannot {flip}");
-        self.world.trace.record(&flip);
+        self.flip(host, path, 0..*len);
         self.operator.mark_damaged(host);
         true
     }
 
-    /// Flips a bit in the oldest block of the store. Returns whether there is one.
-    fn damage_store(&self, host: usize) -> bool {
-        let engines = self.world.engines(host);
-        let Ok(Some(number)) = engines.current() else {
-            return false;
-        };
-        let mut oldest = None;
-        let engine = engines.open(number, &mut |key, value| {
-            if key.first() != Some(&BLOCK_PREFIX) {
-                return ControlFlow::Continue(());
-            }
-            oldest = Some((Bytes::copy_from_slice(key), value.to_vec()));
-            ControlFlow::Break(())
-        });
-        let (Ok(engine), Some((key, mut block))) = (engine, oldest) else {
-            return false;
-        };
-        *block.last_mut().expect("a block has a header") ^= 1;
-        let mut batch = WriteBatch::default();
-        batch.put(key, block.into());
-        engine.write(batch).is_ok()
+    fn damage_segment(&mut self, host: usize, path: &Path, offsets: Range<u64>) {
+        self.flip(host, path, offsets);
+        self.operator.mark_segment_damaged(host, path);
+    }
+
+    /// Damages the engines that have a block, if they are a majority.
+    fn damage_engines(&self, hosts: Vec<usize>) -> Option<Vec<usize>> {
+        let oldest = |host| Some((host, EngineBlock::oldest(&*self.world.engines(host))?));
+        let (hosts, blocks): (Vec<_>, Vec<_>) = hosts.into_iter().filter_map(oldest).unzip();
+        (hosts.len() > self.world.host_count() / 2).then(|| {
+            blocks.into_iter().for_each(EngineBlock::damage);
+            hosts
+        })
+    }
+
+    /// Damages an uncompacted block on every host, such that no two of them share a revision.
+    fn damage_all_segments(&mut self, hosts: Vec<usize>) -> Option<Vec<usize>> {
+        if hosts.len() < self.world.host_count() {
+            return None;
+        }
+        let (mut revisions, mut targets) = (Vec::new(), Vec::new());
+        for host in &hosts {
+            let compacted = self.world.node(*host)?.status().store.compacted;
+            let disk = self.world.disk(*host).copy();
+            let mut blocks = SegmentBlock::all(&disk)?;
+            blocks.retain(|block| {
+                *block.revisions.end() >= compacted
+                    && !revisions.iter().any(|it| block.overlaps(it))
+            });
+            let block = blocks.choose(&mut self.rng)?;
+            revisions.push(block.revisions.clone());
+            targets.push(block.locate(&disk)?);
+        }
+        for (host, (path, offsets)) in hosts.iter().zip(targets) {
+            self.damage_segment(*host, &path, offsets);
+        }
+        Some(hosts)
     }
 
     /// Requests scrubs until one finds the host intact or repairs it, then verifies its files.
@@ -209,6 +252,7 @@ impl RepairTest {
     fn verify_files(&self, host: usize) -> Result<(), String> {
         let disk = self.world.disk(host).copy();
         let newest = snapshot::newest_valid(&disk, &data_dir().join("snapshots"));
+        let newest = verify_newest(&disk).and(newest);
         let error = match newest.map(|mut newest| newest.damaged.pop()) {
             Ok(Some((_, error))) | Err(error) => Some(error.to_string()),
             Ok(None) => DurableLog::read(&disk).err(),
