@@ -16,7 +16,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use openraft::metrics::RaftServerMetrics;
 use openraft::{Instant as _, ServerState};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, RwLock, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -70,6 +70,8 @@ pub(crate) struct Consensus {
     pub(super) timing: Timing,
     /// Each membership change that this node runs holds a weak reference until it ends.
     pub(super) active_changes: Arc<()>,
+    /// Shared by the batches in flight. A leadership transfer takes it to wait for them.
+    pub(super) proposing: Arc<RwLock<()>>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -244,6 +246,9 @@ impl Consensus {
         {
             return Err(ProposeError::NotProposed);
         }
+        let Ok(_in_flight) = self.proposing.try_read() else {
+            return Err(ProposeError::NotProposed);
+        };
         let payload = codec::encode_batch(self.clock.stamp(), proposals);
         let (responder, rx) = openraft::impls::OneshotResponder::new_pair();
         let write = self.raft.write(payload).responder(responder);

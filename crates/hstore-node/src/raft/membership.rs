@@ -194,6 +194,10 @@ impl Consensus {
 
     /// Starts a leadership transfer. It is asynchronous and may not succeed.
     pub(crate) async fn transfer_leadership(&self, to: NodeId) {
+        if self.disk.is_unhealthy() {
+            // After stepping down, this node learns no outcome until its disk has saved the vote.
+            drop(tokio::time::timeout(self.timing.heartbeat, self.proposing.write()).await);
+        }
         let vote = self.vote();
         if vote.committed && vote.leader_id.node_id == self.node.0 {
             self.contact.lock().resigned = Some(vote);

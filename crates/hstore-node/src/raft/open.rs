@@ -114,6 +114,7 @@ impl ConsensusBuilder<'_> {
             fence,
             timing,
             active_changes: Arc::default(),
+            proposing: Arc::default(),
         })
     }
 

@@ -32,8 +32,10 @@ fn term(node: &Node) -> Term {
 
 #[test]
 fn leader_with_a_hung_or_slow_disk_hands_over_without_failing_a_write() {
-    for (size, sync_ms) in [(3, None), (5, None), (3, Some(450)), (3, Some(900))] {
-        run(size as u64, async |world| {
+    // About one seed in four has an uncommitted entry at the moment of the handover.
+    let cases = [(3, None), (5, None), (3, Some(450)), (3, Some(900))];
+    for (seed, (size, sync_ms)) in (0..).zip(cases.repeat(2)) {
+        run(seed, async |world| {
             let nodes = cluster(&world, size).await;
             match sync_ms {
                 Some(ms) => slow_down(&world, 0, ms, ms),
