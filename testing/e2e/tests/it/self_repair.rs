@@ -82,7 +82,10 @@ fn scrub_repairs_flipped_bits_in_every_kind_of_file() {
 
     let id = || nodes[0].status().unwrap().member.unwrap().node_id;
     let (old_id, segment) = (id(), flip(&n1.join("snapshots"), "seg", 50_000));
-    assert_contains(&scrub(&nodes[0])[0][0].to_string(), "from another member");
+    assert_contains(
+        &scrub(&nodes[0])[0][0].to_string(),
+        "replaced by a new segment",
+    );
     wait_for("the segment is removed", || !segment.exists());
     assert_eq!(id(), old_id);
 

@@ -169,9 +169,11 @@ async fn choose(
         return match compare(shared, false).await? {
             Verdict::Outvoted(majority) => Ok(Remedy::Replace(majority)),
             _ => Err(match lost {
-                Some(Obstacle(reason)) => {
-                    format!("{reason}; start one, restore a backup, or run hstore-server recover --discard-damaged").into()
-                }
+                Some(Obstacle(reason)) => format!(
+                    "{reason}; start one, restore a backup, or run hstore-server \
+                     recover --discard-damaged"
+                )
+                .into(),
                 None => "a rebuild needs damaged files, and no majority has intact data".into(),
             }),
         };

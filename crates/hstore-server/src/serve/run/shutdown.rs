@@ -268,8 +268,8 @@ pub(crate) fn failure(name: &str, reason: &StopReason) -> Option<CommandError> {
         }
         StopReason::DataCorrupt(_) => Some(err.hint(
             "restart the node, which repairs itself from other members. If that fails, remove it \
-             and rejoin with an empty data directory. The only member must keep its files: restore a \
-             backup, or run hstore-server recover --discard-damaged",
+             and rejoin with an empty data directory. The only member must keep its files: \
+             restore a backup, or run hstore-server recover --discard-damaged",
         )),
         StopReason::Internal(_) => Some(err),
     }

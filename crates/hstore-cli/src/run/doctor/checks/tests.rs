@@ -168,9 +168,9 @@ fn reports_slow_failed_and_full_disks() {
         let (path, disk) = ("/d".into(), disk(&[90_000], 1 << 20));
         facts.local_disk = Some(DiskFacts { path, disk });
     });
-    // The free space must fit a snapshot.
+    // The free space must grow with the store.
     check("problem disk_full n3", |facts| {
-        facts.stats().engine_bytes = 90 << 30;
+        facts.stats().engine_bytes = 300 << 30;
     });
 }
 
