@@ -81,6 +81,7 @@ impl Transport for Network {
             self.transfers.fetch_add(1, Ordering::Relaxed);
             let (tx, rx) = tokio::sync::mpsc::channel(1);
             let mut sent = std::mem::replace(&mut far.rx, rx);
+            #[allow(clippy::disallowed_methods, reason = "the link belongs to no node")]
             tokio::spawn(async move {
                 while let Some(frame) = sent.recv().await {
                     sleep(delay).await;

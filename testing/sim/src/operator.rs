@@ -415,7 +415,7 @@ impl Operator {
             Halt::Replaced(_) if self.repair(index) != Repair::NotNeeded => {
                 self.record_failure(format!(
                     "repair_in_place: node {id} gave up its ID for damage that it could repair"
-                ))
+                ));
             }
             Halt::Replaced(_) => self.record_failure(format!(
                 "follower_durability: node {id} lost acknowledged entries on an undamaged disk"

@@ -228,7 +228,7 @@ fn only_member_gives_up_its_damaged_keys_on_request() {
     let mut node = world.start("n1", "");
     let names = ["lost\x1b", "rewritten", "intact"];
     let values = [1, 2, 3].map(|seed| noise(seed, 600 << 10));
-    for (name, value) in names.iter().zip(&values) {
+    for (name, value) in names.into_iter().zip(&values) {
         node.put(name, value.clone());
     }
     // A recovered node has no log from which it could rebuild these values.
