@@ -237,7 +237,10 @@ impl Store {
         };
         let mut records = step.records.iter();
         let mut infos: Vec<BlockInfo> = step.blocks.iter().map(|(info, _)| *info).collect();
-        for info in &mut infos {
+        for info in infos
+            .iter_mut()
+            .take_while(|it| it.first.revision < shared.swept)
+        {
             let records = records.by_ref().take(info.records as usize);
             info.live = records.filter(is_live).count() as u32;
         }
