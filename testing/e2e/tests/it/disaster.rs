@@ -248,11 +248,11 @@ fn only_member_gives_up_its_damaged_keys_on_request() {
     }
 
     recover(&world, "n1").stderr_has("--discard-damaged");
-    world
-        .server("recover --data data-n1 --yes --discard-damaged")
+    let recovered = world.server("recover --data data-n1 --yes --discard-damaged");
+    recovered
         .stderr_has("lost key: \"lost\\x1b\"")
-        .stderr_has("check it: \"rewritten\"")
-        .ok();
+        .stderr_has("check it: \"rewritten\"");
+    recovered.ok();
     assert_eq!(dry_run(&world, "n1")["keys"], 2);
     node.restart();
     assert!(node.get("rewritten") == "new" && node.get("intact") == values[2]);
