@@ -206,9 +206,17 @@ impl View for ReadView<'_> {
         let access = self.add_misses(missing.len())?;
         // In position order, each block is decoded once and each file is read front to back.
         missing.sort_unstable_by_key(|record| record.meta.position());
-        for record in missing {
-            record.value = self.fetch(record.meta.position(), access)?;
-            self.hold(record.value.len())?;
+        let mut rest = &mut missing[..];
+        while !rest.is_empty() {
+            let run = (access == Access::Scan).then(|| self.store.read_value_run(rest));
+            let (count, bytes) = if let Some(run) = run.flatten() {
+                run
+            } else {
+                rest[0].value = self.fetch(rest[0].meta.position(), access)?;
+                (1, rest[0].value.len())
+            };
+            self.hold(bytes)?;
+            rest = &mut rest[count..];
         }
         Ok(())
     }

@@ -5,7 +5,9 @@ use hstore_core::id::Revision;
 
 use super::super::{Attempt, Store, StoreOptions, Unbounded};
 use super::world::*;
+use crate::disk::memory::Operation;
 use crate::disk::memory::rng::mix;
+use crate::disk::{Disk as _, OpenMode};
 
 const VALUE_BYTES: usize = 4096;
 
@@ -102,6 +104,27 @@ fn scan_takes_long_and_evicts_no_values() {
     assert!(first.len() > 1, "a scan fills unused capacity");
     assert!(first.len() < 21, "{} values are cached", first.len());
     assert_eq!(cached(), first);
+}
+
+#[test]
+fn scan_reads_adjacent_values_together_and_verifies_each() {
+    let mut world = World::with(|it| *it = options(1 << 20));
+    // The last writes leave gaps in the file, which a read must not span.
+    let keys = (0..=255).chain([40, 41, 90]);
+    world.run(keys.map(|key| put(&[key], &incompressible(key))));
+    let store = world.store();
+    store.flush().unwrap();
+    let before = world.disk.count(Operation::Read);
+    let records = read(store, &all_at(0)).records;
+    let reads = world.disk.count(Operation::Read) - before;
+    assert!((18..24).contains(&reads), "{reads} reads");
+    let values = records.iter().map(|record| record.value.to_vec());
+    assert!(values.eq((0..=255).map(incompressible)));
+
+    let path = &world.segments()[0].segment.file.path;
+    let file = world.disk.open(path, OpenMode::Write).unwrap();
+    file.write_at(30_000, b"damage").unwrap();
+    assert!(store.range(&all_at(0)).is_err());
 }
 
 #[cfg(feature = "os")]
