@@ -1,5 +1,5 @@
 //! Runs one node with far more data than memory: loads it, serves requests, compacts, takes a
-//! backup, restarts after SIGKILL and verifies the data.
+//! backup, restarts as after a power loss and after SIGKILL, and verifies the data.
 //!
 //! Invariants:
 //! - The node has default settings, and detects its memory limit as it would in a container.
@@ -7,12 +7,14 @@
 //! - A failed step fails the run, but after the load, the remaining steps are still measured.
 
 use std::fmt::Write as _;
+use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use rustix::fs::{Advice, fadvise};
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -145,6 +147,13 @@ impl Run<'_> {
         report(saving.await);
         report(digest.verify(count * VALUE_BYTES as u64));
 
+        let restart = self.cluster.rebuild(true, |data, _| lose_power(data));
+        let (offline, total) = restart.await.context("restart")?;
+        self.record(
+            "restart after a power loss",
+            total.saturating_sub(offline),
+            None,
+        )?;
         let restart = self.cluster.restart().await.context("restart")?;
         self.record("restart after SIGKILL", restart, None)?;
         report(self.verify().await);
@@ -221,6 +230,17 @@ impl Run<'_> {
         println!("{row}");
         Ok(writeln!(self.table, "{row}")?)
     }
+}
+
+/// Discards what a node cannot use after a power loss: its engine and the page cache.
+fn lose_power(data: &Path) -> Result<()> {
+    fs::remove_dir_all(data.join("store"))?;
+    for dir in ["wal", "snapshots", "snapshots/segments"] {
+        for entry in fs::read_dir(data.join(dir))? {
+            fadvise(fs::File::open(entry?.path())?, 0, None, Advice::DontNeed)?;
+        }
+    }
+    Ok(())
 }
 
 /// Measures disk use as the loss of free space.
