@@ -16,6 +16,7 @@ mod fault;
 mod inject;
 mod load;
 mod log_reader;
+mod migration;
 mod nemesis;
 mod progress;
 mod recovery;

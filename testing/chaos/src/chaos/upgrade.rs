@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 use xtask::releases::Release;
 
 use super::nemesis::{self, World};
-use super::{LoadOptions, load, recovery};
+use super::{LoadOptions, load, migration, recovery};
 use crate::released;
 
 const NODES: usize = 3;
@@ -67,6 +67,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         None => released::server(options.from)?,
     };
     hstore_harness::runtime()?.block_on(interrupt::cancel_on_signal(async {
+        if options.from.cluster_version < u64::from(ClusterVersion::MANIFESTS.0) {
+            migration::check(&old, &new).await?;
+        }
         let config = FleetConfig {
             credentials: options.load.credentials(),
             ..FleetConfig::new(old.clone(), NODES as u32)
