@@ -84,6 +84,8 @@ async fn read_that_stopped_a_node_waits_for_the_repair_at_the_next_start() {
         assert_stops_for_damage(node).await;
         host.restart(node).await;
         assert!(is_readable(node, 0, consistency).await);
+        until(|| node.scrub_status().repairs == 1).await;
+        assert_eq!(summary(&node.scrub_status()), "store");
     }
 }
 

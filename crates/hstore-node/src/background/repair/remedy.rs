@@ -133,7 +133,7 @@ async fn repair_segments(shared: &Shared) -> Result<&'static str, Obstacle> {
     let executor = shared.repair.executor.get().ok_or("self-repair is off")?;
     segments::repair_all(shared, executor).await?;
     supersede::release_segments(shared).await?;
-    Ok("replaced by a new segment")
+    Ok(segments::ACTION)
 }
 
 /// Repeats a repair while the index drops the compacted records, which no peer may still have.

@@ -12,10 +12,14 @@ use hstore_core::error::ErrorCode;
 use hstore_storage::store::DamagedSegment;
 use tokio::time::{Instant, sleep};
 
+use super::verify::Component;
 use super::{Obstacle, RETRY_MIN};
 use crate::env::Executor;
 use crate::peer::{Rejection, decode_request, encode, kind};
 use crate::shared::Shared;
+use crate::shared::repair::Damage;
+
+pub(super) const ACTION: &str = "replaced by a new segment";
 
 /// Also the first pause after a failed repair. It doubles up to `RETRY_MIN`.
 const POLL: Duration = Duration::from_millis(500);
@@ -65,8 +69,25 @@ async fn repair(shared: &Shared, executor: &Executor, path: PathBuf) -> Result<(
         return Err(format!("no other member provided the records that {name} has lost").into());
     }
     tracing::warn!(path = name, fetched_blocks, "repaired a damaged segment");
+    report(shared, &name);
     shared.wake_compaction.notify_one();
     Ok(())
+}
+
+/// Shows the latest repair to `doctor` and counts it, unless a scrub is responsible for the damage.
+fn report(shared: &Shared, name: &str) {
+    let status = &mut shared.repair.progress.lock().status;
+    if status.is_running || status.damage.iter().any(|it| !it.is_repaired) {
+        return;
+    }
+    status.repairs += 1;
+    status.damage.retain(|it| it.action != ACTION);
+    status.damage.push(Damage {
+        component: Component::Segment.name().to_owned(),
+        description: format!("{name} was damaged"),
+        is_repaired: true,
+        action: ACTION.to_owned(),
+    });
 }
 
 async fn fetch_missing(shared: &Shared, damaged: &mut DamagedSegment) {
