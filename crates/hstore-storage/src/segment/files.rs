@@ -65,7 +65,11 @@ impl SegmentFile {
                 is_damaged: AtomicBool::new(false),
                 owner: None,
             }),
-            Err(error) if error.kind() == ErrorKind::NotFound => Err(missing(&path)),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let reason = "the segment is missing; a node's snapshot file needs the segments \
+                              directory that was beside it";
+                Err(SnapshotError::damaged(&path, 0, reason))
+            }
             Err(error) => Err(SnapshotError::io("open", &path, error)),
         }
     }

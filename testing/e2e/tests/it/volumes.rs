@@ -101,7 +101,7 @@ fn links_to_a_deleted_manifest_and_its_segments_still_restore() {
     fs::copy(world.path(&format!("links/{name}")), world.path("alone")).unwrap();
     world
         .server("restore alone --name r --data data-r")
-        .stderr_has("the segment is missing");
+        .stderr_has("needs the segments directory");
     world
         .server(format!("restore links/{name} --name r --data data-r"))
         .ok();
