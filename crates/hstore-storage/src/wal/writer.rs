@@ -29,7 +29,7 @@ use super::{
     shared::Shared,
     tag::SegmentTag,
 };
-use crate::disk::{Disk, remove_large};
+use crate::disk::Disk;
 
 /// The number of purged segments kept for recycling. Further ones are removed.
 pub(super) const SPARES_MAX: usize = 3;
@@ -43,10 +43,7 @@ const VOTE_BYTES_MAX: usize = 4 << 10;
 pub struct PurgedSegments {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// Files that no reader holds.
-    unused: Vec<String>,
-    /// Files that a reader may still hold.
-    in_use: Vec<String>,
+    names: Vec<String>,
 }
 
 /// The single writer of a write-ahead log.
@@ -183,7 +180,7 @@ impl Wal {
         };
         let mut obsolete = self.record_failure(retired)?;
         let spares = self.spares.drain(..).map(spare_name);
-        obsolete.unused.extend(spares);
+        obsolete.names.extend(spares);
         Ok(obsolete)
     }
 
@@ -288,7 +285,7 @@ impl Wal {
     /// Recycles the segments before `first_segment` and returns those left to remove. They may
     /// reappear if a crash occurs before the directory is synced; recovery then removes them.
     fn retire_segments(&mut self) -> Result<PurgedSegments, WalError> {
-        let (mut unused, mut in_use) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
         let live = self.sealed.split_off(&self.first_segment);
         for sequence in std::mem::replace(&mut self.sealed, live).into_keys() {
             let file = self.shared.lock().files.remove(&sequence);
@@ -296,7 +293,7 @@ impl Wal {
             // New readers cannot get the file once it is out of `files`, but current ones may
             // finish.
             let Some(file) = file.filter(|file| Arc::strong_count(file) == 1) else {
-                in_use.push(name);
+                names.push(name);
                 continue;
             };
             let segment_bytes = u64::from(self.options.segment_bytes);
@@ -313,14 +310,13 @@ impl Wal {
                     Err(error) => return Err(WalError::io("recycle", &path, error)),
                 }
             } else {
-                unused.push(name);
+                names.push(name);
             }
         }
         Ok(PurgedSegments {
             disk: self.disk.clone(),
             dir: self.shared.dir.clone(),
-            unused,
-            in_use,
+            names,
         })
     }
 
@@ -404,21 +400,21 @@ impl Wal {
 
 impl PurgedSegments {
     fn non_empty(self) -> Option<PurgedSegments> {
-        let is_empty = self.unused.is_empty() && self.in_use.is_empty();
-        (!is_empty).then_some(self)
+        (!self.names.is_empty()).then_some(self)
     }
 
-    /// Removes the files. Files in use are only unlinked, because shrinking them in steps would
-    /// break their readers.
+    /// Removes the files, with one sync each. Freeing all at once would stall the WAL's syncs, and
+    /// smaller steps would fall behind the writes on a busy disk.
     pub fn remove(self) -> Result<(), WalError> {
         let io_error = |error| WalError::io("remove old segments from", &self.dir, error);
-        for name in &self.in_use {
+        for name in &self.names {
             match self.disk.remove_file(&self.dir.join(name)) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 removed => removed.map_err(io_error)?,
             }
+            self.disk.sync_dir(&self.dir).map_err(io_error)?;
         }
-        remove_large(self.disk.as_ref(), &self.dir, &self.unused).map_err(io_error)
+        Ok(())
     }
 }
 
