@@ -76,6 +76,11 @@ impl Body {
     /// Verifies a block and extracts its body.
     pub(crate) fn open(bytes: &Bytes) -> Result<Body, BlockError> {
         verify(bytes)?;
+        Body::extract(bytes)
+    }
+
+    /// Extracts the body of a block whose checksum is known to match.
+    pub(super) fn extract(bytes: &Bytes) -> Result<Body, BlockError> {
         let header = Header::parse(bytes).ok_or(BlockError::Compression)?;
         if header.body_bytes > BODY_BYTES_MAX {
             return Err(BlockError::Length);

@@ -83,7 +83,7 @@ pub(crate) struct PackedBlock {
 
 impl PackedBlock {
     pub(crate) fn decode(&self) -> Block {
-        Block::decode(&self.bytes).expect("the packer writes valid blocks")
+        Block::decode_verified(&self.bytes).expect("the packer writes valid blocks")
     }
 }
 
@@ -243,7 +243,13 @@ pub(crate) struct Block {
 
 impl Block {
     pub(crate) fn decode(bytes: &Bytes) -> Result<Block, BlockError> {
-        let body = Body::open(bytes)?;
+        verify(bytes)?;
+        Block::decode_verified(bytes)
+    }
+
+    /// Decodes a block whose checksum is known to match.
+    pub(crate) fn decode_verified(bytes: &Bytes) -> Result<Block, BlockError> {
+        let body = Body::extract(bytes)?;
         let entries = body.all_entries()?;
         Ok(Block { body, entries })
     }

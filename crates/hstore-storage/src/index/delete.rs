@@ -26,6 +26,7 @@ impl Index {
             .filter(|key| keys.contains(key))
             .map(Bytes::copy_from_slice);
         self.tree.update(&first, |leaf| {
+            leaf.prefetch();
             let range = leaf.keys().search(&first).index..leaf.keys().len();
             let (mut buffer, mut live) = (Vec::new(), Vec::with_capacity(range.len()));
             let Ok(()) = leaf.keys().try_for_each(range, |index, key| {

@@ -112,6 +112,18 @@ impl Leaf {
         self.live >> index & 1 == 1
     }
 
+    /// Loads the newest record of every key into the CPU cache, with overlapping misses.
+    pub(super) fn prefetch(&self) {
+        self.keys.prefetch();
+        let newest = self.histories.iter().filter_map(|history| match history {
+            History::Slim(records) => records.last().copied(),
+            _ => None,
+        });
+        for record in newest {
+            std::hint::black_box(record);
+        }
+    }
+
     /// Appends `tombstone` to the live key `index`, and returns its previous record.
     pub(super) fn delete(&mut self, index: usize, tombstone: &Meta) -> Meta {
         let previous = self

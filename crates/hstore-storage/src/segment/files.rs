@@ -110,7 +110,7 @@ impl SegmentFile {
         info: &BlockInfo,
     ) -> Result<(Bytes, Block), SnapshotError> {
         let bytes = self.read_block(info.location.offset, info.bytes)?;
-        match Block::decode(&bytes) {
+        match Block::decode_verified(&bytes) {
             Ok(block) if (block.first(), block.last()) == (info.first, info.last) => {
                 Ok((bytes, block))
             }

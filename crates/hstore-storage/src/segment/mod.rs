@@ -132,7 +132,8 @@ impl SegmentReader {
 
     /// Decodes a block that `next` returned.
     pub(crate) fn decode(&self, bytes: &Bytes) -> Result<Block, SnapshotError> {
-        Block::decode(bytes).map_err(|_| self.segment.file.damaged(self.offset, "invalid block"))
+        Block::decode_verified(bytes)
+            .map_err(|_| self.segment.file.damaged(self.offset, "invalid block"))
     }
 }
 
