@@ -14,14 +14,15 @@ mod plan;
 mod repair;
 mod segment_rewrite;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use hstore_core::id::Revision;
 
-use self::plan::{Pass, Plan};
+use self::plan::{KEEP_TOMBSTONES, Pass, Plan};
 pub use self::repair::{DamagedSegment, RecordRange};
 use self::segment_rewrite::SegmentRewrite;
-use super::{Progress, Store, StoreFault, flush};
+use super::{Progress, Shared, Store, StoreFault, flush};
 use crate::index::Sweep;
 
 /// Maximum keys swept per step.
@@ -74,14 +75,33 @@ impl Store {
         })
     }
 
-    /// Returns whether the blocks take over 1.6 times the recent peak of the live data, or writes
-    /// outrun the sweep that finds the garbage, so that compaction should run without pauses.
+    /// Returns whether the blocks take over 1.6 times the recent peak of the live data, writes
+    /// outrun the sweep that finds the garbage, or the store grows during a backup, so that
+    /// compaction should run without pauses.
     pub fn is_compaction_behind(&self) -> bool {
         let shared = self.read();
         let total = &shared.directory.total;
         let peak = shared.live_bytes_before_sweep.max(total.retained_bytes());
         let slack = self.segments.segment_bytes;
-        total.bytes > peak / 5 * 8 + slack || shared.sweep_lag_bytes > Some(slack.max(peak / 8))
+        total.bytes > peak / 5 * 8 + slack
+            || shared.sweep_lag_bytes > Some(slack.max(peak / 8))
+            || self.has_grown(&shared)
+    }
+
+    /// Makes compaction offset further growth for as long as the result exists.
+    pub(super) fn limit_growth(&self) -> Arc<u64> {
+        let mut shared = self.write();
+        let before = shared.bytes_before_backup.upgrade();
+        let before = before.unwrap_or_else(|| Arc::new(shared.directory.total.bytes));
+        shared.bytes_before_backup = Arc::downgrade(&before);
+        before
+    }
+
+    fn has_grown(&self, shared: &Shared) -> bool {
+        let before = shared.bytes_before_backup.upgrade();
+        before.is_some_and(|before| {
+            shared.directory.total.bytes > *before + self.segments.segment_bytes / 2
+        })
     }
 
     /// Returns whether a [checkpoint](Store::checkpoint) would let compaction remove files.
@@ -110,10 +130,9 @@ impl Store {
             compactor.rewrite_credit = compactor.rewrite_credit.saturating_sub(1);
             return self.continue_rewrite(compactor, rewrite);
         }
-        if compactor.sweep.is_some() {
-            return Ok(self.sweep(compactor));
-        }
-        if compactor.rewrite_credit == 0 && self.sweep(compactor) == Step::Worked {
+        if (compactor.sweep.is_some() || compactor.rewrite_credit == 0)
+            && self.sweep(compactor) == Step::Worked
+        {
             return Ok(Step::Worked);
         }
         match self.start_rewrite(compactor)? {
@@ -153,13 +172,23 @@ impl Store {
     }
 
     fn start_rewrite(&self, compactor: &mut Compactor) -> Result<Step, StoreFault> {
-        self.start_pass(compactor);
+        // While a guard holds up a sweep, only some of the dead records are known.
+        let is_sweeping = compactor.sweep.is_some();
+        if !is_sweeping {
+            self.start_pass(compactor);
+        }
         let (segment_bytes, is_behind) = (self.segments.segment_bytes, self.is_compaction_behind());
         let shared = self.read();
-        let planner = plan::Planner::new(&shared.directory, segment_bytes);
+        let planner = plan::Planner::new(&shared.directory, segment_bytes, self.has_grown(&shared));
         let (swept, is_flushed) = (shared.swept, shared.flushed_compacted >= shared.swept);
         drop(shared);
-        match planner.next(swept, compactor.pass.as_mut(), is_behind) {
+        let plan = match &mut compactor.pass {
+            Some(_) if is_sweeping => Plan::Done,
+            None if is_sweeping => planner.next(KEEP_TOMBSTONES, None, is_behind),
+            pass => planner.next(swept, pass.as_mut(), is_behind),
+        };
+        match plan {
+            Plan::Done if is_sweeping => return Ok(Step::Idle),
             // Dead records may still be in the write buffer.
             Plan::Done if compactor.pass.is_some() && !is_flushed => {
                 self.with_writer(|writer| self.flush_locked(writer))?;

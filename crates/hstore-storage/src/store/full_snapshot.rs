@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use hstore_core::machine::Machine;
+use hstore_core::record::Position;
 
-use super::block_directory::SegmentEntry;
 use super::snapshot_stream::SnapshotStream;
 use super::walk::{CompactionGuard, EncodeMachine};
 use super::{Store, StoreFault, fetch};
@@ -38,14 +38,17 @@ impl Store {
         self.full_snapshot(Machine::encode_backup_state, is_wanted)
     }
 
-    /// Pauses compaction while it finds the dead records, but not while the result is read.
+    /// Pauses the sweep while it finds the dead records, but not while the result is read.
+    ///
+    /// It takes the segments from the newest to the oldest, and they are read in the opposite order.
+    /// Compaction can therefore rewrite the old ones for most of the time, to offset new writes.
     pub(super) fn full_snapshot(
         &self,
         encode: EncodeMachine,
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<SnapshotReader, StoreFault> {
         let _guard = CompactionGuard::new(self);
-        let (checkpoint, entries, tail, engine) = self.with_writer(|writer| {
+        let (checkpoint, mut entries, tail, engine) = self.with_writer(|writer| {
             let mut capture = self.flush_locked(writer)?;
             let machine = Machine::decode_state(capture.machine.clone());
             capture.machine = encode(&machine.map_err(|it| StoreFault::damaged(it.to_string()))?);
@@ -54,35 +57,49 @@ impl Store {
             let (entries, engine) = (self.read().directory.segments(), capture.engine);
             Ok((self.describe(capture), entries, tail?, engine))
         })?;
-        let mut stream = SnapshotStream::new(checkpoint?);
+        let mut checkpoint = checkpoint?;
+        checkpoint.segments.clear();
+        let mut stream = SnapshotStream::new(checkpoint);
+        stream.bytes_before = Some(self.limit_growth());
         let compacted = stream.checkpoint.header.compacted;
         let is_swept = self.reclaimed() >= compacted;
-        let check_wanted = || is_wanted().then_some(()).ok_or(StoreFault::Unwanted);
-        let select = |block: &Block| {
-            check_wanted()?;
+        let read = || {
+            is_wanted().then_some(()).ok_or(StoreFault::Unwanted)?;
             let shared = self.read();
             // An installed snapshot has the same history, but may lack older records.
             if shared.bounds().engine.ok_or(StoreFault::Closed)? != engine {
                 return Err(StoreFault::Replaced);
             }
+            Ok(shared)
+        };
+        let select = |block: &Block, taken: Option<Position>| {
+            let index = &read()?.index;
             let kept = block.entries().iter().map(|entry| {
-                entry.meta.mod_revision >= compacted
-                    || shared
-                        .index
-                        .is_live(block.key(entry), entry.meta.position(), compacted)
+                let position = entry.meta.position();
+                taken.is_none_or(|taken| position < taken)
+                    && (position.revision >= compacted
+                        || index.is_live(block.key(entry), position, compacted))
             });
             Ok(kept.collect::<Vec<bool>>())
         };
-        for (index, SegmentEntry { first, usage, .. }) in entries.iter().enumerate() {
-            check_wanted()?;
-            if first.revision < compacted && (usage.dead_records > 0 || !is_swept) {
-                stream.filter(index, select)?;
+        // The stream has the records from this position on. A rewrite may merge them with older ones.
+        let mut taken = None;
+        while let Some(entry) = entries.pop() {
+            entries.clear();
+            stream.push_front(entry.segment);
+            if entry.first.revision < compacted && (entry.usage.dead_records > 0 || !is_swept)
+                || taken.is_some_and(|taken| entry.last >= taken)
+            {
+                stream.filter_front(|block| select(block, taken))?;
             }
+            taken = Some(entry.first);
+            entries = read()?.directory.segments();
+            entries.retain(|older| older.first < entry.first);
         }
         let (mut packer, mut packed) = (self.packer(), Vec::new());
         for raw in tail {
             let block = fetch::decode(&raw)?;
-            packed.extend(packer.repack(raw.bytes, &block, &select(&block)?));
+            packed.extend(packer.repack(raw.bytes, &block, &select(&block, None)?));
         }
         packed.extend(packer.finish());
         stream.tail = packed.into_iter().map(|it| it.bytes).collect();

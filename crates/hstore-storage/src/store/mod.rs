@@ -60,7 +60,9 @@ mod walk;
 mod tests;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{
+    Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+};
 
 use bytes::Bytes;
 use hstore_core::auth::{Auth, AuthRefusal, Principal};
@@ -189,6 +191,8 @@ struct Shared {
     live_bytes_before_sweep: u64,
     /// The bytes flushed since a sweep became due. `None` once the index is swept.
     sweep_lag_bytes: Option<u64>,
+    /// The size of the blocks before the full snapshots that are being read.
+    bytes_before_backup: Weak<u64>,
     /// The last compaction revision for which space reclamation has finished.
     reclaimed: Revision,
     /// The last entry flushed to the engine.

@@ -11,7 +11,7 @@
 //! - If the store cannot be rebuilt, opening fails instead of losing data.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, OnceLock, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 
 use bytes::Bytes;
 use tracing::{info, warn};
@@ -156,6 +156,7 @@ impl Shared {
             swept: state.machine.compacted(),
             live_bytes_before_sweep: 0,
             sweep_lag_bytes: None,
+            bytes_before_backup: Weak::new(),
             reclaimed: state.machine.compacted(),
             flushed: state.applied,
             engine_written_bytes: 0,

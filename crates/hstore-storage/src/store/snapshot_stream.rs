@@ -4,7 +4,7 @@
 //! - Every pass over the stream yields the same bytes, whatever the store does meanwhile.
 //! - Reading in order costs one pass, and going back starts another.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -16,15 +16,17 @@ use super::checkpoint::Checkpoint;
 use super::snapshot_parts::Part;
 use super::{NOT_POISONED, StoreFault, StoreOptions};
 use crate::blocks::{Block, Packer};
-use crate::segment::SegmentReader;
+use crate::segment::{Segment, SegmentReader};
 use crate::snapshot::{SnapshotError, SnapshotReader, StreamEncoder, chunked_len};
 
 pub(super) struct SnapshotStream {
     pub(super) checkpoint: Checkpoint,
     /// The blocks that follow the segments.
     pub(super) tail: Vec<Bytes>,
+    /// Compaction keeps the store near this size while the stream exists.
+    pub(super) bytes_before: Option<Arc<u64>>,
     /// By the index of the segment. Those without a filter are included whole.
-    filters: BTreeMap<usize, Filter>,
+    filters: VecDeque<Option<Filter>>,
     /// The number of segments that have been removed from the start of the checkpoint.
     released: usize,
 }
@@ -42,22 +44,28 @@ impl SnapshotStream {
             segment.file.streams.fetch_add(1, Ordering::Relaxed);
         }
         SnapshotStream {
+            filters: checkpoint.segments.iter().map(|_| None).collect(),
             checkpoint,
             tail: Vec::new(),
-            filters: BTreeMap::new(),
+            bytes_before: None,
             released: 0,
         }
     }
 
-    /// Includes only the records of a segment that `select` keeps. This reads the segment, because
+    pub(super) fn push_front(&mut self, segment: Segment) {
+        segment.file.streams.fetch_add(1, Ordering::Relaxed);
+        self.checkpoint.segments.insert(0, segment);
+        self.filters.push_front(None);
+    }
+
+    /// Includes only the records of the first segment that `select` keeps. This reads it, because
     /// the length of the stream must be known in advance.
-    pub(super) fn filter(
+    pub(super) fn filter_front(
         &mut self,
-        index: usize,
         select: impl Fn(&Block) -> Result<Vec<bool>, StoreFault>,
     ) -> Result<(), StoreFault> {
-        let (mut blocks, mut packer) = (self.checkpoint.segments[index].blocks(), packer());
-        let filter = self.filters.entry(index).or_default();
+        let (mut blocks, mut packer) = (self.checkpoint.segments[0].blocks(), packer());
+        let filter = self.filters[0].insert(Filter::default());
         while let Some(bytes) = blocks.next()? {
             let block = blocks.decode(&bytes)?;
             let kept = select(&block)?;
@@ -74,8 +82,8 @@ impl SnapshotStream {
     /// Returns a reader whose errors refer to `path`.
     pub(super) fn into_reader(self, path: &Path) -> Result<SnapshotReader, SnapshotError> {
         let pass = Pass::new(&self.checkpoint);
-        let segments = self.checkpoint.segments.iter().enumerate();
-        let segments = segments.map(|(index, segment)| match self.filters.get(&index) {
+        let segments = self.checkpoint.segments.iter().zip(&self.filters);
+        let segments = segments.map(|(segment, filter)| match filter {
             Some(filter) => filter.snapshot_bytes,
             None => segment.info.snapshot_bytes,
         });
@@ -181,7 +189,7 @@ impl Pass {
             (self.index, self.segment) = (self.index + 1, None);
             return Ok(Vec::from_iter(self.packer.finish().map(|it| it.bytes)));
         };
-        let Some(filter) = stream.filters.get(&self.index) else {
+        let Some(filter) = &stream.filters[self.index] else {
             return Ok(vec![bytes]);
         };
         let block = blocks.decode(&bytes)?;

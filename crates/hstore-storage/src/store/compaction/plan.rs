@@ -13,6 +13,9 @@ use crate::store::block_directory::{BlockDirectory, SegmentEntry, Usage};
 /// then costs at most 2.3 bytes of writes.
 const GARBAGE_PERCENT_MAX: u64 = 30;
 
+/// While the store grows during a backup, any segment with this much garbage is rewritten.
+const BACKUP_GARBAGE_PERCENT: u64 = 20;
+
 /// A segment with this much garbage is always rewritten.
 const NEARLY_DEAD_PERCENT: u64 = 90;
 
@@ -97,14 +100,20 @@ pub(super) struct Planner {
     segments: Vec<SegmentEntry>,
     in_engine: Usage,
     segment_bytes: u64,
+    grows_during_backup: bool,
 }
 
 impl Planner {
-    pub(super) fn new(directory: &BlockDirectory, segment_bytes: u64) -> Planner {
+    pub(super) fn new(
+        directory: &BlockDirectory,
+        segment_bytes: u64,
+        grows_during_backup: bool,
+    ) -> Planner {
         Planner {
             segments: directory.segments(),
             in_engine: directory.in_engine,
             segment_bytes,
+            grows_during_backup,
         }
     }
 
@@ -148,13 +157,25 @@ impl Planner {
         let usages = available.map(|(index, entry)| (index, &entry.usage));
         let usages = usages.chain([(self.segments.len(), &self.in_engine)]);
         let mut total = Usage::default();
-        for (_, usage) in usages.clone() {
+        // The other segments make up for the garbage that a stream holds.
+        for usage in self
+            .segments
+            .iter()
+            .map(|it| &it.usage)
+            .chain([&self.in_engine])
+        {
             total.bytes += usage.bytes;
             total.garbage_bytes += usage.garbage_bytes;
         }
         let (index, usage) = usages.rev().max_by_key(|(_, it)| garbage_percent(it))?;
-        let is_needed = may_copy && garbage_percent(&total) >= GARBAGE_PERCENT_MAX;
-        (is_needed || garbage_percent(usage) >= NEARLY_DEAD_PERCENT).then_some(index)
+        let is_needed =
+            may_copy && garbage_percent(&total).min(garbage_percent(usage)) >= GARBAGE_PERCENT_MAX;
+        let threshold = if self.grows_during_backup {
+            BACKUP_GARBAGE_PERCENT
+        } else {
+            NEARLY_DEAD_PERCENT
+        };
+        (is_needed || garbage_percent(usage) >= threshold).then_some(index)
     }
 
     /// Returns a segment that a crash left without an outline, or the first of several small ones.

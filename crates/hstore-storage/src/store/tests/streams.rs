@@ -1,7 +1,10 @@
 //! Tests for full snapshots that are generated from segments, or received into them.
 
+use std::cell::Cell;
+
 use super::world::*;
 use crate::disk::memory::Operation;
+use crate::disk::memory::rng::mix;
 use crate::snapshot::SnapshotReader;
 use crate::store::{RecordReader, Store, StoreError, resolve_manifest};
 
@@ -62,6 +65,78 @@ fn backup_is_unchanged_by_compaction_and_installation() {
     drop(reader);
     world.maintain_all();
     assert_eq!(world.file_sizes().len(), world.segments().len());
+}
+
+/// Returns a store with as much garbage as compaction tolerates, and the next log index.
+fn updated_at_random() -> (World, Cell<u64>) {
+    let (world, next) = (World::with_manifests(256), Cell::new(1));
+    for _ in 0..100 {
+        update(world.store(), &next, 60);
+        world.maintain_all();
+    }
+    (world, next)
+}
+
+fn update(store: &Store, next: &Cell<u64>, count: u64) {
+    let index = next.replace(next.get() + 1);
+    let seeds = (0..count).map(|n| mix(100 * index + n));
+    let writes = seeds.map(|seed| match (seed % 1500).to_be_bytes() {
+        key if seed % 17 == 0 => delete_key(&key),
+        key => put(&key, &noise(seed, 200)),
+    });
+    apply(store, index, writes.chain([compact(store.revision().0)]));
+    store.flush().unwrap();
+}
+
+fn records(reader: &SnapshotReader) -> Vec<hstore_core::record::Record> {
+    let (_, mut blocks) = RecordReader::open(reader).unwrap();
+    let blocks = std::iter::from_fn(move || blocks.next_block().unwrap());
+    blocks.flatten().collect()
+}
+
+#[test]
+fn compaction_offsets_the_writes_during_a_backup() {
+    for sweep_steps in [0, 1] {
+        let (world, next) = updated_at_random();
+        let store = world.store();
+        update(store, &next, 1);
+        for _ in 0..sweep_steps {
+            store.maintain().unwrap();
+        }
+        let expected = records(&store.spool_snapshot(&|| true).unwrap());
+        let (before, first, calls) = (store.segment_bytes(), next.get(), Cell::new(0));
+        let write = || {
+            if calls.replace(calls.get() + 1) % 10 == 0 {
+                update(store, &next, 1);
+                world.maintain_all();
+            }
+            true
+        };
+        let reader = store.spool_snapshot(&write).unwrap();
+        let (after, written) = (store.segment_bytes(), 200 * (next.get() - first));
+        assert!(after < before + written / 2, "{before} {after} {written}");
+        assert!(records(&reader) == expected);
+    }
+}
+
+#[test]
+fn backup_is_exact_if_a_segment_that_it_took_is_merged_with_older_ones() {
+    let mut world = World::with_manifests(600);
+    for key in 0..4 {
+        world.run([put(&[key], b"value")]);
+        world.store().checkpoint().unwrap();
+    }
+    let store = world.store();
+    let expected = records(&store.spool_snapshot(&|| true).unwrap());
+    // Starts the merge.
+    store.maintain().unwrap();
+    assert_eq!(world.segments().len(), 4);
+    let reader = store.spool_snapshot(&|| {
+        world.maintain_all();
+        true
+    });
+    assert_eq!(world.segments().len(), 1);
+    assert_eq!(records(&reader.unwrap()), expected);
 }
 
 #[test]
