@@ -127,7 +127,8 @@ fn read_one<V: View>(
     if !range.count_only && matches_filter(&range.filter, &meta) {
         view.hold(RECORD_BYTES + key.len())?;
         let record = load(view, key.clone(), meta, range.keys_only)?;
-        result.records.push(record);
+        // `push` would allocate room for four records.
+        result.records = vec![record];
     }
     Ok(result)
 }

@@ -134,13 +134,15 @@ impl Shared {
         deadline: Instant,
     ) -> Result<(), NodeError> {
         self.check_serving()?;
-        if !self.has_recovered(Recovered::Everything) {
+        let is_recovered = self.has_recovered(Recovered::Everything);
+        if !is_recovered {
             // Boxed to keep the future of every read small.
             Box::pin(self.repaired(deadline)).await?;
         }
         match consistency {
             Consistency::Serializable => self.recovered(deadline).await,
             Consistency::Linearizable => match self.wait_read_index(deadline).await {
+                Ok(()) if is_recovered => Ok(()),
                 Err(NodeError::ShuttingDown) => Err(self.stop_error()),
                 Err(NodeError::Timeout) if self.consensus.leader().is_none() => {
                     Err(NodeError::NoQuorum)

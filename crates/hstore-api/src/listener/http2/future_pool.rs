@@ -108,13 +108,17 @@ impl<F: Future<Output = ()>> FuturePool<F> {
         self.slots.len() == self.free.len() + self.deallocated.len()
     }
 
+    /// Inlining lets the compiler write only the part of the future that is initialized.
+    #[inline]
     pub(super) fn push(&mut self, future: F) {
         const { assert!(size_of::<F>() <= FUTURE_BYTES_MAX) };
+        self.queue_slot().set(Some(future));
+    }
+
+    /// Returns an empty slot that the next round polls.
+    #[inline(never)]
+    fn queue_slot(&mut self) -> Pin<&mut Option<F>> {
         let index = if let Some(index) = self.free.pop().or_else(|| self.deallocated.pop()) {
-            match &mut self.slots[index].future {
-                Some(storage) => storage.set(Some(future)),
-                none => *none = Some(Box::pin(Some(future))),
-            }
             index
         } else {
             let index = self.slots.len();
@@ -124,13 +128,15 @@ impl<F: Future<Output = ()>> FuturePool<F> {
                 ready: Arc::clone(&self.ready),
             });
             self.slots.push(Slot {
-                future: Some(Box::pin(Some(future))),
+                future: None,
                 waker: Waker::from(Arc::clone(&wake_state)),
                 wake_state,
             });
             index
         };
         self.batch.push(index);
+        let storage = &mut self.slots[index].future;
+        storage.get_or_insert_with(|| Box::pin(None)).as_mut()
     }
 
     /// Frees all slots if the pool is empty.
