@@ -17,8 +17,8 @@ use super::stop::close;
 use crate::background::reconciler::Reconciler;
 use crate::background::replacement::{self, Progress};
 use crate::background::{
-    auto_compaction, checkpoints, cluster_version, disk, duplicate, events, leadership,
-    lease_expiry, probe, quota, recovery, repair, storage,
+    auto_compaction, checkpoints, cluster_version, disk, duplicate, events, join_pacing,
+    leadership, lease_expiry, probe, quota, recovery, repair, storage,
 };
 use crate::config::NodeConfig;
 use crate::env::{Env, Executor, ReadPool};
@@ -229,6 +229,7 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
     tasks.spawn_critical("compaction", storage::compact(state(), compactor.clone()));
     tasks.spawn_critical("quota", quota::run(state(), flusher));
     tasks.spawn_critical("log maintenance", checkpoints::run(state()));
+    tasks.spawn_critical("join pacing", join_pacing::run(state()));
     tasks.spawn_critical("renewal rounds", renewal_rounds.run());
     tasks.spawn_critical("disk health", disk::run(state()));
     tasks.spawn_critical("silence", shared.fast_failover.clone().watch_heartbeats());

@@ -101,11 +101,21 @@ impl Batcher {
 
     /// Removes the next batch and marks its proposals as submitted.
     pub(super) fn take(&mut self, pipeline: &Pipeline) -> Vec<PendingProposal> {
+        self.take_within(pipeline, BATCH_BYTES_MAX)
+    }
+
+    /// Like `take`, but only a batch of one proposal exceeds `bytes_max`.
+    pub(super) fn take_within(
+        &mut self,
+        pipeline: &Pipeline,
+        bytes_max: usize,
+    ) -> Vec<PendingProposal> {
+        let bytes_max = bytes_max.min(BATCH_BYTES_MAX);
         let mut batch = Vec::with_capacity(self.queue.len().min(BATCH_PROPOSALS_MAX));
         let (mut bytes, mut room) = (0, pipeline.room());
         while let Some(next) = self.next(room) {
             let size = next.bytes.len();
-            let full = bytes + size > BATCH_BYTES_MAX || batch.len() >= BATCH_PROPOSALS_MAX;
+            let full = bytes + size > bytes_max || batch.len() >= BATCH_PROPOSALS_MAX;
             if full && !batch.is_empty() {
                 break;
             }

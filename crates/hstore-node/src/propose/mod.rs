@@ -17,6 +17,7 @@ mod pipeline;
 mod proposer;
 mod queue;
 mod share;
+mod throttle;
 
 pub(crate) mod wire;
 

@@ -24,6 +24,7 @@ use super::forward::{Event, ForwardStream};
 use super::pending::PendingProposal;
 use super::pipeline::{Pipeline, Submission};
 use super::queue::{Queue, QueueLimits};
+use super::throttle::Throttle;
 use super::wire::Failure;
 use crate::env::{Class, Duplex, Env, TransportError};
 use crate::peer::Directory;
@@ -31,7 +32,7 @@ use crate::raft::{Consensus, ProposeError, StateChanges};
 use crate::runtime::{Shutdown, Tasks};
 use crate::sync::or_pending;
 
-/// The delay after a leader rejected a batch or was unreachable.
+/// The delay after a leader rejected a batch, was unreachable or was throttled.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The interval at which canceled and expired proposals are removed.
@@ -60,6 +61,7 @@ pub(crate) struct Proposer {
     calls: Arc<Calls>,
     in_flight: FuturesUnordered<BoxFuture<'static, BatchResult>>,
     pipeline: Pipeline,
+    throttle: Arc<Throttle>,
     /// The connection attempt in progress and its target.
     connecting: Option<(NodeId, oneshot::Receiver<ConnectResult>)>,
     stream: Option<ForwardStream>,
@@ -114,6 +116,7 @@ impl Proposer {
             batcher: Batcher::default(),
             in_flight: FuturesUnordered::new(),
             pipeline: Pipeline::for_entries(),
+            throttle: queue.throttle.clone(),
             connecting: None,
             stream: None,
             generation: 0,
@@ -320,7 +323,14 @@ impl Proposer {
 
     fn propose(&mut self) {
         while self.batcher.is_due(&self.pipeline) && !self.consensus.is_log_paused() {
-            let batch = self.calls.divert(self.batcher.take(&self.pipeline));
+            let available = self.throttle.available();
+            if available == 0 {
+                return self.back_off(Some(self.consensus.node()));
+            }
+            let batch = self.batcher.take_within(&self.pipeline, available);
+            let batch = self.calls.divert(batch);
+            self.throttle
+                .consume(batch.iter().map(|pending| pending.bytes.len()).sum());
             if batch.is_empty() {
                 continue;
             }

@@ -19,6 +19,7 @@ use super::acknowledge::Queued;
 use super::outbox::{Outbox, PeerResponder};
 use super::pending::{PendingProposal, ProposalState, QueuePermit, Waiter};
 use super::share::Share;
+use super::throttle::Throttle;
 use super::wire::{Failure, ProposalResult, RequestItem};
 use crate::client::{ClientId, ClientSemaphores};
 use crate::error::NodeError;
@@ -57,6 +58,7 @@ pub(crate) struct Queue {
     spare_slots: Arc<Semaphore>,
     spare_shares: Arc<ClientSemaphores>,
     tx: mpsc::Sender<PendingProposal>,
+    pub(crate) throttle: Arc<Throttle>,
 }
 
 impl Queue {
@@ -71,6 +73,7 @@ impl Queue {
             spare_slots: Arc::new(Semaphore::new(SPARE_SLOTS)),
             spare_shares: Arc::new(ClientSemaphores::new(SPARE_SLOTS_PER_CLIENT)),
             tx,
+            throttle: Arc::default(),
         };
         (queue, rx)
     }

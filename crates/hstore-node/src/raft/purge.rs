@@ -1,11 +1,13 @@
 //! Purges the log up to the newest snapshot, except for the entries that spare a follower one.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use hstore_core::id::NodeId;
 use openraft::async_runtime::WatchReceiver as _;
 
 use super::Consensus;
+use super::snapshot::SentSnapshot;
 
 /// How much of the log before the newest snapshot is retained. The default is none.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,7 +22,37 @@ pub(crate) struct LogRetention {
     pub(crate) joining_bytes: u64,
 }
 
+/// How far a learner has caught up.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct JoinProgress {
+    /// Empty unless the log after it is retained for the learner.
+    pub(crate) snapshot: SentSnapshot,
+    /// The last index of the learner, or 0 if none is known, and that of the leader.
+    pub(crate) matched: u64,
+    pub(crate) last: u64,
+}
+
 impl Consensus {
+    /// Returns the progress of each learner, if this node leads.
+    pub(crate) fn join_progress(&self) -> BTreeMap<NodeId, JoinProgress> {
+        let membership = self.applied().borrow().membership.clone();
+        let last = self.log.bounds().1.map_or(0, |id| id.index.0);
+        let members = self.matched_indexes().into_iter();
+        let learners = members.filter(|(node, _)| !membership.is_voter(*node));
+        let progress = learners.map(|(node, matched)| {
+            let snapshot = self.snapshots.sent_to(node).unwrap_or_default();
+            (
+                node,
+                JoinProgress {
+                    snapshot,
+                    matched,
+                    last,
+                },
+            )
+        });
+        progress.collect()
+    }
+
     /// Purges the log. Returns false if more can be purged once the followers have caught up.
     pub(crate) async fn purge(&self, retention: LogRetention) -> io::Result<bool> {
         let Some(covered) = self.snapshots.last_log_id().map(|id| id.index.0) else {
@@ -31,14 +63,14 @@ impl Consensus {
             .keep_from(covered, retention.entries, retention.bytes)
             .await?;
         let matched = self.matched_indexes();
-        let sent = self.snapshots.retain_sent(|node, index| {
+        self.snapshots.retain_sent(|node, index| {
             let is_behind = |it: u64| it < index || it + 1 < tail;
             matched.iter().any(|it| it.0 == node && is_behind(it.1))
         });
         let mut keep_from = tail;
         for (node, matched) in matched {
-            let sent = sent.get(&node);
-            let next = sent.map_or(matched, |sent| matched.max(*sent)) + 1;
+            let sent = self.snapshots.sent_to(node);
+            let next = sent.map_or(matched, |sent| matched.max(sent.index)) + 1;
             let limit = if sent.is_some() && self.is_responsive(node) {
                 retention.joining_bytes
             } else {

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hstore_node::Node;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::repair::{SEGMENT_BYTES, compact, hash, put};
 use super::segments::SEGMENTS;
@@ -57,6 +57,57 @@ async fn node_joins_with_one_snapshot_while_checkpoints_pass() {
     assert!(checkpoints.len() > 5);
     assert_eq!(network.transfers.load(Ordering::Relaxed), 1);
     assert!(leader.status().log_bytes <= 2 * SEGMENT_BYTES);
+}
+
+/// Writes 4 MB a second, which is six times the speed of a transfer, and counts the bytes.
+async fn flood<T>(leader: &Node, until: impl Future<Output = T>) -> (T, u64) {
+    let mut rounds = 0;
+    let writing = async {
+        while rounds < 10 * KEYS {
+            put(leader, rounds % KEYS, VALUE_BYTES).await;
+            sleep(Duration::from_millis(5)).await;
+            rounds += 1;
+        }
+    };
+    let output = tokio::select! {
+        biased;
+        output = until => output,
+        () = writing => panic!("the flood ended first"),
+    };
+    (output, rounds * VALUE_BYTES as u64)
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_are_paced_only_until_a_new_member_has_caught_up() {
+    let (hosts, nodes) = loaded(1).await;
+    let (network, leader) = (&hosts[0].network, &nodes[0]);
+    let mut joining = Box::pin(join(network, leader, 1));
+    assert!(
+        timeout(Duration::from_millis(500), &mut joining)
+            .await
+            .is_err()
+    );
+    let (_joined, bytes) = flood(leader, joining).await;
+    assert!(
+        (DATA_BYTES / 4..DATA_BYTES * 3 / 4).contains(&bytes),
+        "{bytes}"
+    );
+    let ((), bytes) = flood(leader, sleep(Duration::from_secs(1))).await;
+    assert!(bytes > DATA_BYTES, "{bytes}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn voter_that_receives_a_snapshot_does_not_pace_writes() {
+    let (hosts, mut nodes) = loaded(3).await;
+    let leader = nodes[0].clone();
+    nodes[2].stop(deadline()).await;
+    for round in 0..2 * KEYS {
+        update(&leader, round).await;
+    }
+    hosts[2].restart(&mut nodes[2]).await;
+    until(|| nodes[2].snapshot_progress() > 0).await;
+    let ((), bytes) = flood(&leader, sleep(Duration::from_secs(1))).await;
+    assert!(bytes > DATA_BYTES, "{bytes}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -39,6 +39,15 @@ pub(crate) enum SnapshotData {
 /// A file that is being sent. It is retained while its reader exists.
 type Transfer = (PathBuf, Weak<SnapshotReader>);
 
+/// A snapshot that a follower is receiving or has received.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SentSnapshot {
+    /// The last entry that it covers.
+    pub(crate) index: u64,
+    pub(crate) len: u64,
+    pub(crate) received: u64,
+}
+
 /// A node's snapshot files. Clones share the state.
 #[derive(Clone)]
 pub(crate) struct SnapshotFiles {
@@ -47,7 +56,7 @@ pub(crate) struct SnapshotFiles {
     sending: Arc<Mutex<Vec<Transfer>>>,
     /// Whether the newest file failed verification. A new file clears it.
     is_damaged: Arc<AtomicBool>,
-    sent: Arc<Mutex<BTreeMap<NodeId, u64>>>,
+    sent: Arc<Mutex<BTreeMap<NodeId, SentSnapshot>>>,
     pub(super) store: Arc<Store>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -94,20 +103,18 @@ impl SnapshotFiles {
             .transpose()
     }
 
-    /// Records that `node` is receiving the snapshot that ends at `index`.
-    pub(super) fn record_sent(&self, node: NodeId, index: u64) {
-        self.sent.lock().insert(node, index);
+    pub(super) fn record_sent(&self, node: NodeId, snapshot: SentSnapshot) {
+        self.sent.lock().insert(node, snapshot);
     }
 
-    /// Returns the last snapshot sent to each follower that `is_catching_up` from it, and forgets
-    /// the others.
-    pub(crate) fn retain_sent(
-        &self,
-        is_catching_up: impl Fn(NodeId, u64) -> bool,
-    ) -> BTreeMap<NodeId, u64> {
+    pub(crate) fn sent_to(&self, node: NodeId) -> Option<SentSnapshot> {
+        self.sent.lock().get(&node).copied()
+    }
+
+    /// Forgets the snapshot of each follower, unless it `is_catching_up` from that index.
+    pub(crate) fn retain_sent(&self, is_catching_up: impl Fn(NodeId, u64) -> bool) {
         let mut sent = self.sent.lock();
-        sent.retain(|node, index| is_catching_up(*node, *index));
-        sent.clone()
+        sent.retain(|node, sent| is_catching_up(*node, sent.index));
     }
 
     /// Opens a file for sending. It is not deleted while the reader exists.

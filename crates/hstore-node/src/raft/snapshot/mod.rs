@@ -7,6 +7,6 @@ mod receive;
 mod send;
 
 pub(crate) use build::Builder;
-pub(crate) use files::{Meta, Snapshot, SnapshotData, SnapshotFiles, snapshot_code};
+pub(crate) use files::{Meta, SentSnapshot, Snapshot, SnapshotData, SnapshotFiles, snapshot_code};
 pub(crate) use receive::SnapshotInbox;
 pub(crate) use send::send_snapshot;

@@ -16,7 +16,7 @@ use openraft::errors::StreamingError;
 use openraft::raft::SnapshotResponse;
 use tokio::time::timeout;
 
-use super::files::{Snapshot, SnapshotData, SnapshotFiles};
+use super::files::{SentSnapshot, Snapshot, SnapshotData, SnapshotFiles};
 use crate::env::{Class, Duplex, TransportError};
 use crate::peer::{Directory, decode, encode};
 use crate::raft::types::{TypeConfig, Vote, network_error, unreachable};
@@ -54,8 +54,18 @@ pub(crate) async fn send_snapshot(
         Ok(reader) => reader,
         Err(error) => return Err(verify_and_retry(snapshots, &error.to_string()).await),
     };
-    snapshots.record_sent(to, reader.header().last.index.0);
-    let len = reader.len_bytes();
+    let (index, len) = (reader.header().last.index.0, reader.len_bytes());
+    let record = |received| {
+        snapshots.record_sent(
+            to,
+            SentSnapshot {
+                index,
+                len,
+                received,
+            },
+        )
+    };
+    record(0);
     let first = SnapshotChunk {
         begin: Some(encode_snapshot_begin(&vote, &snapshot.meta, len)),
         ..SnapshotChunk::default()
@@ -68,6 +78,7 @@ pub(crate) async fn send_snapshot(
     };
     let mut sent = received;
     loop {
+        record(received);
         while sent < len && sent.saturating_sub(received) < BYTES_IN_FLIGHT_MAX {
             let bytes = read_chunk(snapshots, &reader, sent).await?;
             let end = sent + bytes.len() as u64;

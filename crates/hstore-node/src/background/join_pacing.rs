@@ -1,0 +1,182 @@
+//! Paces writes to the progress of a new member, for which the leader must keep them in its log.
+//! Writers at full speed would otherwise fill the disk, and the member might never catch up.
+//!
+//! Invariants:
+//! - Writes get at least a minimum rate.
+//! - Only a learner's first snapshot from this leader paces writes, and not if the learner is
+//!   slow, silent or stuck.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hstore_core::id::NodeId;
+use tokio::time::{Instant, sleep};
+
+use crate::raft::JoinProgress;
+use crate::shared::Shared;
+
+const IDLE_POLL: Duration = Duration::from_millis(200);
+const TICK: Duration = Duration::from_millis(20);
+
+/// The writes that are allowed at once, over the transfer of the snapshot, and over the replay of
+/// the log, in units of the log between two snapshots.
+const BURST: f64 = 0.5;
+const TRANSFER_BUDGET: f64 = 1.0;
+const REPLAY_BUDGET: f64 = 0.5;
+
+/// The minimum rates of writes and of the join, in the same units per second.
+const WRITE_RATE_MIN: f64 = 1.0 / 32.0;
+const JOIN_RATE_MIN: f64 = 1.0 / 4.0;
+
+/// How long a member may make no progress, or be behind the minimum rate.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// A member has caught up when it has the entries that the leader had one such period ago.
+const LAG_MAX: Duration = Duration::from_millis(500);
+
+/// Runs until the node stops.
+pub(crate) async fn run(shared: Arc<Shared>) {
+    let (config, consensus) = (&shared.config, &shared.consensus);
+    let unit = (2 * u64::from(config.segment_bytes)).max(config.snapshot_log_bytes_min);
+    // A join stays as `None` once it has ended, so that another snapshot does not restart it.
+    let mut joins = BTreeMap::<NodeId, Option<Join>>::new();
+    let mut was_pacing = false;
+    loop {
+        sleep(if was_pacing { TICK } else { IDLE_POLL }).await;
+        let (now, members) = (Instant::now(), consensus.join_progress());
+        joins.retain(|node, _| members.contains_key(node));
+        let grants = members.into_iter().filter_map(|(node, progress)| {
+            if progress.matched == 0 && progress.snapshot.len > 0 {
+                let join = || Some(Join::new(unit, now));
+                joins.entry(node).or_insert_with(join);
+            }
+            let join = joins.get_mut(&node)?;
+            join.take_if(|join| join.is_over(&progress, now));
+            let grant = join.as_mut()?.grant(progress, now);
+            grant.filter(|_| consensus.is_responsive(node))
+        });
+        let grant = grants.min();
+        shared.queue.throttle.grant(grant);
+        match (was_pacing, grant) {
+            (false, Some(_)) => tracing::info!("pacing writes until a new member has caught up"),
+            (true, None) => tracing::info!("writes are no longer paced"),
+            _ => {}
+        }
+        was_pacing = grant.is_some();
+    }
+}
+
+struct Join {
+    unit: f64,
+    started_at: Instant,
+    progress: JoinProgress,
+    progressed_at: Instant,
+    /// The index at which the member has caught up, and when it was the leader's last.
+    target: (u64, Instant),
+    /// The part of the replay that is left.
+    unreplayed: f64,
+    granted: f64,
+    granted_at: Instant,
+}
+
+impl Join {
+    fn new(unit: u64, now: Instant) -> Join {
+        Join {
+            unit: unit as f64,
+            started_at: now,
+            progress: JoinProgress::default(),
+            progressed_at: now,
+            target: (u64::MAX, now),
+            unreplayed: 1.0,
+            granted: 0.0,
+            granted_at: now,
+        }
+    }
+
+    fn is_over(&self, progress: &JoinProgress, now: Instant) -> bool {
+        let received = progress
+            .snapshot
+            .received
+            .max(self.progress.snapshot.received);
+        let seconds = now.duration_since(self.started_at + GRACE).as_secs_f64();
+        progress.matched >= self.target.0.min(progress.last)
+            || (received as f64) < seconds * JOIN_RATE_MIN * self.unit
+    }
+
+    /// Returns the bytes of writes that the time since the last call allows, if there is a limit.
+    fn grant(&mut self, mut progress: JoinProgress, now: Instant) -> Option<u64> {
+        let before = self.progress;
+        if progress.snapshot.received < before.snapshot.received || progress.snapshot.len == 0 {
+            progress.snapshot = before.snapshot;
+        }
+        if (progress.matched, progress.snapshot) != (before.matched, before.snapshot) {
+            self.progressed_at = now;
+        }
+        if now >= self.target.1 + LAG_MAX {
+            self.target = (progress.last, now);
+        }
+        if before.matched > 0 {
+            let left = |matched| progress.last.saturating_sub(matched).max(1) as f64;
+            self.unreplayed *= left(progress.matched) / left(before.matched);
+        }
+        let transferred = progress.snapshot.received as f64 / progress.snapshot.len as f64;
+        let earned =
+            BURST + TRANSFER_BUDGET * transferred + REPLAY_BUDGET * (1.0 - self.unreplayed);
+        let minimum = WRITE_RATE_MIN * (now - self.granted_at).as_secs_f64();
+        let grant = (earned - self.granted).max(minimum);
+        (self.progress, self.granted, self.granted_at) = (progress, self.granted + grant, now);
+        (now < self.progressed_at + GRACE).then_some((grant * self.unit) as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Paces writers that use every grant, beside a member that receives `rate(second)` MiB a second.
+    /// Returns the MiB that they write and the seconds for which they are paced.
+    fn pace(snapshot_mib: u64, rate: impl Fn(u64) -> u64) -> (u64, u64) {
+        let start = Instant::now();
+        let (mut join, mut progress) = (Join::new(64 * MIB, start), JoinProgress::default());
+        // An entry is one byte.
+        (progress.snapshot.len, progress.last) = (snapshot_mib * MIB, 1);
+        let (mut elapsed, mut sent) = (Duration::ZERO, 0);
+        while !join.is_over(&progress, start + elapsed)
+            && let Some(bytes) = join.grant(progress, start + elapsed)
+        {
+            sent += rate(elapsed.as_secs()) * MIB / 50;
+            progress.snapshot.received = sent.min(progress.snapshot.len);
+            progress.matched = (sent - progress.snapshot.received).min(progress.last);
+            progress.last += bytes;
+            elapsed += TICK;
+        }
+        (progress.last / MIB, elapsed.as_secs())
+    }
+
+    #[test]
+    fn writes_during_a_join_are_bounded() {
+        for (snapshot_mib, rate) in [(100, 50), (2000, 500), (5000, 200)] {
+            let (written, seconds) = pace(snapshot_mib, |_| rate);
+            assert!((96..=130).contains(&written), "{written}");
+            assert!(seconds <= (snapshot_mib + written) / rate, "{seconds}");
+        }
+    }
+
+    #[test]
+    fn long_join_leaves_the_minimum_rate() {
+        let (written, seconds) = pace(20_000, |_| 100);
+        assert!(
+            seconds >= 200 && written >= 2 * seconds,
+            "{written} {seconds}"
+        );
+    }
+
+    #[test]
+    fn slow_or_stuck_member_stops_pacing() {
+        assert_eq!(pace(5000, |_| 1).1, 5);
+        assert_eq!(pace(5000, |second| if second < 2 { 1000 } else { 0 }).1, 7);
+    }
+}
