@@ -35,5 +35,6 @@ pub mod trust;
 pub mod user_limit;
 pub mod validate;
 pub mod version;
+pub mod write_options;
 
 pub use deprecated::*;

@@ -12,6 +12,7 @@ use crate::renewals::{LeaderId, LogRenewals};
 use crate::settings::ChangeSettings;
 use crate::trust::ReplaceTrust;
 use crate::version::ClusterVersion;
+use crate::write_options::WithOptions;
 
 /// A command with its request ID and principal, as forwarded to the leader and logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,6 +136,8 @@ commands! {
     Credentials(Box<CredentialsCommand>) since 3,
     /// Runs a transaction whose node does its large scans.
     PreparedTxn(Box<PreparedTxn>) since 3,
+    /// Runs a write that has an idempotency key or a TTL. See [`Command::with_options`].
+    WithOptions(Box<WithOptions>) since 3,
 }
 
 impl Command {
@@ -149,6 +152,7 @@ impl Command {
             }
             Command::PreparedTxn(prepared) => prepared.txn.is_broad(),
             Command::Txn(txn) => txn.is_broad(),
+            Command::WithOptions(write) => write.command.is_broad(),
             _ => false,
         }
     }
@@ -161,6 +165,8 @@ impl Command {
             Command::Put(put) => put.prev_kv || put.ignore_value,
             Command::PreparedTxn(prepared) => loads_records(&prepared.txn),
             Command::Txn(txn) => loads_records(txn),
+            // A repetition returns a stored outcome.
+            Command::WithOptions(_) => true,
             _ => false,
         }
     }

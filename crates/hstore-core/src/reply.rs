@@ -205,6 +205,15 @@ refusals! {
         /// The current revision.
         current: Revision,
     } => FutureRevision;
+    /// The user has recently used this idempotency key for another request.
+    #[error("the idempotency key was used for a different request; give each request a new key")]
+    IdempotencyKeyReused => InvalidArgument, "idempotency_key_reused";
+    /// There is no room for another idempotency key until older ones expire.
+    #[error(
+        "too many idempotency keys were used in the last ten minutes; retry later, or send \
+         fewer writes with a key"
+    )]
+    IdempotencyKeysFull => Overloaded, "idempotency_keys_full";
     /// The logged bytes cannot be decoded by this version.
     #[error("the log contains a malformed command")]
     Malformed => Internal;
@@ -233,6 +242,15 @@ refusals! {
     /// the client acknowledged it. This attempt changed nothing.
     #[error("the request was already executed, but its result is no longer available")]
     OutcomeForgotten => OutcomeUnknown;
+    /// An earlier attempt with this idempotency key succeeded, but its result is not available.
+    #[error(
+        "the request succeeded at revision {revision}, but its result was too large to keep; do \
+         not repeat it, and read the key at that revision"
+    )]
+    ResultNotKept {
+        /// The store's revision after the earlier attempt.
+        revision: Revision,
+    } => AnswerUntold, "result_not_kept";
     /// The revision has reached its maximum, so the store is read-only.
     #[error("the store has reached the maximum revision")]
     RevisionsExhausted => Internal;

@@ -25,6 +25,9 @@ impl ClusterVersion {
     /// Lets a node's snapshots refer to its segment files, and peers repair those (ADR 0029).
     pub const MANIFESTS: ClusterVersion = ClusterVersion(3);
 
+    /// Lets a write have a TTL, and an idempotency key that lasts a fixed time (ADR 0030).
+    pub const WRITE_OPTIONS: ClusterVersion = ClusterVersion(3);
+
     /// The highest version that this build supports. From version 2 on, every member stops at a
     /// committed command that it does not know.
     pub const SUPPORTED: ClusterVersion = ClusterVersion(3);

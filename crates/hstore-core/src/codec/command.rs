@@ -54,6 +54,10 @@ impl From<&Proposal> for wire::Proposal {
             request: proposal.request.map(wire::RequestId::from),
             author: wire::Principal::from_core(&proposal.principal),
             command: Some((&proposal.command).into()),
+            options: match &proposal.command {
+                Command::WithOptions(write) => Some(Box::new(write.options.into())),
+                _ => None,
+            },
         }
     }
 }
@@ -66,7 +70,10 @@ impl TryFrom<wire::Proposal> for Proposal {
         Ok(Proposal {
             request: proposal.request.map(RequestId::from),
             principal: wire::Principal::try_into_core(proposal.author)?,
-            command: command.try_into()?,
+            command: match proposal.options {
+                None => command.try_into()?,
+                Some(options) => Command::try_from(command)?.with_options((*options).try_into()?),
+            },
         })
     }
 }
@@ -156,6 +163,7 @@ impl From<&Command> for wire::Command {
                 version: 0,
             }),
             Command::TakeOverLeases(leader) => wire::Command::TakeOverLeases((*leader).into()),
+            Command::WithOptions(write) => (&write.command).into(),
         }
     }
 }

@@ -20,8 +20,9 @@ use crate::reply::{Outcome, Reply};
 const REQUEST: u8 = 1 << 3 | 2;
 /// Tag of `Proposal.put`.
 const PUT: u8 = 2 << 3 | 2;
-/// Tags of `Proposal.author` and of the command that calls a user function.
+/// Tags of `Proposal.author`, of `Proposal.options` and of the command that calls a user function.
 const AUTHOR: [u8; 2] = [0x82, 0x02];
+const OPTIONS: [u8; 2] = [0xea, 0x03];
 const CALL: [u8; 2] = [0xea, 0x02];
 /// Tags of `Put.key` and `Put.value`.
 const KEY: u8 = 1 << 3 | 2;
@@ -89,6 +90,7 @@ pub fn is_function_call(mut bytes: &[u8]) -> bool {
     }
     let bytes = skip_field(bytes, &[REQUEST]).unwrap_or(bytes);
     let bytes = skip_field(bytes, &AUTHOR).unwrap_or(bytes);
+    let bytes = skip_field(bytes, &OPTIONS).unwrap_or(bytes);
     bytes.starts_with(&CALL)
 }
 

@@ -27,6 +27,15 @@ pub(super) fn encode_joined<M: Message>(first: &M, second: &M) -> Bytes {
     buffer.freeze()
 }
 
+/// Appends the fields of `more` to the message in `frame`.
+pub(crate) fn extend<M: Message>(mut frame: Bytes, more: &M) -> Result<Bytes, DecodeError> {
+    let version = read_version(&mut frame, u8::MAX)?;
+    let mut buffer = start(version, read_length(&mut frame)? + more.encoded_len());
+    buffer.put_slice(&frame);
+    more.encode_raw(&mut buffer);
+    Ok(buffer.freeze())
+}
+
 /// Returns the header of a frame, with capacity for a message of `len` bytes.
 #[inline]
 fn start(version: u8, len: usize) -> BytesMut {

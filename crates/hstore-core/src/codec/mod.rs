@@ -46,6 +46,7 @@ mod settings;
 mod trust;
 mod version;
 pub(crate) mod wire;
+mod write_options;
 
 /// The current format version. Batches and the state machine state are versioned separately.
 const VERSION: u8 = 1;

@@ -247,6 +247,9 @@ impl From<&Refusal> for wire::Refusal {
             Refusal::TxnComparesTooMuch => (46, 0),
             Refusal::TxnCopiesTooMuch => (47, 0),
             Refusal::UserLeaseLimit => (60, 0),
+            Refusal::IdempotencyKeyReused => (61, 0),
+            Refusal::IdempotencyKeysFull => (62, 0),
+            Refusal::ResultNotKept { revision } => (63, revision.0),
         };
         wire::Refusal { kind, revision }
     }
@@ -289,6 +292,11 @@ impl TryFrom<wire::Refusal> for Refusal {
             46 => Refusal::TxnComparesTooMuch,
             47 => Refusal::TxnCopiesTooMuch,
             60 => Refusal::UserLeaseLimit,
+            61 => Refusal::IdempotencyKeyReused,
+            62 => Refusal::IdempotencyKeysFull,
+            63 => Refusal::ResultNotKept {
+                revision: Revision(refusal.revision),
+            },
             number => Refusal::Auth(
                 super::auth::refusal_from_number(number)
                     .ok_or(DecodeError::Malformed("unknown refusal"))?,

@@ -112,7 +112,9 @@ fn changes_data(command: &Command) -> bool {
         | Command::ReplaceTrust(_)
         | Command::ReserveNode(_)
         | Command::SetFunction(_)
-        | Command::TakeOverLeases(_) => false,
+        | Command::TakeOverLeases(_)
+        // Its write is checked later, because a repetition gets its outcome despite an alarm.
+        | Command::WithOptions(_) => false,
     }
 }
 

@@ -150,7 +150,7 @@ impl Machine {
         self.sessions.admit(key, request, index)
     }
 
-    fn execute<V: View>(
+    pub(super) fn execute<V: View>(
         &mut self,
         view: &mut V,
         index: LogIndex,
@@ -215,7 +215,9 @@ impl Machine {
             Command::Put(put) => self.write(view, |_, writer| put::check_and_put(writer, put))?,
             Command::Txn(txn) => self.run_txn(view, PreparedTxn::new(txn, Revision(0)))?,
             Command::PreparedTxn(prepared) => self.run_txn(view, *prepared)?,
-            Command::Change(command) => self.execute_change(view, &command)?.map(Reply::Change),
+            Command::Change(command) => self
+                .execute_change(view, &command, None)?
+                .map(Reply::Change),
             Command::ChangeOptions(command) => {
                 self.change_settings(command.settings, command.options)
             }
@@ -223,7 +225,9 @@ impl Machine {
                 let changed = Arc::make_mut(&mut self.auth).apply_credentials(*command);
                 changed.map(|()| Reply::Auth)
             }
-            Command::EvaluatedCall(call) => self.execute_call(view, *call)?.map(Reply::Change),
+            Command::EvaluatedCall(call) => {
+                self.execute_call(view, *call, None)?.map(Reply::Change)
+            }
             Command::LogRenewals(command) => {
                 self.leases.log_renewals(&command);
                 Ok(Reply::Renewals)
@@ -233,6 +237,9 @@ impl Machine {
             Command::TakeOverLeases(leader) => {
                 self.leases.take_over(leader);
                 Ok(Reply::Renewals)
+            }
+            Command::WithOptions(write) => {
+                return self.execute_with_options(view, index, principal, *write);
             }
         };
         Ok(self.respond(result))
@@ -365,7 +372,7 @@ impl Machine {
         Ok(Reply::Trust { version })
     }
 
-    fn respond(&self, result: Result<Reply, Refusal>) -> Outcome {
+    pub(super) fn respond(&self, result: Result<Reply, Refusal>) -> Outcome {
         Outcome::new(self.revision, result)
     }
 }

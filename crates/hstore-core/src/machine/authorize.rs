@@ -49,6 +49,7 @@ pub(super) fn check<V: View>(
         Command::Put(put) => checker.put(put),
         Command::RevokeLease { lease } => checker.lease_keys(*lease),
         Command::Txn(txn) => checker.txn(txn),
+        Command::WithOptions(write) => check(view, machine, principal, &write.command),
         _ => auth.check_root(principal),
     }
 }

@@ -36,6 +36,7 @@ impl Machine {
         &mut self,
         view: &mut V,
         command: &ChangeCommand,
+        lease: Option<i64>,
     ) -> Executed<V> {
         let change = &command.change;
         if !self.entry_work.has_room_for_change() {
@@ -46,7 +47,7 @@ impl Machine {
         let old = old.transpose()?;
         let (effect, work) = command.evaluate(old.as_ref());
         self.entry_work.change_bytes += work;
-        self.apply_effect(view, change.key.clone(), effect)
+        self.apply_effect(view, change.key.clone(), effect, lease)
     }
 
     /// Not inlined, to keep the path of a put short.
@@ -55,6 +56,7 @@ impl Machine {
         &mut self,
         view: &mut V,
         call: EvaluatedCall,
+        lease: Option<i64>,
     ) -> Executed<V> {
         let Some(function) = self.functions.get(&call.function) else {
             let message = format!("there is no function named \"{}\"", call.function);
@@ -68,7 +70,7 @@ impl Machine {
         }) else {
             return Ok(Ok(ChangeReply::Retry));
         };
-        let result = self.apply_effect(view, call.key, evaluation.effect)?;
+        let result = self.apply_effect(view, call.key, evaluation.effect, lease)?;
         if matches!(result, Ok(ChangeReply::Done { changed: true, .. })) {
             self.chain_write = Some(ChainWrite {
                 chain: evaluation.guard.chain,
@@ -95,12 +97,13 @@ impl Machine {
             })
     }
 
-    /// Writes the new value, if there is one, as a put that keeps the key's lease.
+    /// Writes the new value, if there is one. Without `lease`, the key keeps its own.
     fn apply_effect<V: View>(
         &mut self,
         view: &mut V,
         key: Bytes,
         effect: Result<Effect, ChangeFailure>,
+        lease: Option<i64>,
     ) -> Executed<V> {
         let Effect { value, result } = match effect {
             Ok(effect) => effect,
@@ -114,10 +117,10 @@ impl Machine {
         let request = Put {
             key,
             value,
-            lease: 0,
+            lease: lease.unwrap_or(0),
             prev_kv: false,
             ignore_value: false,
-            ignore_lease: true,
+            ignore_lease: lease.is_none(),
         };
         let written = self.write(view, |_, writer| put::put(writer, request).map(Ok))?;
         Ok(written.map(|_reply| done))

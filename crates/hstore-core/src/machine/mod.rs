@@ -10,8 +10,8 @@
 //! - A rejected command changes neither records nor the revision.
 //! - The revision increases only when a command writes records, and then by one (one per lease for
 //!   `ExpireLeases`).
-//! - No client can grow the state beyond `STATE_BYTES_MAX` or a response beyond
-//!   `RESPONSE_BYTES_MAX`.
+//! - No client can grow the state beyond `STATE_BYTES_MAX` plus `CHUNKS_BYTES_MAX`, or a response
+//!   beyond `RESPONSE_BYTES_MAX`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,16 +35,19 @@ use alarms::Alarms;
 use change::ChainWrite;
 use entry_work::EntryWork;
 use hash::StateHash;
+use idempotency::IdempotencyKeys;
 use lease::Leases;
 use node_ids::NodeIds;
 use session::Sessions;
 use timeline::Timeline;
 
 pub use crate::deprecated::in_machine::*;
+pub use idempotency::CHUNKS_BYTES_MAX;
 pub use node_ids::Reservation;
+pub use outcome_log::CHUNK_HEADER_BYTES;
 pub use read::read;
 pub use response_limit::{RECORD_BYTES, RESPONSE_BYTES_MAX};
-pub use state::STATE_BYTES_MAX;
+pub use state::{STATE_BYTES_MAX, join_state};
 pub use view::View;
 pub(crate) use writer::COPIED_BYTES_MAX;
 pub use writer::SCANNED_BYTES_MAX;
@@ -57,9 +60,11 @@ mod compare;
 mod delete;
 mod entry_work;
 mod hash;
+mod idempotency;
 mod lease;
 mod lease_limit;
 mod node_ids;
+mod outcome_log;
 mod put;
 mod read;
 mod response_limit;
@@ -69,6 +74,7 @@ mod state;
 mod timeline;
 mod txn;
 mod view;
+mod write_options;
 mod writer;
 
 /// All replicated state other than the records.
@@ -87,6 +93,7 @@ pub struct Machine {
     leases: Leases,
     nodes: NodeIds,
     sessions: Sessions,
+    idempotency: IdempotencyKeys,
     settings: Arc<Settings>,
     trust: TrustDocument,
     functions: Arc<Functions>,
@@ -123,6 +130,7 @@ impl Default for Machine {
             leases: Leases::default(),
             nodes: NodeIds::default(),
             sessions: Sessions::default(),
+            idempotency: IdempotencyKeys::default(),
             settings: Arc::default(),
             trust: TrustDocument::default(),
             functions: Arc::default(),
@@ -263,18 +271,34 @@ impl Machine {
         if self.leases.advance(now) {
             self.timeline.record(now, self.revision);
             self.hash.add_time(now);
+            self.idempotency.expire(now);
         }
     }
 
-    /// Encodes the state for a flush or snapshot. All nodes produce the same bytes at the same
-    /// index.
+    /// Encodes the state for a snapshot. All nodes produce the same bytes at the same index.
     pub fn encode_state(&self) -> Bytes {
-        state::encode(self, &self.auth, &self.trust)
+        state::encode(self, &self.auth, &self.trust, self.state_chunks())
+    }
+
+    /// Like [`Machine::encode_state`], without [`Machine::state_chunks`]. [`join_state`] adds them.
+    pub fn encode_state_without_chunks(&self) -> Bytes {
+        state::encode(self, &self.auth, &self.trust, Vec::new())
+    }
+
+    /// Returns the idempotency keys without copying them. They are too large to store with every
+    /// flush. Two chunks with the same [header](CHUNK_HEADER_BYTES) and length are equal.
+    pub fn state_chunks(&self) -> Vec<Bytes> {
+        self.idempotency.chunks()
     }
 
     /// Encodes the state for a backup, which has neither the CA's keys nor the signing key.
     pub fn encode_backup_state(&self) -> Bytes {
-        state::encode(self, &self.auth.for_backup(), &TrustDocument::default())
+        state::encode(
+            self,
+            &self.auth.for_backup(),
+            &TrustDocument::default(),
+            self.state_chunks(),
+        )
     }
 
     /// Decodes a state produced by [`Machine::encode_state`].

@@ -162,6 +162,14 @@ impl Sessions {
         })
     }
 
+    /// Returns the encoded outcome of a request, in any session of its client.
+    pub(super) fn cached(&self, request: RequestId) -> Option<&Bytes> {
+        let (client, owner) = (request.client, None);
+        let sessions = self.by_key.range(SessionKey { client, owner }..);
+        let mut sessions = sessions.take_while(|(key, _)| key.client == client);
+        sessions.find_map(|(_, session)| session.outcomes.get(&request.sequence))
+    }
+
     /// Drops the cached results of a deleted user, which a later user of that name must not see.
     pub(super) fn clear_owner(&mut self, name: &str) {
         for (key, session) in &mut self.by_key {

@@ -11,6 +11,7 @@ use super::alarms::Alarms;
 use super::change::ChainWrite;
 use super::entry_work::EntryWork;
 use super::hash::StateHash;
+use super::idempotency::IdempotencyKeys;
 use super::lease::{LEASES_MAX, Lease, Leases};
 use super::node_ids::{LEARNERS_MAX, NODES_MAX, NodeIds, RESERVED_MAX, Reservation};
 use super::session::{Session, SessionKey, Sessions};
@@ -26,10 +27,15 @@ use crate::trust::TrustDocument;
 use crate::version::ClusterVersion;
 
 /// Upper bound on the encoded state, including sessions, cached outcomes, leases, node IDs, users,
-/// roles, settings, user functions and the trust document.
+/// roles, settings, user functions and the trust document, but not idempotency keys.
 pub const STATE_BYTES_MAX: usize = 24 * 1024 * 1024;
 
-pub(super) fn encode(machine: &Machine, auth: &Auth, trust: &TrustDocument) -> Bytes {
+pub(super) fn encode(
+    machine: &Machine,
+    auth: &Auth,
+    trust: &TrustDocument,
+    chunks: Vec<Bytes>,
+) -> Bytes {
     let nodes = machine.nodes.by_incarnation.iter();
     let sessions = machine.sessions.by_key.iter();
     let leases = machine.leases.by_id.iter();
@@ -99,8 +105,21 @@ pub(super) fn encode(machine: &Machine, auth: &Auth, trust: &TrustDocument) -> B
             chain_write: machine.chain_write.map(chain_write_to_wire),
             lease_leader: (lease_leader != LeaderId::default()).then(|| lease_leader.into()),
             renewals_logged_through: machine.leases.logged_through.0,
+            chunks,
         },
     )
+}
+
+/// Adds [`Machine::state_chunks`] to a state that was encoded without them.
+pub fn join_state(state: Bytes, chunks: Vec<Bytes>) -> Result<Bytes, DecodeError> {
+    if chunks.is_empty() {
+        return Ok(state);
+    }
+    let more = wire::State {
+        chunks,
+        ..wire::State::default()
+    };
+    frame::extend(state, &more)
 }
 
 fn format_version(version: ClusterVersion) -> u8 {
@@ -181,6 +200,8 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
         leases,
         nodes: with_reservations(nodes, state.reserved, state.learners)?,
         sessions,
+        idempotency: IdempotencyKeys::restore(&state.chunks)
+            .ok_or(DecodeError::Malformed("invalid idempotency keys"))?,
         settings: Arc::new(wire::Settings::try_into_core(state.settings)?),
         trust: TrustMessage::try_into_core(state.trust)?,
         functions: Arc::new(FunctionsMessage::try_into_core(state.functions)?),

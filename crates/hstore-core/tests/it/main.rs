@@ -31,3 +31,4 @@ mod trust;
 mod txn_limits;
 mod user_limits;
 mod validate;
+mod write_options;

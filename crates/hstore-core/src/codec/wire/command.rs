@@ -10,6 +10,7 @@ use crate::codec::prepared::PreparedTxnMessage;
 use crate::codec::registry::{ChangeOptionsMessage, FunctionMessage};
 use crate::codec::renewals::{LeaderIdMessage, LogRenewalsMessage};
 use crate::codec::trust::TrustMessage;
+use crate::codec::write_options::WriteOptionsMessage;
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Proposal {
@@ -23,6 +24,8 @@ pub(crate) struct Proposal {
     /// Absent for an anonymous client.
     #[prost(message, optional, tag = "32")]
     pub(crate) author: Option<Principal>,
+    #[prost(message, optional, boxed, tag = "61")]
+    pub(crate) options: Option<Box<WriteOptionsMessage>>,
 }
 
 #[derive(Clone, PartialEq, Message)]

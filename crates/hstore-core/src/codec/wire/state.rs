@@ -54,6 +54,8 @@ pub(crate) struct State {
     pub(crate) lease_leader: Option<LeaderIdMessage>,
     #[prost(uint64, tag = "45")]
     pub(crate) renewals_logged_through: u64,
+    #[prost(bytes = "bytes", repeated, tag = "46")]
+    pub(crate) chunks: Vec<Bytes>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
