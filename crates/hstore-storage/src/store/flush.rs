@@ -14,6 +14,7 @@ use bytes::Bytes;
 use hstore_core::record::{Position, Record};
 
 use super::metadata::{COUNTS_KEY, SEGMENTS_KEY, STATE_KEY, encode_segments};
+use super::state_chunks::StoredChunks;
 use super::walk::CapturedState;
 use super::{ActiveEngine, MIN_POSITION, Store, StoreFault, end_of, fetch};
 use crate::blocks::{self, BlockInfo, Location, PackedBlock, Packer};
@@ -65,7 +66,10 @@ impl Store {
             (shared.write_buffer.bytes(), shared.directory.in_engine)
         };
         let mut batch = WriteBatch::default();
-        batch.put(STATE_KEY.into(), capture.encode());
+        batch.put(STATE_KEY.into(), capture.encode_without_chunks());
+        let chunks = StoredChunks::new(&capture.chunks);
+        let stored = std::mem::replace(&mut self.write().stored_chunks, chunks);
+        stored.replace(&capture.chunks, &mut batch);
         let until = end_of(capture.revision);
         let fits = in_engine.bytes + buffered as u64 <= self.setup.options.engine_bytes_max();
         if fits && self.read().engine_written_bytes < self.segments.segment_bytes {

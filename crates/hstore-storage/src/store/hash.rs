@@ -69,6 +69,7 @@ impl HashWalk {
                 applied: shared.applied,
                 membership: Membership::default(),
                 machine: Bytes::new(),
+                chunks: Vec::new(),
                 revision,
                 compacted,
                 engine: active.number,
@@ -144,6 +145,9 @@ impl Store {
             }
         };
         write(&capture.machine);
+        for chunk in &capture.chunks {
+            write(chunk);
+        }
         self.walk(&guard, &capture, &mut |chunk| {
             chunk.for_each(|Record { key, value, meta }| {
                 write(key);

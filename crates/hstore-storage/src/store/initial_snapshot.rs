@@ -177,6 +177,7 @@ fn start_snapshot(
         &cluster.membership,
         machine.encode_state(),
         machine.revision(),
+        &[],
     );
     let mut writer = SnapshotWriter::create_offline(disk, dir, &header)?;
     snapshot_parts::write(&mut writer, &Part::State(state))?;

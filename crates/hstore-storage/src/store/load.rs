@@ -15,7 +15,8 @@ use hstore_core::record::{Meta, Position};
 
 use super::block_directory::BlockDirectory;
 use super::metadata::{
-    AppliedState, BlockCounts, COUNTS_KEY, MetadataError, SEGMENTS_KEY, STATE_KEY, decode_segments,
+    AppliedState, BlockCounts, CHUNK_PREFIX, COUNTS_KEY, MetadataError, SEGMENTS_KEY, STATE_KEY,
+    decode_chunk, decode_segments,
 };
 use super::record_sorter::RecordSorter;
 use super::{LogRange, RebuildReason, StoreFault, end_of, open};
@@ -97,6 +98,8 @@ pub(super) struct EngineLoader<'s> {
     segments: &'s SegmentFiles,
     log: LogRange,
     builder: CatalogBuilder,
+    /// The chunks that wait for the state.
+    chunks: Vec<Bytes>,
     state: Option<AppliedState>,
     expected: BlockCounts,
     seen: BlockCounts,
@@ -121,6 +124,7 @@ impl EngineLoader<'_> {
             segments,
             log,
             builder: CatalogBuilder::default(),
+            chunks: Vec::new(),
             state: None,
             expected: BlockCounts::default(),
             seen: BlockCounts::default(),
@@ -144,8 +148,13 @@ impl EngineLoader<'_> {
             MetadataError::TooNew(_) => RebuildReason::OtherVersion,
         };
         let value = Bytes::copy_from_slice(value);
+        if key.starts_with(CHUNK_PREFIX) {
+            self.chunks.push(decode_chunk(&value).map_err(reason)?);
+            return Ok(());
+        }
         if key == STATE_KEY {
-            self.state = Some(AppliedState::decode(&value).map_err(reason)?);
+            let chunks = std::mem::take(&mut self.chunks);
+            self.state = Some(AppliedState::decode_with(&value, chunks).map_err(reason)?);
             return self.check_log();
         }
         if key == COUNTS_KEY {
@@ -205,7 +214,7 @@ impl EngineLoader<'_> {
         if let Some(reason) = self.error {
             return Err(reason);
         }
-        if self.expected != self.seen {
+        if self.expected != self.seen || !self.chunks.is_empty() {
             return Err(RebuildReason::Damaged);
         }
         self.check_log()?;

@@ -16,7 +16,7 @@ use prost::Message;
 
 use hstore_core::codec::{self, DecodeError};
 use hstore_core::id::{LogId, Revision};
-use hstore_core::machine::Machine;
+use hstore_core::machine::{Machine, join_state};
 use hstore_core::membership::Membership;
 
 use crate::segment::{Segment, SegmentInfo};
@@ -26,6 +26,9 @@ const VERSION: u8 = 1;
 
 /// Version and checksum.
 const HEADER_BYTES: usize = 5;
+
+/// The start of the engine keys of the state machine's chunks, which sort before the state.
+pub(crate) const CHUNK_PREFIX: &[u8] = &[0, b'r'];
 
 /// The engine key of the [`AppliedState`].
 pub(crate) const STATE_KEY: &[u8] = &[0, b's'];
@@ -69,6 +72,9 @@ struct StateMessage {
     /// Repeats the state machine's revision to make it visible in a hex dump. Verified on decode.
     #[prost(int64, tag = "4")]
     revision: i64,
+    /// The total size of the chunks that `machine` omits. Always 0 in a snapshot.
+    #[prost(uint64, tag = "5")]
+    chunk_bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -88,10 +94,22 @@ struct SegmentsMessage {
 impl AppliedState {
     /// Decodes the output of [`encode_state`].
     pub(crate) fn decode(bytes: &Bytes) -> Result<AppliedState, MetadataError> {
+        AppliedState::decode_with(bytes, Vec::new())
+    }
+
+    /// Like `decode`, for a state that omits `chunks`.
+    pub(crate) fn decode_with(
+        bytes: &Bytes,
+        chunks: Vec<Bytes>,
+    ) -> Result<AppliedState, MetadataError> {
         let message = StateMessage::decode(unframe(bytes)?).map_err(|_| MetadataError::Damaged)?;
         let damaged = |_| MetadataError::Damaged;
         let applied = message.applied.map(codec::decode_log_id).transpose();
-        let machine = Machine::decode_state(message.machine).map_err(|error| match error {
+        if message.chunk_bytes != total_bytes(&chunks) {
+            return Err(MetadataError::Damaged);
+        }
+        let machine = join_state(message.machine, chunks).and_then(Machine::decode_state);
+        let machine = machine.map_err(|error| match error {
             DecodeError::TooNew { found, known } => MetadataError::TooNew(Some((found, known))),
             _ if error.needs_newer_version() => MetadataError::TooNew(None),
             _ => MetadataError::Damaged,
@@ -107,19 +125,33 @@ impl AppliedState {
     }
 }
 
-/// Encodes an [`AppliedState`] whose state machine is already encoded.
+/// Encodes an [`AppliedState`] whose state machine is already encoded, without `omitted`.
 pub(crate) fn encode_state(
     applied: Option<LogId>,
     membership: &Membership,
     machine: Bytes,
     revision: Revision,
+    omitted: &[Bytes],
 ) -> Bytes {
     frame(&StateMessage {
         applied: applied.as_ref().map(codec::encode_log_id),
         membership: codec::encode_membership(membership),
         machine,
         revision: revision.0,
+        chunk_bytes: total_bytes(omitted),
     })
+}
+
+fn total_bytes(chunks: &[Bytes]) -> u64 {
+    chunks.iter().map(|chunk| chunk.len() as u64).sum()
+}
+
+pub(crate) fn encode_chunk(chunk: &Bytes) -> Bytes {
+    frame(chunk)
+}
+
+pub(crate) fn decode_chunk(bytes: &Bytes) -> Result<Bytes, MetadataError> {
+    Bytes::decode(unframe(bytes)?).map_err(|_| MetadataError::Damaged)
 }
 
 impl BlockCounts {
@@ -150,11 +182,12 @@ pub(crate) fn decode_segments(bytes: &Bytes) -> Result<Vec<SegmentInfo>, Metadat
 }
 
 fn frame(message: &impl Message) -> Bytes {
-    let body = message.encode_to_vec();
-    let mut bytes = BytesMut::with_capacity(HEADER_BYTES + body.len());
+    let mut bytes = BytesMut::with_capacity(HEADER_BYTES + message.encoded_len());
     bytes.put_u8(VERSION);
-    bytes.put_u32_le(crc32c::crc32c(&body));
-    bytes.put_slice(&body);
+    bytes.put_u32_le(0);
+    message.encode_raw(&mut bytes);
+    let checksum = crc32c::crc32c(&bytes[HEADER_BYTES..]);
+    bytes[1..HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
     bytes.freeze()
 }
 

@@ -53,6 +53,7 @@ mod scan;
 mod scrub;
 mod snapshot_parts;
 mod snapshot_stream;
+mod state_chunks;
 mod types;
 mod walk;
 
@@ -197,6 +198,8 @@ struct Shared {
     reclaimed: Revision,
     /// The last entry flushed to the engine.
     flushed: Option<LogId>,
+    /// Matches the engine while the writer lock is free.
+    stored_chunks: state_chunks::StoredChunks,
     /// The bytes flushed to the engine since it was drained. Its blocks keep their files, and the
     /// replaced states and blocks in them, on disk.
     engine_written_bytes: u64,

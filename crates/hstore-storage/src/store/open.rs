@@ -21,8 +21,11 @@ use hstore_core::injected_bugs::{self, Bug};
 
 use super::load::{Catalog, CatalogBuilder, EngineContents, EngineLoader};
 use super::marker::{Marker, MarkerError};
-use super::metadata::{AppliedState, COUNTS_KEY, SEGMENTS_KEY, STATE_KEY, encode_segments};
+use super::metadata::{
+    AppliedState, COUNTS_KEY, SEGMENTS_KEY, STATE_KEY, encode_segments, encode_state,
+};
 use super::recent_hashes::RecentHashes;
+use super::state_chunks::StoredChunks;
 use super::{
     ActiveEngine, LogRange, OpenOutcome, RebuildReason, Shared, Store, StoreError, StoreFault,
     StoreSetup, UnpackedSnapshot, checkpoint, end_of, flush, save_marker,
@@ -159,6 +162,7 @@ impl Shared {
             bytes_before_backup: Weak::new(),
             reclaimed: state.machine.compacted(),
             flushed: state.applied,
+            stored_chunks: StoredChunks::new(&state.machine.state_chunks()),
             engine_written_bytes: 0,
             flushed_compacted: state.machine.compacted(),
             compaction_guards: 0,
@@ -310,7 +314,7 @@ pub(super) fn build_engine(
     let mut state = AppliedState::default();
     if let Some(snapshot) = snapshot {
         let checkpoint = snapshot.checkpoint;
-        batch.put(STATE_KEY.into(), checkpoint.state);
+        drop(checkpoint.state);
         batch.put(
             SEGMENTS_KEY.into(),
             encode_segments(checkpoint.segments.iter()),
@@ -319,6 +323,11 @@ pub(super) fn build_engine(
             builder.add_segment(segment)?;
         }
         state = snapshot.state;
+        let (machine, chunks) = (&state.machine, state.machine.state_chunks());
+        let (encoded, revision) = (machine.encode_state_without_chunks(), machine.revision());
+        let encoded = encode_state(state.applied, &state.membership, encoded, revision, &chunks);
+        batch.put(STATE_KEY.into(), encoded);
+        StoredChunks::default().replace(&chunks, &mut batch);
     }
     let engines = setup.engines.as_ref();
     let (number, engine) = engines.create()?;

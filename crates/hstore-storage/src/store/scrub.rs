@@ -65,7 +65,9 @@ impl Store {
                 },
             })
         };
-        for key in [STATE_KEY, COUNTS_KEY, SEGMENTS_KEY] {
+        let chunks = self.read().stored_chunks.keys();
+        let chunks = chunks.iter().map(|key| &key[..]);
+        for key in chunks.chain([STATE_KEY, COUNTS_KEY, SEGMENTS_KEY]) {
             verify(key, &|| Ok(engine.get(key).map(drop)?))?;
         }
         let infos: Vec<_> = self.read().directory.engine_blocks().collect();

@@ -7,6 +7,7 @@
 //! See docs/formats.md for the chunk kinds.
 
 use bytes::{Bytes, BytesMut};
+use hstore_core::machine::{CHUNKS_BYTES_MAX, STATE_BYTES_MAX};
 
 use super::StoreFault;
 use crate::blocks;
@@ -17,7 +18,8 @@ const KIND_STATE: u8 = 4;
 const KIND_SEGMENTS: u8 = 6;
 
 /// Maximum size of a part: the state, or a block with one maximum-size record.
-const PART_BYTES_MAX: usize = blocks::BODY_BYTES_MAX + 1024;
+const PART_BYTES_MAX: usize = STATE_BYTES_MAX + CHUNKS_BYTES_MAX;
+const _: () = assert!(PART_BYTES_MAX >= blocks::BODY_BYTES_MAX + 1024);
 
 /// Why a part is refused where a block is expected.
 pub(super) const UNEXPECTED_PART: &str = "a part is out of place, or the file is only a manifest";

@@ -11,7 +11,7 @@ use std::ops::Deref;
 use bytes::Bytes;
 
 use hstore_core::id::{LogId, Revision};
-use hstore_core::machine::Machine;
+use hstore_core::machine::{Machine, join_state};
 use hstore_core::membership::Membership;
 use hstore_core::record::{Position, Record};
 
@@ -52,8 +52,9 @@ impl<S: Deref<Target = Store>> Drop for CompactionGuard<S> {
 pub(super) struct CapturedState {
     pub(super) applied: Option<LogId>,
     pub(super) membership: Membership,
-    /// The encoded state machine.
+    /// The encoded state machine, without `chunks`.
     pub(super) machine: Bytes,
+    pub(super) chunks: Vec<Bytes>,
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
     /// The engine at capture time. A different one means that a snapshot was installed.
@@ -61,10 +62,23 @@ pub(super) struct CapturedState {
 }
 
 impl CapturedState {
-    /// Encodes the state for the engine or a snapshot.
+    /// Encodes the complete state, for a snapshot.
     pub(super) fn encode(&self) -> Bytes {
-        let machine = self.machine.clone();
-        encode_state(self.applied, &self.membership, machine, self.revision)
+        let machine = join_state(self.machine.clone(), self.chunks.clone());
+        let machine = machine.expect("the state machine encoded this state");
+        encode_state(self.applied, &self.membership, machine, self.revision, &[])
+    }
+
+    /// Encodes the state for the engine, which stores the chunks separately.
+    pub(super) fn encode_without_chunks(&self) -> Bytes {
+        let (machine, chunks) = (self.machine.clone(), &self.chunks);
+        encode_state(
+            self.applied,
+            &self.membership,
+            machine,
+            self.revision,
+            chunks,
+        )
     }
 }
 
@@ -95,7 +109,7 @@ impl Store {
     /// Captures the current state. Encoding the state machine blocks `apply` for at most a few
     /// milliseconds.
     pub(super) fn capture(&self) -> Result<CapturedState, StoreFault> {
-        self.capture_with(Machine::encode_state)
+        self.capture_with(Machine::encode_state_without_chunks)
     }
 
     /// Like `capture`, with the given encoding of the state machine.
@@ -109,6 +123,7 @@ impl Store {
             applied: shared.applied,
             membership: shared.membership.clone(),
             machine: encode(&machine),
+            chunks: machine.state_chunks(),
             revision: shared.revision,
             compacted: shared.compacted,
             engine: active.number,

@@ -21,6 +21,7 @@ mod rewrite;
 mod segments;
 mod snapshots;
 mod space;
+mod state_chunks;
 mod streams;
 mod trust;
 pub(super) mod world;
