@@ -14,6 +14,7 @@ use hstore_core::limits::Limits;
 use hstore_core::proposal::{Command, Proposal};
 use hstore_core::reply::{Refusal, Reply};
 use hstore_core::validate;
+use hstore_core::write_options::WriteOptions;
 use hstore_wasm::Module;
 use tokio::time::Instant;
 
@@ -32,15 +33,35 @@ impl Node {
         limits: &Limits,
         deadline: Instant,
     ) -> Result<(Header, Result<Changed, ChangeFailure>), NodeError> {
+        let options = WriteOptions::default();
+        let changed = self.change_with(principal, change, request, options, limits, deadline);
+        changed.await?.map_err(refused)
+    }
+
+    /// Like [`Node::change`], but takes options, and returns a refusal of the state machine as such.
+    pub async fn change_with(
+        &self,
+        principal: &Principal,
+        change: Change,
+        request: Option<RequestId>,
+        options: WriteOptions,
+        limits: &Limits,
+        deadline: Instant,
+    ) -> Result<Result<(Header, Result<Changed, ChangeFailure>), Refusal>, NodeError> {
         check_change(&change, limits)?;
         let command = Command::Change(Box::new(ChangeCommand {
             value_bytes_max: limits.request_bytes_max.saturating_sub(change.key.len()),
             change,
         }));
+        let command = command.with_options(options);
         let proposal = Proposal::new(principal.clone(), command).with_request(request);
         loop {
             let (header, outcome) = self.submit(proposal.clone(), deadline).await?;
-            let result = match outcome.result.map_err(refused)? {
+            let reply = match outcome.result {
+                Ok(reply) => reply,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
+            let result = match reply {
                 Reply::Change(ChangeReply::Done { changed, result }) => {
                     Ok(Changed::new(outcome.revision, changed, result))
                 }
@@ -55,7 +76,7 @@ impl Node {
                     ));
                 }
             };
-            return Ok((header, result));
+            return Ok(Ok((header, result)));
         }
     }
 

@@ -93,10 +93,11 @@ impl Shared {
         deadline: Instant,
     ) -> Result<Result<u64, Refusal>, NodeError> {
         let store = self.store();
-        let txn = match &mut proposal.command {
-            Command::Delete(delete) => return Ok(Ok(count(store, &delete.keys, Revision(0)))),
-            Command::Txn(txn) => txn,
-            _ => return Ok(Ok(0)),
+        if let Command::Delete(delete) = proposal.command.without_options() {
+            return Ok(Ok(count(store, &delete.keys, Revision(0))));
+        }
+        let Command::Txn(txn) = &mut proposal.command else {
+            return Ok(Ok(0));
         };
         let mut keys = KeyCounts::default();
         keys.add(store, txn);

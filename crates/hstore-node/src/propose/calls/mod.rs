@@ -154,7 +154,7 @@ fn decode_call(pending: &PendingProposal) -> Option<Input> {
         return None;
     }
     let proposal = Proposal::decode(pending.bytes.clone()).ok()?;
-    let Command::Change(command) = proposal.command else {
+    let (Command::Change(command), options) = proposal.command.split_options() else {
         return None;
     };
     let Function::User { name, argument } = command.change.function else {
@@ -163,6 +163,7 @@ fn decode_call(pending: &PendingProposal) -> Option<Input> {
     let now = Instant::now();
     Some(Input {
         request: proposal.request,
+        options,
         author: proposal.principal,
         // Copy, because the key's task may outlive this request and its buffer.
         key: Bytes::copy_from_slice(&command.change.key),
@@ -182,7 +183,8 @@ fn find_hold<'a>(
     if held.is_empty() {
         return None;
     }
-    let operation = match Proposal::decode(proposal.clone()).ok()?.command {
+    let command = Proposal::decode(proposal.clone()).ok()?.command;
+    let operation = match command.split_options().0 {
         Command::Change(command) => return held.get_mut(&command.change.key),
         Command::Put(put) => return held.get_mut(&put.key),
         Command::Delete(delete) => Operation::Delete(delete),

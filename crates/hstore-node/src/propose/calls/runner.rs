@@ -18,6 +18,7 @@ use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::Range;
+use hstore_core::write_options::WriteOptions;
 use hstore_storage::store::{Store, StoreFault};
 use hstore_wasm::{Context, LoadError, Module};
 use tokio::sync::Semaphore;
@@ -46,6 +47,7 @@ const EFFECT_BYTES_MAX: usize = PROPOSAL_BYTES_MAX - 64 * 1024;
 /// A decoded call.
 pub(super) struct Input {
     pub(super) request: Option<RequestId>,
+    pub(super) options: WriteOptions,
     pub(super) author: Principal,
     pub(super) key: Bytes,
     pub(super) function: String,
@@ -275,7 +277,7 @@ impl Input {
             function: self.function.clone(),
             evaluation,
         }));
-        let proposal = Proposal::new(self.author.clone(), command);
+        let proposal = Proposal::new(self.author.clone(), command.with_options(self.options));
         proposal.with_request(self.request).encode()
     }
 }
