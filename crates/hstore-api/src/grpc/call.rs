@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 use tonic::codegen::http::{HeaderMap, HeaderName};
 use tonic::{Request, Response, Status};
 
+use super::RequestedOptions;
 use crate::audit::Auditor;
 use crate::auth::identity::{TokenError, identify};
 use crate::deadline::{TIMEOUT_DEFAULT, deadlines};
@@ -38,6 +39,8 @@ pub(super) struct CallContext {
     pub(super) principal: Principal,
     /// The client-supplied ID that deduplicates retries.
     pub(super) request_id: Option<RequestId>,
+    /// Set only for a REST write that has options.
+    pub(super) options: Option<Arc<RequestedOptions>>,
     /// The deadline set by the client, if any. Without one, a blocking RPC such as Lock waits until
     /// the client cancels it.
     pub(super) client_deadline: Option<Instant>,
@@ -60,12 +63,13 @@ impl CallContext {
         timeout: Duration,
     ) -> Result<CallContext, Status> {
         let connection = connection(request)?;
-        let call = CallContext::parse(
+        let mut call = CallContext::parse(
             &connection.caller,
             request.metadata().as_ref(),
             node,
             timeout,
         )?;
+        call.options = request.extensions().get().cloned();
         Ok(call.audited_by(&connection.auditor))
     }
 
@@ -107,6 +111,7 @@ impl CallContext {
             client_deadline,
             principal,
             request_id,
+            options: None,
             needs_leader: needs_leader(headers),
             auditor: None,
         })

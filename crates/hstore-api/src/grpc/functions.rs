@@ -39,15 +39,7 @@ pub(super) async fn handle_change(
     call: CallContext,
     request: ChangeRequest,
 ) -> Result<ChangeResponse, Status> {
-    let id = if request.idempotency_key.is_empty() {
-        call.request_id
-    } else {
-        Some(idempotency::request_id(
-            &node.auth(),
-            &call.principal,
-            &request,
-        )?)
-    };
+    let (id, options) = idempotency::for_change(node, &call, &request).await?;
     let function = request.function.map(convert::change::function);
     let (Some(function), Some(query)) = (function, convert::change::query(request.query)) else {
         let cause = "the function is missing, or the function or the query is unknown";
@@ -58,20 +50,24 @@ pub(super) async fn handle_change(
         .map(|auditor| auditor.begin_change(&call.principal, request.key.clone()));
     let change = Change::new(request.key, function, query);
     let result = node
-        .change(&call.principal, change, id, limits, call.deadline)
+        .change_with(&call.principal, change, id, options, limits, call.deadline)
         .await;
+    let result = match result {
+        Ok(result) => result.map_err(|refusal| (refusal.code(), status::refused(&refusal))),
+        Err(error) => Err((error.code(), node_error(error))),
+    };
     if let Some(audit) = audit {
         match &result {
             Ok((_, Ok(outcome))) if outcome.changed => audit.applied(outcome.revision, None),
             Ok(_unchanged) => audit.failed(ErrorCode::Conflict),
-            Err(error) => audit.failed(error.code()),
+            Err((code, _)) => audit.failed(*code),
         }
     }
-    let (_header, outcome) = result.map_err(|error| {
-        if error.code().is_retryable() || !error.code().definitely_not_applied() {
+    let (_header, outcome) = result.map_err(|(code, status)| {
+        if code.is_retryable() || !code.definitely_not_applied() {
             PROPOSALS_FAILED.add_one();
         }
-        node_error(error)
+        status
     })?;
     let outcome = outcome.map_err(|failure| change_error(&failure))?;
     Ok(ChangeResponse {

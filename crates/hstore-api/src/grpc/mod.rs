@@ -63,6 +63,7 @@ mod watch;
 pub(crate) use budget::{BODY_TIMEOUT, BodySource, BufferedBody, StreamBuffer, timed_out};
 pub(crate) use dispatch::{Dispatcher, KEEP_ALIVE_PATH, WATCH_PATH};
 pub(crate) use fast_path::FastCall;
+pub(crate) use idempotency::{RequestedOptions, check_idempotency_key};
 pub(crate) use kv::response_too_large;
 pub use lifecycle::Lifecycle;
 pub(crate) use lifecycle::formation_reply;

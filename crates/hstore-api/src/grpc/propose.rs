@@ -41,7 +41,10 @@ pub(super) async fn propose_within(
             .begin_command(&call.principal, &command)
             .map(Box::new)
     });
-    let proposal = Proposal::new(call.principal, command).with_request(call.request_id);
+    let mut proposal = Proposal::new(call.principal, command).with_request(call.request_id);
+    if let Some(options) = call.options {
+        proposal = options.apply(proposal);
+    }
     let submitted = node.submit(proposal, call.deadline).await;
     if let Some(audit) = audit {
         match submitted

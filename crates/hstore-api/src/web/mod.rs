@@ -339,6 +339,7 @@ impl WebState {
         };
         if route.has_effects {
             check_origin(request)?;
+            rest::check_idempotency_support(route, request.headers())?;
         }
         Ok(Resolution::Route(*route, found.params))
     }

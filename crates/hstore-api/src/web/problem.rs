@@ -23,6 +23,7 @@ pub(super) type HttpResult = Result<Response<Body>, Problem>;
 #[derive(Debug)]
 pub struct Problem {
     pub(super) code: ErrorCode,
+    title: &'static str,
     /// The cause and the suggested remedy.
     pub(super) detail: String,
     /// The reason that a change function failed, or the subcode of a refusal.
@@ -34,9 +35,15 @@ pub struct Problem {
 impl Problem {
     /// Creates a problem whose detail is `cause` followed by the standard advice for `code`.
     pub fn new(code: ErrorCode, cause: impl Display) -> Problem {
+        Problem::with_remedy(code, cause, status::advice(code))
+    }
+
+    /// Like [`Problem::new`], where the standard advice would mislead.
+    pub(super) fn with_remedy(code: ErrorCode, cause: impl Display, remedy: &str) -> Problem {
         Problem {
             code,
-            detail: format!("{cause}. {}", status::advice(code)),
+            title: status::text(code),
+            detail: format!("{cause}. {remedy}"),
             reason: None,
             status: http_status(code),
             allow: None,
@@ -69,13 +76,12 @@ impl Problem {
     pub(super) fn json(&self) -> Value {
         let mut problem = json!({
             "type": format!("urn:hstore:error:{}", self.code),
-            "title": status::text(self.code),
+            "title": self.title,
             "status": self.status.as_u16(),
             "detail": self.detail,
             "code": self.code.as_str(),
         });
         if let Some(reason) = &self.reason {
-            problem["title"] = json!("hstore: the change failed");
             problem["reason"] = json!(reason);
         }
         problem
@@ -105,6 +111,7 @@ impl From<Status> for Problem {
         let reason = status::reason(&error);
         Problem {
             code: failure.code,
+            title: reason.map_or(status::text(failure.code), |_| "hstore: the change failed"),
             detail: match reason {
                 Some(_) => failure.text,
                 None => failure.detail,

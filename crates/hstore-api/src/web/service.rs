@@ -36,8 +36,8 @@ use tonic::body::Body;
 
 use super::local_call::{self, LocalCall, MessageReader};
 use super::problem::Problem;
-use crate::grpc::Dispatcher;
 use crate::grpc::framing::framed;
+use crate::grpc::{Dispatcher, RequestedOptions};
 use crate::usage::Continuation;
 
 /// A gRPC method with request type `Q` and response type `A`.
@@ -108,7 +108,17 @@ impl LocalService {
         method: &Method<Q, A>,
         request: &Q,
     ) -> Result<A, Problem> {
-        let responses = self.start(method, request, false).await?;
+        self.write(method, request, None).await
+    }
+
+    /// Like `call`, for a write that may have options.
+    pub(super) async fn write<Q: Message, A: Message + Default>(
+        &self,
+        method: &Method<Q, A>,
+        request: &Q,
+        options: Option<Arc<RequestedOptions>>,
+    ) -> Result<A, Problem> {
+        let responses = self.start(method, request, false, options).await?;
         let message = responses.messages.single().await?;
         A::decode(message).map_err(|error| malformed(&error))
     }
@@ -119,7 +129,7 @@ impl LocalService {
         method: &Method<Q, A>,
         request: &Q,
     ) -> Result<Responses<A>, Problem> {
-        self.start(method, request, false).await
+        self.start(method, request, false, None).await
     }
 
     /// Starts a watch that runs until the returned stream is dropped.
@@ -130,7 +140,7 @@ impl LocalService {
         let request = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
-        self.start(&WATCH, &request, true).await
+        self.start(&WATCH, &request, true, None).await
     }
 
     async fn start<Q: Message, A>(
@@ -138,6 +148,7 @@ impl LocalService {
         method: &Method<Q, A>,
         message: &Q,
         keep_open: bool,
+        options: Option<Arc<RequestedOptions>>,
     ) -> Result<Responses<A>, Problem> {
         if !self.calls.contains(&method.path) {
             let detail = format!("the route does not declare RPC {}", method.path);
@@ -157,6 +168,9 @@ impl LocalService {
         });
         if self.has_called.swap(true, Ordering::Relaxed) {
             request.extensions_mut().insert(Continuation);
+        }
+        if let Some(options) = options {
+            request.extensions_mut().insert(options);
         }
         let response = local_call::send(&self.dispatcher, request).await?;
         Ok(Responses {

@@ -127,7 +127,7 @@ fn webassembly_increments_are_exact_across_leader_kills() {
 }
 
 #[test]
-fn idempotency_key_holds_on_every_node_and_after_a_failover() {
+fn idempotency_key_holds_on_every_node_and_after_a_failover_and_a_restore() {
     let world = World::new();
     let mut nodes = world.cluster(3, "");
     add_function(&world, &nodes[0], "count", COUNTER);
@@ -147,6 +147,24 @@ fn idempotency_key_holds_on_every_node_and_after_a_failover() {
     nodes.remove(await_leader(&nodes)).kill();
     nodes.iter().for_each(assert_results);
     assert_eq!(nodes[0].cli("--timeout 40s get n").ok(), "2\n");
+    nodes[0].cli("--timeout 40s snapshot save saved").ok();
+    drop(nodes);
+    world.server("restore saved --data data-r1 --name r1").ok();
+    assert_results(&world.start("r1", ""));
+}
+
+#[test]
+fn ttl_of_a_function_call_ends_although_the_call_is_repeated() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    add_function(&world, &node, "count", COUNTER);
+    let (headers, body) = (["Idempotency-Key: once"], r#"{"function":"count","ttl":2}"#);
+    wait_for("the key expires", || {
+        let (status, response) = http_with(&node.address(), "POST /change/n", &headers, body);
+        status == 200
+            && parse_json(&response)["result"] == "1"
+            && node.kv().get("n").unwrap().is_none()
+    });
 }
 
 #[test]

@@ -9,8 +9,10 @@ use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use serde::Deserialize;
 use serde_json::json;
+use serde_json::value::RawValue;
 
 use super::entry::{Pair, decode};
+use super::options::ttl_field;
 use super::read::{self, KeyLookup, find, find_key, not_modified};
 use super::write::{self, OnMissing, put};
 use crate::web::etag;
@@ -27,12 +29,13 @@ pub(super) const BASE64: &str = "base64";
 struct Base64Body {
     key: String,
     value: String,
+    ttl: Option<Box<RawValue>>,
 }
 
 /// Handles `POST /v0/kv`.
 pub(super) async fn post(mut ctx: RequestContext) -> HttpResult {
     let condition = etag::key_condition(&ctx.headers)?;
-    let Base64Body { key, value } = {
+    let Base64Body { key, value, ttl } = {
         let body = ctx.body().await?;
         serde_json::from_str(&body.text()?).map_err(|error| {
             Problem::invalid(format!("the body must be {{\"key\",\"value\"}}: {error}"))
@@ -42,6 +45,7 @@ pub(super) async fn post(mut ctx: RequestContext) -> HttpResult {
         key: decode("key", &key)?,
         value: decode("value", &value)?,
         lease: 0,
+        ttl: ttl_field(ttl.as_deref())?,
     };
     let output = STANDARD.encode(&pair.key);
     let revision = put(&ctx, pair, condition, OnMissing::Conflict).await?;

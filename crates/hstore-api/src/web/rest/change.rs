@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use hstore_client::change::{Function, Query, parse_function};
 use hstore_proto::convert::change::to_wire;
-use hstore_proto::hstore::v1::{ChangeRequest, ChangeResponse};
+use hstore_proto::hstore::v1::ChangeResponse;
 use hyper::header::{self, HeaderMap};
 use hyper::{Response, StatusCode};
 use serde::{Deserialize, Deserializer};
@@ -14,7 +14,8 @@ use serde_json::json;
 use serde_json::value::RawValue;
 use tonic::body::Body;
 
-use super::entry::{decode, set_bytes};
+use super::entry::{decode, json_bytes, set_bytes};
+use super::options::{self, ttl_field};
 use super::read::set_revision;
 use super::write::with_etag;
 use crate::web::problem::{HttpResult, Problem};
@@ -24,12 +25,11 @@ use crate::web::service::CHANGE;
 
 pub(super) const MERGE_PATCH: &str = "application/merge-patch+json";
 pub(super) const JSON_PATCH: &str = "application/json-patch+json";
-pub(super) const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
 
 /// Handles `POST /change/{key}`.
 pub(super) async fn change(mut ctx: RequestContext) -> HttpResult {
-    let (function, query) = ChangeBody::parse(&ctx.body().await?.text()?)?;
-    let outcome = apply(&ctx, function, query).await?;
+    let (function, query, ttl) = ChangeBody::parse(&ctx.body().await?.text()?)?;
+    let outcome = apply(&ctx, function, query, ttl).await?;
     let mut body = json!({});
     set_bytes(&mut body, "key", &ctx.key());
     body["revision"] = json!(outcome.revision);
@@ -52,7 +52,7 @@ pub(super) async fn patch(mut ctx: RequestContext) -> HttpResult {
         }
     };
     let patch = Bytes::from(ctx.body().await?.text()?.into_owned());
-    let outcome = apply(&ctx, function(patch), Query::NewValue).await?;
+    let outcome = apply(&ctx, function(patch), Query::NewValue, None).await?;
     let document = outcome.result.clone();
     let document = document.unwrap_or(Bytes::from_static(b"null"));
     Ok(with_revision(ok_response(JSON, document), &outcome))
@@ -62,6 +62,7 @@ async fn apply(
     ctx: &RequestContext,
     function: Function,
     query: Query,
+    ttl: Option<i64>,
 ) -> Result<ChangeResponse, Problem> {
     let headers = &ctx.headers;
     if headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH) {
@@ -69,22 +70,12 @@ async fn apply(
             "a change cannot have conditional headers; use a JSON Patch with a `test` operation",
         ));
     }
-    let request = ChangeRequest {
-        idempotency_key: idempotency_key(headers)?,
-        ..to_wire(ctx.key(), function, query)
-    };
-    ctx.service.call(&CHANGE, &request).await
-}
-
-fn idempotency_key(headers: &HeaderMap) -> Result<Bytes, Problem> {
-    let mut values = headers.get_all(IDEMPOTENCY_KEY).iter();
-    match (values.next(), values.next()) {
-        (None, _) => Ok(Bytes::new()),
-        (Some(key), None) if !key.is_empty() => Ok(Bytes::copy_from_slice(key.as_bytes())),
-        _other => Err(Problem::invalid(
-            "Idempotency-Key must occur once and must not be empty",
-        )),
+    let options = options::parse(ctx, ttl)?;
+    let mut request = to_wire(ctx.key(), function, query);
+    if let Some(options) = &options {
+        request.idempotency_key = options.idempotency_key.clone();
     }
+    ctx.service.write(&CHANGE, &request, options).await
 }
 
 /// Returns the request's media type in lowercase, without parameters.
@@ -118,17 +109,19 @@ struct ChangeBody<'a> {
     pointer: Option<String>,
     #[serde(borrow, default, deserialize_with = "present")]
     query_argument: Option<&'a RawValue>,
+    #[serde(borrow)]
+    ttl: Option<&'a RawValue>,
 }
 
 impl ChangeBody<'_> {
-    fn parse(text: &str) -> Result<(Function, Query), Problem> {
+    fn parse(text: &str) -> Result<(Function, Query, Option<i64>), Problem> {
         let body: ChangeBody<'_> = serde_json::from_str(text).map_err(|error| {
             let shape = r#"{"function","argument"}"#;
             Problem::invalid(format!("the body must be {shape}: {error}"))
         })?;
         let argument = match (body.argument, body.argument_base64) {
             (None, None) => None,
-            (Some(value), None) => Some(argument_bytes(value)?),
+            (Some(value), None) => Some(json_bytes("argument", value)?),
             (None, Some(text)) => Some(decode("argument", &text)?),
             (Some(_), Some(_)) => {
                 return Err(Problem::invalid("argument cannot be both JSON and base64"));
@@ -140,28 +133,22 @@ impl ChangeBody<'_> {
             (Some("old"), None, None) => Query::OldValue,
             (Some("nothing"), None, None) => Query::Nothing,
             (None, Some(pointer), None) => Query::Pointer(pointer),
-            (None, None, Some(value)) => Query::Function(argument_bytes(value)?),
+            (None, None, Some(value)) => Query::Function(json_bytes("query_argument", value)?),
             _other => {
                 return Err(Problem::invalid(
                     "use only one of query (new, old or nothing), pointer and query_argument",
                 ));
             }
         };
-        Ok((function.map_err(Problem::invalid)?, query))
+        Ok((
+            function.map_err(Problem::invalid)?,
+            query,
+            ttl_field(body.ttl)?,
+        ))
     }
 }
 
 /// Deserializes a field that is present. `Option` alone would treat `null` as a missing field.
 fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<&'de RawValue>, D::Error> {
     Deserialize::deserialize(field).map(Some)
-}
-
-/// Returns the contents of a JSON string, or the text of any other JSON value.
-fn argument_bytes(value: &RawValue) -> Result<Bytes, Problem> {
-    if !value.get().starts_with('"') {
-        return Ok(Bytes::copy_from_slice(value.get().as_bytes()));
-    }
-    let text = serde_json::from_str::<String>(value.get());
-    text.map(Bytes::from)
-        .map_err(|error| Problem::invalid(format!("the argument is not valid Unicode: {error}")))
 }

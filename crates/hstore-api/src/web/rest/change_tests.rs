@@ -126,14 +126,43 @@ async fn idempotency_key_is_scoped_to_the_user_and_the_request() {
         (&root_again, "a", "w", INCREMENT, "1"),
         (&root, "b", "w", INCREMENT, "2"),
         (&writer, "a", "w", INCREMENT, "3"),
-        (&root, "a", "w", add_ten, "13"),
-        (&root, "a", "other", add_ten, "10"),
-        (&root, "a", "w", add_ten, "13"),
+        (&root, "a", "w", add_ten, "idempotency_key_reused"),
+        (&root, "a", "other", INCREMENT, "idempotency_key_reused"),
+        (&writer, "b", "w", add_ten, "13"),
         (&root, "a", "w", INCREMENT, "1"),
     ] {
         let authorization = format!("authorization: Bearer {token}");
         let header = format!("idempotency-key: {idempotency_key}");
         let reply = change(&world, key, &[&authorization, &header], body).await;
-        assert_eq!(reply.json()["result"], expected, "{reply:?}");
+        let field = if reply.status == 400 {
+            "reason"
+        } else {
+            "result"
+        };
+        assert_eq!(reply.json()[field], expected, "{reply:?}");
+    }
+}
+
+#[tokio::test]
+async fn functions_are_added_listed_and_removed() {
+    // `(module (func (export "change")))`
+    let module = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x07\x0a\x01\x06change\0\0\x0a\x04\x01\x02\0\x0b";
+    let world = world().await;
+    for (method, path, body, status, text) in [
+        ("PUT", "/functions/f", &b"text"[..], 400, "WebAssembly"),
+        ("PUT", "/functions/max", module, 400, "built-in"),
+        ("PUT", "/functions/%ff", module, 400, "function name"),
+        ("PUT", "/functions/f", module, 200, r#"{"name":"f"}"#),
+        ("GET", "/functions", b"", 200, r#""module_bytes":36"#),
+        ("POST", "/change/k", br#"{"function":"f"}"#, 200, "changed"),
+        ("DELETE", "/functions/f", b"", 200, r#"{"name":"f"}"#),
+        ("DELETE", "/functions/f", b"", 400, "function_not_found"),
+        ("GET", "/functions", b"", 200, r#"{"functions":[]}"#),
+    ] {
+        let reply = send(world.address, method, path, &[], body).await;
+        assert!(
+            reply.status == status && reply.body.contains(text),
+            "{path}: {reply:?}"
+        );
     }
 }

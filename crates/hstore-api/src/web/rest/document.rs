@@ -50,6 +50,7 @@ pub(super) async fn put_document(mut ctx: RequestContext) -> HttpResult {
         key: ctx.key(),
         value: document.clone(),
         lease: ctx.params.number("lease").unwrap_or_default(),
+        ttl: None,
     };
     let revision = put(&ctx, pair, condition, OnMissing::Conflict).await?;
     Ok(write::with_etag(ok_response(JSON, document), revision))

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
+use super::options::ttl_field;
 use crate::web::problem::Problem;
 
 /// Bytes as text if they are valid UTF-8, otherwise as base64.
@@ -92,13 +93,15 @@ pub(super) struct WriteBody<'a> {
     #[serde(alias = "key_b64")]
     key_base64: Option<Cow<'a, str>>,
     #[serde(borrow)]
-    value: Option<Cow<'a, str>>,
+    value: Option<&'a RawValue>,
     /// The aliases are the names in the output of `hstore-cli`.
     #[serde(alias = "value_b64")]
     value_base64: Option<Cow<'a, str>>,
     /// A number or a string. An untagged enum would first build a tree of any value.
     #[serde(borrow)]
     lease: Option<&'a RawValue>,
+    #[serde(borrow)]
+    ttl: Option<&'a RawValue>,
 }
 
 /// A key with its value and lease.
@@ -107,6 +110,8 @@ pub(super) struct Pair {
     pub(super) key: Bytes,
     pub(super) value: Bytes,
     pub(super) lease: i64,
+    /// The TTL in a JSON body.
+    pub(super) ttl: Option<i64>,
 }
 
 impl WriteBody<'_> {
@@ -115,26 +120,38 @@ impl WriteBody<'_> {
         let fields: WriteBody<'_> = serde_json::from_slice(body).map_err(|error| {
             Problem::invalid(format!("the body must be {{\"key\",\"value\"}}: {error}"))
         })?;
-        let lease = fields.lease.map_or(Some(0), |lease| {
-            let quoted = serde_json::from_str::<String>(lease.get());
-            quoted.as_deref().unwrap_or(lease.get()).parse().ok()
-        });
+        let lease = fields.lease.map_or(Some(0), integer);
+        let key = fields.key.map(|key| Bytes::from(key.into_owned()));
+        let value = fields.value.map(|it| json_bytes("value", it)).transpose()?;
         Ok(Pair {
-            key: one_of("key", fields.key, fields.key_base64)?,
-            value: one_of("value", fields.value, fields.value_base64)?,
+            key: one_of("key", key, fields.key_base64)?,
+            value: one_of("value", value, fields.value_base64)?,
             lease: lease
                 .ok_or_else(|| Problem::invalid("lease must be a decimal lease ID".to_owned()))?,
+            ttl: ttl_field(fields.ttl)?,
         })
     }
 }
 
-fn one_of(
-    name: &str,
-    text: Option<Cow<'_, str>>,
-    base64: Option<Cow<'_, str>>,
-) -> Result<Bytes, Problem> {
+/// Parses a JSON integer, which may be in a string.
+pub(super) fn integer(value: &RawValue) -> Option<i64> {
+    let quoted = serde_json::from_str::<String>(value.get());
+    quoted.as_deref().unwrap_or(value.get()).parse().ok()
+}
+
+/// Returns the contents of a JSON string, or the text of any other JSON value.
+pub(super) fn json_bytes(name: &str, value: &RawValue) -> Result<Bytes, Problem> {
+    if !value.get().starts_with('"') {
+        return Ok(Bytes::copy_from_slice(value.get().as_bytes()));
+    }
+    let text = serde_json::from_str::<String>(value.get());
+    text.map(Bytes::from)
+        .map_err(|error| Problem::invalid(format!("{name} is not valid Unicode: {error}")))
+}
+
+fn one_of(name: &str, text: Option<Bytes>, base64: Option<Cow<'_, str>>) -> Result<Bytes, Problem> {
     match (text, base64) {
-        (Some(text), None) => Ok(Bytes::from(text.into_owned())),
+        (Some(text), None) => Ok(text),
         (None, Some(text)) => decode(name, &text),
         (None, None) => Err(Problem::invalid(format!(
             "{name} or {name}_base64 is missing"
@@ -214,7 +231,12 @@ mod tests {
             ("{}", None),
             ("[]", None),
             (r#"{"key":"a"}"#, None),
-            (r#"{"key":"a","value":1}"#, None),
+            (r#"{"key":"a","value": 1.10 }"#, Some((b"a", b"1.10", 0))),
+            (
+                r#"{"key":"a","value":[1, {}]}"#,
+                Some((b"a", b"[1, {}]", 0)),
+            ),
+            (r#"{"key":"a","value":"\ud800"}"#, None),
             (r#"{"key":"a","value":null}"#, None),
             (r#"{"key":"a","value":"b","more":1}"#, None),
             (r#"{"key":"a","key":"a","value":"b"}"#, None),
@@ -230,6 +252,7 @@ mod tests {
                 key: Bytes::from_static(key),
                 value: Bytes::from_static(value),
                 lease,
+                ttl: None,
             });
             assert_eq!(result.ok(), pair, "{body}");
         }

@@ -11,9 +11,13 @@ mod change_tests;
 mod differential;
 mod document;
 mod entry;
+mod functions;
 mod history;
 #[cfg(test)]
 mod input_tests;
+mod options;
+#[cfg(test)]
+mod options_tests;
 mod read;
 mod routes;
 mod schema;
@@ -25,4 +29,5 @@ mod watch;
 mod write;
 
 pub(super) use entry::set_bytes;
+pub(super) use options::check_idempotency_support;
 pub(super) use routes::TABLE;

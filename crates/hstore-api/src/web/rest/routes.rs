@@ -1,10 +1,11 @@
 //! The route table of the REST key-value API.
 
 use hstore_core::error::ErrorCode;
+use hstore_core::limits::LEASE_TTL_MAX_S;
 
 use super::read::{self, BYTES, JSON_LINES, TEXT};
 use super::tree::{self, NAMES_MAX};
-use super::{base64_kv, change, document, history, schema, watch, write};
+use super::{base64_kv, change, document, functions, history, options, schema, watch, write};
 use crate::auth::access::AccessLevel;
 use crate::web::params::{Kind, Param};
 use crate::web::request::TIMEOUT;
@@ -84,9 +85,18 @@ const CONDITION: &[Param] = &[
 ];
 
 const IDEMPOTENCY: &[Param] = &[Param::header(
-    change::IDEMPOTENCY_KEY,
-    "A unique string. Repeating the request with it returns the first result and changes nothing.",
+    options::IDEMPOTENCY_KEY,
+    "A unique string. For ten minutes, repeating the request with it returns the first result and \
+     changes nothing.",
 )];
+
+const TTL: &[Param] = &[Param::query(
+    options::TTL,
+    Kind::Number(1, LEASE_TTL_MAX_S),
+    "Delete the key this many seconds after this write.",
+)];
+
+const FUNCTION: &[Param] = &[Param::path("name", Kind::Bytes, "The function's name.")];
 
 const LEASE: &[Param] = &[Param::query(
     "lease",
@@ -157,14 +167,22 @@ const WRITE_ERRORS: &[ErrorCode] = &[
     ErrorCode::OutcomeUnknown,
     ErrorCode::RequestTooLarge,
     ErrorCode::SessionExpired,
+    ErrorCode::TooManyLeases,
+    ErrorCode::Unsupported,
 ];
+
+const FUNCTION_ERRORS: &[&[ErrorCode]] = &[&[
+    ErrorCode::NoQuorum,
+    ErrorCode::OutcomeUnknown,
+    ErrorCode::Unsupported,
+]];
 
 const MISSING: &[ErrorCode] = &[ErrorCode::KeyNotFound];
 
 const CONFLICTS: &[ErrorCode] = &[ErrorCode::Conflict];
 
 const CHANGE_ERRORS: &[&[ErrorCode]] =
-    &[WRITE_ERRORS, MISSING, CONFLICTS, &[ErrorCode::Unsupported]];
+    &[WRITE_ERRORS, MISSING, CONFLICTS, &[ErrorCode::AnswerUntold]];
 
 const NOT_MODIFIED: Success = Success {
     status: 304,
@@ -213,6 +231,8 @@ const ENCODED: &[Success] = &[
     NOT_MODIFIED,
 ];
 const RECORDS: &[Success] = &[ok("The records.", &[JSON], schema::history)];
+const FUNCTIONS: &[Success] = &[ok("The functions, by name.", &[JSON], schema::functions)];
+const FUNCTION_NAME: &[Success] = &[ok("The function's name.", &[JSON], schema::function_name)];
 const NAMES: &[Success] = &[ok("The names.", &[JSON], schema::directory)];
 
 const ANY_DOCUMENT: Content = Content {
@@ -247,7 +267,7 @@ const fn delete_route(route: Route) -> Route {
     route
         .requires(AccessLevel::Keys, DELETE_CALLS)
         .description("Delete a key, or every key with a prefix.")
-        .with_params(&[KEY, AS_PREFIX, CONDITION, TIMEOUT])
+        .with_params(&[KEY, AS_PREFIX, CONDITION, IDEMPOTENCY, TIMEOUT])
         .responses(DELETED, &[WRITE_ERRORS, MISSING, CONFLICTS])
 }
 
@@ -266,33 +286,49 @@ pub(in crate::web) const TABLE: &[Route] = &[
     Route::post("/write", handler!(write::write))
         .requires(AccessLevel::Keys, WRITE_CALLS)
         .description("Write a key.")
-        .with_params(&[CONDITION, TIMEOUT])
+        .with_params(&[TTL, CONDITION, IDEMPOTENCY, TIMEOUT])
         .body(PAIR)
         .responses(WRITTEN, &[WRITE_ERRORS, CONFLICTS]),
     Route::put("/write/{*key}", handler!(write::write_body))
         .requires(AccessLevel::Keys, WRITE_CALLS)
         .description("Write a key, using the raw body as its value.")
-        .with_params(&[KEY, LEASE, CONDITION, TIMEOUT])
+        .with_params(&[KEY, LEASE, TTL, CONDITION, IDEMPOTENCY, TIMEOUT])
         .body(ANY_BYTES)
         .responses(WRITTEN, &[WRITE_ERRORS, CONFLICTS]),
     Route::post("/update", handler!(write::update))
         .requires(AccessLevel::Keys, WRITE_CALLS)
         .description("Update an existing key.")
-        .with_params(&[CONDITION, TIMEOUT])
+        .with_params(&[TTL, CONDITION, IDEMPOTENCY, TIMEOUT])
         .body(PAIR)
         .responses(WRITTEN, &[WRITE_ERRORS, MISSING, CONFLICTS]),
     Route::put("/update/{*key}", handler!(write::update_body))
         .requires(AccessLevel::Keys, WRITE_CALLS)
         .description("Update an existing key, using the raw body as its value.")
-        .with_params(&[KEY, LEASE, CONDITION, TIMEOUT])
+        .with_params(&[KEY, LEASE, TTL, CONDITION, IDEMPOTENCY, TIMEOUT])
         .body(ANY_BYTES)
         .responses(WRITTEN, &[WRITE_ERRORS, MISSING, CONFLICTS]),
     Route::post("/change/{*key}", handler!(change::change))
         .requires(AccessLevel::Keys, &[CHANGE.path])
         .description("Apply a built-in or WebAssembly function to a key's value atomically.")
-        .with_params(&[KEY, IDEMPOTENCY, TIMEOUT])
+        .with_params(&[KEY, TTL, IDEMPOTENCY, TIMEOUT])
         .body(CHANGE_BODY)
         .responses(CHANGED, CHANGE_ERRORS),
+    Route::get("/functions", handler!(functions::list))
+        .requires(AccessLevel::User, &[functions::LIST.path])
+        .description("List the WebAssembly functions.")
+        .with_params(&[TIMEOUT])
+        .responses(FUNCTIONS, &[&[ErrorCode::NoQuorum]]),
+    Route::put("/functions/{name}", handler!(functions::add))
+        .requires(AccessLevel::Root, &[functions::ADD.path])
+        .description("Add or replace a WebAssembly function; the body is the binary module.")
+        .with_params(&[FUNCTION, TIMEOUT])
+        .body(ANY_BYTES)
+        .responses(FUNCTION_NAME, FUNCTION_ERRORS),
+    Route::delete("/functions/{name}", handler!(functions::remove))
+        .requires(AccessLevel::Root, &[functions::REMOVE.path])
+        .description("Remove a WebAssembly function.")
+        .with_params(&[FUNCTION, TIMEOUT])
+        .responses(FUNCTION_NAME, FUNCTION_ERRORS),
     delete_route(Route::get("/delete/{*key}", handler!(write::delete)).with_effects()),
     delete_route(Route::delete("/delete/{*key}", handler!(write::delete))),
     Route::get("/watch/{*key}", handler!(watch::watch))
@@ -309,24 +345,24 @@ pub(in crate::web) const TABLE: &[Route] = &[
     Route::put("/api/{*key}", handler!(document::put_document))
         .requires(AccessLevel::Keys, WRITE_CALLS)
         .description("Write a JSON document and return it.")
-        .with_params(&[KEY, LEASE, CONDITION, TIMEOUT])
+        .with_params(&[KEY, LEASE, TTL, CONDITION, IDEMPOTENCY, TIMEOUT])
         .body(ANY_DOCUMENT)
         .responses(STORED, &[WRITE_ERRORS, CONFLICTS]),
     Route::mutating(Verb::Patch, "/api/{*key}", handler!(change::patch))
         .requires(AccessLevel::Keys, &[CHANGE.path])
         .description("Patch a JSON document atomically and return it.")
-        .with_params(&[KEY, IDEMPOTENCY, TIMEOUT])
+        .with_params(&[KEY, TTL, IDEMPOTENCY, TIMEOUT])
         .body(PATCH)
         .responses(STORED, CHANGE_ERRORS),
     Route::delete("/api/{*key}", handler!(write::delete))
         .requires(AccessLevel::Keys, DELETE_CALLS)
         .description("Delete a JSON document.")
-        .with_params(&[KEY, CONDITION, TIMEOUT])
+        .with_params(&[KEY, CONDITION, IDEMPOTENCY, TIMEOUT])
         .responses(DELETED, &[WRITE_ERRORS, MISSING, CONFLICTS]),
     Route::post("/v0/kv", handler!(base64_kv::post))
         .requires(AccessLevel::Keys, WRITE_CALLS)
         .description("Write a key; key and value are in base64.")
-        .with_params(&[CONDITION, TIMEOUT])
+        .with_params(&[TTL, CONDITION, IDEMPOTENCY, TIMEOUT])
         .body(PAIR_BASE64)
         .responses(WRITTEN_BASE64, &[WRITE_ERRORS, CONFLICTS]),
     Route::get("/v0/kv/key/{*key}", handler!(base64_kv::get))
@@ -337,7 +373,7 @@ pub(in crate::web) const TABLE: &[Route] = &[
     Route::delete("/v0/kv/key/{*key}", handler!(base64_kv::delete))
         .requires(AccessLevel::Keys, DELETE_CALLS)
         .description("Delete a key.")
-        .with_params(&[KEY, KEY_ENCODING, CONDITION, TIMEOUT])
+        .with_params(&[KEY, KEY_ENCODING, CONDITION, IDEMPOTENCY, TIMEOUT])
         .responses(DELETED, &[WRITE_ERRORS, MISSING, CONFLICTS]),
     Route::get("/history/{*key}", handler!(history::history))
         .requires(AccessLevel::Keys, &[HISTORY.path])

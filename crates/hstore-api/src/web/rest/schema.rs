@@ -1,5 +1,6 @@
 //! JSON Schemas of the REST requests and responses, for the OpenAPI document.
 
+use hstore_core::limits::LEASE_TTL_MAX_S;
 use serde_json::{Value, json};
 
 fn entry_properties() -> Value {
@@ -59,8 +60,12 @@ pub(super) fn pair() -> Value {
         "properties": {
             "key": {"type": "string", "minLength": 1},
             "key_base64": base64_input(),
-            "value": {"type": "string"},
+            "value": {
+                "type": ["string", "number", "boolean", "object", "array"],
+                "description": "A string's contents, or the text of other JSON.",
+            },
             "value_base64": base64_input(),
+            "ttl": ttl(),
             "lease": {
                 "type": ["string", "integer"],
                 "pattern": "^[0-9]+$",
@@ -70,6 +75,16 @@ pub(super) fn pair() -> Value {
         },
         "allOf": [one_of("key"), one_of("value")],
         "description": "Use the `_base64` fields for bytes that are not valid UTF-8.",
+    })
+}
+
+fn ttl() -> Value {
+    json!({
+        "type": ["integer", "string", "null"],
+        "pattern": "^[0-9]+$",
+        "minimum": 1,
+        "maximum": LEASE_TTL_MAX_S,
+        "description": "Delete the key this many seconds after this write.",
     })
 }
 
@@ -117,6 +132,7 @@ pub(super) fn change() -> Value {
             "query": {"enum": ["new", "old", "nothing", null]},
             "pointer": text,
             "query_argument": argument,
+            "ttl": ttl(),
         },
         "description": "Use at most one of `query`, `pointer` and `query_argument`.",
     })
@@ -136,6 +152,26 @@ pub(super) fn change_result() -> Value {
             "result_base64": base64(),
         },
     })
+}
+
+pub(super) fn functions() -> Value {
+    json!({
+        "type": "object",
+        "required": ["functions"],
+        "properties": {"functions": {"type": "array", "items": {
+            "type": "object",
+            "required": ["name", "module_bytes", "sha256"],
+            "properties": {
+                "name": {"type": "string"},
+                "module_bytes": {"type": "integer"},
+                "sha256": {"type": "string"},
+            },
+        }}},
+    })
+}
+
+pub(super) fn function_name() -> Value {
+    json!({"type": "object", "required": ["name"], "properties": {"name": {"type": "string"}}})
 }
 
 pub(super) fn delete_result() -> Value {
@@ -158,7 +194,7 @@ pub(super) fn pair_base64() -> Value {
         "type": "object",
         "additionalProperties": false,
         "required": ["key", "value"],
-        "properties": {"key": base64_input(), "value": base64_input()},
+        "properties": {"key": base64_input(), "value": base64_input(), "ttl": ttl()},
     })
 }
 

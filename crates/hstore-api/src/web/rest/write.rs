@@ -5,6 +5,8 @@
 //! Invariant: a submitted write without a response is reported as "outcome unknown" and is never
 //! retried here.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_core::key::KeyRange;
@@ -20,12 +22,18 @@ use serde_json::json;
 use tonic::body::Body;
 
 use super::entry::{Pair, WriteBody, set_bytes};
+use super::options;
 use super::read::{set_revision, to_wire};
+use crate::grpc::RequestedOptions;
 use crate::web::etag::{self, Condition};
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;
 use crate::web::response::json_response;
 use crate::web::service::{DELETE, PUT, TXN};
+
+/// The remedies for a missing key.
+const NOTHING_DELETED: &str = "Nothing was deleted. Check the key's name.";
+const NOTHING_UPDATED: &str = "Create it with /write.";
 
 /// Handles `POST /write`.
 pub(super) async fn write(mut ctx: RequestContext) -> HttpResult {
@@ -81,7 +89,7 @@ pub(super) async fn delete_key(ctx: &RequestContext, key: Bytes) -> HttpResult {
     };
     let (header, deleted) = remove(ctx, request, condition).await?;
     if deleted == 0 && !is_prefix {
-        return Err(not_found());
+        return Err(not_found(NOTHING_DELETED));
     }
     let revision = revision_in(header.as_ref());
     let body = json!({"deleted": deleted, "revision": revision});
@@ -95,8 +103,8 @@ pub(super) async fn delete_key(ctx: &RequestContext, key: Bytes) -> HttpResult {
 pub(super) enum OnMissing {
     /// 412 Precondition Failed.
     Conflict,
-    /// 404 Not Found.
-    NotFound,
+    /// 404 Not Found, with this remedy.
+    NotFound(&'static str),
 }
 
 /// Writes a key if `condition` holds. Returns the revision of the write.
@@ -106,6 +114,10 @@ pub(super) async fn put(
     condition: Condition,
     missing: OnMissing,
 ) -> Result<i64, Problem> {
+    let options = options::parse(ctx, pair.ttl)?;
+    if pair.lease != 0 && options.as_ref().is_some_and(|it| it.ttl_s.is_some()) {
+        return Err(Problem::invalid("ttl cannot be combined with lease"));
+    }
     let key = pair.key.clone();
     let request = PutRequest {
         key: pair.key,
@@ -114,10 +126,11 @@ pub(super) async fn put(
         ..PutRequest::default()
     };
     if condition == Condition::Always {
-        let response = ctx.service.call(&PUT, &request).await?;
+        let response = ctx.service.write(&PUT, &request, options).await?;
         return Ok(revision_in(response.header.as_ref()));
     }
-    let result = txn_if(ctx, key, Op::RequestPut(request), condition, missing).await?;
+    let op = Op::RequestPut(request);
+    let result = txn_if(ctx, key, op, condition, missing, options).await?;
     Ok(revision_in(result.header.as_ref()))
 }
 
@@ -139,7 +152,7 @@ async fn replace(ctx: &RequestContext, pair: Pair) -> HttpResult {
         Condition::At(revision) => Condition::At(revision),
     };
     let key = pair.key.clone();
-    let revision = put(ctx, pair, condition, OnMissing::NotFound).await?;
+    let revision = put(ctx, pair, condition, OnMissing::NotFound(NOTHING_UPDATED)).await?;
     Ok(write_response(&key, revision))
 }
 
@@ -148,13 +161,15 @@ async fn remove(
     request: DeleteRangeRequest,
     condition: Condition,
 ) -> Result<(Option<ResponseHeader>, i64), Problem> {
+    let options = options::parse(ctx, None)?;
     if condition == Condition::Always {
-        let response = ctx.service.call(&DELETE, &request).await?;
+        let response = ctx.service.write(&DELETE, &request, options).await?;
         return Ok((response.header, response.deleted));
     }
     let key = request.key.clone();
     let op = Op::RequestDeleteRange(request);
-    let result = txn_if(ctx, key, op, condition, OnMissing::NotFound).await?;
+    let missing = OnMissing::NotFound(NOTHING_DELETED);
+    let result = txn_if(ctx, key, op, condition, missing, options).await?;
     let deleted = match result.response {
         Some(OpResponse::ResponseDeleteRange(response)) => response.deleted,
         _other => 0,
@@ -174,6 +189,7 @@ async fn txn_if(
     op: Op,
     condition: Condition,
     missing: OnMissing,
+    options: Option<Arc<RequestedOptions>>,
 ) -> Result<OpResult, Problem> {
     let lookup = RangeRequest {
         key: key.clone(),
@@ -185,7 +201,7 @@ async fn txn_if(
         success: vec![request_op(op)],
         failure: vec![request_op(Op::RequestRange(lookup))],
     };
-    let response = ctx.service.call(&TXN, &request).await?;
+    let response = ctx.service.write(&TXN, &request, options).await?;
     let first = response.responses.into_iter().next();
     let first = first.and_then(|response| response.response);
     if response.succeeded {
@@ -198,10 +214,10 @@ async fn txn_if(
         Some(OpResponse::ResponseRange(range)) => range.kvs.first().map(|pair| pair.mod_revision),
         _other => None,
     };
-    Err(match current {
-        None if missing == OnMissing::NotFound => not_found(),
-        None => precondition_failed("the key does not exist".to_owned()),
-        Some(revision) => precondition_failed(format!("the key is at revision {revision}")),
+    Err(match (current, missing) {
+        (None, OnMissing::NotFound(remedy)) => not_found(remedy),
+        (None, OnMissing::Conflict) => precondition_failed("the key does not exist".to_owned()),
+        (Some(revision), _) => precondition_failed(format!("the key is at revision {revision}")),
     })
 }
 
@@ -237,6 +253,7 @@ async fn body_as_value(ctx: &mut RequestContext) -> Result<Pair, Problem> {
         key: ctx.key(),
         value: Bytes::copy_from_slice(body.bytes()),
         lease: ctx.params.number("lease").unwrap_or_default(),
+        ttl: None,
     })
 }
 
@@ -259,8 +276,8 @@ fn revision_in(header: Option<&ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-fn not_found() -> Problem {
-    Problem::new(ErrorCode::KeyNotFound, "the key does not exist")
+fn not_found(remedy: &str) -> Problem {
+    Problem::with_remedy(ErrorCode::KeyNotFound, "the key does not exist", remedy)
 }
 
 fn precondition_failed(message: String) -> Problem {

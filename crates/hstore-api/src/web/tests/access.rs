@@ -21,7 +21,11 @@ fn handler_routes() -> Vec<Route> {
 }
 
 fn path(route: &Route) -> String {
-    route.path.replace("{*key}", "w").replace("{id}", "1")
+    route
+        .path
+        .replace("{*key}", "w")
+        .replace("{id}", "1")
+        .replace("{name}", "f")
 }
 
 fn body(route: &Route) -> &'static [u8] {
