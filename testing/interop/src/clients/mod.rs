@@ -2,13 +2,14 @@
 //!
 //! Each test program in `clients/` reads the cluster's addresses from `ENDPOINTS` and prints `name:
 //! N passed, N failed` as its last line. With `--endpoints`, the same programs can run against
-//! etcd.
+//! etcd. Without it, the examples of the applications guide run too.
 //!
 //! Invariants:
 //! - Clients are installed in the target directory, at the versions pinned in the repository.
 //! - A client that cannot run on this host is reported, and fails the task in CI.
 //! - A client that prints no summary line has failed.
 
+mod examples;
 pub(crate) mod install;
 
 pub(crate) use install::npm_install;
@@ -22,6 +23,8 @@ use hstore_harness::{shell, tools};
 
 const NODES: u32 = 3;
 
+const EXAMPLES: &str = "examples";
+
 /// Time limit for each client.
 const CLIENT_SECONDS_MAX: u32 = 180;
 
@@ -31,7 +34,7 @@ pub(crate) struct Options {
     /// Test a running cluster at `host:port,host:port` instead of starting three nodes.
     #[arg(long)]
     endpoints: Option<String>,
-    /// Run only clients whose name contains this string.
+    /// Run only clients whose name contains this string, such as `python` or `examples`.
     #[arg(long)]
     only: Option<String>,
 }
@@ -50,10 +53,19 @@ struct TestCounts {
 
 /// Runs every client.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let mut clients = install_clients()?;
-    if let Some(only) = &options.only {
-        clients.retain(|client| client.name.contains(only.as_str()));
+    let only = options.only.as_deref().unwrap_or_default();
+    if only != EXAMPLES {
+        run_third_party(options, only)?;
     }
+    if only == EXAMPLES || only.is_empty() && options.endpoints.is_none() {
+        println!("{EXAMPLES}: {} passed, 0 failed", examples::run()?);
+    }
+    Ok(())
+}
+
+fn run_third_party(options: &Options, only: &str) -> Result<()> {
+    let mut clients = install_clients()?;
+    clients.retain(|client| client.name.contains(only));
     let runtime = hstore_harness::runtime()?;
     let (endpoints, fleet) = if let Some(endpoints) = &options.endpoints {
         (endpoints.clone(), None)

@@ -54,6 +54,22 @@ pub(super) fn build(dirs: &Dirs, versions: &str) -> Result<()> {
     shell::run(go(dirs, "vet").current_dir(own))
 }
 
+/// Builds a module that uses etcd's client, with the packages and the cache of the suites.
+pub(crate) fn build_go_program(module: &Path, name: &str) -> Result<PathBuf> {
+    let dirs = Dirs::create()?;
+    // Without modules, Go resolves an import path with a major version only within GOPATH.
+    let (own, program) = (dirs.work.join("gopath"), dirs.work.join(name));
+    let link = own.join("src").join(name);
+    fs::create_dir_all(own.join("src"))?;
+    let _absent = fs::remove_file(&link);
+    std::os::unix::fs::symlink(module, link)?;
+    let path = std::env::join_paths([own, dirs.sources.join("usr/share/gocode")])?;
+    let mut command = go(&dirs, "build");
+    command.env("GOPATH", path).args(["-ldflags=-s -w", "-o"]);
+    shell::run(command.arg(&program).arg(name))?;
+    Ok(program)
+}
+
 /// The tests expect the output of the `etcdctl` of their own release.
 fn check_etcd_version(versions: &str) -> Result<()> {
     let output = shell::read(Command::new(tools::find("etcd", "etcdctl")?).arg("version"))?;

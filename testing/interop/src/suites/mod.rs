@@ -20,6 +20,7 @@ use anyhow::{Context, Result, ensure};
 use hstore_harness::{parallel, shell, tools};
 use serde::de::DeserializeOwned;
 
+pub(crate) use build::build_go_program;
 use case::Outcome;
 use expected::Expected;
 
@@ -72,6 +73,18 @@ struct Dirs {
 }
 
 impl Dirs {
+    fn create() -> Result<Dirs> {
+        tools::find("suites", "go")?;
+        let target = shell::target()?;
+        let dirs = Dirs {
+            config: shell::root().join("testing/interop/suites"),
+            sources: target.join("tools/suites").canonicalize()?,
+            work: target.join("suites"),
+        };
+        fs::create_dir_all(&dirs.work)?;
+        Ok(dirs)
+    }
+
     fn program(&self, suite: Suite) -> PathBuf {
         self.work.join(format!("{}.test", suite.name()))
     }
@@ -85,14 +98,7 @@ impl Dirs {
 
 /// Builds the suites and runs the selected tests.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    tools::find("suites", "go")?;
-    let target = shell::target()?;
-    let dirs = Dirs {
-        config: shell::root().join("testing/interop/suites"),
-        sources: target.join("tools/suites").canonicalize()?,
-        work: target.join("suites"),
-    };
-    fs::create_dir_all(&dirs.work)?;
+    let dirs = Dirs::create()?;
     // A run waits for another, such as a `--build-only` in the background.
     let lock = File::create(dirs.work.join("lock"))?;
     lock.lock()?;
