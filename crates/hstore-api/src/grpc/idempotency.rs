@@ -84,7 +84,8 @@ pub(super) async fn for_change(
     }
     check_idempotency_key(key)?;
     let encoded = request.encode_to_vec();
-    let bound = bind(key, &encoded, ttl_s);
+    // With another change, a key counts as new. The encoded request includes the key.
+    let bound = bind(&encoded, &[], ttl_s);
     if ttl_s.is_some() {
         return Ok((None, WriteOptions::new(Some(bound), ttl_s)));
     }

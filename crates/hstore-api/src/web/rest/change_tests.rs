@@ -126,20 +126,15 @@ async fn idempotency_key_is_scoped_to_the_user_and_the_request() {
         (&root_again, "a", "w", INCREMENT, "1"),
         (&root, "b", "w", INCREMENT, "2"),
         (&writer, "a", "w", INCREMENT, "3"),
-        (&root, "a", "w", add_ten, "idempotency_key_reused"),
-        (&root, "a", "other", INCREMENT, "idempotency_key_reused"),
-        (&writer, "b", "w", add_ten, "13"),
+        (&root, "a", "w", add_ten, "13"),
+        (&root, "a", "other", add_ten, "10"),
+        (&root, "a", "w", add_ten, "13"),
         (&root, "a", "w", INCREMENT, "1"),
     ] {
         let authorization = format!("authorization: Bearer {token}");
         let header = format!("idempotency-key: {idempotency_key}");
         let reply = change(&world, key, &[&authorization, &header], body).await;
-        let field = if reply.status == 400 {
-            "reason"
-        } else {
-            "result"
-        };
-        assert_eq!(reply.json()[field], expected, "{reply:?}");
+        assert_eq!(reply.json()["result"], expected, "{reply:?}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! The `Idempotency-Key` header and the TTL of a write.
 //!
-//! Invariant: a route with side effects either honors the header or refuses it.
+//! Invariant: outside the gateway, a route with side effects either honors the header or refuses it.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
