@@ -333,3 +333,40 @@ async fn errors_name_the_flag_that_helps() {
     cli.node.state().auth_enabled = true;
     assert!(cli.run("get k", 6).await.stderr.contains("pass --user"));
 }
+
+#[tokio::test]
+async fn export_format_ignores_the_name_and_a_refusal_keeps_the_file() {
+    let cli = Cli::new(&[]);
+    cli.store("app/k");
+    let read = || fs::read_to_string(cli.dir.path().join("out.json")).unwrap();
+    let output = cli.run("export --file out.json", 0).await;
+    assert!(output.stderr.contains("--format json"), "{output:?}");
+    let output = cli.run("export --file out.json --format env", 2).await;
+    assert!(output.stderr.contains("the key app/k"), "{output:?}");
+    assert_eq!(read(), lines("app/k"));
+    let output = cli.run("export app/ --strip-prefix --format env", 0).await;
+    cli.pipe(&output.stdout, "import - --prefix new/", 0).await;
+    assert_eq!(cli.written(), ["new/k"]);
+}
+
+#[tokio::test]
+async fn import_resumes_at_the_start_of_a_malformed_record() {
+    let cli = Cli::new(&[]);
+    let input = "[{\"key\":\"a\",\"value\":1}]\n[{\"key\":\"b\",\n\"value\":x}]";
+    let error = cli.pipe(input, "import - --json", 8).await.error();
+    assert_eq!(error["details"]["resume_line"], 2);
+}
+
+#[tokio::test]
+async fn deepest_toml_is_an_error() {
+    let name = "a.".repeat(78) + "a = ";
+    let input = format!(
+        "{}{name}1{}",
+        format!("{name}{{").repeat(79),
+        "}".repeat(79)
+    );
+    let output = Cli::new(&[])
+        .pipe(&input, "import - --format toml", 2)
+        .await;
+    assert!(output.stderr.contains("64 levels"), "{output:?}");
+}

@@ -14,9 +14,15 @@ use super::{Consistency, duration};
 pub(crate) struct Import {
     /// Input file, or `-` for standard input
     pub(crate) file: PathBuf,
-    /// Input format [default: detected from the contents]
+    /// Input format [default: detected from the contents and the file's name]
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) format: Option<ImportFormat>,
+    /// Store each nested field of JSON, YAML or TOML under its own key, such as database/host
+    #[arg(long)]
+    pub(crate) flatten: bool,
+    /// Put this before every key, such as app/
+    #[arg(long)]
+    pub(crate) prefix: Option<OsString>,
     /// Check the input and show its first pairs (all with `--output raw`); needs no cluster
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -68,6 +74,15 @@ pub(crate) enum ImportFormat {
     Etcd,
     /// The output of `consul kv export`, or its records: base64 values
     Consul,
+    /// A YAML mapping of pairs, or a list of records
+    #[value(alias = "yml")]
+    Yaml,
+    /// A TOML file
+    Toml,
+    /// Sections of `name = value` lines, stored as section/name
+    Ini,
+    /// A Java .properties file
+    Properties,
 }
 
 fn encoding(label: &str) -> Result<&'static Encoding, &'static str> {
@@ -83,8 +98,32 @@ pub(crate) struct Export {
     /// Write to this file instead of standard output
     #[arg(long)]
     pub(crate) file: Option<PathBuf>,
+    /// Format of the pairs, whatever the file's name [default: jsonl]
+    #[arg(long, value_enum, ignore_case = true)]
+    pub(crate) format: Option<ExportFormat>,
+    /// Remove the prefix from the keys; `import --prefix` restores it
+    #[arg(long, requires = "prefix")]
+    pub(crate) strip_prefix: bool,
     #[command(flatten)]
     pub(crate) consistency: Consistency,
+}
+
+/// The formats that `export` writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ExportFormat {
+    /// One {"key": .., "value": ..} per line; key_b64 and value_b64 hold binary data
+    #[value(alias = "ndjson")]
+    Jsonl,
+    /// An array of such records
+    Json,
+    /// A mapping of quoted strings; !!binary marks binary data
+    #[value(alias = "yml")]
+    Yaml,
+    /// A table; key_b64 and value_b64 hold binary data and text that resembles a formula
+    Csv,
+    /// NAME='value' lines; every key must be a variable's name, and every value text
+    #[value(alias = "dotenv")]
+    Env,
 }
 
 /// Arguments for `bench`.

@@ -28,7 +28,7 @@ pub(crate) use admin::{
     Alarm, Compact, Config, Doctor, Hash, Leader, Member, Snapshot, SnapshotFormat, Top,
 };
 pub(crate) use auth::{AccessArg, Auth, RangeArgs, Role, User};
-pub(crate) use bulk::{Bench, Export, Import, ImportFormat};
+pub(crate) use bulk::{Bench, Export, ExportFormat, Import, ImportFormat};
 use change::AFTER_CHANGE_HELP;
 pub(crate) use change::{Append, Bounds, Change, Count, Functions, Patch, QueryKind, QueryOptions};
 pub(crate) use context::Contexts;
@@ -322,9 +322,9 @@ pub(crate) enum Command {
     },
     /// Show the status of the cluster and the connected node
     Status,
-    /// Import key-value pairs from JSON, CSV, .env, etcdctl or Consul files
+    /// Import key-value pairs from JSON, YAML, TOML, INI, CSV, .env and other files
     Import(Import),
-    /// Export key-value pairs as JSON Lines, without leases or history
+    /// Export key-value pairs as JSON, YAML, CSV or .env, without leases or history
     Export(Export),
     /// Save or inspect a snapshot of the cluster
     #[command(subcommand)]

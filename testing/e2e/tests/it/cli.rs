@@ -117,6 +117,13 @@ fn export_and_import_round_trip_any_bytes() {
     other.cli("import lines").ok();
     assert_eq!(other.cli("export").stdout_bytes, exported.stdout_bytes);
     assert_eq!(other.kv().count().unwrap(), 256);
+    for format in ["json", "yaml", "csv"] {
+        node.cli(format!("export --format {format} --file out"))
+            .ok();
+        other.cli(format!("import out --prefix {format}/")).ok();
+        let copy = other.cli(format!("export {format}/ --strip-prefix"));
+        assert_eq!(copy.stdout_bytes, exported.stdout_bytes, "{format}");
+    }
 }
 
 #[test]

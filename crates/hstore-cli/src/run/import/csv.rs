@@ -368,7 +368,9 @@ impl Table {
                 )
             });
         }
-        role.decode(name, text.to_owned())
+        // `export` writes an apostrophe before base64 that would start a formula.
+        let encoded = text.strip_prefix('\'').filter(|_| role.is_base64);
+        role.decode(name, encoded.unwrap_or(text).to_owned())
     }
 }
 

@@ -38,6 +38,15 @@ pub(super) fn assignment(line: &[u8]) -> Option<(&[u8], &[u8])> {
     (!is_comment(name) && name.iter().all(is_allowed)).then(|| (name, &line[equals + 1..]))
 }
 
+/// Splits a sample into lines, keeping each quoted value whole.
+pub(super) fn entries(mut sample: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        sample = sample.trim_ascii_start();
+        let length = entry_length(sample, true).filter(|length| *length > 0)?;
+        sample.split_off(..length)
+    })
+}
+
 /// Returns the length of a line, extended to the line that closes a quoted value.
 fn entry_length(bytes: &[u8], is_complete: bool) -> Option<usize> {
     let line_end = |from: usize| {
@@ -100,6 +109,12 @@ fn pair(sink: &mut Sink<'_>, line: u64, entry: &[u8]) -> Result<(Bytes, Bytes), 
     } else {
         written.to_owned()
     };
+    if !written.starts_with(['"', '\'']) && value.contains('\\') {
+        sink.warn(
+            line,
+            "backslashes are stored as written; for a Java file, pass --format properties",
+        );
+    }
     if !written.starts_with('\'') && value.contains('$') {
         sink.warn(line, "`$` is stored as written; variables are not expanded");
     }

@@ -11,13 +11,19 @@
 mod csv;
 mod env;
 mod fields;
+mod ini;
 mod json;
+mod lines;
 mod preview;
+mod properties;
 mod reader;
 mod sink;
 mod source;
 #[cfg(test)]
 mod tests;
+mod toml;
+mod tree;
+mod yaml;
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -41,10 +47,17 @@ use crate::run::Context;
 use crate::run::progress::Progress;
 use crate::text;
 
+pub(super) use self::json::looks_encoded;
+pub(super) use self::reader::{CSV_HEADER, ENV_HEADER, YAML_HEADER, extension};
+pub(super) use self::source::RECORD_BYTES_MAX;
+pub(super) use self::yaml::{INDICATORS_MAX, is_indicator};
+
 /// The number of batches to read ahead. The reader blocks when the channel is full.
 const READ_AHEAD: usize = 2;
 /// Maximum size of the batches in flight. The next batch waits, unless none is in flight.
 const IN_FLIGHT_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// The TOML parser accepts 6,400 levels of tables, and drops them recursively.
+const READER_STACK_BYTES: usize = 32 * 1024 * 1024;
 /// Default request timeout, long enough to survive one or two leader failovers.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -55,13 +68,17 @@ pub(super) async fn run(context: &Context, args: &Import) -> Result<Data, Failur
         .clone()
         .with_timeout(context.timeout.unwrap_or(TIMEOUT))
         .wait_for_ready();
+    let prefix = context
+        .input
+        .bytes(args.prefix.as_deref().unwrap_or_default())?;
     let reader_args = args.clone();
     let (sender, items) = mpsc::channel(READ_AHEAD);
     std::thread::Builder::new()
         .name("import-reader".to_owned())
+        .stack_size(READER_STACK_BYTES)
         .spawn(move || {
             let mut emit = |item| sender.blocking_send(item).is_ok();
-            reader::read(source, &reader_args, &mut emit);
+            reader::read(source, &reader_args, &prefix, &mut emit);
         })
         .map_err(|error| Failure::io("reader thread", error))?;
     let mut importer = Importer {
@@ -189,12 +206,14 @@ impl Importer {
             Item::Malformed { line, reason } => {
                 let reason = format!("line {line}: {reason}");
                 self.report.record_failure(line, reason.clone());
+                // The record may start before the line of its error.
+                self.report.resume_at(self.next_line);
                 // The reason for stopping matters more than a record that was skipped.
                 self.report.first_failure = Some(reason.clone());
                 self.fatal.get_or_insert(Failure::Usage(reason));
             }
             Item::ReadError { line, error } => {
-                self.report.resume_at(line);
+                self.report.resume_at(line.min(self.next_line));
                 let resource = format!("input line {line}");
                 self.fatal.get_or_insert(Failure::Io { resource, error });
             }
@@ -206,6 +225,7 @@ impl Importer {
         if let Err(error) = preview::print(format, self.report.stored, &batch.pairs) {
             self.fatal.get_or_insert(error.into());
         }
+        self.next_line = batch.next_line;
         self.report.stored += batch.pairs.len() as u64;
         self.report
             .advance_to(batch.pairs.last().map_or(0, |pair| pair.line));
@@ -241,7 +261,7 @@ impl Importer {
             self.report
                 .first_failure
                 .get_or_insert_with(|| error.to_string());
-            self.fatal.get_or_insert(error.into());
+            self.fatal.get_or_insert(error);
         }
         progress.set_position(outcome.position);
         progress.set_message(text::count(self.report.stored, "pair"));
@@ -302,7 +322,7 @@ struct BatchOutcome {
     /// Permanently rejected lines, by line number.
     rejected: Vec<(u64, Error)>,
     /// The number of unacknowledged pairs, the first of their line numbers, and the error.
-    unacked: Option<(u64, u64, Error)>,
+    unacked: Option<(u64, u64, Failure)>,
 }
 
 /// Stores a batch, bisecting it if the server rejects it as too large or invalid.
@@ -333,6 +353,7 @@ async fn store(client: Client, batch: Batch) -> BatchOutcome {
             Err(error) if should_split(&error) => outcome.rejected.push((first.line, error)),
             Err(error) => {
                 let remaining: usize = part.len() + parts.iter().map(Vec::len).sum::<usize>();
+                let error = Failure::from(error);
                 outcome.unacked = Some((remaining as u64, first.line, error));
                 break;
             }

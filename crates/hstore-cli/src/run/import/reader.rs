@@ -3,14 +3,20 @@
 
 use std::cell::Cell;
 use std::io::{self, Read};
+use std::path::Path;
 
 use hstore_term::decode::{self, Decoder};
 
 use super::fields::Role;
 use super::sink::{Charset, Item, Sink, excerpt};
 use super::source::{SAMPLE_BYTES, Source, Stop, is_comment, trim};
-use super::{csv, env, json};
+use super::{csv, env, ini, json, properties, toml, yaml};
 use crate::args::{Import, ImportFormat};
+
+/// The first lines that `export` writes. They settle the format, whatever the values resemble.
+pub(in crate::run) const CSV_HEADER: &str = "key,value,key_b64,value_b64";
+pub(in crate::run) const ENV_HEADER: &str = "# hstore-cli export --format env";
+pub(in crate::run) const YAML_HEADER: &str = "# hstore-cli export --format yaml";
 
 const NO_HEADER: &str = "looks like CSV, but there is no header with `key` and `value`; name the \
                          columns with --key-column and --value-column, or pass --no-header";
@@ -41,10 +47,19 @@ enum Syntax {
     JsonDocuments,
     Table(csv::Layout),
     Env,
+    Yaml,
+    Toml,
+    Ini,
+    Properties,
 }
 
 /// Reads the input until it ends or is malformed, or until `emit` returns false.
-pub(super) fn read(input: impl Read, args: &Import, emit: &mut dyn FnMut(Item) -> bool) {
+pub(super) fn read(
+    input: impl Read,
+    args: &Import,
+    prefix: &[u8],
+    emit: &mut dyn FnMut(Item) -> bool,
+) {
     let position = Cell::new(0);
     let counted = Counted {
         input,
@@ -52,7 +67,7 @@ pub(super) fn read(input: impl Read, args: &Import, emit: &mut dyn FnMut(Item) -
     };
     let mut decoder = Decoder::with_encoding(counted, args.encoding);
     let mut source = Source::new(&mut decoder);
-    let mut sink = Sink::new(args, &position, emit);
+    let mut sink = Sink::new(args, prefix, &position, emit);
     let result = parse(&mut source, &mut sink);
     sink.finish(source.line, result);
 }
@@ -75,6 +90,10 @@ fn parse(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), Stop> {
         Syntax::JsonDocuments => json::read_documents(source, sink),
         Syntax::Table(layout) => csv::read(source, sink, &layout),
         Syntax::Env => env::read(source, sink),
+        Syntax::Yaml => yaml::read(source, sink),
+        Syntax::Toml => toml::read(source, sink),
+        Syntax::Ini => ini::read(source, sink),
+        Syntax::Properties => properties::read(source, sink),
     }
 }
 
@@ -125,11 +144,17 @@ fn detect(sample: &[u8], is_complete: bool, args: &Import) -> Result<Syntax, Sto
     };
     // `[section]` and `[INFO] text` are not JSON.
     let is_json = match first {
+        _ if is_section(first) => false,
         [b'[', rest @ ..] => !rest.first().is_some_and(u8::is_ascii_alphabetic),
         _ => first.starts_with(b"{"),
     };
     let has_role = Role::of(&String::from_utf8_lossy(first), args).is_some();
-    match args.format {
+    match args.format.or_else(|| declared(sample, is_complete, args)) {
+        Some(ImportFormat::Yaml) => Ok(Syntax::Yaml),
+        Some(ImportFormat::Toml) => Ok(Syntax::Toml),
+        Some(ImportFormat::Ini) => Ok(Syntax::Ini),
+        Some(ImportFormat::Properties) => Ok(Syntax::Properties),
+
         Some(ImportFormat::Jsonl) => Ok(Syntax::JsonLines),
         Some(ImportFormat::Object) => Ok(Syntax::JsonDocuments),
         Some(ImportFormat::Json | ImportFormat::Etcd | ImportFormat::Consul) => Ok(json),
@@ -140,11 +165,30 @@ fn detect(sample: &[u8], is_complete: bool, args: &Import) -> Result<Syntax, Sto
         None if is_env(sample, is_complete) => Ok(Syntax::Env),
         None => match table() {
             Some(table) => Ok(table),
+            None if first == b"---" || first.starts_with(b"%YAML") => Ok(Syntax::Yaml),
+            // A guess would read TOML that has a mistake as INI, with other keys and values.
+            None if extension(&args.file) != "env" && env::entries(sample).any(is_section) => {
+                Err(malformed(
+                    "the input has [sections]; pass --format ini or --format toml".to_owned(),
+                ))
+            }
             None if env::assignment(first).is_some() && !first.starts_with(b"sep=") => {
                 Ok(Syntax::Env)
             }
             None if first.is_empty() || (args.from_line > 1 && !is_complete) => {
                 Ok(Syntax::JsonLines)
+            }
+            // An error message in a pipe has this form too, and must not become a pair.
+            None if first
+                .split(u8::is_ascii_whitespace)
+                .next()
+                .is_some_and(|word| word.ends_with(b":"))
+                && !first.contains(&b',') =>
+            {
+                Err(malformed(format!(
+                    "{} looks like YAML; if it is, pass --format yaml",
+                    excerpt(first)
+                )))
             }
             None if has_role
                 || first.starts_with(b"sep=")
@@ -154,11 +198,53 @@ fn detect(sample: &[u8], is_complete: bool, args: &Import) -> Result<Syntax, Sto
             }
             None => Err(malformed(format!(
                 "cannot recognize the format of {}; the supported formats are JSON, JSON Lines, CSV, \
-                 TSV and .env (see --format)",
+                 TSV, .env, YAML, TOML, INI and .properties (see --format)",
                 excerpt(first)
             ))),
         },
     }
+}
+
+/// Returns the format that the header of `export` or the file's name declares.
+fn declared(sample: &[u8], is_complete: bool, args: &Import) -> Option<ImportFormat> {
+    let lines = sample.split_inclusive(|byte| b"\r\n".contains(byte));
+    let header = str::from_utf8(trim(lines.clone().next()?)).unwrap_or_default();
+    let comments: usize = lines
+        .take_while(|text| is_comment(trim(text)))
+        .map(<[u8]>::len)
+        .sum();
+    let body = trim(&sample[comments..]);
+    let is_json = json::starts_document(body) && !env::entries(body).take(1).any(is_section);
+    Some(match (header, &*extension(&args.file)) {
+        (CSV_HEADER, _) => ImportFormat::Csv,
+        (ENV_HEADER, _) => ImportFormat::Env,
+        (YAML_HEADER, _) => ImportFormat::Yaml,
+        // `export --file` writes JSON Lines under any name.
+        _ if args.no_header || is_json => return None,
+        (_, "properties") => ImportFormat::Properties,
+        (_, "toml") => ImportFormat::Toml,
+        _ if is_env(sample, is_complete) => return None,
+        (_, "yaml" | "yml") => ImportFormat::Yaml,
+        (_, "ini") => ImportFormat::Ini,
+        (_, "cfg" | "cnf") if env::entries(sample).any(is_section) => ImportFormat::Ini,
+        _ => return None,
+    })
+}
+
+/// Returns the lowercase text after the last dot in a file's name, which is `env` for `.env`.
+pub(in crate::run) fn extension(file: &Path) -> String {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    name.rsplit_once('.')
+        .unwrap_or_default()
+        .1
+        .to_ascii_lowercase()
+}
+
+/// Returns whether a line is `[name]` or `[[name]]`, as opposed to a JSON array of records.
+fn is_section(line: &[u8]) -> bool {
+    let line = String::from_utf8_lossy(trim(line));
+    ini::section_name(&line)
+        .is_some_and(|name| !name.contains([',', '{']) && name.contains(char::is_alphanumeric))
 }
 
 /// Returns whether there are only assignments and comments, either of which can resemble a header.

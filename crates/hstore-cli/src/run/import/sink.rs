@@ -20,7 +20,9 @@ const PAIR_OVERHEAD: usize = 32;
 /// Maximum number of distinct warnings. One more says that others were omitted.
 const WARNINGS_MAX: usize = 32;
 /// The number of keys remembered to detect duplicates. Their hashes take 4.5 MiB.
-const KEYS_MAX: usize = 400_000;
+pub(super) const KEYS_MAX: usize = 400_000;
+/// The number of repeated keys that are named. The others are counted.
+const REPEATS_MAX: u64 = 10;
 /// Maximum length of input quoted in a message.
 const EXCERPT_BYTES_MAX: usize = 60;
 
@@ -95,7 +97,11 @@ pub(super) struct Sink<'a> {
     /// Returns false once the importer has stopped.
     emit: &'a mut dyn FnMut(Item) -> bool,
     position: &'a Cell<u64>,
+    prefix: &'a [u8],
     has_records: bool,
+    /// The line and the key of the first null, and the number of nulls.
+    nulls: Option<(u64, String, u64)>,
+    repeats: u64,
     batch: Batch,
     batch_keys: BTreeSet<Bytes>,
     /// The topics of the warnings so far, at most `WARNINGS_MAX + 1`.
@@ -109,6 +115,7 @@ pub(super) struct Sink<'a> {
 impl<'a> Sink<'a> {
     pub(super) fn new(
         args: &'a Import,
+        prefix: &'a [u8],
         position: &'a Cell<u64>,
         emit: &'a mut dyn FnMut(Item) -> bool,
     ) -> Sink<'a> {
@@ -117,7 +124,10 @@ impl<'a> Sink<'a> {
             charset: Charset::Unknown,
             emit,
             position,
+            prefix,
             has_records: false,
+            nulls: None,
+            repeats: 0,
             batch: Batch::default(),
             batch_keys: BTreeSet::new(),
             warned: BTreeSet::new(),
@@ -141,12 +151,25 @@ impl<'a> Sink<'a> {
         }
         self.has_records = true;
         let reason = match parsed {
-            Ok((key, value)) if !key.is_empty() => return self.add(Pair { line, key, value }),
+            Ok((key, value)) if !key.is_empty() => {
+                let key = match self.prefix {
+                    [] => key,
+                    prefix => [prefix, &key].concat().into(),
+                };
+                return self.add(Pair { line, key, value });
+            }
             Ok(_) => "the key is empty".to_owned(),
             Err(reason) => reason,
         };
         self.flush(line)?;
         self.send(Item::Invalid { line, reason })
+    }
+
+    /// Skips a key whose value is null. Storing an empty value could overwrite a real one.
+    pub(super) fn null(&mut self, line: u64, key: &[u8]) {
+        if line >= self.args.from_line {
+            self.nulls.get_or_insert_with(|| (line, excerpt(key), 0)).2 += 1;
+        }
     }
 
     pub(super) fn warn(&mut self, line: u64, message: &str) {
@@ -202,6 +225,18 @@ impl<'a> Sink<'a> {
         if matches!(result, Err(Stop::Closed)) {
             return;
         }
+        if let Some((line, key, count)) = &self.nulls {
+            let keys = text::count(*count, "key");
+            let warning = format!(
+                "line {line}: skipped {keys} with a null value, starting with {key}; write \"\" to \
+                 store an empty value"
+            );
+            (self.emit)(Item::Warning(warning));
+        }
+        if self.repeats > REPEATS_MAX {
+            let warning = format!("{} pairs in total repeat an earlier key", self.repeats);
+            (self.emit)(Item::Warning(warning));
+        }
         if result.is_ok() && !self.has_records {
             (self.emit)(Item::Warning("the input contains no pairs".to_owned()));
         }
@@ -242,12 +277,14 @@ impl<'a> Sink<'a> {
             .map(|_| key.clone());
         let hash = self.hashes.hasher().hash_one(key);
         if self.hashes.contains(&hash) {
-            self.warn_about(*line, "duplicate", || {
-                format!(
-                    "the key {} is repeated; the last value of a key wins",
-                    excerpt(key)
-                )
-            });
+            self.repeats += 1;
+            if self.repeats <= REPEATS_MAX {
+                let key = excerpt(key);
+                self.warn(
+                    *line,
+                    &format!("the key {key} is repeated; the last value of a key wins"),
+                );
+            }
         } else if self.hashes.len() < KEYS_MAX {
             self.hashes.insert(hash);
         } else if self.ascending.is_none() {

@@ -4,7 +4,7 @@ use std::io::{self, BufRead};
 
 /// Maximum size of a record: enough for a pair at the server's default limit of 1.5 MiB, even if
 /// every byte is written as a six-byte JSON escape.
-pub(super) const RECORD_BYTES_MAX: usize = 10 * 1024 * 1024;
+pub(in crate::run) const RECORD_BYTES_MAX: usize = 10 * 1024 * 1024;
 /// The number of bytes from which the format is detected.
 pub(super) const SAMPLE_BYTES: usize = 64 * 1024;
 
@@ -19,6 +19,13 @@ pub(super) enum Stop {
         line: u64,
         reason: String,
     },
+}
+
+impl Stop {
+    pub(super) fn at(line: u64, reason: impl Into<String>) -> Stop {
+        let reason = reason.into();
+        Stop::Malformed { line, reason }
+    }
 }
 
 impl From<io::Error> for Stop {
@@ -148,8 +155,7 @@ impl<'a> Source<'a> {
     }
 
     pub(super) fn malformed(&self, reason: impl Into<String>) -> Stop {
-        let (line, reason) = (self.line, reason.into());
-        Stop::Malformed { line, reason }
+        Stop::at(self.line, reason)
     }
 }
 

@@ -4,6 +4,7 @@
 use super::FIELDS_MAX;
 use super::record::{self, Dialect, is_record};
 use super::syntax::{self, children, members};
+use super::value::{self, Value};
 use crate::args::ImportFormat;
 use crate::run::import::fields::{self, Match, Role};
 use crate::run::import::sink::{Sink, excerpt};
@@ -167,7 +168,7 @@ impl Reader<'_, '_, '_> {
             None => self.guess(length)?,
         };
         let pair = record::pair(self.sink, line, self.source.take(length), dialect);
-        self.sink.record(line, pair)
+        value::store(self.sink, line, pair)
     }
 
     fn guess(&mut self, length: usize) -> Result<Dialect, Stop> {
@@ -230,11 +231,9 @@ impl Reader<'_, '_, '_> {
             }
             let length = reader.value()?;
             let value = reader.sink.text(line, reader.source.take(length));
-            let value = value.and_then(|value| record::text(reader.sink, line, value.as_bytes()));
+            let value = value.and_then(|value| Value::of(value.as_bytes()));
             let value = value.map_err(|reason| format!("{}: {reason}", excerpt(&name)));
-            reader
-                .sink
-                .record(line, value.map(|value| (name.into(), value.into())))
+            value::store(reader.sink, line, value.map(|value| (name.into(), value)))
         })
     }
 

@@ -3,6 +3,7 @@
 mod document;
 mod record;
 mod syntax;
+mod value;
 
 use self::record::{Dialect, is_positional, is_record};
 use super::sink::Sink;
@@ -36,6 +37,30 @@ pub(super) fn starts_long_record(line: &[u8], args: &Import) -> bool {
     is_open && is_record(line, args) && syntax::members(line).count() <= FIELDS_MAX
 }
 
+/// Returns whether `text` starts with a JSON object or array, which may be truncated.
+pub(super) fn starts_document(text: &[u8]) -> bool {
+    let value = &text[..syntax::value_length(text).unwrap_or(text.len())];
+    matches!(value, [b'{' | b'[', ..])
+        && syntax::validate(value, b'\n')
+            .err()
+            .is_none_or(|error| error.is_truncated)
+}
+
+/// Returns whether a record's `key` or `value` would be taken for base64.
+pub(in crate::run) fn looks_encoded(record: &[u8]) -> bool {
+    Dialect::guess(record) != Dialect::Text
+}
+
+/// Stores a record that was converted to JSON from another format.
+pub(super) fn store_record(
+    sink: &mut Sink<'_>,
+    line: u64,
+    json: Result<Vec<u8>, String>,
+) -> Result<(), Stop> {
+    let pair = json.and_then(|json| record::decoded_pair(sink, line, &json, Dialect::Text));
+    value::store(sink, line, pair)
+}
+
 /// Reads one record from each line, so an invalid line never affects another.
 pub(super) fn read_lines(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), Stop> {
     let chosen = Dialect::chosen(sink.args);
@@ -56,7 +81,7 @@ pub(super) fn read_lines(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result
             warn_about_base64(sink, line, text);
         }
         let pair = valid.and_then(|()| record::pair(sink, line, text, dialect));
-        sink.record(line, pair)?;
+        value::store(sink, line, pair)?;
     }
 }
 

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use super::syntax::{children, compact, members, string};
+use super::syntax::{children, members, string};
+use super::value::{Value, text};
 use crate::args::{Import, ImportFormat};
 use crate::run::import::fields::{self, Match, Part, Role, normalize};
 use crate::run::import::sink::{Sink, excerpt};
@@ -100,9 +101,18 @@ pub(super) fn pair(
     line: u64,
     record: &[u8],
     dialect: Dialect,
-) -> Result<(Bytes, Bytes), String> {
+) -> Result<(Bytes, Value), String> {
     let record = sink.text(line, record)?;
-    let record = record.as_bytes();
+    decoded_pair(sink, line, record.as_bytes(), dialect)
+}
+
+/// Converts a valid JSON value that is known to be UTF-8.
+pub(super) fn decoded_pair(
+    sink: &mut Sink<'_>,
+    line: u64,
+    record: &[u8],
+    dialect: Dialect,
+) -> Result<(Bytes, Value), String> {
     let names: &[&str] = match record[0] {
         b'{' => return from_fields(sink, line, &members(record), dialect),
         b'[' if is_positional(record) => &["key", "key_b64", "value", "value_b64"],
@@ -132,7 +142,7 @@ fn from_fields<'a>(
     line: u64,
     fields: &(impl Iterator<Item = (Cow<'a, str>, &'a [u8])> + Clone),
     dialect: Dialect,
-) -> Result<(Bytes, Bytes), String> {
+) -> Result<(Bytes, Value), String> {
     let present = fields
         .clone()
         .filter(|(_, value)| *value != b"null")
@@ -177,15 +187,23 @@ fn from_fields<'a>(
             names.join(", ")
         )
     };
-    let key = decode(sink, line, key.ok_or_else(|| missing("key"))?, dialect)?;
+    let key = decode(key.ok_or_else(|| missing("key"))?, dialect)?;
+    let is_value =
+        |name: &str| Role::of(name, sink.args).is_some_and(|role| role.part == Part::Value);
     let value = match value {
-        Some(value) => decode(sink, line, value, dialect)?,
+        Some(value) if matches!(value.value[0], b'{' | b'[') => {
+            Value::Nested(decode(value, dialect)?)
+        }
+        Some(value) => Value::Scalar(decode(value, dialect)?),
+        None if dialect == Dialect::Text && fields.clone().any(|(name, _)| is_value(&name)) => {
+            Value::Null
+        }
         None if dialect == Dialect::Text => return Err(missing("value")),
         None => {
             sink.warn_about(line, "empty", || {
                 format!("{} has no value, so it is stored empty", excerpt(&key))
             });
-            Bytes::new()
+            Value::Scalar(Bytes::new())
         }
     };
     if count > used.iter().flatten().count() {
@@ -200,12 +218,7 @@ fn from_fields<'a>(
     Ok((key, value))
 }
 
-fn decode(
-    sink: &mut Sink<'_>,
-    line: u64,
-    mut field: Field<'_>,
-    dialect: Dialect,
-) -> Result<Bytes, String> {
+fn decode(mut field: Field<'_>, dialect: Dialect) -> Result<Bytes, String> {
     if let Some(rival) = field.rival {
         let (name, rival) = (excerpt(&*field.name), excerpt(&*rival));
         return Err(format!(
@@ -222,23 +235,5 @@ fn decode(
     if field.value[0] != b'"' && (field.role.is_base64 || (is_key && !is_number)) {
         return Err(format!("{} must be a string", excerpt(&*field.name)));
     }
-    field
-        .role
-        .decode(&field.name, text(sink, line, field.value)?)
-}
-
-/// Returns the contents of a string, or the JSON text of another value.
-pub(super) fn text(sink: &mut Sink<'_>, line: u64, value: &[u8]) -> Result<String, String> {
-    match value[0] {
-        b'"' => string(value).map(Cow::into_owned),
-        b'n' => Err("the value is null; write a string, or skip the record".to_owned()),
-        b'{' | b'[' => {
-            sink.warn(
-                line,
-                "a nested object or array is stored as one value, in compact JSON",
-            );
-            Ok(compact(value))
-        }
-        _ => Ok(compact(value)),
-    }
+    field.role.decode(&field.name, text(field.value)?)
 }

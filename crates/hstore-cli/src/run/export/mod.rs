@@ -1,30 +1,37 @@
-//! `export`: writes key-value pairs as JSON Lines, in key order and at a single revision.
+//! `export`: writes key-value pairs in key order and at a single revision.
+
+pub(super) mod encode;
 
 use std::fs;
 use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use bytes::Bytes;
+use clap::ValueEnum as _;
 use hstore_client::KeyRange;
 
-use crate::args::Export;
+use self::encode::Encoder;
+use crate::args::{Export, ExportFormat};
 use crate::atomic_file::AtomicFile;
 use crate::failure::Failure;
 use crate::input::blocking;
-use crate::jsonl;
-use crate::render::Escaping;
+use crate::render::{self, Escaping};
 use crate::report::Data;
 use crate::run::progress::Progress;
 use crate::run::{Context, output, read_options};
+use crate::text;
 
 /// Owner-only, because the file holds the values of all keys.
 const MODE: u32 = 0o600;
 
 pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failure> {
-    let keys = match &args.prefix {
-        Some(prefix) => KeyRange::prefix(&context.input.bytes(prefix)?),
-        None => KeyRange::all(),
+    let prefix = match &args.prefix {
+        Some(prefix) => context.input.bytes(prefix)?,
+        None => Bytes::new(),
     };
+    let keys = KeyRange::prefix(&prefix);
+    let stripped = if args.strip_prefix { prefix.len() } else { 0 };
     let mut file = match args.file.clone() {
         // Opening a named pipe blocks until it has a reader.
         Some(path) => Some(blocking(move || AtomicFile::create(&path, mode(&path))).await?),
@@ -38,27 +45,41 @@ pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failur
     }
     let mut progress = None;
     let (mut pairs, mut revision) = (0, 0);
-    let mut buffer = Vec::new();
+    let mut encoder = Encoder::new(args.format.unwrap_or(ExportFormat::Jsonl));
     while let Some(page) = pages.next().await? {
-        buffer.clear();
         for pair in &page.pairs {
-            jsonl::write(&mut buffer, &pair.key, &pair.value);
+            let key = pair.key.get(stripped..).unwrap_or_default();
+            encoder.push(key, &pair.value).map_err(|reason| {
+                let key = text::excerpt(&context.view.text(&pair.key), 100);
+                Failure::Usage(format!("cannot export the key {key}: {reason}"))
+            })?;
         }
-        match &mut file {
-            Some(file) => file.write(&buffer)?,
-            None => write(&buffer)?,
-        }
+        write(file.as_mut(), &encoder.buffer)?;
+        encoder.buffer.clear();
         pairs += page.pairs.len() as u64;
         revision = page.revision.0;
         progress
             .get_or_insert_with(|| Progress::count(context.progress, page.count, "pairs"))
             .set_position(pairs);
     }
+    write(file.as_mut(), &encoder.finish())?;
     let Some(file) = file else {
         return Ok(Data::Nothing);
     };
     file.finish()?;
+    if let Some(note) = extension_note(args) {
+        render::note(context.view.format, &note);
+    }
     Ok(Data::Exported { pairs, revision })
+}
+
+/// The file's name never selects the format, because scripts rely on JSON Lines in `out.json`.
+fn extension_note(args: &Export) -> Option<String> {
+    let extension = super::import::extension(args.file.as_ref()?);
+    let named = ExportFormat::from_str(&extension, true).ok()?;
+    (args.format.is_none() && named != ExportFormat::Jsonl).then(|| {
+        format!("the file contains JSON Lines; to match its name, pass --format {extension}")
+    })
 }
 
 /// Returns the permissions of the file being replaced, which its owner chose.
@@ -66,9 +87,12 @@ fn mode(file: &Path) -> u32 {
     fs::metadata(file).map_or(MODE, |existing| existing.permissions().mode() & 0o666)
 }
 
-fn write(buffer: &[u8]) -> io::Result<()> {
+fn write(file: Option<&mut AtomicFile>, buffer: &[u8]) -> Result<(), Failure> {
+    if let Some(file) = file {
+        return file.write(buffer);
+    }
     let mut out = output();
     let (out, is_enabled) = (&mut out, io::stdout().is_terminal());
     Escaping { out, is_enabled }.write_all(buffer)?;
-    out.flush()
+    Ok(out.flush()?)
 }

@@ -1,5 +1,8 @@
 //! Tests the reader with whole inputs, as tools and people write them.
 
+mod config;
+mod exported;
+
 use std::io::{self, Read};
 
 use clap::Parser;
@@ -8,7 +11,6 @@ use proptest::prelude::*;
 use super::reader::read;
 use super::sink::{Batch, Item};
 use crate::args::Import;
-use crate::jsonl;
 
 #[derive(Parser)]
 struct Arguments {
@@ -25,9 +27,15 @@ struct Outcome {
 }
 
 fn import_from(input: impl Read, flags: &str) -> Outcome {
-    let args = Arguments::parse_from(["import", "-"].into_iter().chain(flags.split_whitespace()));
+    import_file(input, &format!("- {flags}"))
+}
+
+fn import_file(input: impl Read, arguments: &str) -> Outcome {
+    let args =
+        Arguments::parse_from(["import"].into_iter().chain(arguments.split_whitespace())).import;
+    let prefix = args.prefix.clone().unwrap_or_default();
     let mut outcome = Outcome::default();
-    read(input, &args.import, &mut |item| {
+    read(input, &args, prefix.as_encoded_bytes(), &mut |item| {
         match item {
             Item::Batch(batch) => {
                 for pair in &batch.pairs {
@@ -89,6 +97,11 @@ const FILES: &[(&str, &str)] = &[
     (r#"[{"Key":"city","Flags":"0","Value":"WsO8cmljaA=="},{"Key":"zip","Value":"MDgwMDE="}]"#, ""),
     ("city;Zürich\nzip;08001\n", "--no-header"),
     ("# it's a note\nexport city = 'Zürich' # note\n\n  zip=\"08001\"", ""),
+    ("---\ncity: &a Zürich # note\nzip: |-\n  08001\n", ""),
+    ("```yaml\n- {name: city, value: 'Zürich'}\n- name: zip\n  value: 08001\n```\n", "--format yaml --flatten"),
+    ("city = 'Zürich' # note\nzip = \"\"\"\n08001\"\"\"", "--format toml"),
+    ("; note\ncity: Zürich\n\nzip = \"08001\"\n[empty]\n", "--format ini"),
+    ("! note\n\\u0063ity : Zürich\nzip=08\\\n  001", "--format properties"),
 ];
 
 #[test]
@@ -205,7 +218,7 @@ fn errors_name_the_line_and_the_cause() {
     let cases: &[(&[u8], u64, &str)] = &[
         (br#"{"key":"a"}"#, 1, "no `value`"),
         (br#"{"key":"","value":"b"}"#, 1, "the key is empty"),
-        (br#"{"key":"a","value":null}"#, 1, "null"),
+        (br#"{"key":null,"value":"b"}"#, 1, "null"),
         (br#"{"key":"a","value":"b","value":"c"}"#, 1, "both"),
         (br#"{"key":"a","value_b64":"*"}"#, 1, "not valid base64"),
         (br#"{"key":"a","value":"\ud800"}"#, 1, "Unicode"),
@@ -227,7 +240,7 @@ fn errors_name_the_line_and_the_cause() {
         (b"key,value\na,\xe9\nb,\xc3\xa9\n", 2, "not valid UTF-8"),
         (b"\nA=\"b\nC=d\n", 2, "never closed"),
         (b"A='b'c\n", 1, "follows the closing quote"),
-        (b"\nname: value\n", 2, "cannot recognize"),
+        (b"\nname value\n", 2, "cannot recognize"),
         (b"PK\x03\x04", 1, "save the sheet as CSV"),
         (b"\xff\xfeA\0=\0\n\0\0\xd8b\0", 2, "UTF-16LE"),
     ];
@@ -371,7 +384,7 @@ fn errors_are_reported_in_input_order() {
 fn reading_stops_with_the_importer() {
     let args = Arguments::parse_from(["import", "-", "--batch", "1"]).import;
     let mut batches = 0;
-    read(lines("abc").as_bytes(), &args, &mut |item| {
+    read(lines("abc").as_bytes(), &args, b"", &mut |item| {
         batches += usize::from(matches!(item, Item::Batch(_)));
         false
     });
@@ -379,13 +392,6 @@ fn reading_stops_with_the_importer() {
 }
 
 proptest! {
-    #[test]
-    fn any_exported_pair_round_trips(key in prop::collection::vec(any::<u8>(), 1..64), value: Vec<u8>) {
-        let mut bytes = Vec::new();
-        jsonl::write(&mut bytes, &key, &value);
-        prop_assert_eq!(import(bytes, "").batches[0].pairs[0].bytes(), (key.into(), value.into()));
-    }
-
     #[test]
     fn any_quoted_cell_round_trips(value in "[a ,;\"\r\n\té]{0,12}") {
         let table = format!("key,value\na,\"{}\"\nb,c", value.replace('"', "\"\""));

@@ -1,0 +1,183 @@
+//! Encodes pairs in the formats of `export`.
+//!
+//! Invariants:
+//! - `import` reads the same pairs back, without options. A pair for which it would not is an error.
+//! - A spreadsheet finds no formula in the CSV, and a shell that reads the `.env` runs no command.
+
+use std::fmt::Write as _;
+
+use hstore_term::escape::is_unprintable;
+
+use crate::args::ExportFormat;
+use crate::jsonl;
+use crate::run::import::{
+    self, CSV_HEADER, ENV_HEADER, INDICATORS_MAX, RECORD_BYTES_MAX, YAML_HEADER,
+};
+use crate::text::to_base64;
+
+/// Leaves room for the lookahead of the readers.
+const ENCODED_BYTES_MAX: usize = RECORD_BYTES_MAX - 512 * 1024;
+/// YAML needs a `?` before a key of more than 1024 characters.
+const SIMPLE_KEY_BYTES_MAX: usize = 1000;
+/// Variables that sh or bash evaluates as arithmetic, a prompt or a command, even if they are quoted.
+const EVALUATED_NAMES: &str = "BASH_ALIASES BASH_CMDS BASH_ENV BASHPID HISTCMD LINENO MAILCHECK MAILPATH \
+                               OPTIND PROMPT_COMMAND PS0 PS1 PS2 PS3 PS4 RANDOM SECONDS SRANDOM";
+
+pub(in crate::run) struct Encoder {
+    format: ExportFormat,
+    is_empty: bool,
+    /// The output that the caller has not taken yet.
+    pub(in crate::run) buffer: Vec<u8>,
+}
+
+impl Encoder {
+    pub(in crate::run) fn new(format: ExportFormat) -> Encoder {
+        let start = match format {
+            ExportFormat::Jsonl => String::new(),
+            ExportFormat::Json => "[".to_owned(),
+            ExportFormat::Yaml => format!("{YAML_HEADER}\n"),
+            ExportFormat::Csv => format!("{CSV_HEADER}\n"),
+            ExportFormat::Env => format!("{ENV_HEADER}\n"),
+        };
+        Encoder {
+            format,
+            is_empty: true,
+            buffer: start.into(),
+        }
+    }
+
+    /// Appends a pair, or returns why the format cannot hold it.
+    pub(in crate::run) fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
+        let record = match self.format {
+            _ if key.is_empty() => {
+                return Err("it is empty without the prefix; omit --strip-prefix");
+            }
+            ExportFormat::Jsonl => {
+                jsonl::write(&mut self.buffer, key, value);
+                return Ok(());
+            }
+            ExportFormat::Json => json(key, value, self.is_empty),
+            ExportFormat::Yaml => yaml(key, value).into(),
+            ExportFormat::Csv => csv(key, value).into(),
+            ExportFormat::Env => env(key, value)?.into(),
+        };
+        if record.len() > ENCODED_BYTES_MAX {
+            return Err("it is too large to be imported from this format; use --format jsonl");
+        }
+        self.buffer.extend_from_slice(&record);
+        self.is_empty = false;
+        Ok(())
+    }
+
+    /// Returns the rest of the output.
+    pub(in crate::run) fn finish(mut self) -> Vec<u8> {
+        match self.format {
+            ExportFormat::Json => self.buffer.extend(b"\n]\n"),
+            ExportFormat::Yaml if self.is_empty => self.buffer.extend(b"{}\n"),
+            _ => {}
+        }
+        self.buffer
+    }
+}
+
+fn json(key: &[u8], value: &[u8], is_first: bool) -> Vec<u8> {
+    let mut record = Vec::new();
+    jsonl::write(&mut record, key, value);
+    // The first record decides whether `import` takes the file for etcd's output.
+    if is_first && import::looks_encoded(&record) {
+        let (key, value) = (String::from_utf8_lossy(key), to_base64(value));
+        record = serde_json::json!({"key": key, "value_b64": value})
+            .to_string()
+            .into();
+    }
+    let separator = if is_first { "\n  " } else { ",\n  " };
+    [separator.as_bytes(), record.trim_ascii_end()].concat()
+}
+
+fn yaml(key: &[u8], value: &[u8]) -> String {
+    let [key, value] = [key, value].map(yaml_scalar);
+    if key.len() > SIMPLE_KEY_BYTES_MAX {
+        return format!("? {key}\n: {value}\n");
+    }
+    format!("{key}: {value}\n")
+}
+
+/// Quotes all text, so that no reader takes `no` or `1.10` for another type.
+fn yaml_scalar(bytes: &[u8]) -> String {
+    let is_readable = |text: &&str| text.matches(import::is_indicator).count() < INDICATORS_MAX / 3;
+    let Some(text) = str::from_utf8(bytes).ok().filter(is_readable) else {
+        return format!("!!binary \"{}\"", to_base64(bytes));
+    };
+    let mut quoted = String::from('"');
+    for c in text.chars() {
+        match c {
+            '"' | '\\' | '\n' | '\r' | '\t' => quoted.extend(c.escape_default()),
+            _ if is_unprintable(c) || matches!(c, '\u{fffe}' | '\u{ffff}') => {
+                write!(quoted, "\\u{:04x}", u32::from(c)).expect("a string can grow");
+            }
+            _ => quoted.push(c),
+        }
+    }
+    quoted + "\""
+}
+
+fn csv(key: &[u8], value: &[u8]) -> String {
+    let [(key, key_b64), (value, value_b64)] =
+        [key, value].map(|bytes| match str::from_utf8(bytes) {
+            Ok(text) if is_safe_cell(text) => {
+                (format!("\"{}\"", text.replace('"', "\"\"")), String::new())
+            }
+            _ => match to_base64(bytes) {
+                encoded if encoded.starts_with('+') => (String::new(), format!("'{encoded}")),
+                encoded => (String::new(), encoded),
+            },
+        });
+    format!("{key},{value},{key_b64},{value_b64}\n")
+}
+
+fn is_safe_cell(text: &str) -> bool {
+    let is_formula = |part: &str| {
+        let part = part.trim_start_matches(|c: char| c.is_whitespace() || c == '"');
+        part.starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠'])
+    };
+    // A spreadsheet that expects another separator ignores the quotes, and splits the cell.
+    let has_formula =
+        text.split([';', '\t', '\n']).any(is_formula) && !text.parse().is_ok_and(f64::is_finite);
+    // A row of blank cells is skipped.
+    let is_blank = !text.is_empty() && text.trim().is_empty();
+    !(has_formula || is_blank || text.contains(|c| is_unprintable(c) && c != '\n' && c != '\t'))
+}
+
+fn env(key: &[u8], value: &[u8]) -> Result<String, &'static str> {
+    // A shell would run `a/b='c'` as a command.
+    if key[0].is_ascii_digit()
+        || !key
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
+    {
+        return Err(
+            "a variable's name has only letters, digits and `_`, and no digit first; pass a \
+                    prefix and --strip-prefix, or use another format",
+        );
+    }
+    let name = String::from_utf8_lossy(key);
+    let text = str::from_utf8(value)
+        .ok()
+        .filter(|text| !text.contains(['\0', '\r']));
+    let text =
+        text.ok_or(".env cannot hold binary data or carriage returns; use another format")?;
+    if EVALUATED_NAMES.split(' ').any(|special| special == name)
+        || (name == "ENV" && text.contains(['$', '`']))
+    {
+        return Err("a shell could run the value of this variable; use another format");
+    }
+    if !text.contains('\'') {
+        return Ok(format!("{name}='{text}'\n"));
+    }
+    let mut line = format!("{name}=\"");
+    for c in text.chars() {
+        line.extend(matches!(c, '"' | '\\' | '$' | '`').then_some('\\'));
+        line.push(c);
+    }
+    Ok(line + "\"\n")
+}
