@@ -117,7 +117,7 @@ pub(crate) enum Functions {
     Add {
         /// Name of the function
         name: String,
-        /// The module, a .wasm file
+        /// The module: a .wasm or .wat file, or a .c file to compile with clang
         file: PathBuf,
     },
     /// List the WebAssembly functions

@@ -57,7 +57,7 @@ pub(super) async fn functions(context: &Context, command: &Functions) -> Result<
     let Context { client, input, .. } = context;
     let data = match command {
         Functions::Add { name, file } => {
-            let module = input.value(None, Some(file)).await?;
+            let module = super::module::read(*input, file).await?;
             client.add_function(name, module).await?;
             ChangeData::Done
         }

@@ -18,6 +18,7 @@ mod kv;
 mod lease;
 mod lock;
 mod manual;
+mod module;
 mod nodes;
 mod progress;
 mod scrub;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use hstore_harness::{shell, tools};
 use hstore_wasm::{Context, Module};
 
-use crate::harness::probe;
+use crate::harness::{World, probe};
 
 /// Reports what a program that uses the C library can see.
 const PROBE: &str = r#"
@@ -31,11 +31,18 @@ const PROBE: &str = r#"
     HSTORE_EXPORT("query") void query(void) { fputs("out of ideas\n", stderr); abort(); }
 "#;
 
+fn has_toolchain() -> bool {
+    let programs = probe("clang --version").and(probe("wasm-ld --version"));
+    let is_present = programs.is_ok() && Path::new("/usr/lib/wasm32-wasi/libc.a").is_file();
+    if !is_present {
+        tools::skip("C change functions", "clang, lld or wasi-libc is missing");
+    }
+    is_present
+}
+
 /// Compiles a C file as a `reactor` or a `command`. Returns `None` if the toolchain is missing.
 fn build(source: &Path, model: &str) -> Option<Module> {
-    let programs = probe("clang --version").and(probe("wasm-ld --version"));
-    if programs.is_err() || !Path::new("/usr/lib/wasm32-wasi/libc.a").is_file() {
-        tools::skip("C change functions", "clang, lld or wasi-libc is missing");
+    if !has_toolchain() {
         return None;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -159,5 +166,33 @@ fn wasi_programs_run_without_files_or_environment() {
         let failure = module.query(None, b"", &at(0)).unwrap_err();
         assert_eq!(failure.reason(), "trap");
         assert!(failure.to_string().contains("out of ideas"), "{failure}");
+    }
+}
+
+#[test]
+fn function_add_accepts_the_examples() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    std::os::unix::fs::symlink(
+        shell::root().join("examples/functions"),
+        world.path("examples"),
+    )
+    .unwrap();
+    let add = |file: &str| node.cli(format!("--timeout 40s function add f {file}"));
+    add("examples/loop.wat").ok();
+    add("examples/counter.wat").ok();
+    assert_eq!(node.cli("--timeout 40s change a f").ok(), "1\n");
+    world.file("bad.wat", b"\xef\xbb\xbf(module\r  (fnuc))");
+    add("bad.wat").failed(2, "bad.wat:2:4");
+    let mut without_clang = node.cli_command("function add f examples/rate_limit.c");
+    world
+        .run(without_clang.env("PATH", world.path("none")))
+        .failed(2, "clang --target=wasm32-wasi");
+    if has_toolchain() {
+        add("examples/rate_limit.c").ok();
+        add("examples/versioned_set.c").ok();
+        assert_eq!(node.cli("--timeout 40s change b f 0:x").ok(), "1:x\n");
+        world.file("-bad.c", b"\nint a = b;");
+        add("-- -bad.c").failed(2, "bad.c:2:9");
     }
 }
