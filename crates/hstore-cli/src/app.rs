@@ -7,6 +7,7 @@ use hstore_term::Exit;
 use hstore_term::output::{eprint_line, eprint_styled, eprint_text};
 
 use crate::args::{Color, Command, Contexts, Format, Global, User};
+use crate::denied;
 use crate::failure::Failure;
 use crate::input::Input;
 use crate::render::{self, View};
@@ -204,10 +205,15 @@ impl App {
         failure.exit()
     }
 
-    /// Like `report`, but prefixes the script's line number.
+    /// Like `report`, but adds the script's line number.
     pub(crate) fn report_at_line(&self, failure: &Failure, line: u64) -> Exit {
-        if self.format() != Format::Json && !matches!(failure, Failure::Unhealthy(_)) {
-            eprint_text(format_args!("line {line}: "));
+        match (failure, self.format()) {
+            (Failure::Unhealthy(_), _) => {}
+            (_, Format::Json) => {
+                eprint_line(failure.json_at(Some(line)));
+                return failure.exit();
+            }
+            _ => eprint_text(format_args!("line {line}: ")),
         }
         self.report(failure)
     }
@@ -230,6 +236,8 @@ async fn run_one(context: &Context, command: &Command) -> Result<(), Failure> {
             _ = tokio::signal::ctrl_c() => return Err(interrupted(command)),
         }
     };
+    let needs = || denied::needs(context.input, command);
+    let data = data.map_err(|failure| denied::explain(failure, needs));
     let data = data.map_err(|failure| with_remedy(failure, command))?;
     Ok(render::print(context.view, &data)?)
 }

@@ -163,6 +163,11 @@ impl Failure {
 
     /// Formats the error as one line of JSON.
     pub(crate) fn json(&self) -> String {
+        self.json_at(None)
+    }
+
+    /// Like `json`, with the line of the script that failed.
+    pub(crate) fn json_at(&self, line: Option<u64>) -> String {
         let exit = self.child_exit_code().unwrap_or(self.exit() as u8);
         let mut error =
             json!({"code": self.code().as_str(), "exit": exit, "message": self.to_string()});
@@ -171,6 +176,9 @@ impl Failure {
         }
         if let Failure::Cluster(Error::ChangeFailed { reason, .. }) = self {
             error["reason"] = json!(reason);
+        }
+        if let Some(line) = line {
+            error["line"] = json!(line);
         }
         json!({"error": error}).to_string()
     }

@@ -13,6 +13,7 @@ mod app;
 mod args;
 mod atomic_file;
 mod contexts;
+mod denied;
 mod entry;
 mod failure;
 #[cfg(test)]

@@ -335,6 +335,12 @@ async fn errors_name_the_flag_that_helps() {
 }
 
 #[tokio::test]
+async fn json_error_of_a_script_has_its_line() {
+    let output = Cli::new(&[]).pipe("\nset 'a\n", "--json", 2).await;
+    assert_eq!(output.error()["line"], 2);
+}
+
+#[tokio::test]
 async fn export_format_ignores_the_name_and_a_refusal_keeps_the_file() {
     let cli = Cli::new(&[]);
     cli.store("app/k");

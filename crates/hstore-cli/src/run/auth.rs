@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::input::{INPUT_BYTES_MAX, blocking};
 use crate::report::{AuthData, Data};
 use crate::run::Context;
-use crate::secret;
+use crate::{render, secret, words};
 
 pub(super) async fn auth(context: &Context, command: &Auth) -> Result<Data, Failure> {
     let client = &context.client;
@@ -68,7 +68,20 @@ pub(super) async fn role(context: &Context, command: &Role) -> Result<Data, Fail
                 AccessArg::Both => Access::ReadWrite,
             };
             let keys = range(context, keys)?;
-            client.grant_permission(name, access, keys).await?;
+            client.grant_permission(name, access, keys.clone()).await?;
+            // A key may contain `*`, and a guess must never widen a permission.
+            if let Some(star) = memchr::memchr(b'*', keys.start()).filter(|_| !context.input.base64)
+            {
+                let instead = match &keys.start()[..star] {
+                    [] => "--all".to_owned(),
+                    prefix => format!("{} --prefix", words::quote(prefix)),
+                };
+                let note = format!(
+                    "`*` is not a wildcard here, so the permission covers only a literal `*`; for \
+                     a range of keys, revoke it and grant `{instead}`"
+                );
+                render::note(context.view.format, &note);
+            }
         }
         Role::Revoke { name, keys } => {
             let keys = range(context, keys)?;

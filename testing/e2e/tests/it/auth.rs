@@ -63,6 +63,38 @@ fn cli_requests_are_authenticated_and_authorized() {
 }
 
 #[test]
+fn denial_names_the_permission_and_a_star_grants_no_range() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    enable_auth(&node);
+    node.cli("--user root:toor role grant app both x/*")
+        .stderr_has("grant `x/ --prefix`");
+    world.file("pairs", b"a=1\n");
+    let cases = [
+        ("get x/a", "read permission on the key x/a"),
+        ("set x/a 1", "write permission on the key x/a"),
+        ("incr x/a", "read and write permission on the key x/a"),
+        ("keys x/*", "read permission on the prefix x/"),
+        ("watch x/a", "read permission on the key x/a"),
+        ("export", "read permission on all keys"),
+        ("import pairs", "write permission on the key a"),
+        (
+            "txn 'if exists a' 'then set b 1'",
+            "read permission on the key a, write permission on the key b",
+        ),
+        ("user list", "the root role"),
+    ];
+    let script = cases.map(|(command, _)| command).join("\n");
+    let output = node.cli_with_input("--user worker:secret --keep-going", &script);
+    for (line, (_, needs)) in (1..).zip(cases) {
+        assert_contains(
+            &output.stderr,
+            &format!("line {line}: error[permission_denied]: this needs {needs}"),
+        );
+    }
+}
+
+#[test]
 fn admin_commands_require_authentication() {
     let world = World::new();
     let first = world.start("n1", "--cluster guarded");

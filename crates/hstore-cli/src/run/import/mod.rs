@@ -45,7 +45,7 @@ use crate::failure::Failure;
 use crate::report::{Data, ImportReport};
 use crate::run::Context;
 use crate::run::progress::Progress;
-use crate::text;
+use crate::{denied, text};
 
 pub(super) use self::json::looks_encoded;
 pub(super) use self::reader::{CSV_HEADER, ENV_HEADER, YAML_HEADER, extension};
@@ -353,7 +353,14 @@ async fn store(client: Client, batch: Batch) -> BatchOutcome {
             Err(error) if should_split(&error) => outcome.rejected.push((first.line, error)),
             Err(error) => {
                 let remaining: usize = part.len() + parts.iter().map(Vec::len).sum::<usize>();
-                let error = Failure::from(error);
+                let error = denied::explain(error.into(), || {
+                    let last = part.last().unwrap_or(first).line;
+                    let needs = denied::permission("write", &first.key, false);
+                    Some(format!(
+                        "{needs} and on any other key in lines {} to {last}",
+                        first.line
+                    ))
+                });
                 outcome.unacked = Some((remaining as u64, first.line, error));
                 break;
             }

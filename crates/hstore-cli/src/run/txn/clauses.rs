@@ -11,28 +11,39 @@ use crate::failure::Failure;
 use crate::input::Input;
 use crate::words;
 
-/// Parses one clause per line, skipping blank lines and comments.
+/// Parses one clause per line, skipping blank lines and comments. Errors call a line `unit`.
 pub(super) fn parse<'a>(
     input: Input,
+    unit: &str,
     lines: impl Iterator<Item = &'a str>,
 ) -> Result<TxnRequest, Failure> {
     let mut clauses = TxnRequest::default();
-    for line in lines {
-        let words = split(line)?;
-        if words.is_empty() {
-            continue;
-        }
-        match parse_clause(line, words)? {
-            Clause::If(condition) => clauses.compare.push(compare(input, &condition)?),
-            Clause::Then(operation) => clauses.success.push(request_op(input, &operation)?),
-            Clause::Else(operation) => clauses.failure.push(request_op(input, &operation)?),
-        }
+    for (number, line) in (1..).zip(lines) {
+        add(input, line, &mut clauses).map_err(at(unit, number))?;
     }
     if clauses == TxnRequest::default() {
         let message = "a transaction requires at least one clause; see `txn --help`";
         return Err(Failure::usage(message));
     }
     Ok(clauses)
+}
+
+fn add(input: Input, line: &str, clauses: &mut TxnRequest) -> Result<(), Failure> {
+    let words = split(line)?;
+    if words.is_empty() {
+        return Ok(());
+    }
+    match parse_clause(line, words)? {
+        Clause::If(condition) => clauses.compare.push(compare(input, &condition)?),
+        Clause::Then(operation) => clauses.success.push(request_op(input, &operation)?),
+        Clause::Else(operation) => clauses.failure.push(request_op(input, &operation)?),
+    }
+    Ok(())
+}
+
+/// Returns a function that adds a position to a failure, and keeps its code.
+pub(super) fn at(unit: &str, number: usize) -> impl Fn(Failure) -> Failure {
+    move |failure| Failure::with_code(failure.code(), format!("{unit} {number}: {failure}"))
 }
 
 /// Splits a clause into words, quoting it in any error.
@@ -116,7 +127,7 @@ mod tests {
     use crate::fixtures::PLAIN;
 
     fn parse(lines: &[&str]) -> Result<TxnRequest, Failure> {
-        super::parse(PLAIN, lines.iter().copied())
+        super::parse(PLAIN, "line", lines.iter().copied())
     }
 
     #[test]
@@ -178,8 +189,11 @@ mod tests {
             let failure = parse(&[line]).unwrap_err();
             assert_eq!(failure.exit() as u8, 2, "{line}: {failure}");
         }
-        let failure = parse(&["if value foo ~ bar"]).unwrap_err().to_string();
-        assert!(failure.starts_with("`if value foo ~ bar`: "), "{failure}");
+        let failure = parse(&["", "if value foo ~ bar"]).unwrap_err().to_string();
+        assert!(
+            failure.starts_with("line 2: `if value foo ~ bar`: "),
+            "{failure}"
+        );
         assert_eq!(parse(&["", "# x"]).unwrap_err().exit() as u8, 2);
     }
 }

@@ -4,7 +4,7 @@
 use hstore_client::etcdserverpb::{Compare, TxnRequest};
 use hstore_client::txn::{self, Relation, Target};
 
-use super::clauses::{parse_operation, split};
+use super::clauses::{at, parse_operation, split};
 use crate::failure::Failure;
 use crate::input::Input;
 
@@ -27,25 +27,26 @@ pub(super) fn has_comparison(text: &str) -> bool {
     target.is_some_and(|(target, _rest)| TARGETS.contains(&target))
 }
 
-pub(super) fn parse(input: Input, mut text: &str) -> Result<TxnRequest, Failure> {
-    if has_comparison(text) {
-        text = text.trim_start();
-    }
+pub(super) fn parse(input: Input, text: &str) -> Result<TxnRequest, Failure> {
     let mut clauses = TxnRequest::default();
-    let mut lines = text.lines().map(str::trim);
-    for line in lines.by_ref().take_while(|line| !line.is_empty()) {
-        clauses.compare.push(comparison(input, line)?);
+    let is_filled = |(_, line): &(usize, &str)| !line.is_empty();
+    let compares = has_comparison(text);
+    let lines = (1..).zip(text.lines().map(str::trim));
+    let mut lines = lines.skip_while(|line| compares && !is_filled(line));
+    for (number, line) in lines.by_ref().take_while(is_filled) {
+        clauses
+            .compare
+            .push(comparison(input, line).map_err(at("line", number))?);
     }
-    for line in lines.by_ref().take_while(|line| !line.is_empty()) {
-        clauses.success.push(parse_operation(input, line)?);
+    for branch in [&mut clauses.success, &mut clauses.failure] {
+        for (number, line) in lines.by_ref().take_while(is_filled) {
+            branch.push(parse_operation(input, line).map_err(at("line", number))?);
+        }
     }
-    for line in lines.by_ref().take_while(|line| !line.is_empty()) {
-        clauses.failure.push(parse_operation(input, line)?);
-    }
-    if let Some(line) = lines.find(|line| !line.is_empty() && !line.starts_with('#')) {
+    if let Some((number, line)) = lines.find(|line| is_filled(line) && !line.1.starts_with('#')) {
         return Err(Failure::Usage(format!(
-            "`{line}` follows the last section; separate the comparisons, the success operations \
-             and the failure operations with one blank line each"
+            "line {number}: `{line}` follows the last section; separate the comparisons, the \
+             success operations and the failure operations with one blank line each"
         )));
     }
     Ok(clauses)
@@ -152,6 +153,8 @@ mod tests {
         ] {
             let failure = parse(PLAIN, text).unwrap_err();
             assert_eq!(failure.exit() as u8, 2, "{text}: {failure}");
+            let position = format!("line {}: ", text.lines().count());
+            assert!(failure.to_string().starts_with(&position), "{failure}");
         }
     }
 }

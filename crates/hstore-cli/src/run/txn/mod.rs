@@ -4,8 +4,9 @@ mod clauses;
 mod etcd;
 
 use hstore_client::KeyValue;
-use hstore_client::etcdserverpb::ResponseOp;
+use hstore_client::etcdserverpb::request_op::Request;
 use hstore_client::etcdserverpb::response_op::Response;
+use hstore_client::etcdserverpb::{ResponseOp, TxnRequest};
 
 use crate::args::Txn;
 use crate::failure::Failure;
@@ -13,7 +14,7 @@ use crate::input::{blocking, read_bounded};
 use crate::lines::{self, Lines};
 use crate::report::{Data, OpResult, TxnReport};
 use crate::run::Context;
-use crate::{render, words};
+use crate::{denied, render, words};
 
 pub(super) async fn run(context: &Context, args: &Txn) -> Result<Data, Failure> {
     let not_utf8 = || Failure::usage("the clause is not valid UTF-8; escape other bytes as \\xff");
@@ -33,14 +34,17 @@ pub(super) async fn run(context: &Context, args: &Txn) -> Result<Data, Failure> 
     let request = if etcd::is_etcd(&text) {
         etcd::parse(context.input, &text)?
     } else {
-        clauses::parse(context.input, lines.iter().copied())?
+        let unit = if is_stdin { "line" } else { "clause" };
+        clauses::parse(context.input, unit, lines.iter().copied())?
     };
     let operations = lines.into_iter().filter(|line| !etcd::has_comparison(line));
     for note in operations.flat_map(words::notes) {
         render::note(context.view.format, &note);
     }
     let has_else = !request.failure.is_empty();
-    let response = context.client.txn(request).await?;
+    let response = context.client.txn(request.clone()).await;
+    let response =
+        response.map_err(|error| denied::explain(error.into(), || Some(needs(&request))))?;
     if !response.succeeded && !has_else {
         return Err(Failure::Conflict(
             "a comparison failed; no changes were made".to_owned(),
@@ -52,6 +56,31 @@ pub(super) async fn run(context: &Context, args: &Txn) -> Result<Data, Failure> 
         revision: response.header.map_or(0, |header| header.revision),
         results: results.collect(),
     }))
+}
+
+/// Lists the permissions for the comparisons and both branches.
+fn needs(request: &TxnRequest) -> String {
+    let reads = request
+        .compare
+        .iter()
+        .map(|compare| denied::permission("read", &compare.key, false));
+    let operations = request
+        .success
+        .iter()
+        .chain(&request.failure)
+        .filter_map(|op| {
+            Some(match op.request.as_ref()? {
+                Request::RequestRange(get) => {
+                    denied::permission("read", &get.key, !get.range_end.is_empty())
+                }
+                Request::RequestPut(put) => denied::permission("write", &put.key, false),
+                Request::RequestDeleteRange(delete) => {
+                    denied::permission("write", &delete.key, !delete.range_end.is_empty())
+                }
+                Request::RequestTxn(nested) => needs(nested),
+            })
+        });
+    reads.chain(operations).collect::<Vec<_>>().join(", ")
 }
 
 fn op_result(op: ResponseOp) -> Option<OpResult> {
