@@ -6,6 +6,7 @@ use std::io::{self, Read};
 use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use hstore_client::KeyRange;
@@ -18,6 +19,9 @@ use crate::text;
 /// Maximum size of a value or line read from a file or stdin. The server's limit is far lower; this
 /// one only bounds memory use if the wrong file is given.
 pub(crate) const INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// The number of prompts so far. A command that prompts is waiting for the user, not the cluster.
+pub(crate) static PROMPTS: AtomicU64 = AtomicU64::new(0);
 
 /// Options for decoding keys and values.
 #[derive(Clone, Copy, Debug)]
@@ -85,6 +89,7 @@ impl Input {
 
 /// Waits until a line is available on the terminal. Cancel safe: it never consumes input.
 pub(crate) async fn wait_for_line() -> io::Result<()> {
+    PROMPTS.fetch_add(1, Ordering::Relaxed);
     // `Receiver` is used only for readiness, which a terminal signals like a pipe.
     let terminal = io::stdin().as_fd().try_clone_to_owned()?;
     Receiver::from_owned_fd_unchecked(terminal)?

@@ -1,6 +1,7 @@
 //! Credential lookup and hidden password prompts.
 
 use std::io::{self, IsTerminal};
+use std::sync::atomic::Ordering;
 
 use hstore_client::Credentials;
 use hstore_term::prompt::{EchoGuard, secret};
@@ -16,7 +17,11 @@ const PASSWORD_ENV: &str = "HSTORE_PASSWORD";
 pub(crate) fn credentials(user: Option<&str>) -> Result<Option<Credentials>, Failure> {
     let variable = |name| std::env::var(name).ok().filter(|text| !text.is_empty());
     let is_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
-    resolve(user, variable, is_terminal.then_some(secret))
+    let prompt = |text: &str| {
+        input::PROMPTS.fetch_add(1, Ordering::Relaxed);
+        secret(text)
+    };
+    resolve(user, variable, is_terminal.then_some(prompt))
 }
 
 fn resolve(

@@ -13,6 +13,7 @@ mod notices;
 mod script;
 
 use std::io::IsTerminal;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clap::error::ErrorKind;
@@ -34,6 +35,7 @@ use crate::args::{
     Command, Global, ShellCommand, ShellLine, missing_subcommand, print_help, usage,
 };
 use crate::failure::Failure;
+use crate::input::PROMPTS;
 use crate::words;
 
 /// Delay before a slow command triggers a note about the cluster's health.
@@ -196,11 +198,11 @@ fn spawn_slow_notice(command: &Command, cluster: ClusterMonitor) -> JoinHandle<(
             | Command::Lock(_)
             | Command::Elect(_)
     );
+    let is_slow = is_slow();
     tokio::spawn(async move {
-        if is_long {
+        if is_long || !is_slow.await {
             return;
         }
-        tokio::time::sleep(SLOW_COMMAND_DELAY).await;
         let state = match cluster.description() {
             Some(description) if cluster.connected() => monitor::summary(&description),
             _ => "no node is reachable".to_owned(),
@@ -209,9 +211,28 @@ fn spawn_slow_notice(command: &Command, cluster: ClusterMonitor) -> JoinHandle<(
     })
 }
 
+/// Waits until a command that starts now is slow. Returns false if it has prompted the user.
+fn is_slow() -> impl Future<Output = bool> {
+    let prompts = PROMPTS.load(Ordering::Relaxed);
+    async move {
+        tokio::time::sleep(SLOW_COMMAND_DELAY).await;
+        PROMPTS.load(Ordering::Relaxed) == prompts
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn command_that_prompts_is_not_slow() {
+        assert!(is_slow().await);
+        let is_slow = is_slow();
+        drop(futures::FutureExt::now_or_never(
+            crate::input::wait_for_line(),
+        ));
+        assert!(!is_slow.await);
+    }
 
     #[test]
     fn parses_commands_comments_help_and_exit() {
