@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use hstore_client::change::BUILT_IN_NAMES;
-use hstore_core::change::{Change, ChangeFailure, FailureKind};
+use hstore_core::change::{Change, ChangeFailure, FailureKind, Function};
 use hstore_core::error::ErrorCode;
 use hstore_core::limits::Limits;
 use hstore_node::Node;
@@ -13,6 +13,7 @@ use hstore_proto::hstore::v1::{
 };
 use hstore_proto::{convert, status};
 use hstore_telemetry::metrics::PROPOSALS_FAILED;
+use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
 
@@ -48,6 +49,10 @@ pub(super) async fn handle_change(
     let audit = call
         .auditor
         .map(|auditor| auditor.begin_change(&call.principal, request.key.clone()));
+    let patch = match &function {
+        Function::MergePatch(patch) | Function::JsonPatch(patch) => Some(patch.clone()),
+        _ => None,
+    };
     let change = Change::new(request.key, function, query);
     let result = node
         .change_with(&call.principal, change, id, options, limits, call.deadline)
@@ -69,7 +74,7 @@ pub(super) async fn handle_change(
         }
         status
     })?;
-    let outcome = outcome.map_err(|failure| change_error(&failure))?;
+    let outcome = outcome.map_err(|failure| change_error(&with_position(failure, patch)))?;
     Ok(ChangeResponse {
         revision: outcome.revision.0,
         changed: outcome.changed,
@@ -137,6 +142,16 @@ impl Functions for FunctionsService {
             });
         }
         Ok(Response::new(ListFunctionsResponse { functions }))
+    }
+}
+
+/// Locates the syntax error of a patch. The outcome cannot, because it is part of the replicated state.
+fn with_position(failure: ChangeFailure, patch: Option<Bytes>) -> ChangeFailure {
+    let kind = FailureKind::InvalidPatch;
+    let patch = patch.filter(|_| failure.reason() == kind.reason());
+    match patch.and_then(|patch| serde_json::from_slice::<&RawValue>(&patch).err()) {
+        Some(error) => ChangeFailure::new(kind, format!("the patch is not valid JSON: {error}")),
+        None => failure,
     }
 }
 

@@ -126,9 +126,14 @@ async fn parse_body(ctx: &mut RequestContext) -> Result<SettingsUpdate, Problem>
         return Err(Problem::new(ErrorCode::RequestTooLarge, message));
     }
     // Require an object first, because serde would also accept an array of the fields.
-    let object: Result<Map<String, Value>, _> = serde_json::from_str(&body.text()?);
+    let text = body.text()?;
+    let object: Result<Map<String, Value>, _> = serde_json::from_str(&text);
     let update = object.and_then(|object| serde_json::from_value(Value::Object(object)));
     update.map_err(|error| {
+        // Only an error from the text has a position.
+        let error = serde_json::from_str::<SettingsUpdate>(&text)
+            .err()
+            .unwrap_or(error);
         Problem::invalid(format!(
             "the body must be {{\"cluster\": {{...}}, \"nodes\": {{...}}}} with string or null \
              values: {error}"

@@ -42,9 +42,16 @@ pub(super) fn message(
         None => error.to_string(),
     })?;
     // etcd ignores all that follows, but a second message or a misplaced field must not be lost.
-    let rest = &text[reader.into_iter::<IgnoredAny>().byte_offset()..];
+    let (read, rest) = text.split_at(reader.into_iter::<IgnoredAny>().byte_offset());
     if rest.contains(['{', ':']) {
-        return Err("more fields follow the end of the message; check the braces".to_owned());
+        let (line, column) = (
+            read.lines().count(),
+            read.lines().last().map_or(0, str::len),
+        );
+        return Err(format!(
+            "more fields follow the end of the message at line {line} column {column}; check the \
+             braces"
+        ));
     }
     Ok(match value {
         Some(Value::Message(message)) => message,
