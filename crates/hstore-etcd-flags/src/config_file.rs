@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read as _;
 
+use hstore_term::decode::to_utf8;
 use yaml_rust2::parser::{Event, Parser};
 use yaml_rust2::{Yaml, YamlLoader};
 
@@ -53,6 +54,8 @@ pub(crate) fn read(path: &str) -> Result<Options, Error> {
     let mut reader = Reader {
         path,
         options: Options::default(),
+        lines: BTreeMap::new(),
+        line: None,
     };
     let mut bytes = Vec::new();
     File::open(path)
@@ -61,10 +64,13 @@ pub(crate) fn read(path: &str) -> Result<Options, Error> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(reader.error("it is larger than 1 MiB"));
     }
-    let text = decode(&bytes).ok_or_else(|| reader.error("it is neither UTF-8 nor UTF-16"))?;
+    let text = to_utf8(&bytes).map_err(|error| reader.error(error))?;
     check_size(&text).map_err(|problem| reader.error(problem))?;
     let documents = YamlLoader::load_from_str(&text).map_err(|error| reader.error(error))?;
+    reader.lines = key_lines(&text);
+    reader.locate("");
     for (key, node) in reader.entries(documents.first().unwrap_or(&Yaml::Null), "the file")? {
+        reader.locate(&key);
         if NESTED.iter().any(|(section, ..)| *section == key) {
             reader.section(&key, node)?;
         } else {
@@ -89,7 +95,8 @@ fn check_size(text: &str) -> Result<(), String> {
     let (mut open, mut anchors) = (Vec::<(usize, Size)>::new(), BTreeMap::<usize, Size>::new());
     let mut total = 0;
     loop {
-        let (event, _position) = parser.next_token().map_err(|error| error.to_string())?;
+        let (event, position) = parser.next_token().map_err(|error| error.to_string())?;
+        let line = position.line();
         let (anchor, size, added) = match event {
             Event::StreamEnd => return Ok(()),
             Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
@@ -124,33 +131,65 @@ fn check_size(text: &str) -> Result<(), String> {
                 (parent.bytes + size.bytes, parent.depth.max(size.depth));
         }
         if open.len() + size.depth > DEPTH_MAX {
-            return Err(format!("it is nested more than {DEPTH_MAX} levels deep"));
+            return Err(format!(
+                "line {line}: it is nested more than {DEPTH_MAX} levels deep"
+            ));
         }
         if total > LOADED_BYTES_MAX {
-            return Err("its values and aliases expand to more than 8 MiB".to_owned());
+            return Err(format!(
+                "line {line}: its values and aliases expand to more than 8 MiB"
+            ));
         }
     }
 }
 
-fn decode(bytes: &[u8]) -> Option<String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks();
-        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
+/// Returns the line of the first document under "", and those of its keys under `key` and
+/// `section.key`. The loader keeps no positions.
+fn key_lines(text: &str) -> BTreeMap<String, usize> {
+    let (mut parser, mut lines) = (Parser::new_from_str(text), BTreeMap::new());
+    // For each open collection, whether its next node is a key.
+    let (mut open, mut section) = (Vec::<bool>::new(), None);
+    while let Ok((event, position)) = parser.next_token() {
+        let key = match (&event, &open[..]) {
+            (Event::DocumentEnd | Event::StreamEnd, _) => break,
+            (Event::SequenceEnd | Event::MappingEnd, _) => {
+                open.pop();
+                continue;
+            }
+            (_, []) => Some(String::new()),
+            (Event::Scalar(key, ..), [true]) => {
+                section = NESTED.iter().find(|row| row.0.eq_ignore_ascii_case(key));
+                Some(key.clone())
+            }
+            (Event::Scalar(key, ..), [_, true]) => section.map(|row| format!("{}.{key}", row.0)),
+            _ => None,
+        };
+        lines.extend(key.map(|key| (key.to_lowercase(), position.line())));
+        if let Some(is_key) = open.last_mut() {
+            *is_key = !*is_key;
+        }
+        if matches!(event, Event::SequenceStart(..) | Event::MappingStart(..)) {
+            open.push(true);
+        }
     }
+    lines
 }
 
 struct Reader<'a> {
     path: &'a str,
     options: Options,
+    lines: BTreeMap<String, usize>,
+    /// The line of the current key.
+    line: Option<usize>,
 }
 
 impl Reader<'_> {
+    /// Makes `key` the current key. A merged one gets the line of its section or of `<<`.
+    fn locate(&mut self, key: &str) {
+        let keys = [key, key.split('.').next().unwrap_or(key), "<<"];
+        self.line = keys.iter().find_map(|key| self.lines.get(*key).copied());
+    }
+
     /// Returns the entries that have a value. As in etcd, keys are not case-sensitive.
     fn entries<'y>(&self, node: &'y Yaml, name: &str) -> Result<Vec<(String, &'y Yaml)>, Error> {
         let malformed = || self.error(format!("{name} must consist of `key: value` entries"));
@@ -181,6 +220,7 @@ impl Reader<'_> {
         for (key, node) in self.entries(node, section)? {
             let nested = NESTED.iter().find(|row| row.0 == section && row.1 == key);
             let key = format!("{section}.{key}");
+            self.locate(&key);
             match nested.and_then(|row| Flag::find(row.2)) {
                 Some(flag) => self.set(flag, &key, node)?,
                 None if [CLIENT, PEER].contains(&section) && !is_off(node) => {
@@ -233,7 +273,8 @@ impl Reader<'_> {
             _ => scalar(node),
         };
         let text = text.ok_or_else(|| self.error(format!("{key} must be a value or a list")))?;
-        let origin = format!("{key} in {}", self.path);
+        let line = self.line.map(|line| format!(":{line}")).unwrap_or_default();
+        let origin = format!("{key} in {}{line}", self.path);
         self.options.set(Value::new(flag, text.trim(), &origin))
     }
 
@@ -245,7 +286,10 @@ impl Reader<'_> {
     fn error(&self, problem: impl std::fmt::Display) -> Error {
         Error::File {
             path: self.path.to_owned(),
-            problem: problem.to_string(),
+            problem: match self.line {
+                Some(line) => format!("line {line}: {problem}"),
+                None => problem.to_string(),
+            },
         }
     }
 }

@@ -26,18 +26,20 @@ pub(crate) enum Problem {
         line: usize,
         message: String,
     },
-    #[error("{}: there is no setting \"{key}\"{}", path.display(), suggestion(nearest.as_deref()))]
+    #[error("{}, line {line}: there is no setting \"{key}\"{}", path.display(), suggestion(nearest.as_deref()))]
     UnknownKey {
         path: PathBuf,
+        line: usize,
         key: String,
         nearest: Option<String>,
     },
     /// A variable is one edit away from a known one.
     #[error("unknown environment variable {variable}; did you mean {nearest}?")]
     UnknownVariable { variable: String, nearest: String },
-    #[error("{}: {key} must be {expected}, not a value of type {found}", path.display())]
+    #[error("{}, line {line}: {key} must be {expected}, not a value of type {found}", path.display())]
     WrongType {
         path: PathBuf,
+        line: usize,
         key: &'static str,
         found: &'static str,
         expected: &'static str,

@@ -79,7 +79,7 @@ pub(super) fn expand_home(
             return Err(SettingsError::single(Problem::InvalidValue {
                 key: key.name,
                 value: entry.value.clone(),
-                origin: entry.origin.to_string(),
+                origin: entry.position(),
                 expected: format!("cannot expand {first}; use an absolute path"),
             }));
         };

@@ -49,6 +49,18 @@ pub(crate) struct RawSetting {
     /// The unparsed value. Lists are comma-separated.
     pub(crate) value: String,
     pub(crate) origin: Origin,
+    /// The line in the settings file.
+    line: Option<usize>,
+}
+
+impl RawSetting {
+    /// Returns the origin for an error message.
+    pub(super) fn position(&self) -> String {
+        match (&self.origin, self.line) {
+            (origin @ Origin::File(_), Some(line)) => format!("{origin}, line {line}"),
+            (origin, _) => origin.to_string(),
+        }
+    }
 }
 
 /// The values of one source, or of several merged.
@@ -58,7 +70,14 @@ pub(crate) struct Layer(BTreeMap<&'static str, RawSetting>);
 impl Layer {
     pub(crate) fn set(&mut self, key: &'static Key, value: impl Into<String>, origin: Origin) {
         let value = value.into();
-        self.0.insert(key.name, RawSetting { value, origin });
+        self.0.insert(
+            key.name,
+            RawSetting {
+                value,
+                origin,
+                line: None,
+            },
+        );
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&RawSetting> {
@@ -150,9 +169,11 @@ impl Layer {
         path: &Path,
         origin: &Origin,
     ) -> Result<Layer, SettingsError> {
-        let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
-            let start = error.span().map_or(0, |span| span.start.min(text.len()));
-            let line = text[..start].split('\n').count();
+        let ends: Vec<usize> = text.match_indices('\n').map(|(end, _)| end).collect();
+        let line_at = |offset| 1 + ends.partition_point(|end| *end < offset);
+        let table = toml::from_str::<BTreeMap<toml::Spanned<String>, toml::Value>>(text);
+        let table = table.map_err(|error| {
+            let line = line_at(error.span().map_or(0, |span| span.start));
             let written = text.split('\n').nth(line - 1).unwrap_or_default();
             // Text copied from a web page looks right, so the parser's message does not help.
             let cause = if written.contains(['\u{a0}', '\u{200b}', '“', '”', '‘', '’']) {
@@ -171,18 +192,31 @@ impl Layer {
         let mut layer = Layer::default();
         let mut problems = Vec::new();
         for (name, value) in &table {
+            let (line, name) = (line_at(name.span().start), name.get_ref());
             let Some(key) = Key::find(name) else {
                 problems.push(Problem::UnknownKey {
                     path: path.to_owned(),
+                    line,
                     key: name.clone(),
                     nearest: nearest(name, KEYS.iter().map(|key| key.name)).map(str::to_owned),
                 });
                 continue;
             };
             match toml_to_text(key, value) {
-                Some(value) => layer.set(key, value, origin.clone()),
+                Some(value) => {
+                    let (origin, line) = (origin.clone(), Some(line));
+                    layer.0.insert(
+                        key.name,
+                        RawSetting {
+                            value,
+                            origin,
+                            line,
+                        },
+                    );
+                }
                 None => problems.push(Problem::WrongType {
                     path: path.to_owned(),
+                    line,
                     key: key.name,
                     found: value.type_str(),
                     expected: match key.kind {

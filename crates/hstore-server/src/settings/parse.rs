@@ -225,7 +225,7 @@ impl LayerParser<'_> {
             self.problems.push(Problem::InvalidValue {
                 key,
                 value: entry.value.clone(),
-                origin: entry.origin.to_string(),
+                origin: entry.position(),
                 expected,
             });
         };

@@ -276,7 +276,7 @@ fn configuration_file_sets_listeners_and_watch_progress() {
     let mut command = world.command(server_binary(), "--config-file etcd.yml");
     let mut node = world.spawn("a", command.env("HSTORE_QUOTA_BYTES", "3GiB"));
     node.await_output("cluster id");
-    assert_contains(&node.output(), "snapshot-count in etcd.yml is ignored");
+    assert_contains(&node.output(), "snapshot-count in etcd.yml:6 is ignored");
     assert!(world.path("a.etcd").is_dir());
 
     let check = || {

@@ -55,6 +55,7 @@ mod local;
 mod locks;
 mod logs;
 mod overload;
+mod parse_errors;
 mod patroni;
 mod point_in_time;
 mod power;
