@@ -142,8 +142,7 @@ impl Failure {
 
     /// Returns whether TLS failed. A rejected certificate has the same code as a wrong password.
     pub(crate) fn is_tls(&self) -> bool {
-        self.code() == ErrorCode::TlsFailed
-            || (self.code() == ErrorCode::AuthFailed && self.to_string().contains("certificate"))
+        hstore_doctor::is_tls_error(self.code(), &self.to_string())
     }
 
     /// Returns whether the reader closed stdout, which is not treated as an error.

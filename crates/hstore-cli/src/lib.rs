@@ -24,7 +24,6 @@ mod input;
 mod jsonl;
 mod lines;
 mod names;
-mod nodes;
 mod render;
 mod repl;
 mod report;
@@ -37,6 +36,7 @@ mod words;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use hstore_doctor::nodes;
 pub use hstore_term::Exit;
 pub use hstore_term::prompt::secret as ask_secret;
 

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hstore_term::escape::is_unprintable;
-pub(crate) use hstore_term::output::bytes as size;
+pub(crate) use hstore_term::phrase::{count, duration, latency, lowercase_first, size};
 
 pub(crate) const BOLD_RED: &str = "1;31";
 pub(crate) const DIM: &str = "2";
@@ -101,49 +101,12 @@ pub(crate) fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
     STANDARD.decode(text).ok()
 }
 
-/// Formats milliseconds as `12 s`, `3 min 4 s`, `5 h 6 min` or `2 d 3 h`.
-pub(crate) fn duration(ms: u64) -> String {
-    let seconds = ms / 1000;
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
-    match (days, hours, minutes) {
-        (0, 0, 0) => format!("{seconds} s"),
-        (0, 0, _) => format!("{minutes} min {} s", seconds % 60),
-        (0, _, _) => format!("{hours} h {} min", minutes % 60),
-        _ => format!("{days} d {} h", hours % 24),
-    }
-}
-
-/// Formats microseconds as `0.4 ms`, `12 ms` or `3.4 s`.
-pub(crate) fn latency(micros: u64) -> String {
-    match micros {
-        0..10_000 => format!("{:.1} ms", micros as f64 / 1e3),
-        10_000..1_000_000 => format!("{} ms", micros / 1_000),
-        _ => format!("{:.1} s", micros as f64 / 1e6),
-    }
-}
-
 /// Replaces the middle of `text` with `...` if it has more than `len_max` characters.
 pub(crate) fn excerpt(text: &str, len_max: usize) -> String {
     let mut offsets = text.char_indices().map(|(offset, _)| offset);
     match (offsets.nth(len_max / 2), offsets.nth_back(len_max / 2 - 1)) {
         (Some(head), Some(tail)) => format!("{}...{}", &text[..head], &text[tail..]),
         _ => text.to_owned(),
-    }
-}
-
-pub(crate) fn lowercase_first(text: &str) -> String {
-    let mut chars = text.chars();
-    chars.next().map_or_else(String::new, |first| {
-        first.to_lowercase().chain(chars).collect()
-    })
-}
-
-/// Formats a count with a pluralized noun: `1 key`, `2 keys`.
-pub(crate) fn count(number: u64, noun: &str) -> String {
-    if number == 1 {
-        format!("1 {noun}")
-    } else {
-        format!("{number} {noun}s")
     }
 }
 

@@ -13,6 +13,7 @@ mod error;
 pub mod escape;
 mod exit;
 pub mod output;
+pub mod phrase;
 pub mod progress;
 pub mod prompt;
 mod table;

@@ -2,6 +2,7 @@
 //! next [`Step`], and each watch the next list of [`WatchStep`]s.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests")]
 
+pub mod fixtures;
 mod state;
 mod tls;
 

@@ -24,10 +24,11 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("hstore-client", &["hstore-net", "hstore-proto"]),
     ("hstore-etcd-snapshot", &["hstore-proto", "hstore-storage"]),
     ("hstore-fake-node", &["hstore-proto"]),
+    ("hstore-doctor", &["hstore-client", "hstore-term"]),
     // The CLI reads backup files (docs/adr/0010).
     (
         "hstore-cli",
-        &["hstore-client", "hstore-encryption", "hstore-etcd-snapshot"],
+        &["hstore-doctor", "hstore-encryption", "hstore-etcd-snapshot"],
     ),
     ("hstore-term", &["hstore-net", "hstore-proto"]),
     (
@@ -47,7 +48,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "hstore-api",
         &[
-            "hstore-client",
+            "hstore-doctor",
             "hstore-etcd-snapshot",
             "hstore-http2",
             "hstore-runtime",
@@ -103,6 +104,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 const DEV_DEPENDENCIES: &[(&str, &str)] = &[
     ("hstore-client", "hstore-fake-node"),
     ("hstore-cli", "hstore-fake-node"),
+    ("hstore-doctor", "hstore-fake-node"),
 ];
 
 /// Libraries that only one crate may depend on, as `(library, owner, reason)`.

@@ -2,46 +2,26 @@
 
 use std::io::{self, Write};
 
-use hstore_client::v1::DiskExamination;
+use hstore_doctor::{Diagnosis, Severity};
 use hstore_term::escape::line;
-use serde_json::{Value, json};
 
 use super::View;
-use crate::nodes;
-use crate::report::doctor::{Diagnosis, Examination, NodeFacts, Severity, median};
 use crate::text;
 
 pub(super) fn table(out: &mut dyn Write, view: View, diagnosis: &Diagnosis) -> io::Result<()> {
-    let facts = &diagnosis.facts;
-    if let Some(cluster) = &facts.cluster {
-        let health = nodes::health(cluster);
-        writeln!(out, "cluster {}: {health}", cluster.cluster_name)?;
+    for summary in diagnosis.summary() {
+        writeln!(out, "{}", line(&summary))?;
     }
-    if let Some(backup) = facts.backup() {
-        let (target, age) = (line(&backup.target), text::duration(backup.age_ms));
-        if backup.restorable {
-            writeln!(out, "backup {target}: {age} old")?;
-        } else {
-            writeln!(out, "backup {target}: incomplete for {age}")?;
-        }
-    }
-    let header = [
-        "NODE",
-        "ADDRESS",
-        "STATE",
-        "VERSION",
-        "ROUND TRIP",
-        "CLOCK",
-        "SYNC",
-        "FREE",
-        "FILES",
-    ];
-    let rows: Vec<_> = facts.nodes.iter().map(row).collect();
-    let highlight = |row: usize| facts.nodes[row].status.is_none();
-    view.write_table(out, &header, rows, &[4, 5, 6, 7], highlight)?;
-    if let Some(dir) = &facts.local_disk {
-        let (sync, free) = (sync_latency(&dir.disk), free_space(&dir.disk));
-        writeln!(out, "{}   fsync {sync}, {free} free", dir.path.display())?;
+    let (rows, is_down): (Vec<_>, Vec<_>) = diagnosis.rows().unzip();
+    view.write_table(
+        out,
+        &Diagnosis::COLUMNS,
+        rows,
+        &[4, 5, 6, 7],
+        |row: usize| is_down[row],
+    )?;
+    if let Some(disk) = diagnosis.local_disk() {
+        writeln!(out, "{disk}")?;
     }
     writeln!(out)?;
     for finding in &diagnosis.findings {
@@ -64,111 +44,4 @@ pub(super) fn raw(out: &mut dyn Write, diagnosis: &Diagnosis) -> io::Result<()> 
         let (message, help) = (&finding.message, &finding.help);
         writeln!(out, "{severity}\t{code}\t{message}\t{help}")
     })
-}
-
-fn row(node: &NodeFacts) -> Vec<String> {
-    let unknown = || "-".to_owned();
-    let disk = node.host_report().and_then(|report| report.disk.as_ref());
-    let files = node.stats().map(|stats| match stats.open_files_max {
-        0 => stats.open_files.to_string(),
-        max => format!("{} of {max}", stats.open_files),
-    });
-    vec![
-        node.name.clone(),
-        node.address.clone(),
-        node.state().to_owned(),
-        node.version().map_or_else(unknown, str::to_owned),
-        node.rtt_us().map_or_else(unknown, text::latency),
-        node.clock.map_or_else(unknown, |clock| {
-            let sign = if clock.ahead_us < 0 { '-' } else { '+' };
-            format!("{sign}{}", text::latency(clock.ahead_us.unsigned_abs()))
-        }),
-        disk.map_or_else(unknown, sync_latency),
-        disk.map_or_else(unknown, free_space),
-        files.unwrap_or_else(unknown),
-    ]
-}
-
-fn sync_latency(disk: &DiskExamination) -> String {
-    median(disk.sync_us.iter().copied()).map_or_else(|| "failed".to_owned(), text::latency)
-}
-
-fn free_space(disk: &DiskExamination) -> String {
-    match disk.total_bytes {
-        0 if disk.free_bytes == 0 => "-".to_owned(),
-        0 => text::size(disk.free_bytes),
-        total => format!("{} of {}", text::size(disk.free_bytes), text::size(total)),
-    }
-}
-
-pub(super) fn json(diagnosis: &Diagnosis) -> Value {
-    let facts = &diagnosis.facts;
-    let findings = diagnosis.findings.iter().map(|finding| {
-        json!({
-            "severity": finding.severity.as_str(),
-            "code": finding.code.as_str(),
-            "nodes": finding.nodes,
-            "message": finding.message,
-            "help": finding.help,
-        })
-    });
-    let cluster = facts.cluster.as_ref();
-    json!({
-        "cluster_id": cluster.map(|it| format!("{:016x}", it.cluster_id)),
-        "cluster_name": cluster.map(|it| it.cluster_name.clone()),
-        "health": cluster.map(|it| nodes::health(it).to_string()),
-        "backup": facts.backup().map(|backup| json!({
-            "target": backup.target,
-            "restorable": backup.restorable,
-            "age_ms": backup.age_ms,
-            "error": backup.error,
-        })),
-        "worst": diagnosis.worst().map(Severity::as_str),
-        "findings": findings.collect::<Vec<_>>(),
-        "nodes": facts.nodes.iter().map(node).collect::<Vec<_>>(),
-        "folder": facts.local_disk.as_ref().map(|dir| {
-            json!({"path": dir.path.display().to_string(), "disk": disk(&dir.disk)})
-        }),
-    })
-}
-
-fn node(node: &NodeFacts) -> Value {
-    let report = node.host_report();
-    json!({
-        "name": node.name,
-        "id": node.id,
-        "address": node.address,
-        "state": node.state(),
-        "version": node.version(),
-        "round_trip_us": node.rtt_us(),
-        "clock_ahead_us": node.clock.map(|clock| clock.ahead_us),
-        "clock_error_us": node.clock.map(|clock| clock.error_us),
-        "examined": matches!(node.examination, Examination::Completed(_)),
-        "open_files": node.stats().map(|stats| stats.open_files),
-        "open_files_max": node.stats().map(|stats| stats.open_files_max),
-        "connections_max": report.map(|report| report.connections_max),
-        "disk": report.and_then(|report| report.disk.as_ref()).map(disk),
-    })
-}
-
-fn disk(disk: &DiskExamination) -> Value {
-    json!({
-        "sync_us": disk.sync_us,
-        "free_bytes": disk.free_bytes,
-        "total_bytes": disk.total_bytes,
-        "problem": disk.problem,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unmeasured_free_space_differs_from_a_full_disk() {
-        let mut disk = DiskExamination::default();
-        assert_eq!(free_space(&disk), "-");
-        disk.total_bytes = 100;
-        assert_eq!(free_space(&disk), "0 B of 100 B");
-    }
 }

@@ -70,7 +70,7 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
         Data::SnapshotSaved(saved) => saved.json(),
         Data::SnapshotStatus(report) => report.json(),
         Data::Bench(report) => report.json(),
-        Data::Diagnosis(diagnosis) => super::doctor::json(diagnosis),
+        Data::Diagnosis(diagnosis) => diagnosis.to_json(),
         Data::Top(state) => super::top::json(state),
         Data::Text(_) | Data::Nothing => return Ok(()),
     };

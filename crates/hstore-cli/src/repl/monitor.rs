@@ -84,7 +84,7 @@ fn prompt(description: Option<&ClusterDescription>) -> (String, String) {
     let (status, color) = match nodes::health(cluster) {
         Health::Healthy { .. } => (String::new(), "32"),
         Health::Degraded { up, total } => (format!(" {up}/{total}"), "33"),
-        Health::NoQuorum { .. } => (" no quorum".to_owned(), "31"),
+        _no_quorum => (" no quorum".to_owned(), "31"),
     };
     let name = &cluster.cluster_name;
     (

@@ -76,7 +76,7 @@ impl ConnectionState {
 fn describe_health(health: Health) -> String {
     match health {
         Health::Healthy { .. } | Health::Degraded { .. } => format!("the cluster is {health}"),
-        Health::NoQuorum { .. } => format!("the cluster has {health}"),
+        _no_quorum => format!("the cluster has {health}"),
     }
 }
 

@@ -1,7 +1,6 @@
 //! The results of commands: produced by `run`, formatted by `render`, and dependent on neither.
 
 mod bench;
-pub(crate) mod doctor;
 mod import;
 pub(crate) mod load;
 mod snapshot;
@@ -14,9 +13,9 @@ use hstore_client::change::Changed;
 use hstore_client::etcdserverpb::{AlarmMember, Member};
 use hstore_client::v1::{ClusterDescription, FunctionInfo, NodeStatusResponse};
 use hstore_client::{AuthStatus, History, KeyValue, Lease, Permission};
+use hstore_doctor::Diagnosis;
 
 pub(crate) use bench::BenchReport;
-use doctor::Diagnosis;
 pub(crate) use import::ImportReport;
 pub(crate) use snapshot::{BackupContents, BackupReport, SaveReport};
 use top::TopState;

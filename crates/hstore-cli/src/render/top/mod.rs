@@ -126,7 +126,7 @@ impl Renderer<'_> {
         let mut style = match health {
             Health::Healthy { .. } => self.colored(Color::Green),
             Health::Degraded { .. } => self.colored(Color::Yellow),
-            Health::NoQuorum { .. } => self.colored(Color::Red),
+            _no_quorum => self.colored(Color::Red),
         };
         let mut first = format!("cluster {}: {health}", cluster.cluster_name);
         let age = self.now.saturating_sub(self.state.updated_at);

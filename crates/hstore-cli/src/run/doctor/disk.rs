@@ -13,7 +13,6 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::failure::Failure;
-use crate::report::doctor::DiskFacts;
 
 /// Like the server's probe, syncs up to `BLOCKS` blocks and starts no new sync after
 /// `SAMPLING_TIME_MAX`.
@@ -24,7 +23,7 @@ const SAMPLING_TIME_MAX: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Measures the disk that holds `path`. Fails if the directory is not writable.
-pub(super) async fn measure(path: &Path) -> Result<DiskFacts, Failure> {
+pub(super) async fn measure(path: &Path) -> Result<DiskExamination, Failure> {
     let (sender, receiver) = oneshot::channel();
     let dir = path.to_owned();
     let task = move || {
@@ -46,10 +45,7 @@ pub(super) async fn measure(path: &Path) -> Result<DiskFacts, Failure> {
             ..DiskExamination::default()
         },
     };
-    Ok(DiskFacts {
-        path: path.to_owned(),
-        disk,
-    })
+    Ok(disk)
 }
 
 fn probe(dir: &Path) -> io::Result<DiskExamination> {
@@ -92,9 +88,9 @@ mod tests {
     #[tokio::test]
     async fn measure_leaves_no_files_behind() {
         let dir = tempfile::tempdir().unwrap();
-        let facts = measure(dir.path()).await.unwrap();
-        assert_eq!(facts.disk.problem, "");
-        assert!(!facts.disk.sync_us.is_empty() && facts.disk.total_bytes > 0);
+        let disk = measure(dir.path()).await.unwrap();
+        assert_eq!(disk.problem, "");
+        assert!(!disk.sync_us.is_empty() && disk.total_bytes > 0);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 
         let missing = measure(&dir.path().join("missing")).await.unwrap_err();

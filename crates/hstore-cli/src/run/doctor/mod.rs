@@ -1,27 +1,37 @@
 //! `doctor`: probes every node, reports problems with their causes, and suggests fixes.
 
-mod checks;
 mod disk;
-mod gather;
 
+use hstore_doctor::{Diagnosis, REQUEST_TIMEOUT, Severity, gather, is_caller_error};
 use hstore_term::Exit;
 
 use crate::args::Doctor;
 use crate::failure::Failure;
+use crate::hosts;
 use crate::render;
 use crate::report::Data;
-use crate::report::doctor::{Diagnosis, Severity};
 use crate::run::Context;
+use crate::run::nodes::prefer_quorum;
 
 pub(super) async fn run(context: &Context, args: &Doctor) -> Result<Data, Failure> {
     let local_disk = match &args.disk {
-        Some(path) => Some(disk::measure(path).await?),
+        Some(path) => Some((path, disk::measure(path).await?)),
         None => None,
     };
-    let mut facts = gather::gather(context).await?;
-    facts.local_disk = local_disk;
-    let findings = checks::diagnose(&facts);
-    let diagnosis = Diagnosis { facts, findings };
+    let (client, given) = (&context.client, context.client.addresses());
+    let timed = client
+        .clone()
+        .with_timeout(context.timeout.unwrap_or(REQUEST_TIMEOUT));
+    let cluster = match timed.describe().await {
+        Ok(cluster) => Some(prefer_quorum(&timed, cluster).await),
+        Err(error) if is_caller_error(&error) => return Err(error.into()),
+        Err(_unavailable) => None,
+    };
+    let mut facts = gather(client, cluster, given, &hosts::registry().known()).await;
+    if let Some((path, disk)) = local_disk {
+        facts.set_local_disk(path.clone(), disk);
+    }
+    let diagnosis = Diagnosis::new(facts);
     let exit = diagnosis.worst().map_or(Exit::Ok, Severity::exit);
     let data = Data::Diagnosis(Box::new(diagnosis));
     if exit == Exit::Ok {

@@ -2,8 +2,8 @@
 
 use hstore_client::v1::{DiskExamination, Vitals};
 
-use crate::report::doctor::{Code, DiskFacts, Finding, NodeFacts, Severity, median};
 use crate::text;
+use crate::{Code, DiskFacts, Finding, NodeFacts, Severity, median};
 
 use Severity::{Note, Problem};
 

@@ -1,8 +1,8 @@
 //! Checks that the continuous backup is current, and would stay so after a leader change.
 
-use crate::report::doctor::Severity::{Note, Problem};
-use crate::report::doctor::{Code, Facts, Finding};
+use crate::Severity::{Note, Problem};
 use crate::text;
+use crate::{Code, Facts, Finding};
 
 /// An older backup is reported. The leader's target is 5 s, and a follower's report lags.
 const AGE_MS_MAX: u64 = 10_000;

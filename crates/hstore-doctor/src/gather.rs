@@ -6,46 +6,51 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::{join, join_all, join3};
 use hstore_client::local::RunningNode;
-use hstore_client::v1::{ExamineResponse, ProbeResponse};
+use hstore_client::v1::{ClusterDescription, ExamineResponse, ProbeResponse};
 use hstore_client::{Address, Client, Error, ErrorCode, health};
 use hstore_term::Exit;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
 use super::checks::validity_problem;
-use crate::failure::Failure;
-use crate::hosts;
-use crate::report::doctor::{ClockOffset, Endpoint, Examination, Facts, NodeFacts, Probe, Process};
-use crate::run::Context;
-use crate::run::nodes::prefer_quorum;
+use crate::{ClockOffset, Endpoint, Examination, Facts, NodeFacts, Probe, Process};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout of a request to one node.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Longer than the server's own timeout for the disk probe.
 const DISK_PROBE_TIMEOUT: Duration = Duration::from_secs(6);
 
 const RTT_SAMPLES: usize = 5;
 
-pub(super) async fn gather(context: &Context) -> Result<Facts, Failure> {
-    let client = &context.client;
-    let (given, now_s) = (client.addresses(), now_us() / 1_000_000);
-    let timed = client
-        .clone()
-        .with_timeout(context.timeout.unwrap_or(REQUEST_TIMEOUT));
-    let cluster = match timed.describe().await {
-        Ok(cluster) => Some(prefer_quorum(&timed, cluster).await),
-        // Wrong credentials or TLS settings fail the command. A faulty node becomes a finding.
-        Err(error) if validity_problem(&error.to_string()).is_some() => None,
-        Err(error) if error.code() == ErrorCode::TlsFailed => return Err(error.into()),
-        Err(error) if Exit::from_code(error.code()) == Exit::Permission => return Err(error.into()),
-        Err(_unavailable) => None,
-    };
-    let local_nodes = hosts::registry().known();
+/// Returns whether an error is due to the caller's credentials or TLS settings. Any other error
+/// comes from a faulty node, and becomes a finding.
+pub fn is_caller_error(error: &Error) -> bool {
+    validity_problem(&error.to_string()).is_none()
+        && (error.code() == ErrorCode::TlsFailed
+            || Exit::from_code(error.code()) == Exit::Permission)
+}
+
+/// Returns whether an error with this code and message comes from a TLS handshake.
+pub fn is_tls_error(code: ErrorCode, message: &str) -> bool {
+    code == ErrorCode::TlsFailed
+        || (code == ErrorCode::AuthFailed && message.contains("certificate"))
+}
+
+/// Probes the members of `cluster`, which is the view of the client's current node, or else the
+/// client's addresses. The `given` addresses should all belong to that cluster.
+pub async fn gather(
+    client: &Client,
+    cluster: Option<ClusterDescription>,
+    given: Vec<Address>,
+    local_nodes: &[RunningNode],
+) -> Facts {
+    let now_s = now_us() / 1_000_000;
     let mut nodes: Vec<NodeFacts> = match &cluster {
         Some(cluster) => cluster.members.iter().map(NodeFacts::from_member).collect(),
-        None => nodes_from_addresses(client, &local_nodes),
+        None => nodes_from_addresses(client, local_nodes),
     };
     let cluster_id = cluster.as_ref().map(|it| format!("{:016x}", it.cluster_id));
     for node in &mut nodes {
@@ -54,7 +59,7 @@ pub(super) async fn gather(context: &Context) -> Result<Facts, Failure> {
         if is_connected {
             node.address = client.address().to_string();
         }
-        node.process = process(&local_nodes, node, cluster_id.as_deref());
+        node.process = process(local_nodes, node, cluster_id.as_deref());
     }
     let expected = cluster.as_ref().map(|it| it.cluster_id);
     let probes = nodes.iter_mut().map(|node| async move {
@@ -69,13 +74,13 @@ pub(super) async fn gather(context: &Context) -> Result<Facts, Failure> {
     // The members include nodes that were not among the given hosts.
     let views: Vec<_> = nodes.iter().filter_map(|node| node.view.clone()).collect();
     let cluster = cluster.map(|first| health::merge(&first, &views));
-    Ok(Facts {
+    Facts {
         cluster,
         nodes,
         local_disk: None,
         endpoints: endpoints.into_iter().flatten().collect(),
         now_s,
-    })
+    }
 }
 
 async fn probe_endpoint(client: &Client, address: Address) -> Option<Endpoint> {
@@ -282,7 +287,7 @@ fn classify(error: &Error) -> Probe {
         ErrorCode::NoQuorum => Probe::Responding,
         ErrorCode::Timeout => Probe::Unresponsive,
         ErrorCode::Unreachable | ErrorCode::ShuttingDown => Probe::Refused,
-        _ if Failure::from(error.clone()).is_tls() => Probe::TlsFailed(error.to_string()),
+        code if is_tls_error(code, &error.to_string()) => Probe::TlsFailed(error.to_string()),
         _ => Probe::UnknownService(error.to_string()),
     }
 }

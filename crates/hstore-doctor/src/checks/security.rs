@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use hstore_client::v1::{CertificateInfo, GetTrustResponse, TlsMode};
 
-use crate::report::doctor::Severity::{Outage, Problem};
-use crate::report::doctor::{Code, Facts, Finding, NodeFacts};
+use crate::Severity::{Outage, Problem};
 use crate::text;
+use crate::{Code, Facts, Finding, NodeFacts};
 
 /// A certificate that the cluster does not renew is reported this long before it expires.
 const EXPIRY_NOTICE_S: i64 = 30 * 86_400;

@@ -1,7 +1,7 @@
 //! Reports the damage that each node's last scrub found.
 
-use crate::report::doctor::Severity::{Note, Problem};
-use crate::report::doctor::{Code, Finding, NodeFacts};
+use crate::Severity::{Note, Problem};
+use crate::{Code, Finding, NodeFacts};
 
 pub(super) fn check(node: &NodeFacts, findings: &mut Vec<Finding>) {
     let name = node.name.as_str();

@@ -3,20 +3,32 @@
 use std::fmt;
 
 use hstore_client::health::ClusterHealth;
-use hstore_client::v1::{ClusterDescription, MemberStatus, Role};
+use hstore_client::v1::{ClusterDescription, MemberStatus};
+pub use hstore_term::output::role_name;
 
 /// Cluster health as seen by one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Health {
+#[non_exhaustive]
+pub enum Health {
     /// All voters are healthy.
     Healthy {
         /// The number of voter failures that the cluster tolerates.
         spare: usize,
     },
     /// The cluster has quorum, but only `up` of `total` voters are healthy.
-    Degraded { up: usize, total: usize },
+    Degraded {
+        /// The healthy voters.
+        up: usize,
+        /// All voters.
+        total: usize,
+    },
     /// There is no majority or no leader; `up` of `total` voters respond.
-    NoQuorum { up: usize, total: usize },
+    NoQuorum {
+        /// The responding voters.
+        up: usize,
+        /// All voters.
+        total: usize,
+    },
 }
 
 impl fmt::Display for Health {
@@ -33,7 +45,8 @@ impl fmt::Display for Health {
     }
 }
 
-pub(crate) fn health(cluster: &ClusterDescription) -> Health {
+/// Summarizes the health of the voters.
+pub fn health(cluster: &ClusterDescription) -> Health {
     let health = ClusterHealth::of(cluster);
     let total = health.voters;
     if !health.has_quorum {
@@ -54,48 +67,40 @@ pub(crate) fn health(cluster: &ClusterDescription) -> Health {
 }
 
 /// Returns the member's Raft role, or just `voter` or `learner` if it is unreachable.
-pub(crate) fn role(member: &MemberStatus) -> &'static str {
+pub fn role(member: &MemberStatus) -> &'static str {
     if !member.reachable {
         return if member.voter { "voter" } else { "learner" };
     }
     role_name(member.role())
 }
 
-pub(crate) fn role_name(role: Role) -> &'static str {
-    match role {
-        Role::Leader => "leader",
-        Role::Follower => "follower",
-        Role::Candidate => "candidate",
-        Role::Learner => "learner",
-        Role::Stopped => "stopped",
-        Role::Unspecified => "unknown",
-    }
-}
-
 /// Returns the member's name, falling back to its ID.
-pub(crate) fn name(member: &MemberStatus) -> String {
+pub fn name(member: &MemberStatus) -> String {
     match &member.member {
         Some(member) if !member.name.is_empty() => member.name.clone(),
         Some(member) => format!("#{}", member.node_id),
         None => "?".to_owned(),
     }
 }
+
 /// Returns a node's name, falling back to its ID.
-pub(crate) fn name_of(cluster: &ClusterDescription, node: u64) -> String {
+pub fn name_of(cluster: &ClusterDescription, node: u64) -> String {
     find(cluster, node).map_or_else(|| format!("#{node}"), name)
 }
 
-pub(crate) fn find(cluster: &ClusterDescription, node: u64) -> Option<&MemberStatus> {
+/// Returns the member with the ID `node`.
+pub fn find(cluster: &ClusterDescription, node: u64) -> Option<&MemberStatus> {
     cluster.members.iter().find(|row| id(row) == node)
 }
 
 /// Describes each active alarm as `KIND on NODE`.
-pub(crate) fn alarms(cluster: &ClusterDescription) -> impl Iterator<Item = String> {
+pub fn alarms(cluster: &ClusterDescription) -> impl Iterator<Item = String> {
     let alarms = cluster.alarms.iter();
     alarms.map(|alarm| format!("{} on {}", alarm.kind, name_of(cluster, alarm.node_id)))
 }
 
-pub(crate) fn id(row: &MemberStatus) -> u64 {
+/// Returns the member's ID, or 0 if it is unknown.
+pub fn id(row: &MemberStatus) -> u64 {
     row.member.as_ref().map_or(0, |member| member.node_id)
 }
 
@@ -113,7 +118,7 @@ mod tests {
             (1, "LF-", "degraded; 2 of 3 voters are ok"),
             (1, "L-l", "no quorum; 1 of 2 voters responding"),
         ] {
-            let mut cluster = crate::fixtures::cluster(members);
+            let mut cluster = hstore_fake_node::fixtures::cluster(members);
             cluster.leader = leader;
             assert_eq!(health(&cluster).to_string(), expected);
         }

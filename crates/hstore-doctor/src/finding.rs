@@ -8,7 +8,8 @@ use hstore_term::Exit;
 
 /// The severity of a finding, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Severity {
+#[non_exhaustive]
+pub enum Severity {
     /// Informational; no action is required.
     Note,
     /// A current or imminent problem, while the cluster is still available.
@@ -18,7 +19,8 @@ pub(crate) enum Severity {
 }
 
 impl Severity {
-    pub(crate) fn as_str(self) -> &'static str {
+    /// Returns the stable name used in output.
+    pub fn as_str(self) -> &'static str {
         match self {
             Severity::Note => "note",
             Severity::Problem => "problem",
@@ -27,7 +29,7 @@ impl Severity {
     }
 
     /// Returns the exit code to use if this is the highest severity found.
-    pub(crate) fn exit(self) -> Exit {
+    pub fn exit(self) -> Exit {
         match self {
             Severity::Note => Exit::Ok,
             Severity::Problem => Exit::Failure,
@@ -40,14 +42,15 @@ macro_rules! codes {
     ($($name:ident = $text:literal, $doc:literal;)*) => {
         /// The kind of a finding.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub(crate) enum Code { $(#[doc = $doc] $name,)* }
+        #[non_exhaustive]
+        pub enum Code { $(#[doc = $doc] $name,)* }
 
         impl Code {
             #[cfg(test)]
             pub(crate) const ALL: &'static [Code] = &[$(Code::$name,)*];
 
             /// Returns the stable name used in output.
-            pub(crate) fn as_str(self) -> &'static str {
+            pub fn as_str(self) -> &'static str {
                 match self { $(Code::$name => $text,)* }
             }
         }
@@ -99,15 +102,18 @@ codes! {
 
 /// A diagnosed problem and its suggested fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Finding {
-    pub(crate) code: Code,
-    pub(crate) severity: Severity,
+#[non_exhaustive]
+pub struct Finding {
+    /// The kind of problem.
+    pub code: Code,
+    /// Its effect on the cluster.
+    pub severity: Severity,
     /// The names of the affected nodes.
-    pub(crate) nodes: Vec<String>,
+    pub nodes: Vec<String>,
     /// One sentence describing the problem and its cause.
-    pub(crate) message: String,
+    pub message: String,
     /// A command or action that fixes the problem.
-    pub(crate) help: String,
+    pub help: String,
 }
 
 impl Severity {

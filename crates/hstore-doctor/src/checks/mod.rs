@@ -12,10 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use hstore_client::health::{ClusterHealth, MemberHealth};
 
 use crate::nodes::{self, Health};
-use crate::report::doctor::{
-    Code, Examination, Facts, Finding, NodeFacts, Probe, Process, Severity, median,
-};
 use crate::text;
+use crate::{Code, Examination, Facts, Finding, NodeFacts, Probe, Process, Severity, median};
 
 use Severity::{Note, Outage, Problem};
 pub(super) use security::validity_problem;

@@ -8,8 +8,8 @@ use hstore_client::v1::{
 };
 
 use super::*;
-use crate::fixtures::{cluster, member};
-use crate::report::doctor::{ClockOffset, DiskFacts, Endpoint};
+use crate::{ClockOffset, DiskFacts, Endpoint};
+use hstore_fake_node::fixtures::{cluster, member};
 
 fn healthy_node(id: u64) -> NodeFacts {
     let mut node = NodeFacts::from_member(&member(id, 'F'));
@@ -367,7 +367,7 @@ fn hosts_or_seeds_in_another_cluster_are_an_outage() {
 
 #[test]
 fn every_code_is_documented_in_guide() {
-    let guide = include_str!("../../../../../../docs/guide/doctor.md");
+    let guide = include_str!("../../../../docs/guide/doctor.md");
     for code in Code::ALL {
         let line = format!("| `{}` |", code.as_str());
         assert!(

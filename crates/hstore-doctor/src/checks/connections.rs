@@ -1,7 +1,7 @@
 //! Reports the limits on connections and descriptors that a node has reached.
 
-use crate::report::doctor::Severity::Problem;
-use crate::report::doctor::{Code, Finding, NodeFacts};
+use crate::Severity::Problem;
+use crate::{Code, Finding, NodeFacts};
 
 pub(super) fn check(node: &NodeFacts, findings: &mut Vec<Finding>) {
     let problems = node.stats().into_iter().flat_map(|stats| &stats.problems);

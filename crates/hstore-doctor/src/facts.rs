@@ -11,8 +11,9 @@ use hstore_client::v1::{
 
 use crate::nodes;
 
+/// The observations of one run.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Facts {
+pub struct Facts {
     /// The cluster description, from a node with quorum if there is one.
     pub(crate) cluster: Option<ClusterDescription>,
     /// All probed nodes, including unreachable ones.
@@ -178,6 +179,11 @@ impl NodeFacts {
 }
 
 impl Facts {
+    /// Adds the measurements of a directory on this host.
+    pub fn set_local_disk(&mut self, path: PathBuf, disk: DiskExamination) {
+        self.local_disk = Some(DiskFacts { path, disk });
+    }
+
     /// Returns the most recent state of continuous backup, preferably the leader's.
     pub(crate) fn backup(&self) -> Option<&GetBackupStatusResponse> {
         let leader = self.cluster.as_ref().map(|cluster| cluster.leader);

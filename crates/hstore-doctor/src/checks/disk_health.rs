@@ -1,7 +1,7 @@
 //! Reports the nodes that have found their own disk hung or too slow.
 
-use crate::report::doctor::Severity::Problem;
-use crate::report::doctor::{Code, Finding, NodeFacts};
+use crate::Severity::Problem;
+use crate::{Code, Finding, NodeFacts};
 
 /// Returns the node's description of its unhealthy disk, if it has one.
 pub(super) fn problem(node: &NodeFacts) -> Option<&String> {

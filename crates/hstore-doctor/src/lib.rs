@@ -1,0 +1,45 @@
+//! `doctor`: probes every node, reports problems with their causes, and suggests fixes.
+//!
+//! [`gather`] collects facts as an ordinary client, and [`Diagnosis`] derives findings from them.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "probes use the real network and clock"
+)]
+#![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests"))]
+
+mod checks;
+mod facts;
+mod finding;
+mod gather;
+pub mod nodes;
+mod report;
+
+use hstore_term::phrase as text;
+
+pub use facts::Facts;
+use facts::{ClockOffset, DiskFacts, Endpoint, Examination, NodeFacts, Probe, Process, median};
+pub use finding::{Code, Finding, Severity};
+pub use gather::{REQUEST_TIMEOUT, gather, is_caller_error, is_tls_error};
+
+/// The collected facts and the findings derived from them.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Diagnosis {
+    facts: Facts,
+    /// Sorted by descending severity.
+    pub findings: Vec<Finding>,
+}
+
+impl Diagnosis {
+    /// Runs all checks.
+    pub fn new(facts: Facts) -> Diagnosis {
+        let findings = checks::diagnose(&facts);
+        Diagnosis { facts, findings }
+    }
+
+    /// Returns the highest severity among the findings.
+    pub fn worst(&self) -> Option<Severity> {
+        self.findings.iter().map(|finding| finding.severity).max()
+    }
+}
