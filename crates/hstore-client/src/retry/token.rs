@@ -13,6 +13,18 @@ use super::{DEADLINE_GRACE, Shared, locked};
 use crate::attempt_error::AttemptError;
 use crate::credentials::TokenState;
 
+impl crate::Client {
+    /// Makes this client and its clones send an existing auth token instead of logging in. Calls
+    /// fail once the token is rejected.
+    #[must_use]
+    pub fn with_token(self, mut token: MetadataValue<Ascii>) -> crate::Client {
+        token.set_sensitive(true);
+        self.shared.set_user(None);
+        *locked(&self.shared.auth) = TokenState::Cached(token);
+        self
+    }
+}
+
 impl Shared {
     /// Returns the auth token, authenticating if none is cached, or `None` if no token is needed.
     pub(super) async fn authenticate(
@@ -21,7 +33,7 @@ impl Shared {
         budget: Duration,
     ) -> Result<Option<MetadataValue<Ascii>>, AttemptError> {
         let Some(user) = self.user() else {
-            return Ok(None);
+            return Ok(self.cached_token().flatten());
         };
         if let Some(cached) = self.cached_token() {
             return Ok(cached);
