@@ -94,6 +94,7 @@ struct Shared {
     services: Services,
     kv: KvService,
     idle_tokens: Option<IdleTokens>,
+    setting_descriptions: Vec<(&'static str, &'static str)>,
     message_bytes_max: usize,
     /// The body size limit for all methods except `CLIENT_STREAMS`.
     body_bytes_max: usize,
@@ -131,6 +132,7 @@ impl Dispatcher {
             connection: Arc::new(connection),
             purpose: Purpose::Http,
             shared: Arc::new(Shared {
+                setting_descriptions: settings.descriptions.clone(),
                 idle_tokens: settings.token_idle_timeout.map(IdleTokens::new),
                 kv: KvService {
                     node,
@@ -331,6 +333,10 @@ impl Dispatcher {
 
     pub(crate) fn options(&self) -> &ApiOptions {
         &self.shared.options
+    }
+
+    pub(crate) fn setting_descriptions(&self) -> &[(&'static str, &'static str)] {
+        &self.shared.setting_descriptions
     }
 
     pub(crate) fn node(&self) -> &Node {

@@ -42,6 +42,8 @@ pub struct StartSetting {
 pub struct StartSettings {
     /// The names of all startup settings, including those without a value.
     keys: Vec<&'static str>,
+    /// The names and descriptions of the startup settings.
+    pub(crate) descriptions: Vec<(&'static str, &'static str)>,
     /// The values as the user wrote them, with their origins.
     values: Vec<StartSetting>,
     /// The node's memory limit, or `None` if unlimited.
@@ -68,6 +70,16 @@ impl StartSettings {
             memory_bytes,
             ..StartSettings::default()
         }
+    }
+
+    /// Sets the descriptions of the startup settings, each after its name.
+    #[must_use]
+    pub fn with_descriptions(
+        mut self,
+        descriptions: Vec<(&'static str, &'static str)>,
+    ) -> StartSettings {
+        self.descriptions = descriptions;
+        self
     }
 
     /// Sets how long a login token is valid, and how long it may go unused. The defaults are 90

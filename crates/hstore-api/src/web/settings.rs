@@ -11,6 +11,7 @@ use hstore_core::settings::SettingKey;
 use hstore_proto::hstore::v1::{
     ChangeSettingsRequest, GetSettingsRequest, GetSettingsResponse, Reach, SettingChange,
 };
+use hstore_runtime::dynamic_settings::options::OPTIONS;
 use hyper::{Response, StatusCode, header};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -204,11 +205,26 @@ fn render(ctx: &RequestContext, settings: &GetSettingsResponse) -> Response<Body
             (row.key.clone(), entry)
         })
         .collect();
+    let startup = ctx
+        .service
+        .dispatcher
+        .setting_descriptions()
+        .iter()
+        .copied();
+    let descriptions: Value = startup
+        .chain(OPTIONS.iter().map(|option| (option.name, option.help)))
+        .chain([(
+            SettingKey::Type.as_str(),
+            "Whether the node is a voter or a learner",
+        )])
+        .filter(|(key, _)| effective.contains_key(*key))
+        .collect();
     let document = json!({
         "version": settings.version,
         "cluster": cluster,
         "nodes": nodes,
         "effective": {"node": name(settings.node_id), "settings": effective},
+        "descriptions": descriptions,
     });
     with_etag(json_response(&document), settings.version)
 }
@@ -256,6 +272,7 @@ fn document_schema() -> Value {
                 },
             },
             "effective": {"type": "object"},
+            "descriptions": {"type": "object", "additionalProperties": {"type": "string"}},
         },
     })
 }

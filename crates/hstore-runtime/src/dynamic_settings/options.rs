@@ -20,6 +20,8 @@ pub const OFF: &str = "off";
 pub struct ClusterOption {
     /// The name of the setting and of the option.
     pub name: &'static str,
+    /// A one-line description for users.
+    pub help: &'static str,
     /// The value while the option is not set.
     pub default: &'static str,
     /// Returns the text to store, or a description of the valid values.
@@ -41,17 +43,27 @@ pub const OPTIONS: &[ClusterOption] = &[
 ];
 
 /// The leases that a user may hold in the cluster.
-pub const USER_LEASES: ClusterOption = per_user(user_limit::USER_LEASES);
+pub const USER_LEASES: ClusterOption = per_user(
+    user_limit::USER_LEASES,
+    "Leases that a user may hold, such as 100,alice=500",
+);
 
 /// The requests per second that a user may send to each node.
-pub const USER_REQUEST_RATE: ClusterOption = per_user("user-request-rate");
+pub const USER_REQUEST_RATE: ClusterOption = per_user(
+    "user-request-rate",
+    "Requests per second that a user may send to each node, such as 100,alice=500",
+);
 
 /// The watches that a user may have on each node.
-pub const USER_WATCHES: ClusterOption = per_user("user-watches");
+pub const USER_WATCHES: ClusterOption = per_user(
+    "user-watches",
+    "Watches that a user may have on each node, such as 100,alice=500",
+);
 
-const fn per_user(name: &'static str) -> ClusterOption {
+const fn per_user(name: &'static str, help: &'static str) -> ClusterOption {
     ClusterOption {
         name,
+        help,
         default: OFF,
         validate: |text| {
             let expected = "use off or a number from 1 to 4294967295, with at most one exception \
@@ -65,6 +77,7 @@ const fn per_user(name: &'static str) -> ClusterOption {
 /// The key prefixes whose writes the audit log records, separated by commas.
 pub const AUDIT_PREFIXES: ClusterOption = ClusterOption {
     name: "audit-prefixes",
+    help: "Key prefixes whose writes the audit log records, * for all, or \"off\"",
     default: OFF,
     validate: |text| {
         let prefixes: Vec<&str> = text.split(',').map(str::trim).collect();
@@ -78,6 +91,7 @@ pub const AUDIT_PREFIXES: ClusterOption = ClusterOption {
 /// The public keys to which snapshots and the continuous backup are encrypted.
 pub const BACKUP_RECIPIENTS: ClusterOption = ClusterOption {
     name: "backup-recipients",
+    help: "The age public keys to which backups are encrypted, or \"off\"",
     default: OFF,
     validate: |text| match text.trim() {
         OFF => Ok(OFF.to_owned()),
@@ -98,6 +112,7 @@ pub fn backup_recipients(options: &Options) -> Result<Option<Recipients>, String
 /// The location of the continuous backup.
 pub const BACKUP: ClusterOption = ClusterOption {
     name: "backup",
+    help: "Location of the continuous backup: an absolute path, s3://BUCKET/PREFIX or \"off\"",
     default: OFF,
     validate: |text| match BackupLocation::parse(text)? {
         BackupLocation::Directory(path) if path.is_relative() && text != OFF => {
@@ -110,6 +125,7 @@ pub const BACKUP: ClusterOption = ClusterOption {
 /// How far back the continuous backup can restore.
 pub const BACKUP_RETENTION: ClusterOption = ClusterOption {
     name: "backup-retention",
+    help: "How far back the continuous backup can restore",
     default: "72h",
     validate: |text| backup_retention(text).map(|_| text.trim().to_owned()),
 };

@@ -17,6 +17,7 @@ const PERIOD_MS_MIN: u64 = 5000;
 /// How long a voter must be dead before a learner replaces it.
 pub(super) const REPLACE_VOTER_AFTER: ClusterOption = ClusterOption {
     name: "replace-voter-after",
+    help: "Time after which a learner replaces a dead voter, or \"off\"",
     default: OFF,
     validate: validate_period,
 };
@@ -24,6 +25,7 @@ pub(super) const REPLACE_VOTER_AFTER: ClusterOption = ClusterOption {
 /// The pause between scrubs.
 pub(super) const SCRUB_INTERVAL: ClusterOption = ClusterOption {
     name: "scrub-interval",
+    help: "Pause between checks of the stored data for damage, or \"off\"",
     default: "6h",
     validate: validate_period,
 };
@@ -31,6 +33,7 @@ pub(super) const SCRUB_INTERVAL: ClusterOption = ClusterOption {
 /// The bytes per second that a scrub reads.
 pub(super) const SCRUB_RATE: ClusterOption = ClusterOption {
     name: "scrub-rate",
+    help: "Bytes per second that a scrub reads",
     default: "32MiB",
     validate: |text| rate(text).map(format_bytes),
 };

@@ -367,6 +367,7 @@ fn start_settings(
         values.collect(),
         memory_bytes(options, settings),
     )
+    .with_descriptions(KEYS.iter().map(|key| (key.name, key.help)).collect())
     .with_token_limits(settings.token_lifetime, settings.token_idle_timeout);
     match settings.audit_log_bytes {
         Some(bytes) => all.with_audit_log(data.join("audit"), bytes),
