@@ -30,6 +30,7 @@ mod params;
 mod percent;
 mod problem;
 mod query;
+mod redirect;
 mod request;
 mod response;
 mod rest;
@@ -230,6 +231,13 @@ impl ClientPort {
         };
         let account = Arc::clone(self.account());
         let response = async move {
+            if dispatcher.caller().access == Access::Plaintext
+                && dispatcher.port() != Port::Peer
+                && let Ok(Resolution::Route(route, _)) = resolve(&web, &request)
+                && let Some(response) = redirect::to_https(&web.guard, &route, &request)
+            {
+                return with_default_headers(response);
+            }
             let resolved = check_connection(&dispatcher).and_then(|()| resolve(&web, &request));
             let mut response = with_default_headers(match resolved {
                 Ok(Resolution::Options(methods)) => options_response(&methods),
