@@ -44,10 +44,10 @@ const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// An interceptor that attaches the caller's token.
 #[derive(Clone, Debug)]
-pub(super) struct CallerToken(Option<MetadataValue<Ascii>>);
+pub(super) struct CallerToken(pub(super) Option<MetadataValue<Ascii>>);
 
 impl CallerToken {
-    fn new(ctx: &RequestContext) -> CallerToken {
+    pub(super) fn new(ctx: &RequestContext) -> CallerToken {
         let headers = &ctx.service.headers;
         let token = headers.get(metadata::TOKEN);
         let token = token.or_else(|| headers.get(metadata::AUTHORIZATION));

@@ -39,6 +39,8 @@ pub(in crate::web) struct Hub {
     subscribed: Notify,
     slots: Arc<Semaphore>,
     history: Mutex<ClusterHistory>,
+    /// Held while `doctor` probes the members.
+    pub(super) diagnosing: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -72,6 +74,7 @@ impl Hub {
             subscribed: Notify::new(),
             slots: Arc::new(Semaphore::new(SUBSCRIBERS_MAX)),
             history: Mutex::default(),
+            diagnosing: tokio::sync::Mutex::default(),
         })
     }
 

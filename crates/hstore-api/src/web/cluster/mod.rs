@@ -6,6 +6,8 @@
 //! - An endpoint requires a quorum only if the underlying operation does.
 //! - Mutating endpoints require the root role and reject cross-origin requests.
 
+mod caller;
+mod doctor;
 mod events;
 mod forward;
 pub(super) mod hub;

@@ -2,6 +2,8 @@
 
 use hstore_core::error::ErrorCode;
 
+use super::caller::whoami;
+use super::doctor::doctor;
 use super::events::events;
 use super::load::{GET_LOAD, load};
 use super::members::{Action, logs, perform, stats_history};
@@ -36,6 +38,8 @@ const LOG_PARAMS: &[Param] = &[
 
 const STATUS: &[Success] = &[ok("The cluster status.", &[JSON], schema::status)];
 const BACKUP: &[Success] = &[ok("The state of the backup.", &[JSON], schema::backup)];
+const CALLER: &[Success] = &[ok("The caller.", &[JSON], schema::caller)];
+const DIAGNOSIS: &[Success] = &[ok("The report.", &[JSON], schema::diagnosis)];
 const MEMBERS: &[Success] = &[ok("Every member.", &[JSON], schema::members)];
 const MEMBER: &[Success] = &[ok("The member.", &[JSON], schema::member)];
 const LOG_LINES: &[Success] = &[ok("The log lines.", &[JSON], schema::logs)];
@@ -120,6 +124,15 @@ pub(in crate::web) const TABLE: &[Route] = &[
         .requires(AccessLevel::User, &[BACKUP_STATUS.path])
         .description("Get the state of continuous backup.")
         .responses(BACKUP, &[]),
+    Route::get("/cluster/whoami", handler!(whoami))
+        .requires(AccessLevel::User, &[])
+        .description("Get the caller's user name and privileges.")
+        .responses(CALLER, &[]),
+    Route::post("/cluster/doctor", handler!(doctor))
+        .requires(AccessLevel::User, &[])
+        .description("Probe every member with the caller's permissions, and report problems.")
+        .responses(DIAGNOSIS, &[OVERLOADED])
+        .no_fuzzing(),
     Route::get("/cluster/nodes", handler!(nodes))
         .requires(AccessLevel::User, &[])
         .description("List the members.")

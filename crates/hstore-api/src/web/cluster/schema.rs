@@ -52,6 +52,35 @@ pub(super) fn backup() -> Value {
     object(&["target", "restorable", "age_ms"], &properties)
 }
 
+pub(super) fn caller() -> Value {
+    let properties = json!({
+        "user": {"type": ["string", "null"]},
+        "auth_enabled": {"type": "boolean"},
+        "may_administer": {"type": "boolean"},
+        "may_back_up": {"type": "boolean"},
+    });
+    object(
+        &["user", "auth_enabled", "may_administer", "may_back_up"],
+        &properties,
+    )
+}
+
+pub(super) fn diagnosis() -> Value {
+    let finding = json!({
+        "severity": {"enum": ["note", "problem", "outage"]},
+        "code": {"type": "string"},
+        "nodes": {"type": "array", "items": {"type": "string"}},
+        "message": {"type": "string"},
+        "help": {"type": "string"},
+    });
+    let properties = json!({
+        "worst": {"type": ["string", "null"]},
+        "findings": {"type": "array", "items": object(&["severity", "code"], &finding)},
+        "nodes": {"type": "array", "items": {"type": "object"}},
+    });
+    object(&["worst", "findings", "nodes"], &properties)
+}
+
 pub(super) fn members() -> Value {
     object(
         &["members"],
