@@ -28,6 +28,7 @@ mod request_body;
 mod stats;
 #[cfg(test)]
 mod testing;
+mod timeline;
 mod usage;
 mod web;
 

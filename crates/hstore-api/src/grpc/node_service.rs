@@ -17,7 +17,7 @@ use super::call::{CallContext, RpcResult};
 use super::{Lifecycle, render};
 use crate::errors::node_error;
 use crate::host_probe::HostProbe;
-use crate::stats::{self, StatsHistory};
+use crate::stats::{self, DAY_METADATA, StatsHistory};
 
 /// The number of log lines returned if the request sets no limit.
 const LOG_LINES_DEFAULT: usize = 500;
@@ -106,9 +106,14 @@ impl v1::node_server::Node for NodeService {
         }))
     }
 
-    async fn past(&self, _request: Request<PastRequest>) -> RpcResult<PastResponse> {
+    async fn past(&self, request: Request<PastRequest>) -> RpcResult<PastResponse> {
+        let (history, node) = (&self.stats_history, self.node.status().node.0);
         Ok(Response::new(
-            self.stats_history.to_response(self.node.status().node.0),
+            if request.metadata().contains_key(DAY_METADATA) {
+                history.day.to_response(node)
+            } else {
+                history.to_response(node)
+            },
         ))
     }
 }

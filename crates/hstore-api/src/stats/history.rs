@@ -11,6 +11,9 @@ use std::time::Duration;
 use hstore_proto::hstore::v1::{PastResponse, PastRow, Vitals};
 use tokio::time::Instant;
 
+use super::day::DayHistory;
+use crate::timeline::Timeline;
+
 /// The interval between rows.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(3);
 
@@ -20,6 +23,8 @@ pub(crate) const ROWS_MAX: usize = 200;
 #[derive(Debug, Default)]
 pub(crate) struct StatsHistory {
     rows: Mutex<VecDeque<(Instant, PastRow)>>,
+    pub(crate) day: DayHistory,
+    pub(crate) timeline: Timeline,
 }
 
 impl StatsHistory {
@@ -35,7 +40,9 @@ impl StatsHistory {
         if rows.len() == ROWS_MAX {
             rows.pop_front();
         }
-        rows.push_back((now, row(stats, lag)));
+        let row = row(stats, lag);
+        self.day.add(now, &row);
+        rows.push_back((now, row));
     }
 
     /// Returns all rows with their current age, oldest first.

@@ -6,6 +6,7 @@
 //! - The report is bounded in its number of methods and peers and in the length of its strings.
 //! - Statistics never influence behavior.
 
+mod day;
 mod history;
 mod window;
 
@@ -22,6 +23,7 @@ use hstore_telemetry::process::{Stat, open_files, open_files_max};
 use prost::Message as _;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+pub(crate) use self::day::DAY_METADATA;
 pub(crate) use self::history::StatsHistory;
 use self::window::{Sample, Window};
 use crate::{clock, descriptors};
@@ -54,7 +56,8 @@ pub(crate) async fn run_sampler(node: Node, data_dir: String, history: Arc<Stats
         stats.problems.extend(node.disk_problem());
         let lag = index(status.committed).saturating_sub(index(status.applied));
         history.add(Instant::now(), &stats, lag);
-        node.write_note(clock::stamp(stats.encode_to_vec(), status.uptime));
+        let note = [stats.encode_to_vec(), history.timeline.note()].concat();
+        node.write_note(clock::stamp(note, status.uptime));
     }
 }
 

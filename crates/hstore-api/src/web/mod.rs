@@ -139,7 +139,11 @@ impl ClientPort {
     ) -> ClientPort {
         let node = context.node.clone();
         let address = node.status().member.client_address;
-        let hub = Hub::new(node.clone(), Arc::clone(&context.lifecycle));
+        let hub = Hub::new(
+            node.clone(),
+            Arc::clone(&context.lifecycle),
+            Arc::clone(&history),
+        );
         let guard = HostGuard::new(&address, &context.allowed_hosts);
         let streams_max = context.settings.streams_max;
         let dispatcher = Dispatcher::new(context, options, history);

@@ -3,7 +3,7 @@
 //! Only the latest view is retained. Each subscriber reads it when its connection is writable.
 //!
 //! Invariants:
-//! - Members are not polled while there are no subscribers.
+//! - Without subscribers, only the timeline polls the members.
 //! - A failed member is detected within [`POLL_INTERVAL`] plus the members' response timeout, which
 //!   is under two seconds.
 //! - The number of subscribers is bounded.
@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::status_json::{ClusterView, Election, Observations};
 use crate::grpc::{Lifecycle, describe};
+use crate::stats::StatsHistory;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(600);
 
@@ -35,6 +36,7 @@ const ELECTIONS_MAX: usize = 64;
 pub(in crate::web) struct Hub {
     node: Node,
     lifecycle: Arc<dyn Lifecycle>,
+    pub(super) stats: Arc<StatsHistory>,
     views: watch::Sender<Option<Arc<ClusterView>>>,
     subscribed: Notify,
     slots: Arc<Semaphore>,
@@ -66,10 +68,15 @@ pub(super) struct Subscription {
 
 impl Hub {
     /// Creates a hub, which is idle until [`Hub::run`] is polled.
-    pub(in crate::web) fn new(node: Node, lifecycle: Arc<dyn Lifecycle>) -> Arc<Hub> {
+    pub(in crate::web) fn new(
+        node: Node,
+        lifecycle: Arc<dyn Lifecycle>,
+        stats: Arc<StatsHistory>,
+    ) -> Arc<Hub> {
         Arc::new(Hub {
             node,
             lifecycle,
+            stats,
             views: watch::Sender::new(None),
             subscribed: Notify::new(),
             slots: Arc::new(Semaphore::new(SUBSCRIBERS_MAX)),
@@ -90,8 +97,13 @@ impl Hub {
         Some(subscription)
     }
 
-    /// Records elections and, while there are subscribers, polls the members. Never returns.
+    /// Records the timeline and serves the subscribers. Never returns.
     pub(in crate::web) async fn run(&self) {
+        futures::future::join(self.stats.timeline.run(&self.node), self.publish()).await;
+    }
+
+    /// Records elections and, while there are subscribers, polls the members.
+    async fn publish(&self) {
         let mut state = self.node.leader_state();
         self.record_election(&state.borrow_and_update());
         loop {
@@ -109,6 +121,7 @@ impl Hub {
                     }
                 }
             }
+            self.stats.timeline.survey_now();
             let view = self.fetch_view().await;
             self.views.send_replace(Some(Arc::new(view)));
             let pause = sleep(POLL_INTERVAL);
@@ -150,7 +163,10 @@ impl Hub {
         };
         let elections: Vec<Election> = history.elections.iter().copied().collect();
         drop(history);
-        ClusterView::new(&cluster, elections.into_iter(), &local)
+        let mut view = ClusterView::new(&cluster, elections.into_iter(), &local);
+        let events = self.stats.timeline.to_json(self.node.status().uptime);
+        view.summary.insert("events".to_owned(), events);
+        view
     }
 
     /// Queries all members for their status.

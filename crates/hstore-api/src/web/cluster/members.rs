@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use super::forward::{RemoteMember, connect_if_remote};
 use super::status_json::rounded;
+use crate::stats::DAY_METADATA;
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;
 use crate::web::response::json_response;
@@ -186,11 +187,17 @@ fn logs_json(response: LogsResponse) -> Value {
 
 /// Handles `GET /cluster/nodes/{id}/past`.
 pub(super) async fn stats_history(ctx: RequestContext) -> HttpResult {
+    let is_day = ctx.params.choice("span") == Some("day");
     let response = match connect_if_remote(&ctx, target_id(&ctx)).await? {
+        None if is_day => ctx.hub.stats.day.to_response(target_id(&ctx).0),
         None => ctx.service.call(&PAST, &PastRequest {}).await?,
         Some(member) => {
             let mut client = member.client.clone();
-            member.call(client.past(PastRequest {})).await?
+            let mut request = tonic::Request::new(PastRequest {});
+            if is_day {
+                request.metadata_mut().insert(DAY_METADATA, 1_u32.into());
+            }
+            member.call(client.past(request)).await?
         }
     };
     Ok(json_response(&stats_json(&response)))

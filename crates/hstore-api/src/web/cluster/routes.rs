@@ -36,6 +36,12 @@ const LOG_PARAMS: &[Param] = &[
     ),
 ];
 
+const SPAN: &[Param] = &[Param::query(
+    "span",
+    Kind::Choice(&["day"]),
+    "Return the last 24 hours at two-minute intervals, with mean rates and other values' peaks.",
+)];
+
 const STATUS: &[Success] = &[ok("The cluster status.", &[JSON], schema::status)];
 const BACKUP: &[Success] = &[ok("The state of the backup.", &[JSON], schema::backup)];
 const CALLER: &[Success] = &[ok("The caller.", &[JSON], schema::caller)];
@@ -162,7 +168,7 @@ pub(in crate::web) const TABLE: &[Route] = &[
         .description(
             "Get a member's statistics for the last ten minutes, at three-second intervals.",
         )
-        .with_params(&[ID])
+        .with_params(&[ID, SPAN])
         .responses(SAMPLES, &[FORWARD_ERRORS]),
     action_route(
         "/cluster/nodes/{id}/stop",

@@ -116,6 +116,12 @@ pub(super) fn status() -> Value {
             "The settings version that the responding node has applied."},
         "alarms": {"type": "array", "items": {"type": "object"}},
         "versions": {"type": "array", "items": {"type": "string"}},
+        "events": {"type": "array", "items": object(&["at_ms", "kind", "node", "text"], &json!({
+            "at_ms": {"type": "integer"},
+            "kind": {"type": "string"},
+            "node": {"type": "integer"},
+            "text": {"type": "string"},
+        }))},
         "elections": {"type": "array", "items": {"type": "object"}},
         "members": {"type": "array", "items": member()},
     });

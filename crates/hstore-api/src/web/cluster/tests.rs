@@ -170,7 +170,11 @@ async fn logs_endpoint_validates_and_applies_parameters() {
 #[tokio::test]
 async fn subscriber_count_is_limited() {
     let world = world().await;
-    let hub = Hub::new(world.node.clone(), Arc::new(MockLifecycle::default()));
+    let hub = Hub::new(
+        world.node.clone(),
+        Arc::new(MockLifecycle::default()),
+        Arc::default(),
+    );
     let held: Vec<_> = (0..64).map(|_| hub.subscribe().unwrap()).collect();
     assert!(hub.subscribe().is_none());
     drop(held);
