@@ -6,7 +6,7 @@ use std::time::Duration;
 use hstore_client::v1::{
     ClusterDescription, DiskExamination, ExamineResponse, GetBackupStatusResponse,
     GetSecurityStatusResponse, GetTrustResponse, MemberStatus, NodeStatusResponse, ProbeResponse,
-    Vitals,
+    Role, Vitals,
 };
 
 use crate::nodes;
@@ -77,6 +77,8 @@ pub(crate) enum Probe {
     Responding,
     /// The connection was refused.
     Refused,
+    /// The cluster reports that the node was stopped, and that its process waits for a restart.
+    Standby,
     /// The node accepts connections, but requests time out.
     Unresponsive,
     /// Connecting timed out or failed with a network error.
@@ -137,6 +139,11 @@ impl NodeFacts {
         NodeFacts {
             name: nodes::name(row),
             id: member.node_id,
+            probe: if !row.reachable && row.role() == Role::Stopped {
+                Probe::Standby
+            } else {
+                Probe::default()
+            },
             ..NodeFacts::from_address(member.client_address)
         }
     }
@@ -164,6 +171,7 @@ impl NodeFacts {
             }
             (Probe::Responding, _) => "no quorum",
             (Probe::Refused, _) => "not running",
+            (Probe::Standby, _) => "standby",
             (Probe::Unresponsive, _) => "silent",
             (Probe::NoRoute(_), _) => "not reached",
             (Probe::Unresolved(_), _) => "no such name",

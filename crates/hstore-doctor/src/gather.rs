@@ -63,7 +63,9 @@ pub async fn gather(
     }
     let expected = cluster.as_ref().map(|it| it.cluster_id);
     let probes = nodes.iter_mut().map(|node| async move {
-        if let Err(probe) = probe_node(client, node, expected).await {
+        if node.probe != Probe::Standby
+            && let Err(probe) = probe_node(client, node, expected).await
+        {
             node.probe = probe;
         }
     });

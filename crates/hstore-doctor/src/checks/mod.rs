@@ -136,6 +136,11 @@ fn check_reachability(facts: &Facts, node: &NodeFacts, findings: &mut Vec<Findin
         (Probe::TlsFailed(reason), _) => {
             return findings.push(security::handshake_failed(name, reason));
         }
+        (Probe::Standby, _) => (
+            Code::NodeDown,
+            format!("{name} was stopped and is in standby"),
+            format!("hstore-server restart -h {address}"),
+        ),
         (Probe::Refused, Process::Exited(pid)) => (
             Code::NodeDown,
             format!("{name} is down: its process {pid} has exited"),

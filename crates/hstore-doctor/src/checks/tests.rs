@@ -376,3 +376,15 @@ fn every_code_is_documented_in_guide() {
         );
     }
 }
+
+#[test]
+fn member_in_standby_can_be_restarted_remotely() {
+    let findings = check("problem node_down n3; problem quorum_risk n3", |facts| {
+        let mut view = cluster("LF-");
+        view.members[2].set_role(hstore_client::v1::Role::Stopped);
+        facts.nodes[2] = NodeFacts::from_member(&view.members[2]);
+        (facts.nodes[0].view, facts.nodes[1].view) = (None, None);
+        facts.cluster = Some(view);
+    });
+    assert_eq!(findings[0].help, "hstore-server restart -h 192.0.2.3:2379");
+}
