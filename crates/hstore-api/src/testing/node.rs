@@ -110,10 +110,14 @@ pub(crate) async fn world_on(
     lanes: Arc<dyn Executors>,
     configure: impl FnOnce(&mut NodeConfig),
 ) -> World {
-    let (context, lifecycle) = api_context_on(lanes, configure).await;
-    let node = context.node.clone();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
+    let configure = |config: &mut NodeConfig| {
+        config.client_address = address.to_string();
+        configure(config);
+    };
+    let (context, lifecycle) = api_context_on(lanes, configure).await;
+    let node = context.node.clone();
     let closed = CancellationToken::new();
     tokio::spawn(serve_clients(listener, context, CONNECTIONS_MAX, closed));
     let channel = Endpoint::from_shared(format!("http://{address}"))

@@ -32,7 +32,9 @@ pub(crate) struct SecureWorld {
 /// Starts node 1 with a CA in `mode` and a pre-shared secret. Authentication is disabled, and the
 /// trust document is not replicated.
 pub(crate) async fn secure_world(mode: TlsMode) -> SecureWorld {
-    let (context, lifecycle) = api_context_with(|_config| {}).await;
+    let (clients, address) = bind().await;
+    let (context, lifecycle) =
+        api_context_with(|config| config.client_address = address.to_string()).await;
     let node = context.node.clone();
     let trust = Trust::new(mode).unwrap();
     let secret = SharedSecret::new(&"s".repeat(32)).unwrap();
@@ -43,7 +45,6 @@ pub(crate) async fn secure_world(mode: TlsMode) -> SecureWorld {
     set_trust(&options.security, &trust, NodeId(1));
     let api = Api::new(context, options.clone(), 64);
     let never = CancellationToken::new;
-    let (clients, address) = bind().await;
     tokio::spawn(api.serve_clients(clients, Port::Client, never()));
     let (peers, peer_address) = bind().await;
     tokio::spawn(api.serve_peers(peers, never()));

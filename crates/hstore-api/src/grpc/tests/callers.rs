@@ -176,7 +176,10 @@ async fn member_urls_follow_the_scheme_of_each_port() {
     let mut cluster = ClusterClient::new(secure.world.channel.clone());
     let members = ok(cluster.member_list(MemberListRequest::default()).await).members;
     assert_eq!(members[0].peer_ur_ls, ["https://127.0.0.1:12380"]);
-    assert_eq!(members[0].client_ur_ls, ["http://127.0.0.1:12379"]);
+    assert_eq!(
+        members[0].client_ur_ls,
+        [format!("http://{}", secure.world.address)]
+    );
     let add = |url: &str| MemberAddRequest {
         peer_ur_ls: vec![url.to_owned()],
         is_learner: true,

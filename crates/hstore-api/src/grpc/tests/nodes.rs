@@ -39,7 +39,7 @@ async fn etcd_clients_see_the_node_and_its_members() {
             id: 1,
             name: "one".to_owned(),
             peer_ur_ls: vec!["http://127.0.0.1:12380".to_owned()],
-            client_ur_ls: vec!["http://127.0.0.1:12379".to_owned()],
+            client_ur_ls: vec![format!("http://{}", world.address)],
             is_learner: false,
         };
         assert_eq!(list.members, [expected]);

@@ -240,8 +240,6 @@ async fn request_with_certificate_is_forwarded_over_tls_as_its_user() {
 async fn doctor_has_the_privileges_of_its_caller() {
     let secure = secure_world(hstore_tls::TlsMode::Required).await;
     let address = secure.world.address;
-    // The node plays the other member too.
-    add_member(&secure.world, address.to_string()).await;
     secure.enable_auth().await;
     secure.world.add_user("", "plain", "p").await;
     let password = ["authorization: Basic cGxhaW46cA=="];
@@ -256,7 +254,7 @@ async fn doctor_has_the_privileges_of_its_caller() {
         assert_eq!(caller["user"], user);
         assert_eq!(caller["may_administer"], user == "root");
         let reply = https(address, &tls, "POST /cluster/doctor", headers, "").await;
-        let node = &reply.json()["nodes"][1];
+        let node = &reply.json()["nodes"][0];
         assert_eq!(node["clock_ahead_us"].is_i64(), user == "root", "{reply:?}");
         assert_eq!(
             reply.body.contains("require root"),

@@ -199,7 +199,10 @@ async fn lease_member_and_status_rpcs_are_served() {
     let reply = post(&world, "/v3/cluster/member/list", "{}").await;
     let member = &reply.json()["members"][0];
     assert_eq!(member["name"], "one");
-    assert_eq!(member["clientURLs"], json!(["http://127.0.0.1:12379"]));
+    assert_eq!(
+        member["clientURLs"],
+        json!([format!("http://{}", world.address)])
+    );
     let reply = post(&world, "/v3/maintenance/status", "{}").await;
     assert_eq!(reply.json()["version"], "3.6.0");
 }
