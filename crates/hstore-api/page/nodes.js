@@ -183,7 +183,7 @@ export function drawNodes() {
 }
 
 /** Saves a snapshot of the node that serves this page as a file. */
-async function snapshot() {
+export async function snapshot() {
   const sure = await confirmed({ title: "Save a snapshot?", text: "This downloads a full copy of this node's store. Use hstore-server restore to create a new cluster from the file.", yes: "Save" });
   if (!sure) return;
   notice("Creating snapshot…");
