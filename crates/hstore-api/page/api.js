@@ -39,7 +39,7 @@ async function refusal(response) {
   } catch {
     // Whoever stands between did not say it in JSON.
   }
-  const code = told.code && typeof told.code === "string" ? told.code : `http_${response.status}`;
+  const code = told.code && typeof told.code === "string" ? told.code : response.headers.get("hstore-code") ?? `http_${response.status}`;
   const detail = told.detail || told.message || `request failed with HTTP status ${response.status}`;
   if (response.status === 401) onSignIn(new Refusal(code, detail, 401));
   return new Refusal(code, detail, response.status);

@@ -1,16 +1,16 @@
 // The last minutes as lines, in SVG. The legend shows the newest values, and a tooltip those under the pointer.
 
-import { cluster, PAST_MS } from "./cluster.js";
+import { cluster, fetchPast, PAST_MS } from "./cluster.js";
 import { $, h, put, s, say } from "./dom.js";
 import { clock, count, micros, rate } from "./text.js";
 
-const HEIGHT = 132;
+const HEIGHT = 116;
 
 /** The margins around the plot, which hold the axis labels. */
 const MARGIN = { left: 50, right: 4, top: 8, bottom: 22 };
 
 /** Candidate intervals between the labels of the time axis, and the room that a label needs. */
-const TICKS_MS = [15000, 30000, 60000, 120000, 300000];
+const TICKS_MS = [0.25, 0.5, 1, 2, 5, 10, 30, 60, 120, 360].map((minutes) => minutes * 60000);
 const tickWidth = (step) => (step < 60000 ? 64 : 42);
 
 const compact = new Intl.NumberFormat("en-US", { notation: "compact" }).format;
@@ -56,9 +56,26 @@ const CHARTS = [
   },
 ];
 
+const DAY_MS = 24 * 3600000;
+const DAY_STEP_MS = 120000;
+
 const made = [];
 
+/** The samples of the last day, which are fetched only while they are shown. */
+const day = { samples: [], dueAt: 0 };
+
+const showsDay = () => $("chart-span").value === "day";
+const samples = () => (showsDay() ? day.samples : cluster.past);
+
+async function refreshDay() {
+  if (!showsDay() || !cluster.connected || cluster.signedOut || !cluster.state || Date.now() < day.dueAt) return;
+  day.dueAt = Date.now() + DAY_STEP_MS;
+  day.samples = await fetchPast(cluster.state, "?span=day");
+  drawCharts();
+}
+
 function make() {
+  $("chart-span").addEventListener("change", drawCharts);
   for (const chart of CHARTS) {
     const svg = s("svg", { height: HEIGHT, "aria-hidden": "true" });
     const tip = h("div", { class: "tip", role: "status", "aria-live": "off", hidden: true });
@@ -66,7 +83,7 @@ function make() {
     const keys = chart.lines.map((line) => h("span", { class: `key ${line.class}` }));
     const caption = h("figcaption", {}, chart.title, chart.note && h("span", { class: "quiet" }, ` ${chart.note}`));
     const legend = h("div", { class: "row wrap" }, keys, chart.elections && h("span", { class: "key election" }, "election"));
-    $("charts").append(h("figure", { class: "card chart" }, caption, plot, legend));
+    $("charts").append(h("figure", { class: "chart" }, caption, plot, legend));
     // `cursor` is { x } under a pointer, { at } after a key press, and otherwise null.
     const view = { chart, plot, svg, tip, keys, cursor: null, selected: null };
     listen(view);
@@ -89,13 +106,13 @@ function listen(view) {
   plot.addEventListener("blur", () => select(null));
   plot.addEventListener("keydown", (event) => {
     if (event.key === "Escape") return select(null);
-    const last = cluster.past.length - 1;
-    const at = view.selected ? cluster.past.findIndex((look) => look.at >= view.selected.at) : -1;
+    const last = samples().length - 1;
+    const at = view.selected ? samples().findIndex((look) => look.at >= view.selected.at) : -1;
     const from = at < 0 ? last + 1 : at;
     const next = { ArrowLeft: from - 1, ArrowRight: from + 1, Home: 0, End: last }[event.key];
     if (next === undefined || last < 0) return;
     event.preventDefault();
-    select({ at: cluster.past[Math.max(0, Math.min(last, next))].at });
+    select({ at: samples()[Math.max(0, Math.min(last, next))].at });
   });
 }
 
@@ -108,8 +125,8 @@ function above(value) {
 
 /** How much of the past is shown: a minute at first, then all that is known. */
 function span(end) {
-  const known = cluster.past.length ? end - cluster.past[0].at : 0;
-  return Math.min(PAST_MS, Math.max(60000, Math.ceil(known / 60000) * 60000));
+  const known = samples().length ? end - samples()[0].at : 0;
+  return Math.min(showsDay() ? DAY_MS : PAST_MS, Math.max(60000, Math.ceil(known / 60000) * 60000));
 }
 
 function valueAxis(chart, top, y, width) {
@@ -135,9 +152,11 @@ function timeAxis(start, end, x, width) {
 
 function path(looks, line, x, y) {
   // A gap in what was heard is a gap in the line.
-  const command = (at) => (at === 0 || looks[at].at - looks[at - 1].at > GAP_MS ? "M" : "L");
+  const command = (at) => (at === 0 || looks[at].at - looks[at - 1].at > (showsDay() ? 2 * DAY_STEP_MS : GAP_MS) ? "M" : "L");
   return s("path", { class: line.class, d: looks.map((look, at) => `${command(at)}${x(look.at).toFixed(1)} ${y(line.of(look) || 0).toFixed(1)}`).join("") });
 }
+
+const electionsOf = (chart) => (chart.elections && cluster.state?.events?.filter((event) => event.kind === "elected")) || [];
 
 const upright = (name, at) => s("line", { class: name, x1: at, x2: at, y1: MARGIN.top, y2: HEIGHT - MARGIN.bottom });
 
@@ -148,10 +167,10 @@ function drawCursor(view, looks, x, y, width) {
   const look = cursor && looks.length ? looks.reduce((best, other) => (distance(other) < distance(best) ? other : best)) : null;
   tip.hidden = !look;
   if (look && look !== view.selected) {
-    const elections = chart.elections ? cluster.elections.filter((one) => Math.abs(x(one.at) - x(look.at)) < 4) : [];
+    const elections = electionsOf(chart).filter((one) => Math.abs(x(one.at_ms) - x(look.at)) < 4);
     put(tip, h("time", {}, clock(look.at)),
       chart.lines.map((line) => h("div", { class: `key ${line.class}` }, `${line.name} `, h("strong", {}, chart.word(line.of(look))))),
-      elections.slice(-3).map((one) => h("div", { class: "key election" }, `term ${one.term}`)));
+      elections.slice(-3).map((one) => h("div", { class: "key election" }, /term \d+$/.exec(one.text)?.[0])));
   }
   view.selected = look;
   if (!look) return;
@@ -164,13 +183,13 @@ function draw(view, end) {
   const { chart, plot, svg, keys } = view;
   const width = plot.clientWidth || 300;
   const start = end - span(end);
-  const looks = cluster.past.filter((look) => look.at >= start);
+  const looks = samples().filter((look) => look.at >= start);
   const top = above(Math.max(...looks.flatMap((look) => chart.lines.map((line) => line.of(look) || 0)), 0));
   const x = (at) => MARGIN.left + ((at - start) / (end - start)) * (width - MARGIN.left - MARGIN.right);
   const y = (value) => HEIGHT - MARGIN.bottom - (value / top) * (HEIGHT - MARGIN.top - MARGIN.bottom);
-  const elections = chart.elections ? cluster.elections.filter((one) => one.at >= start) : [];
+  const elections = electionsOf(chart).filter((one) => one.at_ms >= start);
   put(svg, valueAxis(chart, top, y, width), timeAxis(start, end, x, width),
-    elections.map((one) => upright("election", x(one.at))), chart.lines.map((line) => path(looks, line, x, y)));
+    elections.map((one) => upright("election", x(one.at_ms))), chart.lines.map((line) => path(looks, line, x, y)));
   drawCursor(view, looks, x, y, width);
   const newest = looks.at(-1);
   chart.lines.forEach((line, at) => say(keys[at], newest ? `${line.name} ${chart.word(line.of(newest))}` : line.name));
@@ -178,25 +197,7 @@ function draw(view, end) {
 
 export function drawCharts() {
   if (!made.length) make();
+  refreshDay();
   const end = Date.now();
   for (const one of made) draw(one, end);
 }
-
-const SIGNS = { leader: "★", up: "↑", down: "✕", vote: "◇", join: "+", leave: "−" };
-
-/** What happened, as a list of words. */
-export function drawHappenings() {
-  const list = $("happenings");
-  const known = new Set([...list.children].map((child) => child.dataset.key));
-  const fresh = cluster.happenings.filter((one) => !known.has(one.key)).reverse();
-  for (const one of fresh) {
-    const time = new Date(one.at).toLocaleTimeString("en-GB", { hour12: false });
-    const line = h("li", { class: one.kind, "data-key": one.key, "data-at": one.at }, h("time", {}, time), h("span", { class: "mark", "aria-hidden": "true" }, SIGNS[one.kind]), h("span", {}, one.text));
-    // An election is reported with its own time, which can be before that of other events.
-    list.insertBefore(line, [...list.children].find((other) => Number(other.dataset.at) <= one.at) || null);
-  }
-  while (list.children.length > 100) list.lastChild.remove();
-  if (!list.children.length) list.append(h("li", { class: "quiet", "data-key": "none" }, "No events yet."));
-  else list.querySelector('[data-key="none"]')?.remove();
-}
-

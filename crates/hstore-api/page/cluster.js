@@ -6,8 +6,6 @@ import { get, listen } from "./api.js";
 /** How much of the past the charts have: what nodes keep of it. */
 export const PAST_MS = 10 * 60 * 1000;
 
-const HAPPENINGS_MAX = 200;
-
 export const cluster = {
   /** The newest state, or null while nothing was heard. */
   state: null,
@@ -17,10 +15,8 @@ export const cluster = {
   trouble: "",
   /** One look a second: { at, requests, p50, p99, sync, writes... }. */
   past: [],
-  /** What happened, the newest first. */
-  happenings: [],
-  /** When leaders were elected. */
-  elections: [],
+  /** Whether the node requires a sign-in. */
+  signedOut: false,
   /** In a demo, the true state of its nodes and links, which no single node knows. */
   demo: null,
 };
@@ -49,43 +45,6 @@ export const sinceContact = (row) => (row.last_contact_ms === null ? null : row.
 /** Vitals as they may not be there. */
 export const vitals = (row) => (row.state === "up" && row.vitals) || null;
 
-function happened(kind, text, at = Date.now()) {
-  cluster.happenings.unshift({ kind, text, at, key: `${at}-${Math.random()}` });
-  cluster.happenings.length = Math.min(cluster.happenings.length, HAPPENINGS_MAX);
-}
-
-function elected(at, term, leader) {
-  if (cluster.elections.some((known) => known.term === term)) return;
-  cluster.elections.push({ at, term, leader });
-  if (cluster.elections.length > HAPPENINGS_MAX) cluster.elections.shift();
-  happened("leader", `${nameOf(leader)} elected leader in term ${term}`, at);
-}
-
-const WORDS = { up: "is up", down: "is unreachable", stopped: "is stopped" };
-
-function compare(before, after) {
-  const known = new Map(before.members.map((row) => [row.id, row]));
-  for (const row of after.members) {
-    const former = known.get(row.id);
-    known.delete(row.id);
-    if (!former) happened("join", `${row.name} joined the cluster`);
-    else {
-      if (former.state !== row.state) happened(row.state === "up" ? "up" : "down", `${row.name} ${WORDS[row.state]}`);
-      if (former.voter !== row.voter) happened("vote", `${row.name} ${row.voter ? "promoted to voter" : "demoted to learner"}`);
-    }
-  }
-  for (const gone of known.values()) happened("leave", `${gone.name} left the cluster`);
-  if (before.joint !== after.joint) {
-    happened("vote", after.joint ? "membership change in progress" : "membership change complete");
-  }
-  if (before.quorum && !after.quorum) happened("down", "quorum lost");
-  if (!before.quorum && after.quorum) happened("up", "quorum restored");
-  const alarms = (state) => state.alarms.map((alarm) => `${alarm.kind} on node ${alarm.node}`);
-  const raised = alarms(before);
-  for (const alarm of alarms(after)) if (!raised.includes(alarm)) happened("down", `alarm raised: ${alarm}`);
-  for (const alarm of raised) if (!alarms(after).includes(alarm)) happened("up", `alarm cleared: ${alarm}`);
-}
-
 function remember(state) {
   const rows = state.members.map(vitals).filter(Boolean);
   const sum = (of) => rows.reduce((total, row) => total + (of(row) || 0), 0);
@@ -108,12 +67,12 @@ function remember(state) {
   while (cluster.past[0].at < look.at - PAST_MS - 2000) cluster.past.shift();
 }
 
-/** What the members keep of the time before this page was opened, put together and before all else. */
-async function recall(state) {
-  const asked = state.members.filter((row) => row.state === "up").map((row) => get(`/cluster/nodes/${row.id}/past`).then((told) => ({ told, at: Date.now() })));
+/** What the members keep of the time before this page was opened, put together. */
+export async function fetchPast(state, query = "") {
+  const asked = state.members.filter((row) => row.state === "up").map((row) => get(`/cluster/nodes/${row.id}/past${query}`).then((told) => ({ told, at: Date.now() })));
   // A member that does not answer leaves its part out.
   const pasts = (await Promise.allSettled(asked)).filter((one) => one.status === "fulfilled").map((one) => one.value);
-  if (!pasts.length || cluster.state?.cluster.id !== state.cluster.id) return;
+  if (!pasts.length || cluster.state?.cluster.id !== state.cluster.id) return [];
   const step = Math.max(...pasts.map(({ told }) => told.interval_ms));
   const places = new Map();
   for (const { told, at } of pasts) {
@@ -123,7 +82,7 @@ async function recall(state) {
       places.get(place).set(told.node, row);
     }
   }
-  const looks = [...places.keys()].sort((a, b) => a - b).map((place) => {
+  return [...places.keys()].sort((a, b) => a - b).map((place) => {
     // A row that fell into the place before stands for this one, too.
     const all = [...new Map([...(places.get(place - 1) || []), ...places.get(place)]).values()];
     const sum = (of) => all.reduce((total, row) => total + of(row), 0);
@@ -141,6 +100,10 @@ async function recall(state) {
       recalled: true,
     };
   });
+}
+
+async function recall(state) {
+  const looks = await fetchPast(state);
   const live = cluster.past.filter((look) => !look.recalled);
   const first = live.length ? live[0].at : Date.now();
   cluster.past = [...looks.filter((look) => look.at < first && look.at >= Date.now() - PAST_MS), ...live];
@@ -152,8 +115,6 @@ function accept(state) {
   for (const row of state.members) row.received_at ??= Date.now();
   cluster.state = state;
   if (before?.cluster.id !== state.cluster.id) recall(state);
-  if (before && before.cluster.id === state.cluster.id) compare(before, state);
-  for (const election of state.elections || []) elected(election.at_ms, election.term, election.leader);
   remember(state);
   tell("state");
 }
@@ -172,11 +133,8 @@ function change(told) {
 function standing(told) {
   const state = cluster.state;
   if (!state) return;
-  if (told.role === "candidate") happened("vote", `${nameOf(told.node)} started an election in term ${told.term}`);
-  else if (told.leader === null && state.leader !== null) happened("down", `no known leader in term ${told.term}`);
   const rows = state.members.map((row) => (row.id === told.node ? { ...row, role: told.role, term: told.term } : row));
   cluster.state = { ...state, term: told.term, leader: told.leader, quorum: told.quorum, members: rows };
-  if (told.leader !== null) elected(told.at_ms, told.term, told.leader);
   tell("state");
 }
 

@@ -1,6 +1,7 @@
 // Questions before something happens, the form to sign in, and what came of it.
 
-import { $, h, put, say } from "./dom.js";
+import { $, h, put } from "./dom.js";
+import { plain } from "./text.js";
 
 let timer;
 
@@ -10,11 +11,27 @@ export function notice(text, bad = false) {
   clearTimeout(timer);
   place.hidden = !text;
   place.className = bad ? "bad" : "";
-  say(place, text);
+  put(place, text && plain(text));
   if (!bad) timer = setTimeout(() => (place.hidden = true), 8000);
 }
 
 let queue = Promise.resolve();
+
+/** Not a submit button, because Enter presses the first of those. */
+const cancel = () => h("button", { type: "button", onclick: () => $("dialog").close("") }, "Cancel");
+
+const submitButton = () => $("dialog").querySelector("button:not([type])");
+
+$("dialog").addEventListener("keydown", (event) => {
+  if (event.key !== "Enter") return;
+  const { target, repeat } = event;
+  // Browsers would open the picker of these fields.
+  const isChosen = target.matches("select, [type=file]") && target.validity.valid;
+  // A key that is still held from opening the dialog must not confirm it.
+  if (repeat || isChosen || target.type === "search") event.preventDefault();
+  if (isChosen && !repeat) submitButton().click();
+});
+$("dialog").addEventListener("click", ({ target }) => target.closest("a") && $("dialog").close(""));
 
 /** Shows the dialog with this content; what it was closed with. One after the other. */
 function shown(...content) {
@@ -25,22 +42,24 @@ function shown(...content) {
     dialog.returnValue = "";
     dialog.addEventListener("close", () => resolve(dialog.returnValue), { once: true });
     dialog.showModal();
-    (form.querySelector("input, select") || form.querySelector("button"))?.focus();
+    const first = form.querySelector("input") || form.querySelector("select") || submitButton();
+    first.focus();
+    first.select?.();
   }));
   queue = turn.catch(() => {});
   return turn;
 }
 
-/** Whether whoever sits there wants it. The first button is the one that does nothing. */
+/** Whether whoever sits there wants it. */
 export async function confirmed({ title, text, yes, danger, typed }) {
   const go = h("button", { value: "yes", class: danger ? "danger" : "primary" }, yes);
-  const rows = [h("h2", { id: "dialog-title" }, title), h("p", {}, text)];
+  const rows = [h("h2", { id: "dialog-title" }, plain(title)), h("p", {}, text)];
   if (typed) {
     go.disabled = true;
     const input = h("input", { type: "text", autocomplete: "off", spellcheck: "false", oninput: () => (go.disabled = input.value !== typed) });
     rows.push(h("label", {}, `Type ${typed} to confirm`, input));
   }
-  rows.push(h("div", { class: "row end" }, h("button", { value: "", formnovalidate: true }, "Cancel"), go));
+  rows.push(h("div", { class: "row end" }, cancel(), go));
   return (await shown(...rows)) === "yes";
 }
 
@@ -49,22 +68,24 @@ export const inform = (title, content) =>
   shown(h("div", { class: "row" }, h("h2", { id: "dialog-title" }, title), h("span", { class: "push" }), h("button", { value: "" }, "Close")), content);
 
 /** What was filled in, with the button that was pressed; null when nothing is to happen. */
-export async function answered({ title, text, fields, buttons }) {
-  const inputs = fields.map(({ name, label, options, value }) => {
+export async function answered({ title, text, fields, buttons, error = "" }) {
+  const inputs = fields.map(({ name, label, options, value, type = "text", required }) => {
     const input = options
-      ? h("select", {}, options.map(([of, word]) => h("option", { value: of }, word)))
-      : h("input", { type: "text", autocomplete: "off", spellcheck: "false" });
+      ? h("select", { required }, options.map(([of, word]) => h("option", { value: of }, word)))
+      : h("input", { type, required, autocomplete: type === "password" ? "new-password" : "off", spellcheck: "false" });
     if (value !== undefined) input.value = value;
     return { name, input, row: h("label", {}, label, " ", input) };
   });
   const button = await shown(
-    h("h2", { id: "dialog-title" }, title),
+    h("h2", { id: "dialog-title" }, plain(title)),
     h("p", {}, text),
+    error && h("p", { class: "bad", role: "alert" }, plain(error)),
     inputs.map(({ row }) => row),
-    h("div", { class: "row end" }, h("button", { value: "", formnovalidate: true }, "Cancel"), buttons.map(([value, word]) => h("button", { value }, word))),
+    h("div", { class: "row end" }, cancel(), buttons.map(([value, word], at) => h("button", { value, class: at ? null : "primary" }, word))),
   );
-  if (!button) return null;
-  return Object.fromEntries([["button", button], ...inputs.map(({ name, input }) => [name, input.value])]);
+  const values = inputs.map(({ name, input }) => [name, input.files?.[0] ?? input.value]);
+  for (const { input } of inputs) if (input.type === "password") input.value = "";
+  return button ? Object.fromEntries([["button", button], ...values]) : null;
 }
 
 /** A name and a password; null when nobody wants to say. */
@@ -76,7 +97,7 @@ export async function credentials(why) {
     h("p", { class: why.bad ? "bad" : "quiet" }, why.text),
     h("label", {}, "User", name),
     h("label", {}, "Password", password),
-    h("div", { class: "row end" }, h("button", { value: "", formnovalidate: true }, "Cancel"), h("button", { value: "yes", class: "primary" }, "Sign in")),
+    h("div", { class: "row end" }, cancel(), h("button", { value: "yes", class: "primary" }, "Sign in")),
   );
   const given = told === "yes" ? { name: name.value, password: password.value } : null;
   password.value = "";

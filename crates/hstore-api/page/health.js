@@ -7,13 +7,23 @@ import { count, duration, plain } from "./text.js";
 
 const MARKS = { healthy: "✓", degraded: "!", electing: "…", no_quorum: "✕", unknown: "?" };
 
+/** In a demo, the leader of a later term than that of the state, which then comes from a node that was cut off. */
+function newerLeader() {
+  const { demo, state } = cluster;
+  return demo?.term > state?.term ? demo.members.find((row) => row.id === demo.leader) : null;
+}
+
 function level() {
+  if (cluster.signedOut) return "unknown";
+  if (newerLeader()) return "electing";
   if (!cluster.state) return "unknown";
   if (!cluster.connected) return "no_quorum";
   return cluster.state.health.level;
 }
 
 function sentence() {
+  if (cluster.signedOut) return "not signed in";
+  if (newerLeader()) return `connecting to the new leader ${newerLeader().name}`;
   if (!cluster.connected && cluster.trouble) {
     const was = cluster.state ? "; showing the last known state" : "";
     return `disconnected (${cluster.trouble})${was}`;
@@ -27,20 +37,22 @@ const leads = (state) => state.members.some((row) => row.id === state.leader && 
 const fact = (name, ...value) => h("div", {}, h("dt", {}, name), h("dd", {}, ...value));
 
 /** An older backup is highlighted, as in `doctor`. */
-const BACKUP_AGE_MS_MAX = 10_000;
+export const BACKUP_AGE_MS_MAX = 10_000;
 
-/** The last response of `/cluster/backup`, with its time and the settings version. */
+/** The last response of `/cluster/backup`, with its time, the settings version and when that was first seen. */
 let backup = null;
 let backupDueAt = 0;
 
 /** Fetches the state of continuous backup if it is due. The header is drawn every second. */
 async function refreshBackup() {
-  if (!cluster.connected || document.hidden || Date.now() < backupDueAt) return;
+  if (!cluster.connected || cluster.signedOut || document.hidden || Date.now() < backupDueAt) return;
   const { settings } = cluster.state;
-  if (backup?.target === null && backup.settings === settings) return;
+  const since = backup?.settings === settings ? backup.since : Date.now();
+  // A backup is reported a few seconds after the setting that starts it.
+  if (backup?.target === null && backup.at > since + 5000) return;
   backupDueAt = Infinity;
   try {
-    backup = { ...(await get("/cluster/backup", { signal: AbortSignal.timeout(5000) })), at: Date.now(), settings };
+    backup = { ...(await get("/cluster/backup", { signal: AbortSignal.timeout(5000) })), at: Date.now(), settings, since };
   } catch {
     // The last known age keeps growing.
   }
@@ -75,8 +87,8 @@ export function drawHealth() {
   const gap = Math.max(0, state.commit - state.applied);
   put(
     $("facts"),
-    fact("Leader", leads(state) ? plain(nameOf(state.leader)) : "none"),
-    fact("Term", count(state.term)),
+    fact("Leader", newerLeader() ? newerLeader().name : leads(state) ? plain(nameOf(state.leader)) : "none"),
+    fact("Term", count(newerLeader() ? cluster.demo.term : state.term)),
     fact("Revision", count(state.revision)),
     fact("Applied index", count(state.applied), gap ? h("span", { class: "warn" }, ` ${count(gap)} behind`) : ""),
     fact("Version", state.versions.join(", ") || "–", state.versions.length > 1 ? h("span", { class: "warn" }, " mixed") : ""),

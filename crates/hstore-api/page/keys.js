@@ -184,6 +184,7 @@ function edit(base, first = null) {
       else notice(`Not saved: ${refused.message}`, true);
     }
   };
+  area.addEventListener("keydown", (event) => event.key === "Enter" && (event.ctrlKey || event.metaKey) && !event.repeat && save());
   const clash = async () => {
     const theirs = await read(key).catch(() => null);
     Object.assign(shown, theirs || { value: null, revision: null });
@@ -219,7 +220,8 @@ function edit(base, first = null) {
         if (mode.value === "text") area.value = formatJson(area.value) ?? area.value;
         checked();
       } }, "Format JSON"),
-      h("button", { type: "button", onclick: () => { shown.editor = null; draw(); } }, "Cancel")),
+      h("button", { type: "button", onclick: () => { shown.editor = null; draw(); } }, "Cancel"),
+      h("span", { class: "quiet from-small" }, "Ctrl+Enter saves")),
   );
   checked();
   area.focus();

@@ -10,6 +10,8 @@ const EVERY_MS = 1000;
 
 let open = null;
 let paused = false;
+/** Repeating a denied request would fill the audit log. */
+let denied = false;
 /** For each node the number of its last line that is here. */
 let heard = new Map();
 let lines = [];
@@ -34,13 +36,13 @@ function draw() {
     h("li", { class: line.level.toLowerCase() }, h("time", {}, clock(line.time_ms)), several ? h("span", { class: "who" }, line.who) : "",
       h("span", { class: "level" }, line.level), h("span", { class: "target" }, line.target), plain(line.text))));
   const wrong = [...refusals.values()].join("; ");
-  say($("log-count"), `${shown.length} of ${lines.length} lines${paused ? ", paused" : ""}${wrong ? `; ${wrong}` : ""}`);
+  say($("log-count"), denied ? "This view requires the root role." : `${shown.length} of ${lines.length} lines${paused ? ", paused" : ""}${wrong ? `; ${wrong}` : ""}`);
   if (atEnd) place.scrollTop = place.scrollHeight;
 }
 
 async function look(signal) {
   const state = cluster.state;
-  if (!state || paused) return;
+  if (!state || paused || denied) return;
   const rows = state.members.filter((row) => row.state === "up" && (wanted() === "all" || String(row.id) === wanted()));
   const asked = rows.map(async (row) => {
     try {
@@ -49,6 +51,7 @@ async function look(signal) {
       if (told.lines.length || told.last < (heard.get(row.id) || 0)) heard.set(row.id, told.last);
       return told.lines.map((line) => ({ ...line, who: row.name }));
     } catch (refused) {
+      denied ||= refused.code === "permission_denied";
       if (!signal.aborted) refusals.set(row.id, `${row.name}: ${refused.message}`);
       return [];
     }
@@ -91,6 +94,7 @@ function fillNodes() {
 
 export function openLogs() {
   if (open) return;
+  denied = false;
   open = new AbortController();
   fillNodes();
   watch(open.signal);

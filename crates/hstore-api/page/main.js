@@ -1,17 +1,23 @@
 // The page: views by the part of the address behind the hash, one stream of events for all of them.
 
 import { ask, isSignedIn, signIn, signOut, whenAsked } from "./api.js";
-import { drawCharts, drawHappenings } from "./charts.js";
+import { backups } from "./backups.js";
+import { drawCharts } from "./charts.js";
 import { begin, cluster, end, follow } from "./cluster.js";
 import { credentials, notice } from "./dialog.js";
+import { doctor } from "./doctor.js";
 import { $ } from "./dom.js";
+import { drawEvents } from "./events.js";
+import { functions } from "./functions.js";
 import { drawHealth } from "./health.js";
 import { beginKeys, closeKeys, openKeys } from "./keys.js";
+import { leases } from "./leases.js";
 import { closeLoad, openLoad } from "./load.js";
 import { beginLogs, closeLogs, openLogs } from "./logs.js";
 import { beginNodes, drawNodes } from "./nodes.js";
 import { drawPicture } from "./picture.js";
 import { beginSettings, closeSettings, openSettings } from "./settings.js";
+import { users } from "./users.js";
 
 const VIEWS = {
   cluster: { open: draw, close() {} },
@@ -19,6 +25,7 @@ const VIEWS = {
   logs: { open: openLogs, close: closeLogs },
   load: { open: openLoad, close: closeLoad },
   settings: { open: openSettings, close: closeSettings },
+  leases, functions, users, backups, doctor,
 };
 
 let view = null;
@@ -30,7 +37,7 @@ function draw() {
   drawPicture();
   drawNodes();
   drawCharts();
-  drawHappenings();
+  drawEvents(cluster.state?.events);
 }
 
 /** Draws once, however much came since the last time. */
@@ -45,7 +52,7 @@ function soon() {
 
 function go() {
   const [name, ...rest] = location.hash.slice(1).split("/");
-  const wanted = VIEWS[name] ? name : "cluster";
+  const wanted = Object.hasOwn(VIEWS, name) ? name : "cluster";
   if (wanted !== view) {
     if (view) VIEWS[view].close();
     view = wanted;
@@ -55,16 +62,16 @@ function go() {
       else link.removeAttribute("aria-current");
     }
   }
-  VIEWS[wanted].open(rest.join("/"));
+  if (!cluster.signedOut) VIEWS[wanted].open(rest.join("/"));
 }
 
-let asking = false;
-
 async function whoIsThere(refused) {
-  if (asking) return;
-  asking = true;
+  cluster.signedOut = $("sign-in").hidden = true;
   end();
+  VIEWS[view].close();
+  drawHealth();
   let why = { text: isSignedIn() ? refused.message : "This cluster requires authentication.", bad: isSignedIn() };
+  signOut();
   for (;;) {
     const given = await credentials(why);
     if (!given) break;
@@ -75,14 +82,14 @@ async function whoIsThere(refused) {
       why = { text: wrong.message, bad: true };
     }
   }
-  asking = false;
-  $("sign-out").hidden = !isSignedIn();
-  if (!isSignedIn()) return notice("You must sign in to use the dashboard.", true);
+  cluster.signedOut = $("sign-out").hidden = $("main").hidden = !isSignedIn();
+  $("sign-in").hidden = isSignedIn();
+  if (cluster.signedOut) {
+    $("sign-in").focus();
+    return notice("You must sign in to use the dashboard.", true);
+  }
   notice("");
   begin();
-  const now = view;
-  VIEWS[now].close();
-  view = null;
   go();
 }
 
@@ -95,11 +102,12 @@ async function demo() {
     return;
   }
   $("view-cluster").append($("events"));
+  $("view-cluster").classList.remove("columns");
   document.addEventListener("demo-state", ({ detail }) => {
     const moved = detail.leader !== null && detail.leader !== cluster.demo?.leader;
     cluster.demo = detail;
     // The demo proxies to the leader. The former one may be paused or cut off, with its stream still open.
-    if (moved && !asking && !document.hidden) {
+    if (moved && !cluster.signedOut && !document.hidden) {
       end();
       begin();
     }
@@ -108,7 +116,13 @@ async function demo() {
   await import("/demo.js");
 }
 
-whenAsked(whoIsThere);
+whenAsked((refused) => cluster.signedOut || whoIsThere(refused));
+$("sign-in").addEventListener("click", whoIsThere);
+// Following this link would select a view.
+document.querySelector(".skip").addEventListener("click", (event) => {
+  event.preventDefault();
+  $("main").focus();
+});
 follow(soon);
 $("sign-out").hidden = !isSignedIn();
 $("sign-out").addEventListener("click", () => {
@@ -123,7 +137,7 @@ addEventListener("hashchange", go);
 addEventListener("resize", soon);
 document.addEventListener("visibilitychange", () => {
   if (document.hidden) end();
-  else if (!asking) begin();
+  else if (!cluster.signedOut) begin();
 });
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", soon);
 go();

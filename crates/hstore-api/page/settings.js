@@ -14,6 +14,7 @@ let open = false;
 let told = null;
 /** Whether that is only what the node itself knows. */
 let alone = false;
+let isAdmin = false;
 let reading = null;
 
 /** Which nodes set a key for themselves: [[name, value]]. */
@@ -32,19 +33,22 @@ function line([key, setting]) {
     h("td", {}, own.length ? own.map(([name, value]) => h("div", {}, plain(name), ": ", plain(value))) : "–"),
     h("td", {}, plain(setting.value), h("span", { class: "quiet" }, ` (${setting.origin})`)),
     h("td", {}, setting.changes_for
-      ? h("button", { type: "button", disabled: alone, "aria-label": `Change ${key}`, onclick: () => change(key, setting) }, "Change")
-      : h("span", { class: "quiet" }, "requires restart")));
+      ? h("button", { type: "button", disabled: alone || !isAdmin, "aria-label": `Change ${key}`, onclick: () => change(key, setting) }, "Change")
+      : h("span", { class: "quiet" }, "requires restart")),
+    h("td", { class: "quiet description" }, told.descriptions[key]));
 }
 
 function draw() {
+  const focused = document.activeElement.getAttribute("aria-label");
   put($("settings"),
     h("h3", {}, "Settings"),
     alone ? h("p", { class: "bad" }, "No quorum: showing this node's local copy. Settings cannot be changed.") : null,
-    h("p", { class: "quiet" }, "Version ", count(told.version), ". Effective values are reported by ", plain(told.effective.node), ". Precedence, highest first: node override, cluster value, startup options."),
+    h("p", { class: "quiet" }, "Version ", count(told.version), ". Effective values are reported by ", plain(told.effective.node), ". Precedence, highest first: node override, cluster value, startup options.", !isAdmin && " Changes require the root role."),
     h("div", { class: "scroll", tabindex: 0, role: "region", "aria-label": "Settings" },
       h("table", {},
-        h("thead", {}, h("tr", {}, ["Setting", "Cluster value", "Node overrides", `Effective on ${told.effective.node}`, "Change"].map((name) => h("th", { scope: "col" }, name)))),
+        h("thead", {}, h("tr", {}, ["Setting", "Cluster value", "Node overrides", `Effective on ${told.effective.node}`, "Change", "Description"].map((name) => h("th", { scope: "col" }, name)))),
         h("tbody", {}, lines().map(line)))));
+  [...$("settings").querySelectorAll("button")].find((button) => button.getAttribute("aria-label") === focused)?.focus({ preventScroll: true });
 }
 
 /** What is set; without a majority, what the node knows, and that it is no more than that. */
@@ -63,10 +67,11 @@ async function read() {
   reading = new AbortController();
   const { signal } = reading;
   try {
-    const [fresh, isOwn] = await freshest(signal);
+    const [[fresh, isOwn], caller] = await Promise.all([freshest(signal), get("/cluster/whoami", { signal })]);
     if (signal.aborted) return;
     told = fresh;
     alone = isOwn;
+    isAdmin = caller.may_administer;
     draw();
   } catch (refused) {
     if (!signal.aborted) put($("settings"), h("h3", {}, "Settings"), h("p", { class: "bad" }, refused.message));
@@ -81,7 +86,7 @@ async function change(key, setting) {
   }
   const given = await answered({
     title: `Change ${key}`,
-    text: "Each node applies the change when it receives it. Invalid values are rejected with an explanation.",
+    text: `${told.descriptions[key]}.`,
     fields: [
       { name: "place", label: "Scope", options: places },
       { name: "value", label: "New value", value: told.cluster[key] ?? setting.value },

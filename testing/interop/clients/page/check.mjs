@@ -8,7 +8,10 @@
 import fs from "node:fs";
 import path from "node:path";
 import { createRequire } from "node:module";
+import { checkAccess } from "./access.mjs";
+import { checkIncident } from "./incident.mjs";
 import { checkLoad } from "./load.mjs";
+import { checkViews } from "./views.mjs";
 
 const { NODES, DEMO, TLS_NODE, TLS_PASSWORD, OUT, MODULES, BROWSER, ONLY } = process.env;
 const { chromium } = createRequire(path.join(MODULES, "x.js"))("playwright-core");
@@ -361,7 +364,9 @@ await check("hostile keys and values are text, and show what they are", async ()
   same("the bytes", (await ask(`${nodes[0]}/read/${inPath(hostile[2][0])}`, { headers: { accept: "application/octet-stream" } })).equals(hostile[2][1]), true);
 });
 
-await check("the load view names sources as text", () => checkLoad({ browser, nodes, open, ask, inPath, eventually, same, fits, PHONE, OUT }));
+const helpers = { browser, nodes, check, open, ask, json, inPath, eventually, same, truth, fits, onFirstScreen, waitHealth, LAPTOP, PHONE, OUT };
+await check("the load view names sources as text", () => checkLoad(helpers));
+for (const checks of [checkViews, checkAccess, checkIncident]) await checks(helpers);
 
 await check("a hundred thousand keys are a tree that opens at once", async () => {
   const base64 = (text) => Buffer.from(text).toString("base64");
@@ -479,11 +484,11 @@ await check("who is asked for a name signs in, and signs out", async () => {
   await call("user/grant", { user: "root", role: "root" });
   await call("enable", {});
   const page = await open(browser, `${nodes[0]}/`, { expected: ["/cluster/events", "/v3/auth/authenticate", "status of 40", "/page/"] });
-  await page.getByLabel("User").fill("root");
+  await page.getByLabel("User", { exact: true }).fill("root");
   await page.getByLabel("Password").fill("wrong");
   await page.locator("#dialog").getByRole("button", { name: "Sign in" }).click();
   await until(page, () => document.querySelector("#dialog p.bad"));
-  await page.getByLabel("User").fill("root");
+  await page.getByLabel("User", { exact: true }).fill("root");
   await page.getByLabel("Password").fill("pass word");
   await page.locator("#dialog").getByRole("button", { name: "Sign in" }).click();
   await waitHealth(page, "healthy");
@@ -509,7 +514,7 @@ await check("who is asked for a name signs in, and signs out", async () => {
   await asRoot("role/grant", { name: "reads", perm: { permType: "READ", key: base64("page/"), range_end: base64("page0") } });
   await asRoot("user/grant", { user: "reader", role: "reads" });
   await page.getByRole("button", { name: "Sign out" }).click();
-  await page.getByLabel("User").fill("reader");
+  await page.getByLabel("User", { exact: true }).fill("reader");
   await page.getByLabel("Password").fill("book");
   await page.locator("#dialog").getByRole("button", { name: "Sign in" }).click();
   await waitHealth(page, "healthy");
@@ -652,7 +657,7 @@ await check("a node is led to, demoted, promoted, restarted, stopped, started an
 
 await check("over HTTPS, a user with a password manages other members", async () => {
   const page = await open(browser, `https://${TLS_NODE}/`, { expected: ["status of 401"] });
-  await page.getByLabel("User").fill("admin");
+  await page.getByLabel("User", { exact: true }).fill("admin");
   await page.getByLabel("Password").fill(TLS_PASSWORD);
   await page.locator("#dialog").getByRole("button", { name: "Sign in" }).click();
   const healthy = () => waitHealth(page, "healthy; tolerates 1 more failure");
