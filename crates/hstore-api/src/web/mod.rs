@@ -236,7 +236,6 @@ impl ClientPort {
         let account = Arc::clone(self.account());
         let response = async move {
             if dispatcher.caller().access == Access::Plaintext
-                && dispatcher.port() != Port::Peer
                 && let Ok(Resolution::Route(route, _)) = resolve(&web, &request)
                 && let Some(response) = redirect::to_https(&web.guard, &route, &request)
             {

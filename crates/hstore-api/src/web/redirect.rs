@@ -81,14 +81,5 @@ mod tests {
                 "{path} {headers:?}"
             );
         }
-        let reply = send(
-            secure.peer_address,
-            "GET",
-            "/",
-            &["host: localhost", page],
-            b"",
-        )
-        .await;
-        assert_eq!(reply.header("location"), "");
     }
 }
