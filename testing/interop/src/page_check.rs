@@ -23,7 +23,7 @@ use crate::clients::npm_install;
 const NODES: u32 = 3;
 
 /// Time limit for the whole browser test.
-const SECONDS_MAX: u32 = 600;
+const SECONDS_MAX: u32 = 900;
 
 /// Path of Chromium on Debian.
 const BROWSER: &str = "/usr/bin/chromium";

@@ -175,9 +175,9 @@ await check("everything is reached by the keyboard", async () => {
   await waitHealth(page, "healthy");
   await page.keyboard.press("Tab");
   same("the first stop", await page.evaluate(() => document.activeElement.className), "skip");
-  for (let stop = 0; stop < 3; stop += 1) await page.keyboard.press("Tab");
+  for (let stop = 0; stop < 2; stop += 1) await page.keyboard.press("Tab");
   await page.keyboard.press("Enter");
-  await until(page, () => !document.getElementById("view-logs").hidden || !document.getElementById("view-keys").hidden);
+  await until(page, () => !document.getElementById("view-keys").hidden);
 });
 
 await check("a key is made, looked at, edited and found in its history", async () => {
