@@ -94,9 +94,11 @@ pub fn bytes(bytes: u64) -> String {
     }
 }
 
-/// Formats a path, relative to the working directory if it is inside it.
+/// Formats a path, relative to the working directory if it is inside it and that is not `/`.
 pub fn path(path: &std::path::Path) -> String {
-    let cwd = std::env::current_dir().ok();
+    let cwd = std::env::current_dir()
+        .ok()
+        .filter(|cwd| cwd.parent().is_some());
     match cwd.and_then(|cwd| path.strip_prefix(cwd).ok().map(std::path::Path::to_owned)) {
         Some(relative) if relative.as_os_str().is_empty() => ".".to_owned(),
         Some(relative) => format!("./{}", relative.display()),
