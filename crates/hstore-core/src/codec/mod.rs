@@ -12,6 +12,7 @@
 
 use bytes::Bytes;
 
+use crate::auth::Auth;
 use crate::id::LogId;
 use crate::membership::Membership;
 use crate::range::{Range, RangeResult};
@@ -89,6 +90,17 @@ pub fn encode_membership(membership: &Membership) -> Bytes {
 /// Decodes a membership.
 pub fn decode_membership(bytes: Bytes) -> Result<Membership, DecodeError> {
     frame::decode::<wire::Membership>(bytes)?.try_into()
+}
+
+/// Encodes users and roles, including the password hashes and the keys that sign tokens.
+pub fn encode_auth(auth: &Auth) -> Bytes {
+    frame::encode(&wire::Auth::from_core(auth).unwrap_or_default())
+}
+
+/// Decodes users and roles.
+pub fn decode_auth(bytes: Bytes) -> Result<Auth, DecodeError> {
+    let auth = frame::decode::<wire::Auth>(bytes)?;
+    wire::Auth::try_into_core((auth != wire::Auth::default()).then_some(auth))
 }
 
 /// Encodes a log ID.
