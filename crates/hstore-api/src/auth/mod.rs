@@ -9,6 +9,7 @@ pub(crate) mod authorize;
 pub(crate) mod identity;
 pub(crate) mod idle;
 pub(crate) mod jwt;
+pub(crate) mod login;
 pub(crate) mod password;
 pub(crate) mod throttle;
 pub(crate) mod token;

@@ -2,13 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hstore_core::auth::{
-    Auth as State, AuthCommand, AuthRefusal, Credential, Identity, PasswordDigest, PasswordHash,
-    Permission, Principal, ROOT_ROLE, ROOT_USER, TokenKey,
+    Auth as State, AuthCommand, AuthRefusal, Identity, PasswordHash, Permission, Principal,
+    ROOT_ROLE, TokenKey,
 };
 use hstore_core::error::ErrorCode;
 use hstore_core::limits::Limits;
@@ -34,7 +33,6 @@ use hstore_proto::etcdserverpb::{
     AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
 use hstore_proto::status;
-use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
@@ -44,34 +42,19 @@ use super::propose::propose;
 use super::render;
 use super::settings::StartSettings;
 use crate::auth::authorize::auth_error;
-use crate::auth::password::PasswordHasher;
-use crate::auth::throttle::Throttle;
-use crate::auth::token::{Claims, Origin};
-use crate::auth::{identity, jwt};
+use crate::auth::login::{Attempt, LOGIN_TIMEOUT, Logins, PASSWORD_BYTES_MAX};
 use crate::deadline::deadlines;
 use crate::errors::{invalid_request, node_error};
 
-/// The default lifetime of a token. It is long because some clients authenticate only once.
-/// Revocation does not depend on expiry, since every use is checked against the current auth state.
-const TOKEN_TTL: Duration = Duration::from_hours(90 * 24);
-
 /// A hash that no password matches.
 const NO_LOGIN: &str = "!";
-
-/// How long a login without a deadline may wait for its turn. It covers a full queue.
-const LOGIN_TIMEOUT: Duration = Duration::from_mins(2);
-
-/// The maximum password length. This bounds the hashing cost and is not a password policy.
-const PASSWORD_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Debug)]
 pub(super) struct AuthService {
     pub(super) node: Node,
     pub(super) limits: Limits,
     uses_bcrypt: bool,
-    token_lifetime: Duration,
-    hasher: PasswordHasher,
-    throttle: Arc<Throttle>,
+    logins: Logins,
 }
 
 impl AuthService {
@@ -85,9 +68,7 @@ impl AuthService {
             node,
             limits,
             uses_bcrypt,
-            token_lifetime: settings.token_lifetime.unwrap_or(TOKEN_TTL),
-            hasher: PasswordHasher::new(settings.memory_bytes),
-            throttle: Arc::default(),
+            logins: Logins::new(settings.token_lifetime, settings.memory_bytes),
         }
     }
 
@@ -130,7 +111,10 @@ impl AuthService {
         }
         // Members that support only the initial version cannot verify bcrypt.
         let uses_bcrypt = self.uses_bcrypt && self.node.cluster_version() > ClusterVersion::INITIAL;
-        self.hasher.hash(password, uses_bcrypt, deadline).await
+        self.logins
+            .hasher
+            .hash(password, uses_bcrypt, deadline)
+            .await
     }
 
     /// Returns the hash that a request supplies in place of a password: bcrypt, in base64.
@@ -150,52 +134,6 @@ impl AuthService {
                 );
                 status::failure(ErrorCode::InvalidArgument, detail)
             })
-    }
-
-    /// Verifies a user's password, after any delay imposed for previous failures. Returns the
-    /// credential that the password belongs to, unless it is the user's own.
-    async fn verify_password<'s>(
-        &self,
-        state: &'s State,
-        name: &str,
-        password: Zeroizing<String>,
-        client_ip: Option<IpAddr>,
-        deadline: Instant,
-    ) -> Result<Option<&'s Credential>, Status> {
-        let throttled = || {
-            let detail = "too many failed login attempts from this address";
-            status::failure(ErrorCode::Overloaded, detail)
-        };
-        let slot = self.throttle.reserve(name, client_ip, deadline);
-        slot.ok_or_else(throttled)?.wait().await;
-        let digest = Some(PasswordDigest::new(
-            Sha256::digest(password.as_bytes()).into(),
-        ));
-        let mut credentials = state
-            .user(name)
-            .into_iter()
-            .flat_map(hstore_core::auth::User::credentials);
-        if let Some(credential) = credentials
-            .find(|listed| listed.password == digest && listed.expires >= identity::now_s())
-        {
-            self.throttle.record_success(name, client_ip);
-            return Ok(Some(credential));
-        }
-        let may_proceed = self.throttle.watch_burst(client_ip);
-        let admit = || may_proceed().then_some(()).ok_or_else(throttled);
-        let hash_of = |name| state.user(name).and_then(|user| user.password());
-        // An unknown user is checked against root's hash, so that the time does not reveal that the
-        // user is unknown, whichever algorithm the cluster uses.
-        let hash = hash_of(name).or(hash_of(ROOT_USER)).cloned();
-        let within_limit = password.len() <= PASSWORD_BYTES_MAX;
-        let is_valid = within_limit && self.hasher.verify(password, hash, deadline, admit).await?;
-        if is_valid && hash_of(name).is_some() {
-            self.throttle.record_success(name, client_ip);
-            return Ok(None);
-        }
-        self.throttle.record_failure(name, client_ip);
-        let detail = "invalid user name or password";
-        Err(status::failure(ErrorCode::AuthFailed, detail))
     }
 }
 
@@ -246,29 +184,16 @@ impl Auth for AuthService {
         let password = Zeroizing::new(password);
         // Verify against the latest password, and bind the token to that auth revision.
         let (header, state) = self.read_state(&call).await?;
-        let Some(key) = state.token_key() else {
-            let detail = "authentication is not enabled";
-            return Err(status::failure(ErrorCode::AuthNotEnabled, detail));
+        let attempt = Attempt {
+            name,
+            password,
+            cluster: self.node.cluster_id(),
+            version: self.node.cluster_version(),
+            jwt_key,
+            client_ip,
+            deadline,
         };
-        let credential = self
-            .verify_password(&state, &name, password, client_ip, deadline)
-            .await?;
-        let origin = Origin {
-            issued_s: identity::now_s(),
-            credential: credential.map(|listed| listed.id),
-        };
-        let claims = Claims {
-            name: name.into(),
-            revision: state.revision(),
-            expires_s: origin.issued_s + self.token_lifetime.as_secs(),
-            origin: Some(origin)
-                .filter(|_| self.node.cluster_version() >= ClusterVersion::CREDENTIALS),
-        };
-        // etcd's claims cannot name a credential, whose revocation must end the token.
-        let token = match jwt_key.filter(|_| credential.is_none()) {
-            Some(key) => jwt::issue(&claims, key).await?,
-            None => claims.sign(&key, self.node.cluster_id()),
-        };
+        let (token, credential) = self.logins.log_in(&state, attempt).await?;
         let mut response = Response::new(AuthenticateResponse {
             header: Some(header),
             token,
