@@ -6,8 +6,8 @@ use crate::etcdserverpb::{
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthenticateRequest, AuthenticateResponse,
 };
 use crate::hstore::v1::{
-    CreateTokenResponse, EnrollRequest, EnrollResponse, IssueCertificateResponse,
-    IssueCredentialsResponse,
+    CreateTokenResponse, EnrollRequest, EnrollResponse, FollowClusterResponse,
+    IssueCertificateResponse, IssueCredentialsResponse,
 };
 
 /// Implements a `Debug` that shows no fields.
@@ -25,6 +25,7 @@ opaque!(
     CreateTokenResponse,
     EnrollRequest,
     EnrollResponse,
+    FollowClusterResponse,
     IssueCertificateResponse,
     IssueCredentialsResponse
 );

@@ -34,11 +34,12 @@ const FILES: &[&str] = &[
     "hstore/v1/node.proto",
     "hstore/v1/scrub.proto",
     "hstore/v1/settings.proto",
+    "hstore/v1/standby.proto",
     "hstore/v1/trust.proto",
 ];
 
 /// Messages that contain secrets. `src/secret.rs` implements a redacted `Debug` for them.
-const SECRET: [&str; 9] = [
+const SECRET: [&str; 10] = [
     "etcdserverpb.AuthUserAddRequest",
     "etcdserverpb.AuthUserChangePasswordRequest",
     "etcdserverpb.AuthenticateRequest",
@@ -46,6 +47,7 @@ const SECRET: [&str; 9] = [
     "hstore.v1.CreateTokenResponse",
     "hstore.v1.EnrollRequest",
     "hstore.v1.EnrollResponse",
+    "hstore.v1.FollowClusterResponse",
     "hstore.v1.IssueCertificateResponse",
     "hstore.v1.IssueCredentialsResponse",
 ];

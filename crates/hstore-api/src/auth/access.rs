@@ -120,6 +120,10 @@ pub(crate) const ACCESS_TABLE: &[(&str, AccessLevel)] = &[
     ("/hstore.v1.Scrub/StartScrub", AccessLevel::Root),
     ("/hstore.v1.Settings/Change", AccessLevel::Root),
     ("/hstore.v1.Settings/Get", AccessLevel::User),
+    ("/hstore.v1.Standby/EnterStandby", AccessLevel::Root),
+    // The handler also requires the member's own peer connection.
+    ("/hstore.v1.Standby/FollowCluster", AccessLevel::Root),
+    ("/hstore.v1.Standby/GetStandby", AccessLevel::User),
     ("/hstore.v1.Trust/ChangeTrust", AccessLevel::Root),
     ("/hstore.v1.Trust/CreateToken", AccessLevel::Root),
     ("/hstore.v1.Trust/GetTrust", AccessLevel::Root),
@@ -138,6 +142,7 @@ pub(crate) const ACCESS_TABLE: &[(&str, AccessLevel)] = &[
 /// outage, so they do not wait for the node to catch up after a crash.
 pub(crate) fn is_diagnostic(path: &str) -> bool {
     path.starts_with("/hstore.v1.Node/")
+        || path.starts_with("/hstore.v1.Standby/")
         || matches!(
             path,
             "/etcdserverpb.Cluster/MemberList"
