@@ -19,13 +19,17 @@ pub enum MemberHealth {
     NoQuorum,
     /// It does not respond.
     Unreachable,
+    /// It was stopped, and its process waits for a restart.
+    Standby,
 }
 
 impl MemberHealth {
     /// Classifies one member of `cluster`.
     pub fn of(cluster: &ClusterDescription, member: &MemberStatus) -> MemberHealth {
         let leader = responding(cluster, member.leader);
-        if !member.reachable {
+        if !member.reachable && member.role() == Role::Stopped {
+            MemberHealth::Standby
+        } else if !member.reachable {
             MemberHealth::Unreachable
         } else if member.leader == 0 || leader.is_some_and(|leader| leader.leader == 0) {
             MemberHealth::NoQuorum
@@ -43,6 +47,7 @@ impl MemberHealth {
             MemberHealth::Behind => "behind",
             MemberHealth::NoQuorum => "no quorum",
             MemberHealth::Unreachable => "unreachable",
+            MemberHealth::Standby => "standby",
         }
     }
 }

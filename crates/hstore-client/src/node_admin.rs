@@ -3,6 +3,7 @@
 //! Every RPC has a timeout, which applies even if the node is paused.
 
 mod security;
+mod standby;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -218,6 +219,12 @@ impl AdminClient {
     pub async fn restart(&self) -> Result<()> {
         let request = self.request(v1::RestartRequest {});
         self.call(self.node().restart(request)).await.map(drop)
+    }
+
+    /// Returns the newest `limit` log lines after line number `after`.
+    pub async fn logs(&self, after: u64, limit: u32) -> Result<v1::LogsResponse> {
+        let request = self.request(v1::LogsRequest { after, limit });
+        self.call(self.node().logs(request)).await
     }
 
     /// Tests whether this node accepts a write, and returns the new revision.
