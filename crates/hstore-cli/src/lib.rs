@@ -28,6 +28,7 @@ mod render;
 mod repl;
 mod report;
 mod run;
+mod saved_context;
 mod secret;
 mod target;
 mod text;
@@ -39,6 +40,7 @@ use std::process::ExitCode;
 use hstore_doctor::nodes;
 pub use hstore_term::Exit;
 pub use hstore_term::prompt::secret as ask_secret;
+pub use saved_context::SavedContext;
 
 /// The version and, if the build knew it, the commit, as in `0.2.0 (1a2b3c4d)`.
 pub const VERSION: &str = env!("HSTORE_VERSION");
