@@ -39,7 +39,8 @@ pub use grpc::{
 };
 pub use host_probe::HostProbe;
 pub use listener::{
-    Api, Listen, ThreadedListener, WaitingApi, serve_clients, serve_peers, serve_waiting,
+    Api, Listen, StandbyApi, ThreadedListener, WaitingApi, serve_clients, serve_peers,
+    serve_waiting,
 };
 pub use options::{ApiOptions, Keepalive};
 pub use web::{Forwarder, HostGuard, Problem, check_origin};

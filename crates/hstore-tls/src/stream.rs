@@ -80,6 +80,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
         self.peeked = seen.into();
         Ok(self.peeked.starts_with(prefix))
     }
+
+    /// Returns the next `length` bytes without consuming them. Cancel safe.
+    pub async fn peek(&mut self, length: usize) -> io::Result<&[u8]> {
+        while self.peeked.len() < length {
+            let mut buffer = vec![0; length - self.peeked.len()];
+            match with_inner!(self, stream => stream.get_mut().read(&mut buffer).await)? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                read => self.peeked = [&self.peeked[..], &buffer[..read]].concat().into(),
+            }
+        }
+        Ok(&self.peeked[..length])
+    }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {

@@ -15,8 +15,9 @@ mod writes;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use hstore_core::auth::{Identity, Principal, Proof};
+use hstore_core::auth::{Auth, Identity, Principal, Proof};
 use hstore_core::error::ErrorCode;
+use hstore_core::id::ClusterId;
 use hstore_core::settings::Settings;
 use hstore_node::Node;
 use hstore_proto::status;
@@ -142,22 +143,65 @@ impl Auditor {
     }
 
     fn principal(&self, headers: &HeaderMap) -> Principal {
-        let found = identify(
+        principal(
             &self.caller,
             headers,
             self.node.cluster_id(),
             &self.node.auth(),
-        );
-        found.unwrap_or_else(|_refused| match &self.caller.access {
-            Access::User(name) => Principal::User(Identity::new(name.clone(), self.caller.proof())),
-            _ => Principal::Nobody,
-        })
+        )
     }
 
     fn record(
         &self,
         kind: Kind,
         principal: &Principal,
+        action: &str,
+        result: &str,
+        details: Map<String, Value>,
+    ) {
+        self.log
+            .record(kind, (principal, self.address), action, result, details);
+    }
+}
+
+/// Returns the principal that a record names, which may be the user of a refused certificate.
+pub(crate) fn principal(
+    caller: &Caller,
+    headers: &HeaderMap,
+    cluster: ClusterId,
+    auth: &Auth,
+) -> Principal {
+    identify(caller, headers, cluster, auth).unwrap_or_else(|_refused| match &caller.access {
+        Access::User(name) => Principal::User(Identity::new(name.clone(), caller.proof())),
+        _ => Principal::Nobody,
+    })
+}
+
+impl AuditLog {
+    /// Records a call to a node in standby. Waits for the line of a change, which may end the process.
+    pub(crate) async fn record_in_standby(
+        &self,
+        caller: (&Principal, Option<SocketAddr>),
+        path: &str,
+        error: Option<&Status>,
+    ) {
+        match error.map(|error| status::read(error).code) {
+            Some(code) if self.admit_failure() => {
+                self.record(Kind::Access, caller, path, code.as_str(), Map::new())
+            }
+            Some(_omitted) => {}
+            None if path == AUTHENTICATE => self.record(Kind::Access, caller, path, OK, Map::new()),
+            None => {
+                self.record(Kind::Changes, caller, path, OK, Map::new());
+                self.flush().await;
+            }
+        }
+    }
+
+    fn record(
+        &self,
+        kind: Kind,
+        (principal, address): (&Principal, Option<SocketAddr>),
         action: &str,
         result: &str,
         mut details: Map<String, Value>,
@@ -177,7 +221,7 @@ impl Auditor {
             }
             Principal::Nobody => Value::Null,
         };
-        let address = json!(self.address.map(|address| address.to_string()));
+        let address = json!(address.map(|address| address.to_string()));
         let action = action
             .rsplit_once('.')
             .filter(|_| action.starts_with('/'))
@@ -188,7 +232,7 @@ impl Auditor {
             ("action", action.into()),
             ("result", result.into()),
         ];
-        self.log.write(kind, &first, &details);
+        self.write(kind, &first, &details);
     }
 }
 

@@ -212,7 +212,11 @@ pub(crate) async fn access_lost(
     }
 }
 
-fn check_level(auth: &Auth, level: AccessLevel, principal: &Principal) -> Result<(), AuthRefusal> {
+pub(crate) fn check_level(
+    auth: &Auth,
+    level: AccessLevel,
+    principal: &Principal,
+) -> Result<(), AuthRefusal> {
     match level {
         AccessLevel::Anyone => Ok(()),
         AccessLevel::Keys | AccessLevel::SelfOrRoot | AccessLevel::User => {

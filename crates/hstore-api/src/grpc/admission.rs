@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Plaintext on a port that requires TLS reaches no method.
-//! - The peer port serves only Discovery and the methods of a join.
+//! - The peer port serves only Discovery and the methods of a join and of standby.
 //! - A node that has not enrolled reaches only Discovery.
 //! - A forming cluster serves no keys and accepts no changes on the client port.
 //! - A certificate that could not be checked against the revocation list reaches only diagnostics.
@@ -22,11 +22,12 @@ use crate::options::{ApiOptions, FORMING};
 
 const DISCOVERY: &str = "/hstore.v1.Discovery/";
 
-/// The methods that a joining node calls on the peer port.
-const JOIN: [&str; 3] = [
+/// The methods that a joining node or a member in standby calls on the peer port.
+const PEER_METHODS: [&str; 4] = [
     "/hstore.v1.Cluster/AddMember",
     "/hstore.v1.Cluster/AllocateNode",
     "/hstore.v1.Cluster/Describe",
+    "/hstore.v1.Standby/FollowCluster",
 ];
 
 /// Rejects a call to `path` that `caller` on `port` may not make.
@@ -48,7 +49,7 @@ pub(super) fn check(
     if path.starts_with(DISCOVERY) {
         return Ok(());
     }
-    if port == Port::Peer && !JOIN.contains(&path) {
+    if port == Port::Peer && !PEER_METHODS.contains(&path) {
         let detail = format!("this is a peer port; send {path} to the client port");
         return Err(status::failure(ErrorCode::InvalidArgument, detail));
     }

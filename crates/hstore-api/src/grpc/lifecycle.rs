@@ -24,6 +24,12 @@ pub trait Lifecycle: Send + Sync {
     /// Stops gracefully, then starts again with the recorded settings.
     fn restart(&self);
 
+    /// Stops gracefully, but keeps the process in standby. Returns whether the process can do that,
+    /// which by default it cannot.
+    fn standby(&self) -> bool {
+        false
+    }
+
     /// Returns whether the member is a stopped node on this host. The default implementation
     /// returns `false`.
     fn is_stopped_here(&self, _cluster: ClusterId, _node: NodeId) -> bool {

@@ -1,6 +1,6 @@
 //! The gRPC services on the client port: etcd's KV, Watch, Lease, Auth, Lock, Election, Cluster and
 //! Maintenance, and hstore's own Backup, Cluster, Credentials, Discovery, Functions, Kv, Load,
-//! Node, Scrub, Settings and Trust.
+//! Node, Scrub, Settings, Standby and Trust.
 //!
 //! A handler parses the request, calls one `Node` method and renders the response. Store logic
 //! never belongs in a handler.
@@ -53,6 +53,7 @@ mod scrub;
 mod services;
 mod settings;
 mod snapshot;
+pub(crate) mod standby;
 mod stream_guard;
 mod survey;
 #[cfg(test)]

@@ -86,24 +86,7 @@ impl v1::node_server::Node for NodeService {
     }
 
     async fn logs(&self, request: Request<LogsRequest>) -> RpcResult<LogsResponse> {
-        let LogsRequest { after, limit } = request.into_inner();
-        let limit = match limit as usize {
-            0 => LOG_LINES_DEFAULT,
-            limit => limit,
-        };
-        let page = RECENT.after(after, limit);
-        let line = |line: LogRecord| LogLine {
-            number: line.number,
-            time_ms: line.time_ms,
-            level: line.level.to_owned(),
-            target: line.target,
-            text: line.text,
-        };
-        Ok(Response::new(LogsResponse {
-            lines: page.lines.into_iter().map(line).collect(),
-            last: page.last,
-            missed: page.missed,
-        }))
+        Ok(Response::new(recent_logs(request.into_inner())))
     }
 
     async fn past(&self, request: Request<PastRequest>) -> RpcResult<PastResponse> {
@@ -115,5 +98,25 @@ impl v1::node_server::Node for NodeService {
                 history.to_response(node)
             },
         ))
+    }
+}
+
+pub(super) fn recent_logs(LogsRequest { after, limit }: LogsRequest) -> LogsResponse {
+    let limit = match limit as usize {
+        0 => LOG_LINES_DEFAULT,
+        limit => limit,
+    };
+    let page = RECENT.after(after, limit);
+    let line = |line: LogRecord| LogLine {
+        number: line.number,
+        time_ms: line.time_ms,
+        level: line.level.to_owned(),
+        target: line.target,
+        text: line.text,
+    };
+    LogsResponse {
+        lines: page.lines.into_iter().map(line).collect(),
+        last: page.last,
+        missed: page.missed,
     }
 }

@@ -24,6 +24,7 @@ use hstore_proto::hstore::v1::load_server::LoadServer;
 use hstore_proto::hstore::v1::node_server::NodeServer;
 use hstore_proto::hstore::v1::scrub_server::ScrubServer;
 use hstore_proto::hstore::v1::settings_server::SettingsServer;
+use hstore_proto::hstore::v1::standby_server::StandbyServer;
 use hstore_proto::hstore::v1::trust_server::TrustServer;
 use hstore_proto::v3electionpb::election_server::ElectionServer as EtcdElectionServer;
 use hstore_proto::v3lockpb::lock_server::LockServer as EtcdLockServer;
@@ -53,6 +54,7 @@ use super::node_service::NodeService;
 use super::reflection::ReflectionService;
 use super::scrub::ScrubService;
 use super::settings::{SettingsService, StartSettings};
+use super::standby::StandbyService;
 use super::trust::TrustService;
 use super::watch::WatchService;
 use crate::audit::AuditLog;
@@ -149,6 +151,7 @@ impl Services {
             node: node(),
             security: options.security.clone(),
         });
+        let standby = StandbyServer::new(StandbyService::new(&context, options));
         let discovery = DiscoveryServer::new(DiscoveryService {
             lifecycle: Arc::clone(&context.lifecycle),
             node: node(),
@@ -207,6 +210,7 @@ impl Services {
             entry!(health, small),
             entry!(settings, small),
             entry!(discovery, small),
+            entry!(standby, small),
             entry!(TrustServer::new(trust), small),
             entry!(credentials, small),
             entry!(BackupServer::new(BackupService { node: node() }), small),

@@ -11,7 +11,7 @@ use hstore_node::{MemberStatus, Node};
 use hstore_proto::hstore::v1::ClusterDescription;
 use tokio::time::{Instant, sleep_until};
 
-use super::render;
+use super::{render, standby};
 
 /// Members that take longer than this to report their status are shown as unreachable.
 pub(super) const MEMBER_REPORT_TIMEOUT: Duration = Duration::from_millis(800);
@@ -46,6 +46,7 @@ pub(crate) async fn describe(
             row.problem = format!("did not apply committed entries within {CATCH_UP:?}");
         }
     }
+    standby::mark_followers(&mut description);
     description
 }
 

@@ -35,7 +35,7 @@ use super::handshake::{Established, Handshaker, describe};
 use super::incoming::{Connection, Listen, incoming};
 use super::send_budget::{BudgetedBody, SendBudget};
 use super::service::Service;
-use super::{HEAD_BYTES_MAX, http2, websocket};
+use super::{HEAD_BYTES_MAX, http2, standby, websocket};
 use crate::connection_limit::{ConnectionSlot, ConnectionSlots};
 use crate::options::Keepalive;
 use crate::request_body::RequestBody;
@@ -142,7 +142,7 @@ impl Server {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let Established {
-            stream,
+            mut stream,
             caller,
             is_http2,
             is_etcd_peer,
@@ -159,13 +159,21 @@ impl Server {
             return Ok(());
         }
         let mut service = self.service.for_connection(port, remote, caller);
+        let mut shutdown = self.shutdown.clone();
+        if let Service::Standby(standby) = &service {
+            if is_http2 {
+                // Boxed, or this rare path would enlarge the task of every connection.
+                Box::pin(standby::await_request(&mut stream, &standby.caller)).await?;
+            }
+            shutdown = standby.close.clone();
+        }
         if slot.is_surplus() {
             service = Service::Surplus(Box::new(service), Arc::clone(&slot));
         }
         if let Some(account) = service.account() {
             slot.set_account(account);
         }
-        let (budget, shutdown) = (Arc::clone(&self.budget), self.shutdown.clone());
+        let budget = Arc::clone(&self.budget);
         if is_http2 {
             let client = http2::ClientContext {
                 service,

@@ -13,6 +13,7 @@ mod http2;
 mod incoming;
 mod send_budget;
 mod service;
+mod standby;
 mod waiting;
 mod websocket;
 
@@ -34,6 +35,7 @@ use self::incoming::incoming;
 pub use self::incoming::{Listen, ThreadedListener};
 use self::send_budget::SendBudget;
 use self::service::Service;
+pub use self::standby::StandbyApi;
 pub use self::waiting::{WaitingApi, serve_waiting};
 use crate::connection_limit::{Capacity, ConnectionSlots};
 use crate::descriptors::PEERS_MAX;

@@ -11,6 +11,7 @@ use hyper::Request;
 use crate::connection_limit::ConnectionSlot;
 use crate::memory::Account;
 use crate::request_body::RequestBody;
+use crate::web::standby::StandbyPort;
 use crate::web::waiting::WaitingPort;
 use crate::web::{ClientPort, FastCall, PendingResponse, surplus};
 
@@ -22,6 +23,8 @@ pub(super) enum Service {
     Metrics(ClientPort),
     /// The node has no cluster yet.
     Waiting(WaitingPort),
+    /// The node is stopped, and waits for a restart.
+    Standby(StandbyPort),
     /// Only health checks and administration, while the connection is beyond the limit.
     Surplus(Box<Service>, Arc<ConnectionSlot>),
 }
@@ -32,6 +35,7 @@ impl Service {
             Service::Node(all) => Service::Node(all.for_connection(port, remote, caller)),
             Service::Metrics(all) => Service::Metrics(all.for_connection(port, remote, caller)),
             Service::Waiting(all) => Service::Waiting(all.for_connection(caller)),
+            Service::Standby(all) => Service::Standby(all.for_connection(remote, caller)),
             Service::Surplus(all, _) => all.for_connection(port, remote, caller),
         }
     }
@@ -41,6 +45,7 @@ impl Service {
         match self {
             Service::Node(port) | Service::Metrics(port) => Some(port.account()),
             Service::Waiting(port) => port.account(),
+            Service::Standby(_) => None,
             Service::Surplus(inner, _) => inner.account(),
         }
     }
@@ -50,7 +55,7 @@ impl Service {
         match self {
             Service::Node(port) => port.streams_max(),
             Service::Surplus(inner, _) => inner.streams_max(),
-            Service::Metrics(_) | Service::Waiting(..) => None,
+            Service::Metrics(_) | Service::Waiting(..) | Service::Standby(_) => None,
         }
     }
 
@@ -63,7 +68,10 @@ impl Service {
         match self {
             Service::Node(port) => port.fast_call(head, body),
             Service::Surplus(inner, slot) if !slot.is_surplus() => inner.fast_call(head, body),
-            Service::Surplus(..) | Service::Metrics(_) | Service::Waiting(..) => None,
+            Service::Surplus(..)
+            | Service::Metrics(_)
+            | Service::Waiting(..)
+            | Service::Standby(_) => None,
         }
     }
 
@@ -72,6 +80,7 @@ impl Service {
             Service::Node(port) => port.handle(request),
             Service::Metrics(port) => port.handle_monitoring(request),
             Service::Waiting(port) => port.handle(request),
+            Service::Standby(port) => port.handle(request),
             Service::Surplus(inner, slot) => {
                 if !slot.is_surplus() || surplus::is_served(request.uri().path()) || slot.promote()
                 {

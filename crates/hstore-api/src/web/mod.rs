@@ -39,6 +39,7 @@ mod router;
 mod service;
 mod settings;
 mod sse;
+pub(crate) mod standby;
 pub(crate) mod surplus;
 #[cfg(test)]
 mod tests;

@@ -8,7 +8,7 @@ use hstore_core::error::ErrorCode;
 use hstore_proto::hstore::v1::ProbeResponse;
 use hstore_tls::{Access, Caller};
 use http_body_util::{BodyExt as _, Limited};
-use hyper::{Request, Response, Version};
+use hyper::{Request, Response, Uri, Version};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -110,10 +110,7 @@ impl WaitingPort {
             lifecycle.etcd_request(urls.to_str().unwrap_or_default());
         }
         let is_plaintext = matches!(self.caller.access, Access::Plaintext);
-        let (path, query) = (
-            request.uri().path(),
-            request.uri().query().unwrap_or_default(),
-        );
+        let path = request.uri().path();
         let forwarding = self
             .forwarding
             .clone()
@@ -124,15 +121,7 @@ impl WaitingPort {
             (true, _) if path == PROBE => {
                 return PendingResponse::Http(self.clone().probe(request).boxed());
             }
-            (false, _) if matches!(path, "/livez" | "/livez/serializable_read") => {
-                ok_response("text/plain; charset=utf-8", "ok\n")
-            }
-            // This is the liveness probe of kubeadm before 1.31.
-            (false, _)
-                if path == "/health" && query.split('&').any(|it| it == "serializable=true") =>
-            {
-                ok_response("application/json", r#"{"health":"true","reason":""}"#)
-            }
+            (false, _) if is_liveness_probe(request.uri()) => alive(path),
             (_, Some(forwarding)) => {
                 return PendingResponse::Http(forwarding.handle(request, is_rpc).boxed());
             }
@@ -156,5 +145,22 @@ impl WaitingPort {
             response.headers_mut().extend(reply.into_headers());
         }
         response
+    }
+}
+
+pub(super) fn is_liveness_probe(uri: &Uri) -> bool {
+    let mut parameters = uri.query().unwrap_or_default().split('&');
+    match uri.path() {
+        // This is the liveness probe of kubeadm before 1.31.
+        "/health" => parameters.any(|it| it == "serializable=true"),
+        path => matches!(path, "/livez" | "/livez/serializable_read"),
+    }
+}
+
+/// Returns the response to a liveness probe that succeeds.
+pub(super) fn alive(path: &str) -> Response<Body> {
+    match path {
+        "/health" => ok_response("application/json", r#"{"health":"true","reason":""}"#),
+        _ => ok_response("text/plain; charset=utf-8", "ok\n"),
     }
 }
