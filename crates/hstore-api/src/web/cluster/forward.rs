@@ -15,6 +15,7 @@ use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_proto::hstore::v1::load_client::LoadClient;
 use hstore_proto::hstore::v1::node_client::NodeClient;
+use hstore_proto::hstore::v1::standby_client::StandbyClient;
 use hstore_proto::metadata;
 use hstore_proto::status::{Origin, read};
 use hstore_tls::{Access, Port};
@@ -91,6 +92,7 @@ pub(super) struct RemoteMember {
     _descriptor: Descriptor,
     pub(super) client: NodeClient<InterceptedService<Channel, CallerToken>>,
     pub(super) load: LoadClient<InterceptedService<Channel, CallerToken>>,
+    pub(super) standby: StandbyClient<InterceptedService<Channel, CallerToken>>,
 }
 
 /// Connects to member `node`. Returns `None` if it is this node.
@@ -142,12 +144,14 @@ pub(super) async fn connect_if_remote(
     };
     let token = CallerToken::new(ctx);
     let load = LoadClient::with_interceptor(channel.clone(), token.clone());
+    let standby = StandbyClient::with_interceptor(channel.clone(), token.clone());
     let client = NodeClient::with_interceptor(channel, token);
     Ok(Some(RemoteMember {
         address,
         _descriptor: descriptor,
         client: client.max_decoding_message_size(RESPONSE_BYTES_MAX),
         load,
+        standby,
     }))
 }
 

@@ -7,9 +7,9 @@ use hstore_core::id::NodeId;
 use hstore_core::settings::{NodeType, SettingKey};
 use hstore_proto::etcdserverpb::MemberPromoteRequest;
 use hstore_proto::hstore::v1::{
-    ChangeSettingsRequest, KillRequest, LogsRequest, LogsResponse, PastRequest, PastResponse,
-    PastRow, RemoveMemberRequest, RestartRequest, SettingChange, StartRequest, StopRequest,
-    TransferLeaderRequest,
+    ChangeSettingsRequest, EnterStandbyRequest, EnterStandbyResponse, KillRequest, LogsRequest,
+    LogsResponse, PastRequest, PastResponse, PastRow, RemoveMemberRequest, RestartRequest,
+    SettingChange, StartRequest, StopRequest, TransferLeaderRequest,
 };
 use hstore_proto::status::{self, Origin};
 use serde_json::{Value, json};
@@ -17,13 +17,17 @@ use serde_json::{Value, json};
 use super::forward::{RemoteMember, connect_if_remote};
 use super::status_json::rounded;
 use crate::stats::DAY_METADATA;
+use crate::grpc::standby::is_follower;
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;
 use crate::web::response::json_response;
 use crate::web::service::{
-    CHANGE_SETTINGS, KILL, LOGS, PAST, PROMOTE, REMOVE_MEMBER, RESTART, START, STOP,
+    CHANGE_SETTINGS, KILL, LOGS, Method, PAST, PROMOTE, REMOVE_MEMBER, RESTART, START, STOP,
     TRANSFER_LEADER,
 };
+
+pub(super) const ENTER_STANDBY: Method<EnterStandbyRequest, EnterStandbyResponse> =
+    Method::new("/hstore.v1.Standby/EnterStandby");
 
 /// Transfers leadership, drains requests and syncs before stopping.
 const GRACEFUL: StopRequest = StopRequest { graceful: true };
@@ -35,6 +39,7 @@ pub(super) enum Action {
     Promote,
     Remove,
     Restart,
+    Standby,
     Start,
     Stop,
     Transfer,
@@ -48,6 +53,7 @@ impl Action {
             Action::Promote => "promote",
             Action::Remove => "remove",
             Action::Restart => "restart",
+            Action::Standby => "standby",
             Action::Start => "start",
             Action::Stop => "stop",
             Action::Transfer => "transfer",
@@ -62,20 +68,24 @@ pub(super) fn target_id(ctx: &RequestContext) -> NodeId {
 /// Handles `POST /cluster/nodes/{id}/{action}`.
 pub(super) async fn perform(ctx: RequestContext, action: Action) -> HttpResult {
     let id = target_id(&ctx);
-    match action {
-        Action::Kill | Action::Restart | Action::Stop => match connect_if_remote(&ctx, id).await? {
-            None => stop_local(&ctx, action).await?,
-            Some(member) => {
-                let result = stop_remote(&member, action).await;
-                let name = format!("POST /cluster/nodes/{{id}}/{}", action.as_str());
-                let (service, error) = (&ctx.service, result.as_ref().err().map(|it| it.code));
-                service
-                    .dispatcher
-                    .auditor()
-                    .forwarded(&name, &service.headers, id.0, error);
-                result?;
+    let is_resume = action == Action::Start && is_follower(ctx.node().cluster_id(), id);
+    let call = if is_resume { Action::Restart } else { action };
+    match call {
+        Action::Kill | Action::Restart | Action::Standby | Action::Stop => {
+            match connect_if_remote(&ctx, id).await? {
+                None => stop_local(&ctx, call).await?,
+                Some(member) => {
+                    let result = stop_remote(&ctx, &member, call).await;
+                    let name = format!("POST /cluster/nodes/{{id}}/{}", action.as_str());
+                    let (service, error) = (&ctx.service, result.as_ref().err().map(|it| it.code));
+                    service
+                        .dispatcher
+                        .auditor()
+                        .forwarded(&name, &service.headers, id.0, error);
+                    result?;
+                }
             }
-        },
+        }
         Action::Demote | Action::Promote | Action::Remove | Action::Start | Action::Transfer => {
             change_cluster(&ctx, action, id.0).await?;
         }
@@ -90,12 +100,20 @@ async fn stop_local(ctx: &RequestContext, action: Action) -> Result<(), Problem>
     match action {
         Action::Kill => service.call(&KILL, &KillRequest {}).await.map(|_| ()),
         Action::Restart => service.call(&RESTART, &RestartRequest {}).await.map(|_| ()),
+        Action::Standby => service
+            .call(&ENTER_STANDBY, &standby_request(ctx))
+            .await
+            .map(|_| ()),
         _stop => service.call(&STOP, &GRACEFUL).await.map(|_| ()),
     }
 }
 
 /// Stops, kills or restarts another member.
-async fn stop_remote(member: &RemoteMember, action: Action) -> Result<(), Problem> {
+async fn stop_remote(
+    ctx: &RequestContext,
+    member: &RemoteMember,
+    action: Action,
+) -> Result<(), Problem> {
     let mut client = member.client.clone();
     match action {
         Action::Kill => {
@@ -112,8 +130,20 @@ async fn stop_remote(member: &RemoteMember, action: Action) -> Result<(), Proble
             let restarted = member.call(client.restart(RestartRequest {}));
             restarted.await.map(|_| ())
         }
+        Action::Standby => {
+            let mut client = member.standby.clone();
+            member
+                .call(client.enter_standby(standby_request(ctx)))
+                .await
+                .map(|_| ())
+        }
         _stop => member.call(client.stop(GRACEFUL)).await.map(|_| ()),
     }
+}
+
+fn standby_request(ctx: &RequestContext) -> EnterStandbyRequest {
+    let force = ctx.params.flag("force");
+    EnterStandbyRequest { force }
 }
 
 /// Changes the membership, transfers leadership or starts a member, through this node.

@@ -6,7 +6,7 @@ use super::caller::whoami;
 use super::doctor::doctor;
 use super::events::events;
 use super::load::{GET_LOAD, load};
-use super::members::{Action, logs, perform, stats_history};
+use super::members::{Action, ENTER_STANDBY, logs, perform, stats_history};
 use super::schema;
 use super::snapshot::{BYTES, snapshot};
 use super::status::{BACKUP_STATUS, backup, health, node, nodes, status};
@@ -22,6 +22,12 @@ use crate::web::service::{
 use crate::web::sse::EVENT_STREAM;
 
 const ID: &[Param] = &[Param::path("id", Kind::Number(1, i64::MAX), "The node ID.")];
+
+const FORCE: &[Param] = &[Param::query(
+    "force",
+    Kind::Flag,
+    "Proceed even if the cluster loses its quorum.",
+)];
 
 const LOG_PARAMS: &[Param] = &[
     Param::query(
@@ -76,7 +82,12 @@ const HEALTH: &[Success] = &[
 
 const NO_NODE: &[ErrorCode] = &[ErrorCode::NodeNotFound];
 const FORWARD_ERRORS: &[ErrorCode] = &[ErrorCode::NodeNotFound, ErrorCode::Unreachable];
-const START_ERRORS: &[ErrorCode] = &[ErrorCode::NodeNotFound, ErrorCode::DataInUse];
+const START_ERRORS: &[ErrorCode] = &[ErrorCode::DataInUse];
+const STANDBY_ERRORS: &[ErrorCode] = &[
+    ErrorCode::ClusterUnhealthy,
+    ErrorCode::MembershipBusy,
+    ErrorCode::Unsupported,
+];
 const OVERLOADED: &[ErrorCode] = &[ErrorCode::Overloaded];
 const CHANGE_ERRORS: &[ErrorCode] = &[
     ErrorCode::CannotLead,
@@ -178,6 +189,14 @@ pub(in crate::web) const TABLE: &[Route] = &[
         &[FORWARD_ERRORS],
     ),
     action_route(
+        "/cluster/nodes/{id}/standby",
+        handler!(perform, Action::Standby),
+        &[ENTER_STANDBY.path],
+        "Stop a member gracefully, but keep its process, so that any member can start it.",
+        &[FORWARD_ERRORS, STANDBY_ERRORS],
+    )
+    .with_params(&[ID, FORCE, TIMEOUT]),
+    action_route(
         "/cluster/nodes/{id}/kill",
         handler!(perform, Action::Kill),
         &[KILL.path],
@@ -195,8 +214,8 @@ pub(in crate::web) const TABLE: &[Route] = &[
         "/cluster/nodes/{id}/start",
         handler!(perform, Action::Start),
         &[START.path],
-        "Start a stopped member on the responding node's host.",
-        &[START_ERRORS],
+        "Start a member that is in standby, or stopped on the responding node's host.",
+        &[FORWARD_ERRORS, START_ERRORS],
     ),
     action_route(
         "/cluster/nodes/{id}/transfer",

@@ -14,14 +14,14 @@ pub(super) fn member() -> Value {
         "peer_address": {"type": "string"},
         "voter": {"type": "boolean"},
         "state": {"enum": ["up", "down", "stopped"], "description":
-            "`stopped`: the member is on the responding node's host and is not running."},
+            "`stopped`: the member is in standby, or has exited on the responding node's host."},
         "problem": {"type": "string"},
         "last_contact_ms": {"type": ["integer", "null"], "description":
             "Time since the responding node last reached the member."},
         "role": {"type": ["string", "null"]},
         "term": {"type": ["integer", "null"]},
         "leader": {"type": ["integer", "null"]},
-        "health": {"enum": ["ok", "behind", "no quorum", "unreachable"]},
+        "health": {"enum": ["ok", "behind", "no quorum", "unreachable", "standby"]},
         "commit": {"type": ["integer", "null"]},
         "applied": {"type": ["integer", "null"]},
         "lag": {"type": ["integer", "null"]},

@@ -148,7 +148,7 @@ fn row(status: &MemberStatus, health: MemberHealth, local: &impl Observations) -
     let id = member.node_id;
     let state = match status.reachable {
         true => "up",
-        false if local.is_stopped_here(id) => "stopped",
+        false if health == MemberHealth::Standby || local.is_stopped_here(id) => "stopped",
         false => "down",
     };
     let up = status.reachable;
