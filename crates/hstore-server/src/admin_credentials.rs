@@ -77,7 +77,7 @@ pub(crate) fn pass_to_child(command: &mut Command) {
     }
 }
 
-fn env_var(name: &str) -> Option<String> {
+pub(crate) fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|text| !text.is_empty())
 }
 

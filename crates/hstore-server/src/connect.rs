@@ -5,9 +5,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use hstore_cli::SavedContext;
 use hstore_client::local::Registry;
 use hstore_client::{AdminClient, AdminError, CLIENT_PORT, Tls, local_tls_for};
 use hstore_discovery::{Candidate, ResolveError};
+use hstore_term::text::split_list;
 use hstore_term::{CommandError, command_error};
 
 use crate::admin_credentials::auth_request;
@@ -15,19 +17,33 @@ use crate::args::Certificates;
 
 static CLI_CERTIFICATES: OnceLock<Tls> = OnceLock::new();
 
-/// Loads the files of `--cacert`, `--cert` and `--key`, or of their environment variables.
-pub(crate) fn init(flags: &Certificates) -> Result<(), CommandError> {
-    let file = |flag: &Option<PathBuf>, variable| {
-        let variable = std::env::var_os(variable).filter(|path| !path.is_empty());
-        flag.clone().or(variable.map(PathBuf::from))
+/// Loads the files of `--cacert`, `--cert` and `--key`. The default is those of `context` or, without
+/// one, of the environment variables.
+pub(crate) fn init(
+    flags: &Certificates,
+    context: Option<&SavedContext>,
+) -> Result<(), CommandError> {
+    let variable = |name| {
+        std::env::var_os(name)
+            .filter(|path| !path.is_empty())
+            .map(PathBuf::from)
     };
-    let ca = file(&flags.cacert, "HSTORE_CACERT");
-    let (cert, key) = (
-        file(&flags.cert, "HSTORE_CERT"),
-        file(&flags.key, "HSTORE_KEY"),
-    );
+    let is_plaintext =
+        |saved: &SavedContext| split_list(&saved.hosts).all(|host| host.starts_with("http://"));
+    let [ca, cert, key] = match context.cloned() {
+        Some(saved) if is_plaintext(&saved) => [None, None, None],
+        Some(saved) => [
+            saved.cacert,
+            saved.cert,
+            saved.key.filter(|_| flags.cert.is_none()),
+        ],
+        None => ["HSTORE_CACERT", "HSTORE_CERT", "HSTORE_KEY"].map(variable),
+    };
+    let ca = flags.cacert.clone().or(ca);
+    let (cert, key) = (flags.cert.clone().or(cert), flags.key.clone().or(key));
+    let requires_tls = context.is_some_and(|saved| saved.hosts.contains("https://"));
     let identity: Option<(&Path, &Path)> = cert.as_deref().zip(key.as_deref().or(cert.as_deref()));
-    if ca.is_some() || identity.is_some() {
+    if ca.is_some() || identity.is_some() || requires_tls {
         let tls = Tls::from_files(ca.as_deref(), identity).map_err(tls_error)?;
         // This function is only called once.
         let _first = CLI_CERTIFICATES.set(tls);

@@ -5,18 +5,21 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use hstore_client::health::{self, ClusterHealth};
+use hstore_client::health::{self, ClusterHealth, MemberHealth};
 use hstore_client::local::Registry;
 use hstore_client::{AdminClient, AdminError};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::ClusterId;
+use hstore_core::settings::is_node_name;
 use hstore_discovery::Candidate;
-use hstore_proto::hstore::v1::{ClusterDescription, Member};
+use hstore_proto::hstore::v1::{ClusterDescription, Member, MemberStatus, Role};
 use hstore_term::text::split_list;
 use hstore_term::{CommandError, command_error};
 
 use crate::args::ClusterSelector;
 use crate::connect::{connect, connect_candidate, registries, resolve_host};
+use crate::context;
+use crate::target::{in_cluster, other_cluster};
 
 /// A cluster with at least one responding node.
 #[derive(Clone, Debug)]
@@ -107,14 +110,9 @@ pub(crate) fn seeds_from_env() -> Vec<String> {
     split_list(&seeds).map(str::to_owned).collect()
 }
 
-pub(crate) fn host_from_env() -> Option<String> {
-    std::env::var("HSTORE_HOST")
-        .ok()
-        .filter(|host| !host.trim().is_empty())
-}
-
 /// Replaces node names with client addresses in a comma-separated list of hosts. A name is looked up
-/// among the running local nodes, then in DNS, then among the members of the local clusters.
+/// among the running local nodes, then in DNS, then among the members of the local clusters. A
+/// context takes the place of the local nodes.
 pub(crate) async fn replace_names(
     hosts: &str,
     cluster: Option<&str>,
@@ -122,24 +120,21 @@ pub(crate) async fn replace_names(
     let mut running: Vec<_> = registries()
         .flat_map(|registry| registry.running())
         .collect();
-    running.retain(|node| {
-        cluster.is_none_or(|wanted| {
-            [&node.cluster_name, &node.cluster_id]
-                .iter()
-                .any(|own| *own == wanted)
-        })
-    });
+    running.retain(|node| context::hosts().is_none() && in_cluster(node, cluster));
+    let local = running.iter().map(|node| &*node.client_address);
+    let known: Vec<&str> = local
+        .chain(split_list(context::hosts().unwrap_or_default()))
+        .collect();
     let mut addresses = Vec::new();
     for host in split_list(hosts) {
         let named = running.iter().filter(|node| node.name == host);
         let mut found: Vec<String> = named.map(|node| node.client_address.clone()).collect();
         if found.is_empty()
-            && !running.is_empty()
+            && !known.is_empty()
             && !host.contains(':')
             && resolve_host(host).await.is_err()
         {
-            let (views, _auth_error) =
-                query_all(running.iter().map(|node| &*node.client_address)).await;
+            let (views, _auth_error) = query_all(known.iter().copied()).await;
             let members = views.iter().flat_map(ClusterView::members);
             let named = members.filter(|member| member.name == host);
             found.extend(named.map(|member| member.client_address.clone()));
@@ -179,9 +174,62 @@ pub(crate) async fn via_hosts(hosts: &str) -> Result<ClusterView, CommandError> 
 }
 
 async fn query(host: &str) -> Result<(AdminClient, ClusterDescription), CommandError> {
-    let node = connect(host).await?;
-    let view = node.describe().await?;
+    describe(connect(host).await?).await
+}
+
+/// Returns a node's view of its cluster. For a node in standby, that of a running member is used, or
+/// else one that shows which members are in standby.
+async fn describe(node: AdminClient) -> Result<(AdminClient, ClusterDescription), CommandError> {
+    let mut view = own_view(&node).await?;
+    if !is_from_standby(&view) {
+        return Ok((node, view));
+    }
+    let members = view.members.iter().flat_map(|row| &row.member);
+    let others = members
+        .filter(|member| member.node_id != view.node_id)
+        .map(async |member| {
+            let other = connect(&member.client_address).await.ok()?;
+            let seen = own_view(&other).await.ok()?;
+            (seen.cluster_id == view.cluster_id).then_some((other, seen))
+        });
+    let others = Box::pin(join_all(others)).await;
+    for (other, seen) in others.into_iter().flatten() {
+        if !is_from_standby(&seen) {
+            return Ok((other, seen));
+        }
+        if let Some(row) = view
+            .members
+            .iter_mut()
+            .find(|row| is_row_of(row, seen.node_id))
+        {
+            row.set_role(Role::Stopped);
+        }
+    }
     Ok((node, view))
+}
+
+async fn own_view(node: &AdminClient) -> Result<ClusterDescription, AdminError> {
+    match node.describe().await {
+        Err(error) if error.code == ErrorCode::ShuttingDown => node
+            .standby()
+            .await?
+            .and_then(|state| state.cluster)
+            .ok_or(error),
+        result => result,
+    }
+}
+
+fn is_from_standby(view: &ClusterDescription) -> bool {
+    let mut rows = view.members.iter();
+    rows.any(|row| {
+        is_row_of(row, view.node_id) && MemberHealth::of(view, row) == MemberHealth::Standby
+    })
+}
+
+pub(crate) fn is_row_of(row: &MemberStatus, node: u64) -> bool {
+    row.member
+        .as_ref()
+        .is_some_and(|member| member.node_id == node)
 }
 
 /// Returns the clusters of all local nodes and seeds, sorted by name. If none is found and a node
@@ -239,9 +287,7 @@ async fn query_all(hosts: impl Iterator<Item = &str>) -> (Vec<ClusterView>, Opti
 async fn query_address(
     (candidate, given): &(Candidate, &str),
 ) -> Result<(AdminClient, ClusterDescription), CommandError> {
-    let client = connect_candidate(candidate, given).await?;
-    let description = client.describe().await?;
-    Ok((client, description))
+    describe(connect_candidate(candidate, given).await?).await
 }
 
 pub(crate) fn is_auth_error(code: ErrorCode) -> bool {
@@ -303,7 +349,8 @@ fn ambiguous_cluster(discovered: &[ClusterView]) -> CommandError {
         .map(|cluster| cluster.description.cluster_name.as_str())
         .collect();
     unique.dedup();
-    let example = if unique.len() == discovered.len() {
+    // The name may come from any machine on the network, and the hint is pasted into a shell.
+    let example = if unique.len() == discovered.len() && is_node_name(unique[0]) {
         discovered[0].description.cluster_name.clone()
     } else {
         discovered[0].id()
@@ -318,7 +365,11 @@ fn ambiguous_cluster(discovered: &[ClusterView]) -> CommandError {
 }
 
 fn label(cluster: &ClusterView) -> String {
-    format!("{} ({})", cluster.description.cluster_name, cluster.id())
+    format!(
+        "{} ({})",
+        hstore_term::escape::line(&cluster.description.cluster_name),
+        cluster.id()
+    )
 }
 
 /// Returns the selected cluster. Among several, prefers the one that contains `node`.
@@ -326,8 +377,14 @@ pub(crate) async fn find_cluster(
     selector: &ClusterSelector,
     node: Option<&str>,
 ) -> Result<ClusterView, CommandError> {
-    if let Some(hosts) = selector.host.clone().or_else(host_from_env) {
-        return via_hosts(&replace_names(&hosts, selector.cluster.as_deref()).await?).await;
+    if let Some(hosts) = selector.host.clone().or_else(context::default_hosts) {
+        let view = via_hosts(&replace_names(&hosts, selector.cluster.as_deref()).await?).await?;
+        return match &selector.cluster {
+            Some(wanted) if context::hosts().is_some() && !view.matches(wanted) => {
+                Err(other_cluster(&hosts, wanted))
+            }
+            _ => Ok(view),
+        };
     }
     let seeds = seeds_from_env();
     let registry = registries().find(|registry| !registry.running().is_empty());

@@ -190,6 +190,14 @@ fn native_command(
 
 fn usage_error(error: &Error) -> CommandError {
     let code = match error {
+        Error::UnknownFlag { name, .. }
+            if ["r", "role", "c", "command", "n"].contains(&&**name) =>
+        {
+            return command_error!(InvalidArgument, "the command must come first, without -r or -c").hint(
+                "hstore-server start -n NAME   runs a node; hstore-server --help lists the commands\n\
+                 hstore-cli get KEY            is the client",
+            );
+        }
         Error::UnknownFlag { .. } | Error::UnexpectedArgument { .. } => ErrorCode::InvalidArgument,
         Error::NoProxy { .. } => return command_error!(InvalidArgument, "{error}"),
         _ => return command_error!(InvalidConfig, "{error}"),

@@ -14,6 +14,7 @@ mod admin_credentials;
 mod args;
 mod commands;
 mod connect;
+mod context;
 mod deprecated;
 mod discover;
 mod etcd_mode;

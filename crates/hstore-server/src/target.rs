@@ -5,15 +5,22 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use hstore_client::Address;
 use hstore_client::local::{Registry, RunningNode};
+use hstore_client::v1::Member;
+use hstore_node::Identity;
 use hstore_runtime::{StartRecord, data_dir};
 use hstore_term::text::split_list;
-use hstore_term::{CommandError, ErrorCode, IoContext as _, command_error};
+use hstore_term::{CommandError, ErrorCode, IoContext as _, command_error, output};
+use tokio::time::timeout;
 
 use crate::connect::resolve_host;
-use crate::discover;
+use crate::{context, discover};
+
+/// Limits the search for a member with the name of a stopped node, which is only a precaution.
+const NAMESAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The node that a command acts on.
 #[derive(Clone, Debug)]
@@ -55,14 +62,14 @@ pub(crate) enum Scope {
     DefaultHost,
 }
 
-/// Finds a node. `host` restricts the search to the members of its cluster.
+/// Finds a node. `host`, or else the context, restricts the search to the members of its cluster.
 pub(crate) async fn find(
     selector: &str,
     host: Option<&str>,
     cluster: Option<&str>,
     scope: Scope,
 ) -> Result<Target, CommandError> {
-    if let Some(host) = host {
+    if let Some(host) = host.or(context::hosts()) {
         let view = discover::via_hosts(&discover::replace_names(host, cluster).await?).await?;
         if let Some(wanted) = cluster.filter(|wanted| !view.matches(wanted)) {
             return Err(other_cluster(host, wanted));
@@ -85,6 +92,9 @@ pub(crate) async fn find(
         return Ok(remote(selector));
     }
     match local? {
+        Some(Target::Stopped(node)) if node.name == selector => {
+            Ok(Box::pin(check_namesakes(node, scope)).await)
+        }
         Some(target) => Ok(target),
         None if selector.contains([':', '.']) => Ok(remote(selector)),
         None => find_member(selector, cluster, scope).await,
@@ -125,6 +135,36 @@ pub(crate) async fn find_host(
     Ok(target)
 }
 
+/// Looks for a remote member with the name of a stopped local node. One that has replaced the node
+/// is selected instead, except to end it. Any other is pointed out.
+async fn check_namesakes(node: StoppedNode, scope: Scope) -> Target {
+    let Ok(Some(own)) = data_dir::read_identity(&node.data) else {
+        return Target::Stopped(node);
+    };
+    let registry = Registry::for_current_user();
+    let views = timeout(NAMESAKE_TIMEOUT, discover::clusters(&registry, &[])).await;
+    for view in views.into_iter().flatten().flatten() {
+        let is_same_cluster = view.description.cluster_id == own.cluster.0;
+        let is_other = |member: &&Member| {
+            let is_here = |known: &RunningNode| known.client_address == member.client_address;
+            (!is_same_cluster || member.node_id > own.node.0)
+                && !registry.known().iter().any(is_here)
+        };
+        let Some(member) = view.member(&node.name).ok().filter(is_other) else {
+            continue;
+        };
+        let (name, host) = (member.name.clone(), member.client_address.clone());
+        if is_same_cluster && scope == Scope::DefaultHost {
+            return Target::Remote { name, host };
+        }
+        let (data, cluster) = (output::path(&node.data), &view.description.cluster_name);
+        output::eprint_line(format_args!(
+            "note: {name} is the node in {data}; for the member of cluster {cluster}, use -h {host}"
+        ));
+    }
+    Target::Stopped(node)
+}
+
 /// Returns whether `host` is only the address of a stopped local node, and a node of `cluster`
 /// responds there now.
 async fn has_successor(host: &str, cluster: Option<&str>) -> Result<bool, CommandError> {
@@ -163,6 +203,14 @@ pub(crate) fn find_local(
     if matching.iter().any(|node| node.is_alive()) {
         matching.retain(|node| node.is_alive());
     }
+    let has_running_member = |node: &&RunningNode| {
+        known
+            .iter()
+            .any(|other| other.cluster_id == node.cluster_id && other.is_alive())
+    };
+    if matching.iter().any(has_running_member) {
+        matching.retain(has_running_member);
+    }
     match matching.as_slice() {
         [] => {}
         [node] => return Ok(Some(from_registry_entry(node))),
@@ -172,6 +220,7 @@ pub(crate) fn find_local(
         return by_data_dir(&cwd.join(selector), &known).map(Some);
     }
     let named = data_dir::by_name(cwd, selector).filter(|_| !selector.contains([':', '.']));
+    let named = named.filter(|(data, _)| holds_cluster(data, cluster));
     Ok(named.map(|(data, record)| {
         let name = record.current_name().to_owned();
         Target::Stopped(StoppedNode { name, data })
@@ -207,7 +256,7 @@ async fn find_member(
     let registry = &Registry::for_current_user();
     let known = registered_nodes(registry);
     let mut seeds = discover::seeds_from_env();
-    let default_host = discover::host_from_env().filter(|_| scope == Scope::DefaultHost);
+    let default_host = context::default_hosts().filter(|_| scope == Scope::DefaultHost);
     seeds.extend(split_list(&default_host.unwrap_or_default()).map(str::to_owned));
     let mut hosts = Vec::new();
     let mut names: BTreeSet<String> = known.iter().map(|node| node.name.clone()).collect();
@@ -241,6 +290,54 @@ pub(crate) fn in_cluster(node: &RunningNode, cluster: Option<&str>) -> bool {
     cluster.is_none_or(|wanted| node.cluster_name == wanted || node.cluster_id == wanted)
 }
 
+fn holds_cluster(data: &Path, cluster: Option<&str>) -> bool {
+    let identity = data_dir::read_identity(data).ok().flatten();
+    cluster
+        .zip(identity)
+        .is_none_or(|(wanted, own)| own.cluster_name == wanted || own.cluster.to_string() == wanted)
+}
+
+/// Returns the stopped local nodes of `cluster`, except those that a running cluster has removed. A
+/// reboot clears the registry, so the default data directories count too.
+pub(crate) async fn stopped(cluster: Option<&str>) -> Result<Vec<StoppedNode>, CommandError> {
+    let (registry, cwd) = (Registry::for_current_user(), data_dir::current_dir()?);
+    let known = registered_nodes(&registry);
+    let mut dirs: Vec<_> = known
+        .iter()
+        .filter(|node| !node.is_alive())
+        .map(|node| node.data.clone())
+        .collect();
+    for name in data_dir::stopped_members(&cwd, &registry) {
+        let data = data_dir::by_name(&cwd, &name).map(|(data, _)| data);
+        dirs.extend(data.filter(|data| {
+            !known
+                .iter()
+                .any(|node| data_dir::same_dir(&node.data, data))
+        }));
+    }
+    let views = discover::clusters(&registry, &[]).await.unwrap_or_default();
+    let is_removed = |own: Identity| {
+        let mut same = views
+            .iter()
+            .filter(|view| view.description.cluster_id == own.cluster.0);
+        same.any(|view| {
+            view.description.quorum && view.members().all(|member| member.node_id != own.node.0)
+        })
+    };
+    let mut nodes = Vec::new();
+    for data in dirs.iter().filter(|data| holds_cluster(data, cluster)) {
+        if !data_dir::read_identity(data)
+            .ok()
+            .flatten()
+            .is_some_and(is_removed)
+            && let Target::Stopped(node) = by_data_dir(data, &known)?
+        {
+            nodes.push(node);
+        }
+    }
+    Ok(nodes)
+}
+
 /// Returns the running local nodes of `cluster`, or of all clusters.
 pub(crate) fn running(cluster: Option<&str>) -> Vec<RunningNode> {
     let mut running = Registry::for_current_user().running();
@@ -269,12 +366,13 @@ fn by_data_dir(dir: &Path, known: &[RunningNode]) -> Result<Target, CommandError
     }
 }
 
-/// Returns the registered local nodes, unregistering stopped ones whose data directory is gone or
-/// now belongs to another cluster.
+/// Returns the registered local nodes, unregistering stopped ones whose data directory is gone,
+/// was emptied or now belongs to another node.
 pub(crate) fn registered_nodes(registry: &Registry) -> Vec<RunningNode> {
     let mut known = registry.known();
+    let all = known.clone();
     known.retain(|node| {
-        let exists = node.is_alive() || (node.data.exists() && !is_replaced(node));
+        let exists = node.is_alive() || (node.data.exists() && !is_replaced(node, &all));
         if !exists && let Err(error) = registry.withdraw(node) {
             tracing::debug!(%error, node = node.name, "failed to remove stale registry entry");
         }
@@ -283,9 +381,19 @@ pub(crate) fn registered_nodes(registry: &Registry) -> Vec<RunningNode> {
     known
 }
 
-fn is_replaced(node: &RunningNode) -> bool {
-    let identity = data_dir::read_identity(&node.data).ok().flatten();
-    identity.is_some_and(|identity| identity.cluster.to_string() != node.cluster_id)
+fn is_replaced(node: &RunningNode, all: &[RunningNode]) -> bool {
+    match data_dir::read_identity(&node.data) {
+        Ok(Some(identity)) => {
+            // After self-repair, the directory has a new ID before its node has registered that.
+            let is_successor = |other: &RunningNode| {
+                other != node
+                    && (&other.cluster_id, other.node_id) == (&node.cluster_id, identity.node.0)
+            };
+            identity.cluster.to_string() != node.cluster_id || all.iter().any(is_successor)
+        }
+        Ok(None) => !node.data.join(StartRecord::FILE).exists(),
+        Err(_damaged) => false,
+    }
 }
 
 fn from_registry_entry(node: &RunningNode) -> Target {
@@ -304,7 +412,14 @@ fn from_registry_entry(node: &RunningNode) -> Target {
 fn ambiguous(selector: &str, nodes: &[&RunningNode]) -> CommandError {
     let clusters: Vec<String> = nodes
         .iter()
-        .map(|node| format!("{} ({})", node.cluster_name, node.cluster_id))
+        .map(|node| {
+            format!(
+                "{} ({}) in {}",
+                node.cluster_name,
+                node.cluster_id,
+                output::path(&node.data)
+            )
+        })
         .collect();
     command_error!(
         SeveralClusters,
@@ -314,7 +429,7 @@ fn ambiguous(selector: &str, nodes: &[&RunningNode]) -> CommandError {
     .hint(format!("select one with --cluster {}", nodes[0].cluster_id))
 }
 
-fn other_cluster(host: &str, cluster: &str) -> CommandError {
+pub(crate) fn other_cluster(host: &str, cluster: &str) -> CommandError {
     command_error!(
         NodeNotFound,
         "{host} is not a known node of cluster {cluster}"

@@ -30,6 +30,7 @@ impl Shell {
             .args(line.split_whitespace())
             .current_dir(self.path())
             .env_clear()
+            .env("HSTORE_NO_MDNS", "true")
             .env("HSTORE_RUNTIME_DIR", self.path().join("runtime"))
             .envs(variables.iter().copied())
             .output()
@@ -71,6 +72,10 @@ fn failures_set_exit_and_error_codes_and_leave_stdout_empty() {
         ("restart n1", 3, "node_not_found"),
         ("remove n1 --yes", 3, "node_not_found"),
         ("join", 3, "node_not_found"),
+        ("join hstjoin1.secret", 2, "invalid_argument"),
+        ("logs n1", 3, "node_not_found"),
+        ("restart --all", 3, "node_not_found"),
+        ("list --context absent", 2, "invalid_argument"),
         ("join no host", 2, "invalid_argument"),
         ("join 127.0.0.1:1", 5, "unreachable"),
         ("join --seeds 127.0.0.1:1", 5, "unreachable"),

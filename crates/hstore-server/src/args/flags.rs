@@ -19,7 +19,9 @@ impl Args for Flags {
                 _ => key.help.to_owned(),
             };
             let argument = Arg::new(key.name).long(key.name).help(help);
-            let argument = argument.help_heading(key.heading);
+            let argument = argument
+                .help_heading(key.heading)
+                .short((key.name == "name").then_some('n'));
             match key.kind {
                 Kind::Switch => argument.action(ArgAction::SetTrue),
                 Kind::List => argument

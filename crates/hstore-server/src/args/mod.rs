@@ -25,7 +25,7 @@ pub(crate) use self::config::{Config, ConfigCommand, ConfigGet, ConfigSources, C
 pub(crate) use self::import::ImportEtcd;
 pub(crate) use self::launch::{Join, Launch, Local};
 pub(crate) use self::migrate::Migrate;
-pub(crate) use self::nodes::{List, Remove, Status, Stop, Targets};
+pub(crate) use self::nodes::{List, Logs, Remove, Restart, Status, Stop, Targets};
 pub(crate) use self::recover::{BUMP_DEFAULT, Recover};
 pub(crate) use self::restore::{BackupCommand, BackupSource, Restore};
 
@@ -51,6 +51,10 @@ pub(crate) struct Cli {
         value_name = "HOST"
     )]
     pub(crate) host: Option<String>,
+    /// Use the hosts and credentials that `hstore-cli context add` saved, or `local`. The current
+    /// context never selects a cluster to change.
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) context: Option<String>,
     /// Output format for results and errors.
     #[arg(
         short,
@@ -136,7 +140,7 @@ pub(crate) enum CliCommand {
     /// Start a node; creates a new cluster if the data directory is empty.
     #[command(after_help = launch::AFTER_HELP)]
     Start(Launch),
-    /// Start a node and join a running cluster, on this machine or through HOST.
+    /// Start a node and join a running cluster, on this machine, the local network or HOST.
     #[command(after_help = launch::AFTER_HELP)]
     Join(Join),
     /// Start or resume a cluster on this machine, and open the shell.
@@ -146,12 +150,14 @@ pub(crate) enum CliCommand {
     List(List),
     /// Show the detailed status of a node.
     Status(Status),
+    /// Print the log of a running or stopped node.
+    Logs(Logs),
     /// Stop nodes gracefully: transfer leadership, drain requests and sync to disk.
     Stop(Stop),
     /// Kill nodes immediately, like SIGKILL. No acknowledged write is lost.
     Kill(Targets),
     /// Restart running or stopped nodes with their previous settings.
-    Restart(Targets),
+    Restart(Restart),
     /// Permanently remove a node from its cluster. Its data directory is kept.
     #[command(visible_alias = "rm")]
     Remove(Remove),
@@ -269,6 +275,9 @@ mod tests {
             "hstore-server start --name n1 --listen 127.0.0.1:0 --data /d --cluster c --detach",
             "hstore-server start --config f.toml --shell --insecure",
             "hstore-server join",
+            "hstore-server start -n alpha",
+            "hstore-server restart --all",
+            "hstore-server --context prod logs n1 -f -n 5",
             "hstore-server join host:2379 --seeds a,b --seeds c",
             "hstore-server list --host h --watch --output json",
             "hstore-server --output json ls",
@@ -318,6 +327,12 @@ mod tests {
             "hstore-server stop --all n1",
             "hstore-server list --password-file f",
             "hstore-server kill",
+            "hstore-server logs",
+            "hstore-server stop n1 --force",
+            "hstore-server stop --context prod",
+            "hstore-server stop --all --context prod",
+            "hstore-server restart --all --context prod",
+            "hstore-server start --context prod",
             "hstore-server restart n1 --timeout 5x",
             "hstore-server remove",
             "hstore-server recover",

@@ -1,4 +1,4 @@
-//! Arguments of the commands that list, stop, restart and remove nodes.
+//! Arguments of the commands that list, inspect, stop, restart and remove nodes.
 
 use std::time::Duration;
 
@@ -57,6 +57,44 @@ pub(crate) struct Stop {
     /// Stop all nodes running on this machine.
     #[arg(long, conflicts_with = "nodes")]
     pub(crate) all: bool,
+    /// Keep the process waiting, so that `restart` can resume the node from any host.
+    #[arg(long)]
+    pub(crate) standby: bool,
+    /// Enter standby even if the cluster loses its quorum.
+    #[arg(long, requires = "standby")]
+    pub(crate) force: bool,
+}
+
+/// Arguments of `restart`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Restart {
+    #[command(flatten)]
+    pub(crate) targets: Targets,
+    /// Start the stopped nodes of this machine, then restart the running ones one at a time.
+    #[arg(long, conflicts_with = "nodes")]
+    pub(crate) all: bool,
+}
+
+/// Arguments of `logs`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Logs {
+    /// Node name, HOST:PORT or data directory. With -h, a member of HOST's cluster.
+    #[arg(value_name = "NODE")]
+    pub(crate) node: Option<String>,
+    #[command(flatten)]
+    pub(crate) selector: ClusterSelector,
+    /// Print this many of the newest lines.
+    #[arg(
+        long,
+        short = 'n',
+        visible_alias = "tail",
+        value_name = "COUNT",
+        default_value_t = 200
+    )]
+    pub(crate) lines: u32,
+    /// Keep printing new lines, also across restarts, until interrupted.
+    #[arg(long, short)]
+    pub(crate) follow: bool,
 }
 
 /// Arguments of `remove`.

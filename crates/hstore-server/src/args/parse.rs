@@ -7,7 +7,7 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser as _, ValueEnum as _};
 use hstore_term::text::split_list;
 
-use super::{BackupCommand, Cli, CliCommand, ConfigCommand, Output, Targets};
+use super::{BackupCommand, Cli, CliCommand, ConfigCommand, Output, Restart, Stop, Targets};
 
 impl Cli {
     /// Parses `arguments`, which starts with the program name.
@@ -62,7 +62,36 @@ fn respell(arguments: &[OsString]) -> Vec<OsString> {
     words
 }
 
+impl CliCommand {
+    /// Returns whether the command can act on a cluster that has no node on this machine.
+    pub(crate) fn manages_cluster(&self) -> bool {
+        match self {
+            CliCommand::Stop(Stop { all, .. }) | CliCommand::Restart(Restart { all, .. }) => !all,
+            CliCommand::Config(config) => !matches!(
+                config.command,
+                ConfigCommand::Check(_) | ConfigCommand::Print { node: None, .. }
+            ),
+            CliCommand::Backup(
+                BackupCommand::List(backup) | BackupCommand::Verify { source: backup, .. },
+            ) => backup.source.is_none(),
+            CliCommand::List(_)
+            | CliCommand::Status(_)
+            | CliCommand::Logs(_)
+            | CliCommand::Kill(_)
+            | CliCommand::Remove(_)
+            | CliCommand::Token(_)
+            | CliCommand::Credentials(_)
+            | CliCommand::Certificate(_)
+            | CliCommand::Tls(_) => true,
+            _ => false,
+        }
+    }
+}
+
 fn misuse(cli: &Cli) -> Option<&'static str> {
+    if cli.context.as_ref().is_some_and(|name| name != "local") && !cli.command.manages_cluster() {
+        return Some("this command acts only on this machine; omit --context");
+    }
     let has_host = cli.host.is_some();
     let has_no_node = |targets: &Targets| {
         let mut hosts = split_list(cli.host.as_deref().unwrap_or_default());
@@ -77,35 +106,27 @@ fn misuse(cli: &Cli) -> Option<&'static str> {
             has_host && join.seed.is_some(),
             "for `join`, -h HOST is the node to join through; the new node's address is --listen",
         ),
-        CliCommand::Stop(stop) if stop.all => (has_host, "--all stops local nodes; omit -h HOST"),
-        CliCommand::Stop(stop) => (
-            has_no_node(&stop.targets),
-            "name a node: NODE, -h HOST or --all",
-        ),
-        CliCommand::Kill(targets) | CliCommand::Restart(targets) => {
-            (has_no_node(targets), "name a node: NODE or -h HOST")
+        CliCommand::Stop(Stop { all: true, .. })
+        | CliCommand::Restart(Restart { all: true, .. }) => {
+            (has_host, "--all acts on local nodes; omit -h HOST")
         }
-        CliCommand::Config(config) => (
-            has_host
-                && matches!(
-                    config.command,
-                    ConfigCommand::Check(_) | ConfigCommand::Print { node: None, .. }
-                ),
+        CliCommand::Stop(Stop { targets, .. }) | CliCommand::Restart(Restart { targets, .. }) => {
+            (has_no_node(targets), "name a node: NODE, -h HOST or --all")
+        }
+        CliCommand::Kill(targets) => (has_no_node(targets), "name a node: NODE or -h HOST"),
+        CliCommand::Logs(logs) => (
+            !has_host && logs.node.is_none(),
+            "name a node: NODE or -h HOST",
+        ),
+        command if command.manages_cluster() => return None,
+        CliCommand::Config(_) => (
+            has_host,
             "-h HOST needs a running node: use `config print --node NODE`",
         ),
-        CliCommand::Backup(
-            BackupCommand::List(backup) | BackupCommand::Verify { source: backup, .. },
-        ) => (
-            has_host && backup.source.is_some(),
+        CliCommand::Backup(BackupCommand::List(_) | BackupCommand::Verify { .. }) => (
+            has_host,
             "-h HOST selects the cluster whose backup is read; pass it or SOURCE, not both",
         ),
-        CliCommand::List(_)
-        | CliCommand::Status(_)
-        | CliCommand::Remove(_)
-        | CliCommand::Token(_)
-        | CliCommand::Credentials(_)
-        | CliCommand::Certificate(_)
-        | CliCommand::Tls(_) => return None,
         _ => (
             has_host,
             "this command does not connect to an hstore node; omit -h HOST",

@@ -51,7 +51,7 @@ pub(super) async fn run(
     finish(errors, any_succeeded, output)
 }
 
-fn print(node: &str, (status, detail): Outcome, output: Output) {
+pub(super) fn print(node: &str, (status, detail): Outcome, output: Output) {
     if output.is_json() {
         let mut object = json!({ "node": node, "result": status });
         if let Some(detail) = detail {

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use crate::args::{List, Output};
 use crate::connect::connect;
 use crate::render::members::{MemberRow, health_summary, table};
-use crate::{discover, target};
+use crate::{context, discover, target};
 
 /// Delay before `--watch` retries after a failure. It polls at twice this interval.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -25,7 +25,7 @@ struct Listing {
 }
 
 pub(super) async fn run(mut list: List, output: Output) -> Result<Exit, CommandError> {
-    if let Some(hosts) = list.host.take().or_else(discover::host_from_env) {
+    if let Some(hosts) = list.host.take().or_else(context::default_hosts) {
         list.host = Some(discover::replace_names(&hosts, list.cluster.as_deref()).await?);
     }
     let list = &list;
@@ -79,7 +79,7 @@ fn add_stopped(rows: &mut Vec<MemberRow>, known: &[RunningNode], cluster: Option
         let same =
             |row: &&mut MemberRow| row.cluster_id == node.cluster_id && row.id == node.node_id;
         if let Some(row) = rows.iter_mut().find(same) {
-            if row.health == "unreachable" {
+            if matches!(row.health, "standby" | "unreachable") {
                 row.health = "stopped";
             }
             continue;

@@ -10,6 +10,7 @@ mod demo;
 mod import_etcd;
 mod list;
 mod local;
+mod logs;
 mod man;
 mod migrate;
 mod recover;
@@ -25,25 +26,27 @@ mod stop;
 use hstore_term::{CommandError, Exit};
 
 use crate::args::{Cli, CliCommand};
-use crate::{admin_credentials, connect};
+use crate::context;
 pub(crate) use recover::{force_new_cluster, record_forced};
 
 pub(crate) async fn run(cli: Cli) -> Result<Exit, CommandError> {
+    let unused = Box::pin(context::init(&cli)).await?;
+    let result = Box::pin(dispatch(cli)).await;
+    result.map_err(|error| context::suggest(error, unused.as_deref()))
+}
+
+async fn dispatch(cli: Cli) -> Result<Exit, CommandError> {
     let output = cli.output;
-    admin_credentials::init(cli.user.as_deref(), cli.password_file.as_deref())?;
-    // For `import-etcd`, these flags refer to etcd.
-    if !matches!(cli.command, CliCommand::ImportEtcd(_)) {
-        connect::init(&cli.certificates)?;
-    }
     match cli.command {
         CliCommand::Start(launch) => start::start(launch, cli.host, output).await,
         CliCommand::Join(join) => start::join(join, cli.host, output).await,
         CliCommand::Local(args) => local::run(&args, output).await,
         CliCommand::List(list) => list::run(list, output).await,
         CliCommand::Status(status) => status::run(&status, output).await,
+        CliCommand::Logs(logs) => logs::run(&logs, output).await,
         CliCommand::Stop(stop) => stop::run(&stop, output).await,
         CliCommand::Kill(targets) => stop::kill(&targets, output).await,
-        CliCommand::Restart(targets) => restart::run(&targets, output).await,
+        CliCommand::Restart(args) => restart::run(&args, output).await,
         CliCommand::Remove(remove) => remove::run(&remove, output).await,
         CliCommand::Migrate(args) => migrate::run(&args, output),
         CliCommand::Recover(args) => Box::pin(recover::run(&args, output)).await,

@@ -1,26 +1,124 @@
 //! `restart`: restarts nodes with their previous settings.
 //!
 //! A running node shuts down gracefully and re-executes itself, staying in its terminal or in the
-//! background. A stopped local node is started in the background.
+//! background. So does a node in standby. A stopped local node is started in the background.
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use hstore_client::AdminClient;
+use hstore_client::health::{ClusterHealth, MemberHealth};
 use hstore_client::local::{Registry, RunningNode};
-use hstore_term::{CommandError, Exit, command_error, output};
+use hstore_client::v1::MemberStatus;
+use hstore_term::{CommandError, ErrorCode, Exit, command_error, output};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::batch::{self, Outcome};
-use crate::args::{Output, Targets};
+use super::stop::is_in_standby;
+use crate::args::{Output, Restart, Targets};
 use crate::connect::connect;
+use crate::discover::{self, is_row_of};
 use crate::serve::{self, Progress};
-use crate::target::{Scope, Target};
+use crate::target::{self, Scope, Target};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) async fn run(targets: &Targets, output: Output) -> Result<Exit, CommandError> {
+pub(super) async fn run(
+    Restart { targets, all }: &Restart,
+    output: Output,
+) -> Result<Exit, CommandError> {
+    if *all {
+        return Box::pin(restart_all(targets, output)).await;
+    }
     let action = async |target: &Target| restart_one(target, targets.timeout, output).await;
     batch::for_each(targets, Scope::DefaultHost, output, action).await
+}
+
+/// Says how to start a node whose process has exited on another host.
+pub(super) fn start_hint(name: &str) -> String {
+    format!(
+        "run hstore-server restart {name} on its own host, or start its service there\n\
+         only a node that was stopped with --standby can be started from another host"
+    )
+}
+
+/// Starts the stopped nodes together, because each waits for a quorum. Then restarts the others one
+/// at a time, and leaves the rest running after any failure.
+async fn restart_all(args: &Targets, output: Output) -> Result<Exit, CommandError> {
+    let cluster = args.cluster.as_deref();
+    let stopped = target::stopped(cluster).await?.into_iter();
+    let mut groups = vec![stopped.map(Target::Stopped).collect::<Vec<_>>()];
+    for node in target::running(cluster) {
+        if is_in_standby(&node.client_address).await {
+            groups[0].push(Target::Running(node));
+        } else {
+            groups.push(vec![Target::Running(node)]);
+        }
+    }
+    if groups.iter().all(Vec::is_empty) {
+        return Err(
+            command_error!(NodeNotFound, "there is no such node on this machine")
+                .hint("hstore-server restart DIR   starts the node in a data directory"),
+        );
+    }
+    let (mut errors, mut any_succeeded) = (Vec::new(), false);
+    for (index, group) in groups.iter().enumerate() {
+        let restarts = group.iter().map(async |target| {
+            if let (Target::Running(node), 1..) = (target, index) {
+                wait_for_others(node, args.timeout).await?;
+            }
+            batch::print(
+                target.name(),
+                restart_one(target, args.timeout, output).await?,
+                output,
+            );
+            Ok(())
+        });
+        errors.extend(join_all(restarts).await.into_iter().filter_map(Result::err));
+        any_succeeded |= errors.len() < group.len();
+        if !errors.is_empty() {
+            break;
+        }
+    }
+    batch::finish(errors, any_succeeded, output)
+}
+
+/// Waits until the other local members of a node's cluster have a leader and keep up with it. A
+/// cluster without a majority has nothing to wait for.
+async fn wait_for_others(node: &RunningNode, time_limit: Duration) -> Result<(), CommandError> {
+    let deadline = Instant::now() + time_limit;
+    let mut others = target::running(Some(&node.cluster_id));
+    others.retain(|other| other.node_id != node.node_id);
+    loop {
+        let view = discover::via_hosts(&node.client_address).await?.description;
+        let is_ok = |other: &RunningNode| {
+            let mut rows = view.members.iter();
+            rows.any(|row| {
+                is_row_of(row, other.node_id) && MemberHealth::of(&view, row) == MemberHealth::Ok
+            })
+        };
+        let pending = others.iter().find(|other| !is_ok(other));
+        let is_local =
+            |row: &MemberStatus| others.iter().any(|other| is_row_of(row, other.node_id));
+        let alive = view
+            .members
+            .iter()
+            .filter(|row| row.voter && (row.reachable || is_local(row)))
+            .count();
+        let Some(other) = pending.filter(|_| alive >= ClusterHealth::of(&view).majority()) else {
+            return Ok(());
+        };
+        if Instant::now() >= deadline {
+            let (name, other) = (&node.name, &other.name);
+            return Err(command_error!(
+                Timeout,
+                "{name} was not restarted, because {other} is not healthy"
+            )
+            .hint("run hstore-cli doctor, or pass a longer --timeout"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 async fn restart_one(
@@ -34,7 +132,8 @@ async fn restart_one(
         Target::Stopped(node) => {
             let progress = Progress::from(output);
             let arguments = serve::restart_args(&node.data);
-            let banner = tokio::task::block_in_place(|| serve::spawn(&arguments, None, progress))?;
+            let started = spawn_blocking(move || serve::spawn(&arguments, None, progress)).await;
+            let banner = started.map_err(|error| command_error!(Internal, "{error}"))??;
             (
                 "started",
                 banner.map(|banner| banner.client).unwrap_or_default(),
@@ -44,23 +143,31 @@ async fn restart_one(
             client_address: host,
             ..
         })
-        | Target::Remote { host, .. } => {
-            ("restarted", restart_running(target, host, deadline).await?)
-        }
+        | Target::Remote { host, .. } => restart_running(target, host, deadline).await?,
     };
     let elapsed = output::duration(started_at.elapsed());
     Ok((status, Some(format!("in {elapsed}, at {address}"))))
 }
 
-/// Restarts the node at `host` and returns its new client address. `exec` preserves the PID and the
-/// process start time, so the restart is detected from the uptime that the node reports.
+/// Restarts the node at `host`, and returns the status and its new client address. `exec` preserves
+/// the PID and the process start time, so the restart is detected from the reported uptime.
 async fn restart_running(
     target: &Target,
     host: &str,
     deadline: Instant,
-) -> Result<String, CommandError> {
-    let client = connect(host).await?;
-    let (initial_uptime, started_at) = (uptime(&client).await?, Instant::now());
+) -> Result<(&'static str, String), CommandError> {
+    let client = connect(host).await.map_err(|error| match target {
+        Target::Remote { name, .. } if error.code == ErrorCode::Unreachable => {
+            error.hint(format!("if it has exited, {}", start_hint(name)))
+        }
+        _ => error,
+    })?;
+    let (status, initial_uptime) = match uptime(&client).await {
+        // A node in standby reports no uptime until it runs again.
+        Err(error) if error.code == ErrorCode::ShuttingDown => ("started", Duration::MAX),
+        uptime => ("restarted", uptime?),
+    };
+    let started_at = Instant::now();
     client.restart().await?;
     let mut was_unreachable = false;
     loop {
@@ -73,7 +180,11 @@ async fn restart_running(
         let is_new = |uptime| uptime < initial_uptime.max(started_at.elapsed() / 2);
         let request = async { uptime(&connect(&host).await?).await };
         match request.await {
-            Ok(uptime) if was_unreachable || is_new(uptime) => return Ok(host),
+            Ok(uptime) if was_unreachable || is_new(uptime) => return Ok((status, host)),
+            // The node runs, but a login needs a quorum.
+            Err(error) if error.code == ErrorCode::NoQuorum && initial_uptime == Duration::MAX => {
+                return Ok((status, host));
+            }
             Ok(_) => {}
             Err(_) => was_unreachable = true,
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use hstore_client::local::RunningNode;
 use hstore_runtime::data_dir::StartMode;
 use hstore_storage::os::OsDisk;
-use hstore_term::{CommandError, Exit};
+use hstore_term::{CommandError, Exit, command_error};
 use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
 
 use crate::args::{Join, Launch, Output};
@@ -49,6 +49,14 @@ pub(super) async fn join(
     host: Option<String>,
     output: Output,
 ) -> Result<Exit, CommandError> {
+    let host = join.seed.or(host);
+    // Resolving a token as a host name would send it to the name server.
+    if host.as_ref().is_some_and(|host| host.contains("hstjoin1.")) {
+        return Err(
+            command_error!(InvalidArgument, "the argument is a join token, not a host")
+                .hint("pass it after --token: hstore-server join --token TOKEN"),
+        );
+    }
     let options = JoinOptions {
         token: serve::join_token(join.token.as_deref(), join.token_file.as_deref())?,
         wait: join.wait.unwrap_or_default(),
@@ -59,7 +67,7 @@ pub(super) async fn join(
         .0
         .get("cluster")
         .map(|setting| &*setting.value);
-    let host = match join.seed.or(host) {
+    let host = match host {
         Some(hosts) => Some(discover::replace_names(&hosts, cluster).await?),
         None => None,
     };

@@ -3,16 +3,23 @@
 use std::time::Duration;
 
 use hstore_core::id::{ClusterId, Incarnation};
-use hstore_proto::hstore::v1::NodeStatusResponse;
+use hstore_proto::hstore::v1::{GetStandbyResponse, NodeStatusResponse};
 use hstore_term::output::{self, role_name};
 use hstore_term::text::split_list;
-use hstore_term::{CommandError, Exit, command_error};
+use hstore_term::{CommandError, ErrorCode, Exit, command_error};
 use serde_json::{Value, json};
 
 use super::batch;
 use crate::args::{Output, Status};
 use crate::connect::connect;
 use crate::target::{self, Scope, Target};
+use crate::{context, discover};
+
+/// The status of one node in both formats.
+struct Report {
+    lines: Vec<(&'static str, String)>,
+    json: Value,
+}
 
 pub(super) async fn run(status: &Status, output: Output) -> Result<Exit, CommandError> {
     let cluster = status.cluster.as_deref();
@@ -28,6 +35,11 @@ pub(super) async fn run(status: &Status, output: Output) -> Result<Exit, Command
             )?);
         }
         addresses
+    } else if let Some(hosts) = context::hosts() {
+        let view = discover::via_hosts(hosts).await?;
+        view.members()
+            .map(|member| member.client_address.clone())
+            .collect()
     } else {
         let running = target::running(cluster).into_iter();
         running.map(|node| node.client_address).collect()
@@ -41,8 +53,7 @@ pub(super) async fn run(status: &Status, output: Output) -> Result<Exit, Command
     let mut nodes = Vec::new();
     let mut errors = Vec::new();
     for host in &hosts {
-        let request = async { Ok::<_, CommandError>(connect(host).await?.status().await?) };
-        match request.await {
+        match query(host).await {
             Ok(node) => nodes.push(node),
             Err(error) => errors.push(error),
         }
@@ -50,6 +61,55 @@ pub(super) async fn run(status: &Status, output: Output) -> Result<Exit, Command
     let is_named = status.node.is_some() || status.host.is_some();
     show(&nodes, is_named && hosts.len() == 1, output);
     batch::finish(errors, !nodes.is_empty(), output)
+}
+
+async fn query(host: &str) -> Result<Report, CommandError> {
+    let client = connect(host).await?;
+    match client.status().await {
+        Ok(node) => Ok(Report {
+            lines: lines(&node),
+            json: as_json(&node),
+        }),
+        Err(error) if error.code == ErrorCode::ShuttingDown => {
+            Ok(standby_report(client.standby().await?.ok_or(error)?))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn standby_report(state: GetStandbyResponse) -> Report {
+    let (cluster, process) = (
+        state.cluster.unwrap_or_default(),
+        state.process.unwrap_or_default(),
+    );
+    let own = cluster
+        .members
+        .into_iter()
+        .find(|row| discover::is_row_of(row, cluster.node_id))
+        .unwrap_or_default();
+    let since = output::duration(Duration::from_millis(process.uptime_ms));
+    let node = NodeStatusResponse {
+        cluster_id: cluster.cluster_id,
+        cluster_name: cluster.cluster_name,
+        member: own.member,
+        voter: own.voter,
+        role: own.role,
+        problems: vec![own.problem],
+        process: Some(process),
+        ..NodeStatusResponse::default()
+    };
+    let (mut lines, mut json) = (lines(&node), as_json(&node));
+    lines.retain(|(name, _)| ["node", "cluster", "client", "data"].contains(name));
+    let address = node.member.unwrap_or_default().client_address;
+    lines.push((
+        "standby",
+        format!("for {since}; hstore-server restart -h {address} resumes it"),
+    ));
+    json["standby"] = true.into();
+    for unknown in ["term", "leader", "log", "store", "cache"] {
+        json[unknown] = Value::Null;
+    }
+    Report { lines, json }
 }
 
 fn address(target: Target) -> Result<String, CommandError> {
@@ -66,9 +126,9 @@ fn address(target: Target) -> Result<String, CommandError> {
     }
 }
 
-fn show(nodes: &[NodeStatusResponse], single: bool, output: Output) {
+fn show(nodes: &[Report], single: bool, output: Output) {
     if output.is_json() {
-        let objects: Vec<Value> = nodes.iter().map(as_json).collect();
+        let objects: Vec<&Value> = nodes.iter().map(|node| &node.json).collect();
         match objects.as_slice() {
             [object] if single => output::print_line(object),
             _ => output::print_line(json!({ "nodes": objects })),
@@ -79,7 +139,7 @@ fn show(nodes: &[NodeStatusResponse], single: bool, output: Output) {
         if index > 0 {
             output::print_line("");
         }
-        for (name, value) in lines(node) {
+        for (name, value) in &node.lines {
             output::print_line(format_args!("{name:<13} {value}"));
         }
     }
@@ -195,6 +255,7 @@ fn as_json(node: &NodeStatusResponse) -> Value {
         "cluster": node.cluster_name,
         "cluster_id": ClusterId(node.cluster_id).to_string(),
         "role": role_name(node.role()),
+        "standby": false,
         "voter": node.voter,
         "term": node.term,
         "leader": node.leader,

@@ -1,4 +1,4 @@
-//! `stop` and `kill`: end nodes and wait for them to exit.
+//! `stop` and `kill`: end nodes and wait for them to exit, or to enter standby.
 //!
 //! A stopped node transfers leadership, drains requests and syncs to disk. A killed node loses no
 //! acknowledged write, but its next start runs recovery.
@@ -6,29 +6,38 @@
 use std::time::Duration;
 
 use hstore_client::local::RunningNode;
-use hstore_term::{CommandError, Exit, command_error, output};
+use hstore_term::{CommandError, ErrorCode, Exit, command_error, output};
 use rustix::process::{Pid, Signal};
 use tokio::time::{Instant, sleep};
 
 use super::batch::{self, Outcome};
+use super::restart::start_hint;
 use crate::args::{Output, Stop, Targets};
 use crate::connect::connect;
+use crate::context;
 use crate::target::{self, Scope, Target};
 
 const ALREADY_STOPPED: Outcome = ("is stopped already", None);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) async fn run(stop: &Stop, output: Output) -> Result<Exit, CommandError> {
-    let cluster = stop.targets.cluster.as_deref();
+    let action = async |target: &Target| {
+        if stop.standby {
+            return enter_standby(target, stop).await;
+        }
+        let outcome = stop_one(target, stop.targets.timeout).await?;
+        note_remote_exit(target, output);
+        Ok(outcome)
+    };
     if !stop.all {
-        let action = async |target: &Target| stop_one(target, stop.targets.timeout).await;
         return batch::for_each(&stop.targets, Scope::Local, output, action).await;
     }
-    let running = target::running(cluster);
+    let running = target::running(stop.targets.cluster.as_deref());
     if running.is_empty() {
         output::eprint_line("no node is running on this machine");
     }
-    local_nodes(running, stop.targets.timeout, output).await
+    let targets = running.into_iter().map(Target::Running);
+    batch::run(targets.map(futures::future::ok), output, action).await
 }
 
 /// Stops running nodes of this machine, one at a time.
@@ -43,8 +52,63 @@ pub(super) async fn local_nodes(
 }
 
 pub(super) async fn kill(targets: &Targets, output: Output) -> Result<Exit, CommandError> {
-    let action = async |target: &Target| kill_one(target, Instant::now() + targets.timeout).await;
+    let action = async |target: &Target| {
+        let outcome = kill_one(target, Instant::now() + targets.timeout).await?;
+        note_remote_exit(target, output);
+        Ok(outcome)
+    };
     batch::for_each(targets, Scope::Local, output, action).await
+}
+
+fn note_remote_exit(target: &Target, output: Output) {
+    if let (Target::Remote { name, .. }, Output::Table) = (target, output) {
+        output::eprint_line(format_args!("note: to undo this, {}", start_hint(name)));
+    }
+}
+
+async fn enter_standby(target: &Target, stop: &Stop) -> Result<Outcome, CommandError> {
+    let (Target::Running(RunningNode {
+        client_address: host,
+        ..
+    })
+    | Target::Remote { host, .. }) = target
+    else {
+        return Ok(ALREADY_STOPPED);
+    };
+    let (name, deadline) = (target.name(), Instant::now() + stop.targets.timeout);
+    match connect(host).await?.enter_standby(stop.force).await {
+        Err(error) if error.code == ErrorCode::Unsupported => {
+            return Err(command_error!(
+                Unsupported,
+                "{name} keeps running: standby needs every member to be upgraded"
+            )
+            .hint(
+                "finish the upgrade, or omit --standby and start the node later on its own host",
+            ));
+        }
+        result => result?,
+    }
+    while !is_in_standby(host).await {
+        if Instant::now() >= deadline {
+            return Err(
+                command_error!(Timeout, "node {name} has not entered standby yet")
+                    .hint("hstore-server list   shows its current state"),
+            );
+        }
+        sleep(POLL_INTERVAL * 5).await;
+    }
+    let resume = format!(
+        "hstore-server restart -h {host}{} resumes it",
+        context::flag()
+    );
+    Ok(("is in standby", Some(resume)))
+}
+
+pub(super) async fn is_in_standby(host: &str) -> bool {
+    match connect(host).await {
+        Ok(node) => matches!(node.standby().await, Ok(Some(_))),
+        Err(_unreachable) => false,
+    }
 }
 
 async fn stop_one(target: &Target, time_limit: Duration) -> Result<Outcome, CommandError> {

@@ -16,7 +16,8 @@ use hstore_core::error::ErrorCode;
 use hstore_term::{CommandError, Exit, command_error};
 use hstore_tls::Security;
 
-use self::socket::{ANY_HOST, any_address, listen};
+pub(crate) use self::socket::listen;
+use self::socket::{ANY_HOST, any_address};
 use crate::route;
 use crate::settings::{Endpoint, ListenUrl, Settings};
 

@@ -17,7 +17,7 @@ pub(super) fn any_address() -> IpAddr {
 }
 
 /// Returns a non-blocking socket. IPv6's wildcard accepts IPv4 too, whatever the system's default.
-pub(super) fn listen(ip: IpAddr, port: u16) -> io::Result<TcpListener> {
+pub(crate) fn listen(ip: IpAddr, port: u16) -> io::Result<TcpListener> {
     let address = SocketAddr::new(ip, port);
     if ip != Ipv6Addr::UNSPECIFIED {
         let listener = TcpListener::bind(address)?;

@@ -21,7 +21,7 @@ pub(crate) struct MemberRow {
     /// The client address.
     pub(crate) address: String,
     pub(crate) peer_address: String,
-    /// `ok`, `behind`, `no quorum`, `unreachable`, `stopped`.
+    /// `ok`, `behind`, `no quorum`, `unreachable`, `standby`, `stopped`.
     pub(crate) health: &'static str,
     /// `leader`, `follower`, `learner`, `candidate`, or `voter` if unreachable. Empty if unknown.
     #[serde(rename = "type")]

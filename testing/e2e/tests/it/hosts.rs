@@ -84,6 +84,29 @@ fn insecure_cluster_is_found_by_multicast_and_readable_on_the_wire() {
 }
 
 #[test]
+fn bare_join_trusts_no_cluster_but_prints_commands_that_work() {
+    let (_network, [a, b, c]) = require!(Network::with_hosts());
+    let _founders = [a.start(START), b.start(format!("{START} --insecure"))];
+    let hint = until("both clusters are found", || {
+        let output = c.server("join");
+        output.failed(3, "local network");
+        Some(output.stderr).filter(|text| text.contains("2 clusters"))
+    });
+    assert!(!c.world.path("hstore-data").exists());
+    let commands = hint
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("hstore-server "));
+    let [create, secure, insecure] = commands.collect::<Vec<_>>()[..] else {
+        panic!("{hint}");
+    };
+    let created = a.server(format!("{create} --json")).json();
+    let secure = secure.replace("TOKEN", created["token"].as_str().unwrap());
+    let _joined = [c.start(secure), c.start(insecure)];
+    await_cluster(&a, 2);
+    await_cluster(&b, 2);
+}
+
+#[test]
 fn node_is_not_advertised_on_other_interfaces_or_with_no_mdns() {
     let (network, [a, b, c]) = require!(Network::with_hosts());
     a.shell(

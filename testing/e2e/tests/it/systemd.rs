@@ -83,6 +83,12 @@ fn node_sends_ready_watchdog_reloading_and_stopping() {
     world.server("restart n1").ok();
     supervisor.wait_for("RELOADING=1");
     supervisor.wait_for("READY=1");
+    world.server("stop n1 --standby --force").ok();
+    supervisor.wait_for("STATUS=in standby");
+    supervisor.wait_for("WATCHDOG=1");
+    world.server("restart n1").ok();
+    supervisor.wait_for("RELOADING=1");
+    supervisor.wait_for("READY=1");
     assert!(
         !supervisor.lines.iter().any(|line| line == "STOPPING=1"),
         "{:?}",

@@ -12,7 +12,7 @@ use hstore_term::{CommandError, Exit, command_error};
 use hstore_tls::Port;
 use tokio::time::{Instant, sleep};
 
-use super::describe_cluster;
+use super::{describe_cluster, lan};
 use crate::discover::{self, ClusterView};
 use crate::route::is_loopback;
 use crate::serve::admission::enroll::{self, NodeCredentials};
@@ -49,28 +49,46 @@ impl Locator<'_> {
                     }
                     sleep(WAIT_INTERVAL).await;
                 }
+                Err(error)
+                    if is_absent(&error)
+                        && self.may_use_lan()
+                        && !self.is_secure()
+                        && !self.settings.insecure =>
+                {
+                    let nodes = hstore_discovery::browse(BROWSE_TIME).await;
+                    return Err(lan::explain(error, nodes, self.settings.cluster.as_deref()).await);
+                }
                 result => return result,
             }
         }
     }
 
-    async fn find(&self) -> Result<ClusterView, CommandError> {
-        let NodeCredentials { security, token } = self.credentials;
-        let (settings, seeds) = (self.settings, &self.settings.seeds);
-        let is_secure = token.is_some() || security.uses_tls(Port::Peer);
-        let mut hosts: Vec<String> = match self.host {
-            Some(host) => split_list(host).map(str::to_owned).collect(),
-            None => seeds.clone(),
-        };
-        let is_explicit = !hosts.is_empty();
-        hosts.extend(token.iter().flat_map(|token| token.hosts()).cloned());
+    fn is_secure(&self) -> bool {
+        self.credentials.token.is_some() || self.credentials.security.uses_tls(Port::Peer)
+    }
+
+    /// Returns whether the command names no host, and allows a cluster on another machine.
+    fn may_use_lan(&self) -> bool {
+        let settings = self.settings;
         let listens_locally = settings
             .listen
             .as_ref()
             .is_some_and(|on| is_loopback(&on.host));
+        self.host.is_none() && settings.seeds.is_empty() && !settings.no_mdns && !listens_locally
+    }
+
+    async fn find(&self) -> Result<ClusterView, CommandError> {
+        let token = self.credentials.token;
+        let (settings, seeds) = (self.settings, &self.settings.seeds);
+        let is_secure = self.is_secure();
+        let mut hosts: Vec<String> = match self.host {
+            Some(host) => split_list(host).map(str::to_owned).collect(),
+            None => seeds.clone(),
+        };
+        hosts.extend(token.iter().flat_map(|token| token.hosts()).cloned());
         // Without credentials or --insecure, a cluster on another machine could not be joined.
         let may_browse = (is_secure || settings.insecure)
-            && !(settings.no_mdns || is_explicit || listens_locally)
+            && self.may_use_lan()
             && (hosts.is_empty() || !hosts.iter().all(|host| is_loopback(host)));
         let find_among = async |hosts: &[String]| {
             if is_secure || settings.join_peers {

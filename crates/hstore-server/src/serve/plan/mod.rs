@@ -8,6 +8,7 @@
 //! - A member can resume without contacting any other node. So can a node whose join was
 //!   interrupted after it got its ID, because the quorum may already depend on it.
 
+mod lan;
 mod locate;
 pub(super) mod old_cluster;
 pub(super) mod open_files;
@@ -187,7 +188,11 @@ impl Planner<'_> {
             members,
             avoid: self.avoid,
         };
-        data_dir::choose(&settings.data_dir_options(), self.mode, &context)
+        let chosen = data_dir::choose(&settings.data_dir_options(), self.mode, &context);
+        chosen.map_err(|error| match error.code {
+            ErrorCode::InvalidArgument if *self.mode == StartMode::Start => with_fresh_start(error),
+            _ => error,
+        })
     }
 
     async fn resume(
@@ -368,12 +373,12 @@ impl Planner<'_> {
                 return Ok(());
             }
         }
-        Err(
+        Err(with_fresh_start(
             command_error!(Conflict, "a cluster is already running here: {existing}").hint(
                 "hstore-server join                   adds a node to it\nhstore-server start \
                  --cluster NAME   creates a second, separate cluster",
             ),
-        )
+        ))
     }
 
     async fn join(
@@ -407,6 +412,16 @@ impl Planner<'_> {
             security,
         })
     }
+}
+
+/// Adds how to get a new cluster, to an error that the nodes of an earlier one cause.
+fn with_fresh_start(error: CommandError) -> CommandError {
+    let hint = format!(
+        "{}\nfor a new cluster, add --data NEW_DIR\nto discard the old one and its keys, run \
+         hstore-server stop --all and delete its data directories",
+        error.hint_text().unwrap_or_default()
+    );
+    error.hint(hint)
 }
 
 /// Fails if a resuming member's token is for another cluster. The token need not be valid anymore.

@@ -5,7 +5,7 @@ use hstore_node::Stage;
 use hstore_runtime::data_dir::read_identity;
 use hstore_term::CommandError;
 
-use super::StartPlan;
+use super::{StartPlan, with_fresh_start};
 use crate::ports::ListenHosts;
 use crate::route;
 use crate::serve::decision::{Decision, decide};
@@ -49,7 +49,14 @@ impl Preflight {
             && (is_restored || matches!(stage, Stage::Drawn | Stage::Founding))
             && (!needs_secret || security.secret().is_some())
             && security::wants_ca(settings, &hosts, security);
-        security::check(settings, &hosts, security, creates_ca)?;
+        let is_implied = recorded.is_some() && settings.data.is_none() && settings.name.is_none();
+        security::check(settings, &hosts, security, creates_ca).map_err(|error| {
+            if is_implied {
+                with_fresh_start(error)
+            } else {
+                error
+            }
+        })?;
         Ok(Preflight {
             hosts,
             route_to: route_to.cloned(),

@@ -21,6 +21,8 @@ pub(crate) enum ShutdownMode {
     Kill,
     /// Stop gracefully, then start again with the recorded settings.
     Restart,
+    /// Like `Stop`, but the process then waits for another request.
+    Standby,
     /// Reject new requests, transfer leadership, drain, sync and exit.
     Stop,
     /// Like `Stop`, but without time to drain.
@@ -70,6 +72,11 @@ impl hstore_api::Lifecycle for ShutdownHandle {
 
     fn restart(&self) {
         self.request(ShutdownMode::Restart);
+    }
+
+    fn standby(&self) -> bool {
+        self.request(ShutdownMode::Standby);
+        true
     }
 
     fn formation(&self, message: &[u8]) -> Option<Vec<u8>> {

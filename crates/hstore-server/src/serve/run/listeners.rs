@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::gate::Gate;
 use super::seeds::{self, SplitGuard};
+use super::standby::StandbyConfig;
 use crate::ports::{Ports, Purpose};
 use crate::serve::plan::open_files::connection_threads;
 use crate::serve::security::certificates::{self, Certificates};
@@ -26,6 +27,7 @@ pub(crate) struct Listeners {
     pub(crate) peers: CancellationToken,
     pub(crate) tasks: JoinSet<()>,
     pub(crate) gate: Arc<Gate>,
+    pub(super) standby: StandbyConfig,
 }
 
 impl Listeners {
@@ -52,11 +54,14 @@ impl Listeners {
             peers: CancellationToken::new(),
             tasks: JoinSet::new(),
             gate,
+            standby: StandbyConfig::new(&context, certificates),
         };
         context.settings.streams_max = settings.streams_max;
         let api = Api::new(context, options.clone(), settings.connections_max);
         let threads = ConnectionThreads::start(connection_threads()).map_err(resource_error)?;
         for (purpose, socket) in ports.sockets(settings).map_err(resource_error)? {
+            this.standby
+                .add_port(purpose, socket.local_addr().map_err(resource_error)?);
             let listener = TcpListener::from_std(socket).map_err(resource_error)?;
             let (port, tasks, peers) = (purpose.port(), &mut this.tasks, this.peers.clone());
             match purpose {

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::background;
+use crate::target::registered_nodes;
 
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -31,14 +32,16 @@ pub(crate) fn is_stopped(cluster: ClusterId, node: NodeId) -> bool {
 
 fn lookup(cluster: ClusterId, node: NodeId) -> Option<RunningNode> {
     let cluster = cluster.to_string();
-    let mut known = Registry::for_current_user().known().into_iter();
+    let mut known = registered_nodes(&Registry::for_current_user()).into_iter();
     known.find(|other| other.cluster_id == cluster && other.node_id == node.0)
 }
 
 /// Starts a stopped local node and waits until it is ready.
 pub(crate) async fn start(cluster: ClusterId, node: NodeId) -> Result<StartResponse, Status> {
     let Some(entry) = lookup(cluster, node) else {
-        let message = format!("node {node} was never started on this machine");
+        let message = format!(
+            "node {node} is neither in standby nor on this machine; start it on its own host"
+        );
         return Err(status::failure(ErrorCode::NodeNotFound, message));
     };
     if entry.is_alive() {

@@ -11,4 +11,5 @@ mod seeds;
 pub(super) mod self_repair;
 pub(super) mod server;
 pub(super) mod shutdown;
+mod standby;
 pub(super) mod supervisor;

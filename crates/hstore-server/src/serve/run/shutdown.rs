@@ -4,15 +4,19 @@
 //! 2. Stop the node, which transfers leadership while the peer listener is still open.
 //! 3. Close the peer listener.
 //! 4. Wait for the storage threads.
-//! 5. Unlock the data directory.
+//! 5. If standby was requested, wait for another request.
+//! 6. Unlock the data directory.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use hstore_client::local::Registry;
+use futures::future::LocalBoxFuture;
+use hstore_client::local::{Registry, RunningNode};
 use hstore_core::error::ErrorCode;
 use hstore_node::{Halt, StopReason};
 use hstore_runtime::{FatalReport, Signals, kill_self, set_failure_source};
+use hstore_storage::os::DirectoryLock;
 use hstore_term::{CommandError, Exit, output};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -21,6 +25,7 @@ use super::control::ShutdownMode;
 use super::live_settings;
 use super::ready::{become_ready, sync_addresses};
 use super::server::RunningServer;
+use super::standby::Standby;
 use super::supervisor::Supervisor;
 use crate::serve::options::{ServeOptions, ServeOutcome};
 use crate::serve::progress::Progress;
@@ -46,6 +51,9 @@ enum StopCause {
     ShellExited,
 }
 
+/// The shell of `--shell`, once it has started.
+type Shell = Option<LocalBoxFuture<'static, Exit>>;
+
 /// Runs the server until it has shut down.
 pub(crate) async fn wait(
     mut server: RunningServer,
@@ -61,10 +69,12 @@ pub(crate) async fn wait(
         let error = failure(&name, &stop_reason()?)?;
         Some(FatalReport { error, json, log })
     });
+    let mut shell = None;
     let cause = Box::pin(run_until_stop(
         &mut server,
         &mut requests,
         &mut signals,
+        &mut shell,
         options,
         registry,
         supervisor,
@@ -75,6 +85,7 @@ pub(crate) async fn wait(
         // The shell prompt is still displayed, so start a new line.
         let action = match cause {
             StopCause::Requested(ShutdownMode::Restart) => "is restarting",
+            StopCause::Requested(ShutdownMode::Standby) => "is entering standby",
             _ => "is stopping",
         };
         output::eprint_line(format_args!("\nnode {} {action}", server.member.name));
@@ -105,38 +116,118 @@ pub(crate) async fn wait(
             ),
             None => (
                 ShutdownMode::StopNow,
-                handle_node_stop(&reason, &server, registry),
+                handle_node_stop(
+                    &reason,
+                    &server.registry_entry(),
+                    server.had_leader,
+                    registry,
+                ),
             ),
         },
     };
-    match mode {
-        ShutdownMode::Restart => supervisor.restarting(),
-        ShutdownMode::Kill | ShutdownMode::Stop | ShutdownMode::StopNow => supervisor.stopping(),
-    }
     let data = server.data.clone();
+    if mode == ShutdownMode::Standby {
+        let next = next_in_standby(&mut requests, &mut signals, shell);
+        let mode = Box::pin(stand_by(server, next, registry, supervisor)).await?;
+        return Ok(outcome(mode, &data));
+    }
+    drop(shell);
+    announce(mode, supervisor);
     tokio::select! {
         // A forced stop takes priority over the graceful one.
         biased;
         () = wait_for_forced_stop(&mut requests, &mut signals) => {
             tracing::warn!("shutdown interrupted; the next start will run recovery");
         }
-        () = shut_down(server, mode) => {}
+        _lock = shut_down(server, mode) => {}
     }
     if is_removed {
-        match certificates::erase(&data) {
-            Ok(false) => {}
-            Ok(true) => tracing::warn!(
-                "erased the keys in tls/; the log and the store still hold the CA key"
-            ),
-            Err(error) => tracing::error!(%error, "cannot erase the keys in tls/"),
+        erase_keys(&data);
+    }
+    result.map(|()| outcome(mode, &data))
+}
+
+/// Stops the node, and keeps its directory locked until `next` resolves or the node is removed.
+/// Requests and signals that arrive while it stops take effect afterwards.
+async fn stand_by(
+    server: RunningServer,
+    next: impl Future<Output = ShutdownMode>,
+    registry: &Registry,
+    supervisor: &Supervisor,
+) -> Result<ShutdownMode, CommandError> {
+    let (mut standby, mut entry) = (Standby::new(&server), server.registry_entry());
+    entry.name = server.node.effective().name.to_string();
+    // A node that was still waiting for a leader has not registered yet.
+    let _only_a_hint = registry.publish(&entry);
+    let _lock = shut_down(server, ShutdownMode::Standby).await;
+    standby.listen()?;
+    tracing::info!(
+        "in standby; hstore-server restart -h {} resumes it",
+        entry.client_address
+    );
+    supervisor.in_standby().await;
+    let mode = tokio::select! {
+        biased;
+        () = standby.run() => {
+            erase_keys(&entry.data);
+            handle_node_stop(&StopReason::Removed, &entry, true, registry)?;
+            ShutdownMode::Stop
+        }
+        mode = next => mode,
+    };
+    announce(mode, supervisor);
+    if mode == ShutdownMode::Kill {
+        kill_self();
+    }
+    standby.close().await;
+    Ok(mode)
+}
+
+/// Waits for the request, the signal or the end of the shell that ends standby.
+async fn next_in_standby(
+    requests: &mut mpsc::Receiver<ShutdownMode>,
+    signals: &mut Signals,
+    shell: Shell,
+) -> ShutdownMode {
+    let in_shell = shell.is_some();
+    let mut shell = shell.unwrap_or_else(|| Box::pin(std::future::pending()));
+    loop {
+        tokio::select! {
+            name = signals.next() => if name != "SIGINT" || !in_shell {
+                return ShutdownMode::Stop;
+            },
+            Some(mode) = requests.recv() => if mode != ShutdownMode::Standby {
+                return mode;
+            },
+            _exit = &mut shell => return ShutdownMode::Stop,
         }
     }
-    result?;
+}
+
+fn announce(mode: ShutdownMode, supervisor: &Supervisor) {
     if mode == ShutdownMode::Restart {
-        return Ok(ServeOutcome::Restart { data });
+        supervisor.restarting();
+    } else {
+        supervisor.stopping();
+    }
+}
+
+fn outcome(mode: ShutdownMode, data: &Path) -> ServeOutcome {
+    if mode == ShutdownMode::Restart {
+        return ServeOutcome::Restart { data: data.into() };
     }
     tracing::info!("stopped");
-    Ok(ServeOutcome::Stopped)
+    ServeOutcome::Stopped
+}
+
+fn erase_keys(data: &Path) {
+    match certificates::erase(data) {
+        Ok(false) => {}
+        Ok(true) => {
+            tracing::warn!("erased the keys in tls/; the log and the store still hold the CA key")
+        }
+        Err(error) => tracing::error!(%error, "cannot erase the keys in tls/"),
+    }
 }
 
 /// Completes startup and runs the background tasks until there is a reason to stop.
@@ -144,6 +235,7 @@ async fn run_until_stop(
     server: &mut RunningServer,
     requests: &mut mpsc::Receiver<ShutdownMode>,
     signals: &mut Signals,
+    shell: &mut Shell,
     options: &ServeOptions,
     registry: &Registry,
     supervisor: &Supervisor,
@@ -181,7 +273,10 @@ async fn run_until_stop(
     let shell = async {
         if options.shell {
             in_shell.store(true, Ordering::Relaxed);
-            hstore_cli::shell::run(hosts).await;
+            options
+                .progress
+                .report("Leaving the shell stops this node; use --detach to keep it running.");
+            shell.insert(hstore_cli::shell::start(hosts)).await;
         } else {
             std::future::pending::<()>().await;
         }
@@ -208,26 +303,27 @@ async fn run_until_stop(
 /// while it was offline, and the start has failed.
 fn handle_node_stop(
     reason: &StopReason,
-    server: &RunningServer,
+    node: &RunningNode,
+    had_leader: bool,
     registry: &Registry,
 ) -> Result<(), CommandError> {
-    let name = server.member.name.clone();
+    let name = &node.name;
     if *reason == StopReason::Removed {
         tracing::warn!(%reason, "stopping");
-        if let Err(error) = registry.withdraw(&server.registry_entry()) {
+        if let Err(error) = registry.withdraw(node) {
             tracing::debug!(%error, "failed to remove registry entry");
         }
-        if !server.had_leader {
-            return Err(stop_error(&name, reason).hint(REJOIN_HINT));
+        if !had_leader {
+            return Err(stop_error(name, reason).hint(REJOIN_HINT));
         }
         output::eprint_line(format_args!(
             "node {name} was removed from the cluster; its data directory {} may be deleted, \
              unless the cluster was recovered from a node with older data",
-            output::path(&server.data)
+            output::path(&node.data)
         ));
         return Ok(());
     }
-    failure(&name, reason).map_or(Ok(()), Err)
+    failure(name, reason).map_or(Ok(()), Err)
 }
 
 fn halt_error(name: &str, halt: &Halt) -> CommandError {
@@ -283,18 +379,20 @@ async fn wait_for_forced_stop(requests: &mut mpsc::Receiver<ShutdownMode>, signa
             Some(mode) = requests.recv() => match mode {
                 ShutdownMode::Kill => kill_self(),
                 ShutdownMode::StopNow => return,
-                ShutdownMode::Stop | ShutdownMode::Restart => {}
+                ShutdownMode::Stop | ShutdownMode::Restart | ShutdownMode::Standby => {}
             },
         }
     }
 }
 
-async fn shut_down(mut server: RunningServer, mode: ShutdownMode) {
+async fn shut_down(mut server: RunningServer, mode: ShutdownMode) -> DirectoryLock {
     let node = server.node;
     let time_limit = match mode {
         ShutdownMode::Kill => kill_self(),
         ShutdownMode::StopNow => STOP_NOW_TIMEOUT,
-        ShutdownMode::Restart | ShutdownMode::Stop => server.settings.stop_timeout,
+        ShutdownMode::Restart | ShutdownMode::Standby | ShutdownMode::Stop => {
+            server.settings.stop_timeout
+        }
     };
     let deadline = Instant::now() + time_limit;
     server.listeners.clients.cancel();
@@ -321,5 +419,5 @@ async fn shut_down(mut server: RunningServer, mode: ShutdownMode) {
     if !joined.unwrap_or(false) {
         tracing::warn!("timed out waiting for a thread to exit");
     }
-    drop(server.lock);
+    server.lock
 }

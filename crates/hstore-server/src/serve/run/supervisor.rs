@@ -61,7 +61,16 @@ impl Supervisor {
 
     /// Reports readiness during a takeover, so that the next member can be replaced.
     pub(crate) async fn forwarding(&self) {
-        let lines = "READY=1\nSTATUS=forwarding clients to etcd";
+        self.notify("READY=1\nSTATUS=forwarding clients to etcd")
+            .await;
+    }
+
+    /// Keeps the unit active, even if standby began before the node was ready.
+    pub(crate) async fn in_standby(&self) {
+        self.notify("READY=1\nSTATUS=in standby").await;
+    }
+
+    async fn notify(&self, lines: &str) {
         if let Some(socket) = &self.socket
             && let Ok(sent) =
                 tokio::time::timeout(Duration::from_secs(5), socket.send(lines.as_bytes())).await

@@ -132,7 +132,9 @@ impl Host {
     pub(crate) fn command(&self, program: impl AsRef<OsStr>, args: impl Args) -> Command {
         let enter = format!("--target {} --net --mount --uts --wd", self.holder.id());
         let mut command = self.world.command("nsenter", enter);
-        command.env("HOME", self.world.dir());
+        command
+            .env("HOME", self.world.dir())
+            .env_remove("HSTORE_NO_MDNS");
         command.arg(program).args(args.words());
         command
     }

@@ -99,6 +99,8 @@ impl World {
         // Stating the default disables early elections. A debug build can be busy for longer than
         // they allow, and most tests need a stable leader.
         command.env("HSTORE_HEARTBEAT", "100ms");
+        // Only a `Host` may use multicast, which cannot leave its network.
+        command.env("HSTORE_NO_MDNS", "true");
         command.args(args.words());
         command
     }

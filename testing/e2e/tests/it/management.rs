@@ -1,0 +1,156 @@
+//! How the management commands select their nodes: contexts, stale records and `--all`.
+
+use std::fs;
+
+use crate::harness::{World, assert_contains, server_binary, until};
+
+/// Kills the background nodes of a world, which have no process handle.
+struct Cleanup<'a>(&'a World);
+
+impl Drop for Cleanup<'_> {
+    fn drop(&mut self) {
+        for node in self.0.running() {
+            self.0.server(format!("kill {}", node.client_address));
+        }
+    }
+}
+
+#[test]
+fn current_context_never_selects_a_cluster_to_change() {
+    let (world, laptop) = (World::new(), World::new());
+    let mut remote = world.start("n1", "--tls --cluster prod");
+    let dir = laptop.path("alice");
+    world
+        .server(format!(
+            "credentials alice --role root --dir {}",
+            dir.display()
+        ))
+        .ok();
+    laptop.cli("context add prod --from alice").ok();
+    laptop.cli("context use prod").ok();
+    let cluster_of = |flags: &str| {
+        laptop.server(format!("list --json {flags}")).json()["nodes"][0]["cluster"].take()
+    };
+
+    assert_eq!(cluster_of(""), "prod");
+    laptop.server("logs n1").stderr_has("using context prod");
+    laptop
+        .server("list --context local")
+        .failed(3, "node_not_found");
+    for line in [
+        "stop n1",
+        "kill -h n1 --cluster prod",
+        "restart n1",
+        "remove n1 --yes",
+        "config set log-level warn",
+        "token create",
+        "status",
+    ] {
+        laptop.server(line).failed(3, "--context prod");
+    }
+    laptop.server("stop --all").ok();
+    laptop
+        .server("remove n1 --yes --context prod --cluster dev")
+        .failed(3, "cluster dev");
+
+    let mut local = laptop.start("n1", "--cluster dev");
+    assert_eq!(cluster_of(""), "dev");
+    assert_eq!(cluster_of(&format!("-h {}", local.address())), "dev");
+    assert_eq!(cluster_of(&format!("-h {}", remote.address())), "prod");
+    laptop.server("stop n1 --context prod").ok();
+    assert_eq!(remote.wait_exit().0, 0);
+
+    laptop.file("config/hstore/contexts/prod/context.json", b"{");
+    laptop
+        .server("stop n1")
+        .stderr_has("ignoring the current context");
+    assert_eq!(local.wait_exit().0, 0);
+}
+
+#[test]
+fn records_of_earlier_clusters_do_not_hide_the_current_one() {
+    let world = World::new();
+    let _cleanup = Cleanup(&world);
+    for cluster in ["emptied", "kept"] {
+        world
+            .launch_in(
+                "n2",
+                &world.path(cluster),
+                format!("start --cluster {cluster}"),
+            )
+            .ready()
+            .stop();
+    }
+    fs::remove_dir_all(world.path("emptied")).unwrap();
+    fs::create_dir(world.path("emptied")).unwrap();
+    let list = world.server("list --json").json();
+    assert_eq!(list["nodes"].as_array().unwrap().len(), 1, "{list}");
+
+    let mut nodes = world.cluster(2, "");
+    nodes[1].stop();
+    world.server("restart n2").ok();
+    nodes[0].await_voters(2);
+}
+
+#[test]
+fn name_refers_to_the_member_that_replaced_a_local_node() {
+    let (world, other) = (World::new(), World::new());
+    let mut nodes = world.cluster(3, "");
+    nodes[2].stop();
+    world.server("remove n3 --yes").ok();
+    let successor = other.join("n3", &nodes[0], "");
+    until("the name refers to the successor", || {
+        world
+            .server("status n3")
+            .stdout
+            .contains(&successor.address())
+            .then_some(())
+    });
+    assert_contains(&world.server("stop n3").ok(), "stopped already");
+}
+
+#[test]
+fn restart_all_starts_stopped_nodes_before_it_restarts_running_ones() {
+    let world = World::new();
+    let _cleanup = Cleanup(&world);
+    let mut nodes = world.cluster(3, "");
+    world.server("stop n2 --standby --force").ok();
+    nodes[2].stop();
+    let output = world.server("restart --all").ok();
+    assert_contains(&output, "n2 started");
+    assert_contains(&output, "n3 started");
+    assert_contains(output.lines().last().unwrap(), "n1 restarted");
+    nodes[0].await_voters(3);
+
+    // Restarting n1 would now cost the quorum.
+    nodes[1].pause(true);
+    world
+        .server("restart --all --timeout 1s")
+        .stderr_has("n1 was not restarted");
+}
+
+#[test]
+fn logs_follow_a_restart_and_outlast_a_background_node() {
+    let (world, laptop) = (World::new(), World::new());
+    let _cleanup = Cleanup(&world);
+    let mut node = world.start("n1", "");
+    let follow = format!("logs -f -h {}", node.address());
+    let remote = laptop.spawn("logs", &mut laptop.command(server_binary(), follow));
+    let await_starts = |count| {
+        until("every start is shown once", || {
+            (remote.output().matches(": ready ").count() == count).then_some(())
+        })
+    };
+    await_starts(1);
+    node.stop();
+    world.server("logs n1").failed(3, "journalctl");
+    world.server("restart n1").ok();
+    await_starts(2);
+
+    world.server("stop n1").ok();
+    assert_contains(&world.server("logs n1").ok(), ": ready ");
+    let last = world.server("logs n1 -n 1 --json").json();
+    assert_contains(last["line"].as_str().unwrap(), "stopped");
+    world.file("data-n1/server.log", b"\x1b[2J\n");
+    assert_eq!(world.server("logs n1").ok(), "\\u001b[2J\n");
+}
