@@ -11,11 +11,12 @@ import { count, duration, micros, plain, rate, size } from "./text.js";
 const COLUMNS = [
   { name: "State", of: condition, class: "state" },
   { name: "Role", of: role },
+  { name: "Address", of: (row) => row.client_address, class: "address from-medium" },
   { name: "Lag", of: (row) => (row.state === "up" ? count(row.lag) : "–"), class: "number from-small" },
   { name: "Requests/s", of: vital((told) => rate(told.requests_per_second)), class: "number from-small" },
   { name: "Latency p50 / p99", of: vital((told) => pair(told.requests)), class: "number from-medium" },
-  { name: "WAL sync p50 / p99", of: vital((told) => pair(told.log_sync)), class: "number from-large" },
-  { name: "Store / quota", of: vital(store), class: "number from-medium" },
+  { name: "WAL sync p50 / p99", of: vital((told) => pair(told.log_sync)), class: "number from-wide" },
+  { name: "Store / quota", of: vital(store), class: "number from-large" },
   { name: "Memory", of: vital((told) => size(told.resident_bytes)), class: "number from-large" },
   { name: "CPU", of: vital((told) => `${(told.cpu_thousandths / 10).toFixed(0)}%`), class: "number from-large" },
   { name: "Uptime", of: (row) => (row.state === "up" ? duration(row.uptime_ms) : "–"), class: "number from-wide" },
@@ -24,7 +25,6 @@ const COLUMNS = [
 const DETAILS = [
   ...COLUMNS,
   { name: "Problem", of: (row) => row.problem || "none" },
-  { name: "Client address", of: (row) => row.client_address },
   { name: "Peer address", of: (row) => row.peer_address },
   { name: "ID", of: (row) => String(row.id) },
   { name: "Version", of: (row) => row.version ?? "–" },
@@ -61,6 +61,8 @@ const STATES = { up: "✓ up", down: "✕ down", stopped: "■ stopped" };
 /** Whether a member responds but cannot serve clients. */
 const impaired = (row) => row.state === "up" && row.health !== "ok";
 
+const inStandby = (row) => row.health === "standby";
+
 function role(row) {
   if (row.state !== "up") return row.voter ? "voter" : "learner";
   return row.id === cluster.state.leader ? "★ leader" : row.role;
@@ -74,23 +76,28 @@ function calls(told) {
 
 function condition(row) {
   if (row.state === "up") return impaired(row) ? `! ${row.health}` : STATES.up;
+  if (inStandby(row)) return `${STATES.stopped}\nin standby`;
   const since = sinceContact(row);
   return since === null ? STATES[row.state] : `${STATES[row.state]}\nseen ${duration(since)} ago`;
 }
 
 const NODE = (row, verb) => `/cluster/nodes/${row.id}/${verb}`;
 
+/** The stop that ends the process, for a cluster that has members without standby. */
+const EXIT = { verb: "stop", label: "Stop", danger: true,
+  says: (row) => `Standby needs every member to be upgraded. ${row.name} will exit instead, and can be started only on its own host.${loss(row)}` };
+
 const ACTIONS = [
   { verb: "transfer", label: "Elect", when: (row) => row.state === "up" && row.voter && row.id !== cluster.state.leader,
     says: (row) => `Leadership will be transferred to ${row.name}. Writes will pause briefly.` },
   { verb: "restart", label: "Restart", process: true, when: (row) => row.state === "up",
     says: (row) => `${row.name} will shut down gracefully and restart.${loss(row)}` },
-  { verb: "stop", label: "Stop", process: true, when: (row) => row.state === "up", danger: true,
-    says: (row) => `${row.name} will shut down gracefully and stay stopped.${loss(row)}` },
-  { verb: "kill", label: "Kill", process: true, when: (row) => row.state === "up", danger: true,
+  { verb: "standby", label: "Stop", process: true, when: (row) => row.state === "up", danger: true,
+    says: (row) => `${row.name} will shut down gracefully and wait in standby.${undo(row)}${loss(row)}` },
+  { verb: "kill", label: "Kill", process: true, when: (row) => row.state === "up" || inStandby(row), danger: true,
     says: (row) => `${row.name} will terminate immediately, as if its host had crashed. No acknowledged writes will be lost.${loss(row)}` },
   { verb: "start", label: "Start", process: true, when: (row) => row.state === "stopped",
-    says: (row) => `${row.name} will start with its previous settings, on the host that serves this dashboard.` },
+    says: (row) => `${row.name} will start with its previous settings.` },
   { verb: "promote", label: "Promote", when: (row) => row.state === "up" && !row.voter,
     says: (row) => `${row.name} will become a voter.` },
   { verb: "demote", label: "Demote", when: (row) => row.state === "up" && row.voter && cluster.state.members.length > 1, danger: true,
@@ -98,6 +105,11 @@ const ACTIONS = [
   { verb: "remove", label: "Remove", when: () => cluster.state.members.length > 1, danger: true, typed: true,
     says: (row) => `${row.name} will be removed permanently. It can rejoin only with an empty data directory.${loss(row)}` },
 ];
+
+function undo(row) {
+  if (row.id !== cluster.state.via) return "";
+  return ` It serves this dashboard, so start it from another member's, or with hstore-server restart -h ${row.client_address}.`;
+}
 
 /** What a voter's end would mean. */
 function loss(row) {
@@ -110,12 +122,15 @@ function loss(row) {
 
 async function act(action, row) {
   const title = `${action.label} ${row.name}?`;
+  // Only a dialog that announced the loss of the quorum may override the node's own check.
+  const query = action.verb === "standby" && row.voter && cluster.state.health.tolerates === 0 ? "?force=true" : "";
   if (!(await confirmed({ title, text: action.says(row), yes: action.label, danger: action.danger, typed: action.typed ? row.name : null }))) return;
   notice(`${action.label} ${row.name} …`);
   try {
-    await post(NODE(row, action.verb), undefined);
+    await post(NODE(row, action.verb) + query, undefined);
     notice(`${action.label} ${row.name}: done`);
   } catch (refused) {
+    if (action.verb === "standby" && refused.code === "unsupported") return act(EXIT, row);
     // The node that serves this page may be gone before it has answered.
     if (action.verb === "kill" && row.id === cluster.state.via && refused.status === 0) return notice(`${action.label} ${row.name}: done`);
     notice(`${action.label} ${row.name}: ${refused.message}`, true);

@@ -647,7 +647,8 @@ await check("a node is led to, demoted, promoted, restarted, stopped, started an
   await done(page, "Restart", other);
   await waitHealth(page, "healthy; tolerates 1 more failure");
   await press(page, "Stop", other);
-  await waitRow(page, other, "stopped");
+  await waitRow(page, other, "in standby");
+  await waitRow(page, other, members.find((member) => member.name === other).client_address);
   await press(page, "Start", other);
   await waitHealth(page, "healthy; tolerates 1 more failure");
   await press(page, "Remove", other, other);
@@ -662,7 +663,7 @@ await check("over HTTPS, a user with a password manages other members", async ()
   await page.locator("#dialog").getByRole("button", { name: "Sign in" }).click();
   const healthy = () => waitHealth(page, "healthy; tolerates 1 more failure");
   await healthy();
-  for (const [label, state] of [["Demote", "learner"], ["Promote", "follower"], ["Elect", "leader"], ["Restart", "up"], ["Kill", "stopped"], ["Start", "up"], ["Stop", "stopped"], ["Start", "up"]]) {
+  for (const [label, state] of [["Demote", "learner"], ["Promote", "follower"], ["Elect", "leader"], ["Restart", "up"], ["Kill", "stopped"], ["Start", "up"], ["Stop", "in standby"], ["Start", "up"]]) {
     await press(page, label, "n2");
     await done(page, label, "n2");
     await waitRow(page, "n2", state);
