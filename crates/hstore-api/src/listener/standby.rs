@@ -1,4 +1,4 @@
-//! Serves the client and metrics ports of a node in standby (docs/adr/0030).
+//! Serves the client and metrics ports of a node in standby (docs/adr/0031).
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! hstore's Standby service on a running node (docs/adr/0030). `stopped` serves a node in standby.
+//! hstore's Standby service on a running node (docs/adr/0031). `stopped` serves a node in standby.
 //!
 //! Invariants:
 //! - Users and signing keys are sent only to a current member, over its own peer connection.

@@ -1,4 +1,4 @@
-//! Keeps the process of a stopped node available for management (docs/adr/0030).
+//! Keeps the process of a stopped node available for management (docs/adr/0031).
 //!
 //! Invariant: the peer port stays closed, so Raft treats the node like any other that is down.
 
