@@ -5,6 +5,7 @@
 //! - An unfinished directory has a marker file. No node starts in it, and rerunning the same
 //!   command restarts or resumes the build.
 //! - The cluster ID and the incarnation are newly generated.
+//! - Root gives its files to the owner of the directory, or of the one in which it creates that.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use hstore_storage::store::NewCluster;
 use hstore_term::{CommandError, IoContext as _, command_error, output};
 
 use crate::data_dir::{self, DataDirOptions, lock_error};
+use crate::owner;
 use crate::random::{random_cluster_id, random_cluster_name, random_nonzero};
 use crate::start_record::StartRecord;
 
@@ -80,11 +82,16 @@ impl DataDirBuilder {
         let (data, name) = resolve_dir(&cwd, &registry, options, command)?;
         check_empty(&data, command)?;
         let disk = OsDisk::new();
-        let is_new = !data.exists();
+        let first_new = data.ancestors().take_while(|dir| !dir.exists()).last();
+        let is_new = first_new.is_some();
         disk.create_dir_all(&data).io_context(data.display())?;
+        if let Some(dir) = first_new {
+            owner::copy(&dir.join(".."), dir);
+        }
         let lock = disk
             .lock(&data)
             .map_err(|error| lock_error(&error, &registry))?;
+        owner::copy(&data, &data.join("LOCK"));
         // Another process may have used the directory before it was locked.
         check_empty(&data, command)?;
         let builder = DataDirBuilder {
@@ -249,6 +256,9 @@ impl DataDirBuilder {
 
     /// Removes the marker file, which allows a node to start in the directory.
     pub fn finish(&self) -> Result<(), CommandError> {
+        for name in SUBDIRS.into_iter().chain(FILES) {
+            owner::copy(&self.data, &self.data.join(name));
+        }
         let marker = self.data.join(UNFINISHED);
         self.disk
             .remove_file(&marker)

@@ -13,7 +13,6 @@
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use hstore_core::id::{ClusterId, NodeId};
@@ -22,6 +21,7 @@ use hstore_storage::os::OsDisk;
 use hstore_term::{CommandError, IoContext as _, command_error, output};
 
 use crate::data_dir::read_identity;
+use crate::owner;
 use crate::start_record::StartRecord;
 
 const STAGING: &str = "recover.tmp";
@@ -78,9 +78,7 @@ impl Staging {
             let file = self.path.join(PREDECESSORS);
             fs::write(&file, encode(&all))?;
             sync(&file)?;
-            // After `sudo hstore-server recover`, the service's user must still own the files.
-            let owner = fs::metadata(self.data.join(IDENTITY))?;
-            set_owner(&self.path, &owner)?;
+            keep_owner(&self.data, &self.path);
             sync(&self.path)?;
             fs::rename(&self.path, self.data.join(READY))?;
             sync(&self.data)
@@ -94,6 +92,11 @@ impl Drop for Staging {
         // The next recovery or start removes whatever remains.
         let _removed = remove_staging(&self.data);
     }
+}
+
+/// After `sudo hstore-server recover`, gives `path` to the user who runs the node in `data`.
+pub fn keep_owner(data: &Path, path: &Path) {
+    owner::copy(&data.join(IDENTITY), path);
 }
 
 /// Returns whether a recovery was committed but its files are not all in place.
@@ -126,6 +129,7 @@ pub fn install(data: &Path) -> Result<(), CommandError> {
                 sync(&ready)?;
             }
         }
+        keep_owner(data, &kept);
         fs::remove_dir_all(&ready)?;
         sync(data)
     };
@@ -197,19 +201,7 @@ fn remove_staging(data: &Path) -> Result<(), CommandError> {
     if !path.exists() {
         return Ok(());
     }
-    fs::remove_dir_all(&path).io_context(path.display())
-}
-
-fn set_owner(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
-    if !rustix::process::geteuid().is_root() || owner.uid() == 0 {
-        return Ok(());
-    }
-    if path.is_dir() {
-        for entry in fs::read_dir(path)? {
-            set_owner(&entry?.path(), owner)?;
-        }
-    }
-    lchown(path, Some(owner.uid()), Some(owner.gid()))
+    fs::remove_dir_all(&path).map_err(|error| owner::io_error(data, &path, &error))
 }
 
 fn sync(path: &Path) -> io::Result<()> {

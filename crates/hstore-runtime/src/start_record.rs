@@ -78,7 +78,8 @@ impl StartRecord {
             record.settings.extend(later_settings);
             record
         };
-        Ok(record.io_context(path.display())?.map(merge))
+        let record = record.map_err(|error| crate::owner::io_error(data, &path, &error))?;
+        Ok(record.map(merge))
     }
 
     /// Durably writes the record to a data directory.

@@ -57,6 +57,7 @@ mod logs;
 mod management;
 mod overload;
 mod parse_errors;
+mod ownership;
 mod patroni;
 mod point_in_time;
 mod power;

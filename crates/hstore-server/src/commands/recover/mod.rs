@@ -153,14 +153,26 @@ fn member_identity(data: &Path) -> Result<Identity, CommandError> {
     check_not_etcd(data)?;
     let identity = read_identity(data)?.filter(|identity| identity.stage != Stage::Drawn);
     identity.ok_or_else(|| {
+        let entries = fs::read_dir(data).into_iter().flatten().flatten();
+        let members = entries
+            .map(|entry| entry.path())
+            .filter(|dir| dir.join("identity").exists());
+        let example = members
+            .min()
+            .map_or_else(String::new, |dir| format!(", such as {}", dir.display()));
         let data = data.display();
-        command_error!(DataUnusable, "{data} is not the data directory of a member")
-            .hint("pass the directory that contains the files identity, wal and snapshots")
+        command_error!(DataUnusable, "{data} is not the data directory of a member").hint(format!(
+            "pass the directory that contains the files identity, wal and snapshots{example}"
+        ))
     })
 }
 
 fn lock(data: &Path) -> Result<DirectoryLock, CommandError> {
-    wait_for_lock(|| OsDisk::new().lock(data))
+    let lock = wait_for_lock(|| OsDisk::new().lock(data))?;
+    if data.join("identity").exists() {
+        recovery::keep_owner(data, &data.join("LOCK"));
+    }
+    Ok(lock)
 }
 
 /// Like `lock`, but leaves the process ID in the lock file as it is.

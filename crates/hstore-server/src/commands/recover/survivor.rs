@@ -15,7 +15,7 @@ use hstore_core::record::Record;
 use hstore_node::{Identity, Replay, ReplayError, ReplayTarget};
 use hstore_runtime::data_dir::write_identity;
 use hstore_runtime::random::{random_cluster_id, random_nonzero};
-use hstore_runtime::recovery::Staging;
+use hstore_runtime::recovery::{Staging, keep_owner};
 use hstore_runtime::{StartRecord, replay_target};
 use hstore_storage::disk::Disk;
 use hstore_storage::os::OsDisk;
@@ -131,6 +131,7 @@ impl Survivor {
     pub(super) fn commit(self, bump: u64) -> Result<(), CommandError> {
         let (machine, revision) = (self.store().machine(), self.store().revision());
         crate::serve::restore_erased(&self.data, machine.trust())?;
+        keep_owner(&self.data, &self.data.join("tls/trust.json"));
         // The node keeps its ID, unless its log ends before the allocation of that ID.
         let is_allocated = self.identity.node <= machine.notices().newest;
         let machine = machine.into_recovered_cluster(bump).ok_or_else(|| {
