@@ -1,8 +1,9 @@
-//! A disk wrapper that records sync latency.
+//! A disk wrapper that records sync latency and free space.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use hstore_storage::disk::{Disk, File, OpenMode};
@@ -11,6 +12,16 @@ use super::{FILE_SYNC, Histogram, LOG_SYNC};
 
 /// The WAL's subdirectory in the data directory.
 const WAL_DIR: &str = "wal";
+
+static FREE_BYTES: AtomicU64 = AtomicU64::new(0);
+static TOTAL_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// Returns the free and the total bytes of the data's file system, as of the node's last periodic
+/// check. A scrape thus never waits for a hung disk.
+pub fn disk_space() -> Option<(u64, u64)> {
+    let total = TOTAL_BYTES.load(Ordering::Acquire);
+    (total > 0).then(|| (FREE_BYTES.load(Ordering::Relaxed), total))
+}
 
 /// A disk that records the latency of file syncs.
 pub struct MeteredDisk(pub Arc<dyn Disk>);
@@ -65,7 +76,15 @@ impl Disk for MeteredDisk {
     }
 
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
-        self.0.free_bytes(dir)
+        let free = self.0.free_bytes(dir)?;
+        FREE_BYTES.store(free, Ordering::Relaxed);
+        if let Ok(stats) = rustix::fs::statvfs(dir) {
+            TOTAL_BYTES.store(
+                stats.f_blocks.saturating_mul(stats.f_frsize),
+                Ordering::Release,
+            );
+        }
+        Ok(free)
     }
 }
 

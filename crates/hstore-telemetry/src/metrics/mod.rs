@@ -16,7 +16,7 @@ pub mod versions;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub use disk::MeteredDisk;
+pub use disk::{MeteredDisk, disk_space};
 pub use histogram::{Histogram, Snapshot};
 pub use peers::{PEERS, PeerMeter, PeerRegistry};
 pub use percentiles::Latencies;

@@ -288,6 +288,18 @@ fn metric(node: &Node, name: &str) -> i64 {
     value.expect(name).parse().unwrap()
 }
 
+#[test]
+fn metrics_report_the_disk_space_and_the_voters() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    let size = "hstore_disk_size_bytes";
+    wait_for(size, || {
+        http(&node.address(), "GET /metrics", "").1.contains(size)
+    });
+    assert!((1..metric(&node, size)).contains(&metric(&node, "hstore_disk_free_bytes")));
+    assert_eq!(metric(&node, "hstore_voters"), 1);
+}
+
 fn row_of<'a>(rows: &'a Value, node: &Node) -> &'a Value {
     let mut rows = rows.as_array().unwrap().iter();
     rows.find(|row| row["name"] == node.name).unwrap()

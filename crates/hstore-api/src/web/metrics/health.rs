@@ -51,9 +51,16 @@ pub(super) fn write(node: &NodeStatus, stats: &HealthStats, text: &mut TextEncod
         "Time after a heartbeat at which this node would give up on its leader.",
         stats.leader_timeout.as_secs_f64(),
     );
+    let membership = &node.standing.membership;
+    let members = membership.members.keys();
+    let voters = members.clone().filter(|id| membership.is_voter(**id));
+    text.gauge(
+        "hstore_voters",
+        "Voters in the member list.",
+        voters.count(),
+    );
     let (name, local) = ("etcd_network_active_peers", format!("{:x}", node.node.0));
     text.family(name, Kind::Gauge, "Whether a peer is connected.");
-    let members = node.standing.membership.members.keys();
     for peer in members.filter(|peer| **peer != node.node) {
         let remote = format!("{:x}", peer.0);
         let is_active = u8::from(stats.linked_peers.contains(peer));

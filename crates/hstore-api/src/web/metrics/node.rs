@@ -258,8 +258,20 @@ pub(super) fn write_peers(trips: &[(NodeId, RoundTrips)], text: &mut TextEncoder
     }
 }
 
-/// Writes the disk latency histograms.
+/// Writes the disk's space and latency histograms.
 pub(super) fn write_disk(text: &mut TextEncoder) {
+    if let Some((free, total)) = hstore_telemetry::metrics::disk_space() {
+        text.gauge(
+            "hstore_disk_free_bytes",
+            "Space available to the data directory.",
+            free,
+        );
+        text.gauge(
+            "hstore_disk_size_bytes",
+            "Size of the data directory's file system.",
+            total,
+        );
+    }
     for (name, help, latency) in [
         (
             "etcd_disk_wal_fsync_duration_seconds",
