@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 fn main() -> std::io::Result<ExitCode> {
+    hstore_malloc::use_builtin_name_services();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

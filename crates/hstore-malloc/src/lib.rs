@@ -1,4 +1,4 @@
-//! Configures the system allocator. This is hstore's only unsafe code (ADR 0016).
+//! Configures glibc's allocator and name lookups. This is hstore's only unsafe code (ADR 0016).
 
 /// Makes threads that have not allocated yet share the existing arenas, so that each can reuse the
 /// memory that another has freed. It has no effect with a C library other than glibc.
@@ -7,5 +7,19 @@ pub fn share_arenas() {
     #[cfg(target_env = "gnu")]
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 1);
+    }
+}
+
+/// Limits a statically linked glibc to its built-in name services. It would otherwise load the
+/// modules in the host's `nsswitch.conf`, which are built for another glibc and can crash.
+pub fn use_builtin_name_services() {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    for (database, services) in [(c"hosts", c"files dns"), (c"passwd", c"files")] {
+        use libc::{c_char, c_int};
+        unsafe extern "C" {
+            fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
+        }
+        // SAFETY: The declaration matches <nss.h>, and both arguments are static C strings.
+        unsafe { __nss_configure_lookup(database.as_ptr(), services.as_ptr()) };
     }
 }

@@ -28,7 +28,12 @@ const LAYERS: &[(&str, &[&str])] = &[
     // The CLI reads backup files (docs/adr/0010).
     (
         "hstore-cli",
-        &["hstore-doctor", "hstore-encryption", "hstore-etcd-snapshot"],
+        &[
+            "hstore-doctor",
+            "hstore-encryption",
+            "hstore-etcd-snapshot",
+            "hstore-malloc",
+        ],
     ),
     ("hstore-term", &["hstore-net", "hstore-proto"]),
     (
@@ -65,7 +70,6 @@ const LAYERS: &[(&str, &[&str])] = &[
             "hstore-discovery",
             "hstore-etcd-flags",
             "hstore-import",
-            "hstore-malloc",
         ],
     ),
     // The checker uses only the core types, so it shares no bugs with the code it checks.
