@@ -1,9 +1,23 @@
-# A three-node cluster with TLS and authentication. See docs/guide/deploy.md.
-#
-#   kubectl create secret generic hstore --from-literal=secret="$(openssl rand -hex 32)"
-#   kubectl apply -f packaging/kubernetes.yaml
-#   kubectl exec hstore-0 -- hstore-cli set foo bar
-
+# A three-node cluster with TLS and authentication. See docs/guide/kubernetes.md.
+# Generated from the chart: packaging/render-manifest >packaging/kubernetes.yaml
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: hstore
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: hstore}
+---
+# The size is not in the pod template, so that scaling restarts no pod.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: hstore-size
+data:
+  replicas: "3"
+---
 # Gives each pod a stable host name.
 apiVersion: v1
 kind: Service
@@ -25,18 +39,10 @@ kind: Service
 metadata:
   name: hstore
 spec:
+  type: ClusterIP
   selector: {app.kubernetes.io/name: hstore}
   ports:
     - {name: client, port: 2379}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: hstore
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: hstore}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -68,18 +74,64 @@ spec:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {app.kubernetes.io/name: hstore}
+              podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app.kubernetes.io/name: hstore}}}
+      initContainers:
+        - name: prepare
+          image: hstore:local
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            readOnlyRootFilesystem: true
+          resources: {"limits":{"memory":"1Gi"},"requests":{"cpu":"250m","memory":"1Gi"}}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/hstore}
+            - {name: secret, mountPath: /etc/hstore, readOnly: true}
+            - {name: cluster, mountPath: /etc/cluster, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+          env:
+            - name: HSTORE_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+          command:
+            - sh
+            - -c
+            - |
+              #!/bin/sh
+              # Runs once in each new pod, before the node starts.
+              set -eu
+              trap 'exit 1' TERM
+              pause() {
+                [ "$1" = "${reason:-}" ] || echo "waiting: $1"
+                reason=$1
+                sleep 1
+              }
+              while :; do
+                if [ -e /etc/cluster/maintenance ]; then
+                  pause "to end the maintenance, delete the ConfigMap ${HSTORE_NAME%-*}-maintenance"
+                elif [ -e /etc/cluster/managed ] && [ "${HSTORE_NAME##*-}" -ge "$(cat /etc/cluster/replicas)" ]; then
+                  pause "the disruption budget does not cover this pod; scale with helm upgrade --set replicas=N"
+                else
+                  break
+                fi
+              done
+              # Scaling down keeps the volume, but a removed member can only return empty.
+              if [ -e data/tls/REMOVED ]; then
+                echo "this member was removed; moving its files to $PWD/removed"
+                rm -rf removed
+                mv data removed
+              fi
       containers:
         - name: hstore
-          # Build the Dockerfile, push the image to your registry and name it here.
           image: hstore:local
-          args:
-            - start
-            - --bootstrap-expect=3
-            - --seeds=hstore-0.$(DOMAIN):2379,hstore-1.$(DOMAIN):2379,hstore-2.$(DOMAIN):2379
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            readOnlyRootFilesystem: true
+          resources: {"limits":{"memory":"1Gi"},"requests":{"cpu":"250m","memory":"1Gi"}}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/hstore}
+            - {name: secret, mountPath: /etc/hstore, readOnly: true}
+            - {name: cluster, mountPath: /etc/cluster, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
           env:
             - name: HSTORE_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -95,6 +147,14 @@ spec:
             - {name: HSTORE_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381"}
             - {name: HSTORE_SECRET_FILE, value: /etc/hstore/secret}
             - {name: HSTORE_NO_MDNS, value: "true"}
+          # The seeds name every member, so that empty pods found no cluster while one has data.
+          command:
+            - sh
+            - -ec
+            - |
+              count=$(cat /etc/cluster/replicas)
+              seeds=$(seq 0 $((count - 1)) | sed "s/.*/hstore-&.$DOMAIN:2379/" | xargs | tr ' ' ,)
+              exec hstore-server start --bootstrap-expect "$count" --seeds "$seeds"
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
@@ -114,22 +174,15 @@ spec:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 5
             timeoutSeconds: 6
-          # The node sizes its memory budgets to the limit.
-          resources:
-            requests: {cpu: 250m, memory: 1Gi}
-            limits: {memory: 1Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            capabilities: {drop: [ALL]}
-            readOnlyRootFilesystem: true
-          volumeMounts:
-            - {name: data, mountPath: /var/lib/hstore}
-            - {name: secret, mountPath: /etc/hstore, readOnly: true}
-            - {name: tmp, mountPath: /tmp}
       volumes:
         - name: secret
           # 288 is mode 0440.
           secret: {secretName: hstore, defaultMode: 288}
+        - name: cluster
+          projected:
+            sources:
+              - configMap: {name: hstore-size}
+              - configMap: {name: hstore-maintenance, optional: true}
         - name: tmp
           emptyDir: {}
   volumeClaimTemplates:

@@ -1,0 +1,100 @@
+# Prometheus alerts. Each cluster needs a job of its own, under any name, that scrapes all members.
+groups:
+  - name: hstore
+    rules:
+      - alert: HstoreNoQuorum
+        expr: max by (job) (hstore_has_quorum) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has no quorum. Start the members that are down, or restore their links."
+      - alert: HstoreClusterDown
+        expr: count by (job) (max_over_time(hstore_info[6h])) unless count by (job) (hstore_info)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No member of {{ $labels.job }} responds. Check their logs."
+      - alert: HstoreVoterMissing
+        expr: max by (job) (hstore_voters) > sum by (job) (hstore_has_quorum * (1 - etcd_server_is_learner))
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A voter of {{ $labels.job }} is down, isolated or not scraped. Start it, or remove the member."
+      - alert: HstoreFrequentElections
+        expr: increase(etcd_server_leader_changes_seen_total[15m]) > 5 and on (job, instance) hstore_info
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps changing its leader. Run hstore-cli doctor."
+      - alert: HstoreAlarm
+        expr: max by (job, kind) (hstore_alarms) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has the alarm {{ $labels.kind }} and rejects writes. Run hstore-cli doctor."
+      - alert: HstoreDiskLow
+        expr: hstore_disk_free_bytes / hstore_disk_size_bytes < 0.15
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has less than 15% of its disk free. Enlarge it, or delete keys and compact."
+      - alert: HstoreDiskFilling
+        expr: predict_linear(hstore_disk_free_bytes[1h], 4 * 3600) < 0 and hstore_disk_free_bytes < hstore_disk_size_bytes / 2
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full within four hours. Enlarge it, or keep less history."
+      - alert: HstoreQuotaLow
+        expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.85 and on (job, instance) hstore_info
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses over 85% of its quota. Raise it, or delete keys and compact."
+      - alert: HstoreDiskUnhealthy
+        expr: avg_over_time(hstore_disk_unhealthy[5m]) > 0.2
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is hung or slow. Check the device and its other users."
+      - alert: HstoreDataDamaged
+        expr: hstore_scrub_unrepaired > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot repair its data. Do not restart it; run hstore-cli scrub --status."
+      - alert: HstoreBackupStale
+        expr: min by (job) (hstore_backup_age_seconds) > 60
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The backup of {{ $labels.job }} lacks recent writes. hstore-cli doctor shows the cause."
+      - alert: HstoreBackupDegraded
+        expr: max by (job) (hstore_backup_failing + hstore_backup_unready_followers) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A member of {{ $labels.job }} cannot use the backup location. Run hstore-cli doctor."
+      - alert: HstoreCertificateExpiring
+        expr: hstore_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.role }} certificate of {{ $labels.instance }} expires within 14 days. Renew it."
+      - alert: HstoreTlsUnusable
+        expr: hstore_certificates_not_yet_valid + hstore_revocation_lists_unusable > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use a certificate or a revocation list. Run hstore-cli doctor."
+      - alert: HstoreConnectionLimit
+        expr: increase(hstore_connection_limit_hits_total[10m]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is at its limit of {{ $labels.kind }} connections. Raise it, or find the client."
+      - alert: HstoreClockSkew
+        expr: max by (job) (abs(hstore_peer_clock_offset_seconds)) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clocks of {{ $labels.job }} differ by over a second. Check their synchronization."

@@ -1,0 +1,61 @@
+{{- $name := include "hstore.name" . }}
+{{- $labels := include "hstore.labels" . -}}
+# Gives each pod a stable host name.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-peers
+spec:
+  clusterIP: None
+  # A node becomes ready only after it has reached its peers.
+  publishNotReadyAddresses: true
+  selector: {{ $labels }}
+  ports:
+    - {name: client, port: 2379}
+    - {name: peer, port: 2380}
+    - {name: metrics, port: 2381}
+---
+# The address for clients.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+spec:
+  type: {{ .Values.serviceType }}
+  selector: {{ $labels }}
+  ports:
+    - {name: client, port: 2379}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+spec:
+  {{- if .Values.managedScaling }}
+  # Unlike maxUnavailable, this still counts the members whose pods `kubectl scale` has deleted.
+  minAvailable: {{ sub .Values.replicas 1 }}
+  {{- else }}
+  maxUnavailable: 1
+  {{- end }}
+  selector:
+    matchLabels: {{ $labels }}
+---
+# The size is not in the pod template, so that scaling restarts no pod.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-size
+data:
+  replicas: {{ quote .Values.replicas }}
+  {{- if .Values.managedScaling }}
+  managed: "true"
+  {{- end }}
+{{- if not .Values.existingSecret }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $name }}
+data:
+  secret: {{ lookup "v1" "Secret" .Release.Namespace $name | dig "data" "secret" (randAlphaNum 64 | b64enc) }}
+{{- end }}

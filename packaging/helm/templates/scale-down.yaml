@@ -1,0 +1,45 @@
+{{- if .Values.managedScaling }}
+{{- $name := include "hstore.name" . }}
+{{- $size := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-size") | dig "data" "replicas" "0" -}}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-scale-down
+  annotations:
+    # Other upgrades must work without a quorum. A rollback is not rendered again, so it always checks.
+    helm.sh/hook: pre-rollback{{ if gt (int $size) (int .Values.replicas) }},pre-upgrade{{ end }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 0
+  # A job that starts after Helm has given up would remove members whose pods stay.
+  activeDeadlineSeconds: 240
+  # A failed job would keep the volume from being deleted.
+  ttlSecondsAfterFinished: 600
+  template:
+    spec:
+      {{- include "hstore.pod" . | nindent 6 }}
+      restartPolicy: Never
+      # The job reads the administrator certificate from the first pod's volume.
+      affinity:
+        podAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {statefulset.kubernetes.io/pod-name: {{ $name }}-0}
+      containers:
+        - name: scale-down
+          {{- include "hstore.container" . | nindent 10 }}
+          command: [sh, -c, {{ .Files.Get "files/scale-down.sh" | quote }}]
+          env:
+            - {name: NAME, value: {{ $name }}}
+            - {name: DOMAIN, value: {{ $name }}-peers.{{ .Release.Namespace }}.svc}
+            - {name: REPLICAS, value: {{ quote .Values.replicas }}}
+          resources:
+            requests: {cpu: 50m, memory: 32Mi}
+            limits: {memory: 256Mi}
+          volumeMounts:
+            - {name: data, subPath: data/tls, mountPath: /tls, readOnly: true}
+      volumes:
+        - name: data
+          persistentVolumeClaim: {claimName: data-{{ $name }}-0}
+{{- end }}

@@ -1,0 +1,105 @@
+{{- $name := include "hstore.name" . }}
+{{- $labels := include "hstore.labels" . -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+spec:
+  serviceName: {{ $name }}-peers
+  replicas: {{ .Values.replicas }}
+  # The first pod cannot become ready alone.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{ $labels }}
+  template:
+    metadata:
+      labels: {{ $labels }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
+    spec:
+      {{- include "hstore.pod" . | nindent 6 }}
+      affinity:
+        podAntiAffinity:
+          {{- $term := printf "{topologyKey: %s, labelSelector: {matchLabels: %s}}" .Values.antiAffinity.topologyKey $labels }}
+          {{- if .Values.antiAffinity.required }}
+          requiredDuringSchedulingIgnoredDuringExecution: [{{ $term }}]
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {{ $term }}
+          {{- end }}
+      initContainers:
+        - name: prepare
+          {{- include "hstore.node" . | nindent 10 }}
+          command:
+            - sh
+            - -c
+            - | {{- .Files.Get "files/prepare.sh" | trim | replace "\n\n" "\n" | nindent 14 }}
+      containers:
+        - name: hstore
+          {{- include "hstore.node" . | nindent 10 }}
+            - name: NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - {name: DOMAIN, value: {{ $name }}-peers.$(NAMESPACE).svc}
+            - {name: HSTORE_ADVERTISE, value: $(HSTORE_NAME).$(DOMAIN)}
+            # The names of the client Service, which the certificates must cover.
+            - name: HSTORE_ALLOWED_HOSTS
+              {{- $service := print $name ".$(NAMESPACE)" }}
+              value: {{ $name }},{{ $service }},{{ $service }}.svc,{{ $service }}.svc.{{ prepend .Values.hosts .Values.clusterDomain | join "," }}
+            - {name: HSTORE_LISTEN, value: "0.0.0.0:2379"}
+            - {name: HSTORE_PEER_LISTEN, value: "0.0.0.0:2380"}
+            - {name: HSTORE_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381"}
+            - {name: HSTORE_SECRET_FILE, value: /etc/hstore/secret}
+            - {name: HSTORE_NO_MDNS, value: "true"}
+          # The seeds name every member, so that empty pods found no cluster while one has data.
+          command:
+            - sh
+            - -ec
+            - |
+              count=$(cat /etc/cluster/replicas)
+              seeds=$(seq 0 $((count - 1)) | sed "s/.*/{{ $name }}-&.$DOMAIN:2379/" | xargs | tr ' ' ,)
+              exec hstore-server start --bootstrap-expect "$count" --seeds "$seeds"
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
+          # Allows 30 minutes for waiting for the peers or rebuilding the store.
+          startupProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: 6
+            failureThreshold: 900
+          # Passes without a quorum, which a restart cannot restore.
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            timeoutSeconds: 6
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 6
+      volumes:
+        - name: secret
+          # 288 is mode 0440.
+          secret: {secretName: {{ .Values.existingSecret | default $name }}, defaultMode: 288}
+        - name: cluster
+          projected:
+            sources:
+              - configMap: {name: {{ $name }}-size}
+              - configMap: {name: {{ $name }}-maintenance, optional: true}
+        - name: tmp
+          emptyDir: {}
+        {{- range .Values.volumes }}
+        - {{ toJson . }}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.persistence.size }}}
