@@ -1,27 +1,53 @@
-# A small image with hstore-server and hstore-cli; see docs/guide/deploy.md.
+# Two images with static binaries, BusyBox and CA certificates; see docs/guide/deploy.md.
+#
+#   docker build --tag hstore:local .
+#   docker build --tag etcd:hstore --target etcd .
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 # The commit that `--version` shows: --build-arg HSTORE_COMMIT=$(git rev-parse HEAD)
 ARG HSTORE_COMMIT
-RUN cargo build --profile dist --locked --package hstore-server --package hstore-cli --bins \
-    && mkdir /out \
-    && strip -o /out/hstore-server target/dist/hstore-server \
-    && strip -o /out/hstore-cli target/dist/hstore-cli
+RUN target=$(rustc --print host-tuple) \
+    && cargo build --profile dist --locked --config packaging/static.toml --target "$target" \
+        --package hstore-server --package hstore-cli \
+    && install --strip -D -t /out/bin "target/$target/dist/hstore-server" "target/$target/dist/hstore-cli"
 
-FROM debian:bookworm-slim
-RUN useradd --system --uid 10001 --no-create-home --shell /usr/sbin/nologin hstore \
-    && install --directory --owner=10001 --group=10001 --mode=0700 /var/lib/hstore
-COPY --from=build /out/ /usr/local/bin/
+# To skip the compilation, unpack a static tarball and pass --build-context prefix=DIRECTORY.
+FROM scratch AS prefix
+COPY --from=build /out/ /
+
+FROM debian:bookworm-slim AS system
+RUN apt-get update && apt-get install --yes --no-install-recommends busybox-static ca-certificates
+RUN mkdir /out /volume && mkdir -m 1777 /out/tmp \
+    && cp --parents /bin/busybox /etc/ssl/certs/ca-certificates.crt \
+        /usr/share/doc/busybox-static/copyright /usr/share/doc/ca-certificates/copyright \
+        /usr/share/common-licenses/GPL-2 /usr/share/common-licenses/LGPL-2.1 /out \
+    && for name in $(busybox --list | grep -vx busybox); do ln -s busybox "/out/bin/$name"; done \
+    && printf 'root:x:0:0::/:/bin/sh\nhstore:x:10001:10001::/tmp:/bin/sh\n' >/out/etc/passwd \
+    && printf 'root:x:0:\nhstore:x:10001:\n' >/out/etc/group \
+    && mkdir -m 700 /volume/hstore && mkdir -p /out/var/lib
+COPY LICENSE packaging/glibc.txt /out/usr/share/doc/hstore/
+
+FROM scratch AS base
+COPY --from=system /out/ /
+COPY --from=prefix /bin/ /usr/local/bin/
+# The node registers in HSTORE_RUNTIME_DIR, where hstore-cli finds its address and credentials.
+ENV PATH=/usr/local/bin:/bin HSTORE_RUNTIME_DIR=/tmp/hstore
+EXPOSE 2379 2380
+STOPSIGNAL SIGTERM
+
+# Like etcd's image, this one runs as root and has no entry point.
+FROM base AS etcd
+RUN ln -s hstore-server /usr/local/bin/etcd
+CMD ["/usr/local/bin/etcd"]
+
+FROM base AS hstore
+COPY --from=system --chown=10001:10001 /volume/ /var/lib/
 USER 10001
 WORKDIR /var/lib/hstore
 VOLUME /var/lib/hstore
-# The node registers in HSTORE_RUNTIME_DIR, where hstore-cli finds its address and credentials.
-ENV HSTORE_DATA=/var/lib/hstore/data \
-    HSTORE_RUNTIME_DIR=/tmp/hstore
-EXPOSE 2379 2380
-STOPSIGNAL SIGTERM
+ENV HSTORE_DATA=/var/lib/hstore/data
 # Exit code 6 counts as healthy: the node responded, but requires credentials. With your own
 # certificates, set HSTORE_CACERT so that the check uses TLS.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=3 \

@@ -44,7 +44,7 @@ secrets:
   # Compose mounts the file with its mode on the host, so UID 10001 must be able to read it. The
   # directory keeps other users of the host out.
   cluster:
-    file: secrets/cluster
+    file: ./secrets/cluster
 
 volumes:
   n1:
