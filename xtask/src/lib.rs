@@ -88,6 +88,8 @@ enum Task {
     ApiCheck(api::Options),
     /// Check how much machine code each crate generates, which determines the build time.
     CodeSize(code_size::Options),
+    /// Run the systemd unit, the images, the chart and the alerts in private namespaces. Needs root.
+    DeployCheck(dist::deploy::Options),
     /// Build the tarball and the Debian package.
     Dist(dist::Options),
     /// Format the code and apply clippy's automatic fixes.
@@ -128,6 +130,7 @@ pub fn run() -> Result<()> {
     match Task::from_arg_matches(&Task::command().subcommands(tools).get_matches())? {
         Task::ApiCheck(options) => api::run(&options),
         Task::CodeSize(options) => code_size::run(&options),
+        Task::DeployCheck(options) => dist::deploy::run(&options),
         Task::Dist(options) => dist::run(&options),
         Task::Fix => verify::fix(),
         Task::InstallCheck => dist::installation(),

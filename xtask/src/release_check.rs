@@ -6,12 +6,13 @@
 //! - Every selected step runs, even if an earlier one failed.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
 
+use crate::dist::deploy::DEPLOYMENTS;
 use crate::releases::{RELEASES, Release};
 use crate::shell;
 
@@ -26,6 +27,9 @@ pub(crate) struct Options {
     /// Print the steps instead of running them.
     #[arg(long)]
     list: bool,
+    /// Run the deployments with the binaries in this directory instead of building them.
+    #[arg(long, value_name = "DIR")]
+    binaries: Option<PathBuf>,
 }
 
 struct Step {
@@ -48,7 +52,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     for Step { name, task } in &steps {
         println!("release-check: {name}: cargo xtask {task}");
         let start = Instant::now();
-        let result = shell::run(shell::cargo().arg("xtask").args(task.split(' ')));
+        let mut command = shell::cargo();
+        command.arg("xtask").args(task.split(' '));
+        if let Some(dir) = &options.binaries
+            && DEPLOYMENTS.contains(&name.as_str())
+        {
+            command.arg("--binaries").arg(std::path::absolute(dir)?);
+        }
+        let result = shell::run(&mut command);
         let verdict = if result.is_ok() { "passed" } else { "failed" };
         let seconds = start.elapsed().as_secs();
         println!("release-check: {name} {verdict} after {seconds} s");
@@ -64,7 +75,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Returns the steps, shortest first.
+/// Returns the steps, shortest first. The deployments reuse the build of the packages.
 fn all_steps() -> Vec<Step> {
     let step = |name: &str, task: &str| Step {
         name: name.to_owned(),
@@ -80,11 +91,9 @@ fn all_steps() -> Vec<Step> {
             &format!("upgrade --from {name} --hold 1m"),
         )
     }));
-    steps.extend([
-        step("packages", "dist --check"),
-        step("install", "install-check"),
-        step("soak", "soak"),
-    ]);
+    steps.push(step("packages", "dist --static x86_64,aarch64 --check"));
+    steps.extend(DEPLOYMENTS.map(|name| step(name, &format!("deploy-check {name}"))));
+    steps.extend([step("install", "install-check"), step("soak", "soak")]);
     steps
 }
 

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
+use super::target::Target;
 use super::{PROGRAMS, tree};
 use crate::shell;
 
@@ -18,7 +19,7 @@ const START_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Unpacks both packages and runs a cluster from each.
-pub(super) fn packages(tarball: &Path, deb: &Path) -> Result<()> {
+pub(super) fn packages(target: Target<'_>, tarball: &Path, deb: &Path) -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let dir = scratch.path();
     shell::run(
@@ -33,7 +34,7 @@ pub(super) fn packages(tarball: &Path, deb: &Path) -> Result<()> {
             let is_present = prefix.join(path).exists();
             ensure!(is_present, "{} lacks {path}", package.display());
         }
-        run_cluster(&prefix.join("bin"))?;
+        run_cluster(target, &prefix.join("bin"))?;
         println!("dist: ran three nodes from {}", package.display());
     }
     Ok(())
@@ -61,7 +62,7 @@ pub(crate) fn installation() -> Result<()> {
             .arg(format!("--git=file://{}", shell::root().display()))
             .args(PROGRAMS),
     )?;
-    run_cluster(&dir.join("bin"))?;
+    run_cluster(Target::HOST, &dir.join("bin"))?;
     println!("install-check: passed");
     Ok(())
 }
@@ -78,10 +79,10 @@ impl Drop for Node {
 }
 
 /// Starts three nodes from the programs in `bin`, writes a key and reads it from each node.
-fn run_cluster(bin: &Path) -> Result<()> {
+fn run_cluster(target: Target<'_>, bin: &Path) -> Result<()> {
     let home = tempfile::tempdir()?;
     let command = |program: &str| {
-        let mut command = Command::new(bin.join(program));
+        let mut command = target.command(&bin.join(program));
         command.current_dir(home.path()).stdin(Stdio::null());
         command.env_clear().env("HOME", home.path());
         command.env("HSTORE_RUNTIME_DIR", home.path().join("runtime"));

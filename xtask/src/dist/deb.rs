@@ -9,13 +9,19 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
+use super::target::Target;
 use super::{PROGRAMS, VERSION, tree, write_file};
 use crate::shell;
 
 const CONFFILE: &str = "etc/hstore/hstore.env";
 
 /// Builds the package in `output` and returns its path. Moves the files out of `prefix`.
-pub(super) fn build(prefix: &Path, output: &Path, compression: &[&str]) -> Result<PathBuf> {
+pub(super) fn build(
+    target: Target<'_>,
+    prefix: &Path,
+    output: &Path,
+    compression: &[&str],
+) -> Result<PathBuf> {
     let root = prefix.with_file_name("deb");
     let usr = root.join("usr");
     fs::create_dir_all(root.join("etc/hstore"))?;
@@ -30,8 +36,12 @@ pub(super) fn build(prefix: &Path, output: &Path, compression: &[&str]) -> Resul
             .arg(usr.join(tree::MAN_PAGES)),
     )?;
 
-    let architecture = shell::read(Command::new("dpkg").arg("--print-architecture"))?;
-    let architecture = architecture.trim();
+    let architecture = &target.debian_name()?;
+    let depends = if target.is_static {
+        String::new()
+    } else {
+        format!("Depends: {}\n", dependencies(&usr)?)
+    };
     let usage = shell::read(
         Command::new("du")
             .args(["-sk", "--apparent-size"])
@@ -42,7 +52,7 @@ pub(super) fn build(prefix: &Path, output: &Path, compression: &[&str]) -> Resul
         .replace("@VERSION@", VERSION)
         .replace("@ARCHITECTURE@", architecture)
         .replace("@SIZE@", usage.split('\t').next().unwrap_or_default())
-        .replace("@DEPENDS@", &dependencies(&usr)?);
+        .replace("Depends: @DEPENDS@\n", &depends);
     let metadata = root.join("DEBIAN");
     write_file(&metadata.join("control"), control)?;
     write_file(&metadata.join("conffiles"), format!("/{CONFFILE}\n"))?;

@@ -6,6 +6,8 @@
 
 mod check;
 mod deb;
+pub(crate) mod deploy;
+mod target;
 mod tree;
 
 use std::fs;
@@ -15,6 +17,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 pub(crate) use self::check::installation;
+use self::target::Target;
 use crate::shell;
 
 const PROGRAMS: [&str; 2] = ["hstore-server", "hstore-cli"];
@@ -34,37 +37,62 @@ pub(crate) struct Options {
     /// Make test packages from the binaries in this directory instead of building them.
     #[arg(long, value_name = "DIR", conflicts_with = "profile")]
     binaries: Option<PathBuf>,
+    /// Link statically, for these architectures [default: dynamically, for this machine].
+    #[arg(long = "static", value_name = "ARCH", value_delimiter = ',', value_parser = ["x86_64", "aarch64"])]
+    architectures: Vec<String>,
     /// Unpack each package outside the checkout and run three nodes from it.
     #[arg(long)]
     check: bool,
 }
 
+impl Options {
+    fn is_release(&self) -> bool {
+        self.profile == "dist" && self.binaries.is_none()
+    }
+}
+
 /// Builds the packages and their checksums.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let is_release = options.profile == "dist" && options.binaries.is_none();
+    ensure!(
+        options.binaries.is_none() || options.architectures.len() <= 1,
+        "--binaries holds one architecture; name only that one with --static"
+    );
     check_features(&resolved_features()?)?;
-    let binaries = match &options.binaries {
-        Some(dir) => dir.clone(),
-        None => shell::build_programs(&options.profile)?,
-    };
-    let (output, gzip_level, deb_compression) = if is_release {
-        ("dist-packages", "-9", ["-Zxz", "-z6"])
-    } else {
-        ("test-packages", "-1", ["-Zgzip", "-z1"])
-    };
-    let output = shell::target()?.join(output);
+    let kind = if options.is_release() { "dist" } else { "test" };
+    let output = shell::target()?.join(format!("{kind}-packages"));
     if output.exists() {
         fs::remove_dir_all(&output)?;
     }
     fs::create_dir_all(&output)?;
+    let targets = options.architectures.iter().map(|arch| Target {
+        arch,
+        is_static: true,
+    });
+    let mut sums = String::new();
+    for target in targets.chain(options.architectures.is_empty().then_some(Target::HOST)) {
+        sums += &package(options, target, &output)?;
+    }
+    Ok(fs::write(output.join("SHA256SUMS"), sums)?)
+}
 
+/// Builds the packages of one target in `output`, and returns their checksums.
+fn package(options: &Options, target: Target<'_>, output: &Path) -> Result<String> {
+    let binaries = match &options.binaries {
+        Some(dir) => dir.clone(),
+        None => target.build(&options.profile)?,
+    };
+    let (gzip_level, deb_compression) = if options.is_release() {
+        ("-9", ["-Zxz", "-z6"])
+    } else {
+        ("-1", ["-Zgzip", "-z1"])
+    };
     let scratch = tempfile::tempdir()?;
-    let name = format!("hstore-{VERSION}-{}-linux", std::env::consts::ARCH);
+    let name = format!("hstore-{VERSION}-{}-linux", target.arch);
     let prefix = scratch.path().join(&name);
-    tree::write(&binaries, &prefix)?;
+    tree::write(target, &binaries, &prefix)?;
     let server_bytes = fs::metadata(prefix.join("bin/hstore-server"))?.len();
     println!("dist: hstore-server has {server_bytes} bytes");
-    if is_release {
+    if options.is_release() {
         check_size(server_bytes)?;
     }
 
@@ -79,15 +107,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             .arg(&tarball)
             .arg(&name),
     )?;
-    let deb = deb::build(&prefix, &output, &deb_compression)?;
-    let names = [&tarball, &deb].map(|path| path.file_name().unwrap_or_default());
-    let sums = shell::read(Command::new("sha256sum").current_dir(&output).args(names))?;
-    fs::write(output.join("SHA256SUMS"), sums)?;
+    let deb = deb::build(target, &prefix, output, &deb_compression)?;
     println!("dist: wrote {} and {}", tarball.display(), deb.display());
     if options.check {
-        check::packages(&tarball, &deb)?;
+        check::packages(target, &tarball, &deb)?;
     }
-    Ok(())
+    let names = [&tarball, &deb].map(|path| path.file_name().unwrap_or_default());
+    shell::read(Command::new("sha256sum").current_dir(output).args(names))
 }
 
 /// Lists the crates of an optimized build, one `NAME VERSION ... FEATURE,FEATURE` per line.

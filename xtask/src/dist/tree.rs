@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
+use super::target::Target;
 use super::{PROGRAMS, write_file};
 use crate::shell;
 
@@ -15,14 +16,21 @@ pub(super) const LICENSE: &str = "share/doc/hstore/copyright";
 pub(super) const MAN_PAGES: &str = "share/man/man1";
 
 /// Strips the programs in `binaries` into `prefix`, and adds everything that accompanies them.
-pub(super) fn write(binaries: &Path, prefix: &Path) -> Result<()> {
+pub(super) fn write(target: Target<'_>, binaries: &Path, prefix: &Path) -> Result<()> {
     fs::create_dir_all(prefix.join("bin"))?;
     for name in PROGRAMS {
         let program = prefix.join("bin").join(name);
         let source = binaries.join(name);
-        shell::run(Command::new("strip").arg("-o").arg(&program).arg(source))?;
+        target.check_linkage(&source)?;
+        shell::run(
+            Command::new(target.tool("strip"))
+                .arg("-o")
+                .arg(&program)
+                .arg(source),
+        )?;
         shell::read(
-            Command::new(&program)
+            target
+                .command(&program)
                 .arg("man")
                 .args((name == "hstore-cli").then_some("--dir"))
                 .arg(prefix.join(MAN_PAGES)),
@@ -32,16 +40,36 @@ pub(super) fn write(binaries: &Path, prefix: &Path) -> Result<()> {
             ("fish", format!("fish/vendor_completions.d/{name}.fish")),
             ("zsh", format!("zsh/site-functions/_{name}")),
         ] {
-            let script = shell::read(Command::new(&program).args(["completion", kind]))?;
+            let script = shell::read(target.command(&program).args(["completion", kind]))?;
             write_file(&prefix.join("share").join(path), script)?;
         }
     }
     for (source, path) in [
         ("packaging/hstore.service", UNIT),
         ("packaging/hstore.env", SETTINGS),
+        (
+            "packaging/helm/files/alerts.yaml",
+            "share/hstore/alerts.yaml",
+        ),
+        (
+            "packaging/helm/files/dashboard.json",
+            "share/hstore/dashboard.json",
+        ),
         ("LICENSE", LICENSE),
     ] {
         write_file(&prefix.join(path), fs::read(shell::root().join(source))?)?;
+    }
+    if target.is_static {
+        let doc = prefix.join("share/doc/hstore");
+        fs::copy(
+            shell::root().join("packaging/glibc.txt"),
+            doc.join("glibc.txt"),
+        )?;
+        shell::run(
+            Command::new("cp")
+                .arg("/usr/share/common-licenses/LGPL-2.1")
+                .arg(doc),
+        )?;
     }
     Ok(())
 }

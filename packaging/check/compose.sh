@@ -1,0 +1,62 @@
+# shellcheck shell=bash
+# Runs both Compose files with Docker Compose on podman.
+# shellcheck source=/dev/null
+. "${0%/*}/common.sh" || exit
+
+up() { docker-compose up --no-build --pull never --wait --wait-timeout 300; }
+on() { docker-compose exec -T "$@"; }
+offline() { docker-compose run --rm -T --pull never "$@"; }
+
+step 'images'
+build_images
+podman tag hstore:local hstore{,-trial}-n{1,2,3}
+podman run --rm --entrypoint grep hstore:local -q CERTIFICATE /etc/ssl/certs/ca-certificates.crt
+export DOCKER_HOST=unix:///run/podman.sock COMPOSE_PROGRESS=quiet
+daemon podman system service --time 0 $DOCKER_HOST
+# Podman leaves the scheduling of health checks to systemd.
+daemon sh -c 'while sleep 4; do podman ps -q | xargs -rn1 podman healthcheck run; done'
+trap 'docker-compose logs >/var/log/containers.log' EXIT
+eventually test -S /run/podman.sock
+cp "$SOURCE"/compose*.yaml .
+
+step 'the trial needs no preparation'
+export COMPOSE_FILE=compose.trial.yaml
+up
+curl -fsS -X PUT -d '{"foo":"bar"}' localhost:8080/api/test
+prints 'foo.*bar' curl -fsS localhost:8080/api/test
+[ "$(podman port --all | awk '/->/ {print $NF}')" = 127.0.0.1:8080 ]
+docker-compose down --volumes
+
+step 'a secure cluster, with a client on the host'
+unset COMPOSE_FILE
+mkdir -m 700 secrets && openssl rand -hex 32 >secrets/cluster && chmod 644 secrets/cluster
+up
+eventually has_voters 3 on n1
+on n1 hstore-cli set foo bar
+on n1 hstore-server credentials app --role root --dir /tmp/app
+docker-compose cp n1:/tmp/app .
+refuses 401 curl -fsS --cacert app/ca.pem https://localhost:2379/api/foo
+hstore-cli -h 127.0.0.1 --cacert app/ca.pem --cert app/cert.pem --key app/key.pem snapshot save saved.snap
+
+step 'a container is killed and loses its volume'
+docker-compose kill n1
+prints bar on n2 hstore-cli get foo
+docker-compose down
+podman volume rm hstore_n1
+up
+eventually has_voters 3 on n1
+
+step 'recover'
+docker-compose down
+for n in n1 n3; do offline --entrypoint mv $n data old; done
+offline n2 recover --data data --yes
+up
+eventually has_voters 3 on n1
+prints bar on n1 hstore-cli get foo
+
+step 'restore'
+docker-compose down --volumes
+offline --user 0 -v ./saved.snap:/saved.snap:ro n1 restore /saved.snap --data data --name n1 --cluster compose
+up
+eventually has_voters 3 on n3
+prints bar on n3 hstore-cli get foo

@@ -1,0 +1,97 @@
+# shellcheck shell=bash
+# Starts a one-node Kubernetes. Its store is kubeadm's static pod with hstore's etcd image. The other
+# components are plain processes, so that no image is pulled.
+address=10.0.0.1 config=/etc/kubernetes
+export KUBECONFIG=$config/super-admin.conf
+
+phase() { kubeadm init phase "$@" --config kubeadm.yaml; }
+
+ip link add node up type bridge
+ip address add $address/24 dev node
+ip route add 10.96.0.0/12 dev node
+# The kubelet requires these machine-wide settings, so it sees private files in their place.
+for setting in vm/{overcommit_memory=1,panic_on_oom=0} kernel/{panic=10,panic_on_oops=1}; do
+  echo "${setting#*=}" >"/run/${setting#*/}"
+  mount --bind "/run/${setting#*/}" "/proc/sys/${setting%=*}"
+done
+
+mkdir -p pause /etc/cni/net.d
+cat >/etc/cni/net.d/pods.conflist <<EOF
+{"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "bridge", "isDefaultGateway": true,
+  "hairpinMode": true, "ipam": {"type": "host-local", "subnet": "10.1.0.0/24"}}]}
+EOF
+cat >containerd.toml <<EOF
+version = 2
+disabled_plugins = ["io.containerd.internal.v1.opt"]
+[plugins."io.containerd.grpc.v1.cri"]
+sandbox_image = "localhost/pause:local"
+restrict_oom_score_adj = true
+disable_apparmor = true
+cni.bin_dir = "/usr/lib/cni"
+EOF
+daemon containerd --config containerd.toml
+cp "$(command -v catatonit)" pause
+printf 'FROM scratch\nCOPY . /\nENTRYPOINT ["/catatonit", "-P"]\n' | podman build --tag pause:local --file - pause
+podman save --multi-image-archive --output images.tar localhost/{pause,hstore,etcd}:local
+eventually ctr version
+ctr --namespace k8s.io images import images.tar
+
+cat >kubeadm.yaml <<EOF
+apiVersion: kubeadm.k8s.io/v1beta4
+kind: InitConfiguration
+localAPIEndpoint: {advertiseAddress: $address}
+---
+apiVersion: kubeadm.k8s.io/v1beta4
+kind: ClusterConfiguration
+kubernetesVersion: $(kubeadm version -o short)
+etcd: {local: {imageRepository: localhost, imageTag: local}}
+EOF
+cat >kubelet.yaml <<EOF
+apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+staticPodPath: $config/manifests
+volumePluginDir: /var/lib/volume-plugins
+protectKernelDefaults: true
+failSwapOn: false
+oomScoreAdj: 0
+maxOpenFiles: $(ulimit -Hn)
+syncFrequency: 10s
+clusterDNS: [$address]
+clusterDomain: cluster.local
+evictionHard: {nodefs.available: 1%}
+imageGCHighThresholdPercent: 100
+authentication: {x509: {clientCAFile: $config/pki/ca.crt}}
+EOF
+for name in certs kubeconfig control-plane; do phase $name all; done
+mv $config/manifests/kube-* .
+phase etcd local
+daemon kubelet --config kubelet.yaml --kubeconfig $config/kubelet.conf --node-ip $address
+eventually curl -fsS localhost:2381/readyz
+
+for name in kube-{apiserver,controller-manager,scheduler}; do
+  mapfile -t flags < <(sed -n 's/leader-elect=true/leader-elect=false/; s/^ *- --/--/p' "$name.yaml")
+  daemon "$name" "${flags[@]}"
+  eventually kubectl get --raw /readyz
+done
+kubectl create clusterrolebinding admins --clusterrole cluster-admin --group kubeadm:cluster-admins \
+  --user kube-apiserver-kubelet-client
+daemon kube-proxy --kubeconfig $KUBECONFIG --oom-score-adj=0 \
+  --conntrack-{max-per-core,tcp-timeout-established,tcp-timeout-close-wait}=0
+printf '. {\nbind %s\nkubernetes cluster.local {\nkubeconfig %s\n}\n}\n' $address $KUBECONFIG >Corefile
+daemon coredns
+
+for n in {1..16}; do
+  mkdir -p "/var/lib/volumes/$n"
+  cat <<EOF
+---
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: volume-$n}
+spec:
+  capacity: {storage: 10Gi}
+  accessModes: [ReadWriteOnce]
+  local: {path: /var/lib/volumes/$n}
+  nodeAffinity: {required: {nodeSelectorTerms: [matchExpressions: [{key: kubernetes.io/os, operator: Exists}]]}}
+EOF
+done | kubectl create -f -
+kubectl label namespace default pod-security.kubernetes.io/enforce=restricted

@@ -1,0 +1,120 @@
+# shellcheck shell=bash
+# Runs kubeadm's static pod, the chart and the plain manifest under a real kubelet.
+# shellcheck source=/dev/null
+. "${0%/*}/common.sh" || exit
+
+chart=$SOURCE/packaging/helm
+on() { kubectl exec "hstore-$1" -c hstore -- "${@:2}"; }
+offline() { kubectl exec "hstore-$1" -c prepare -- "${@:2}"; }
+upgrade() { helm upgrade hstore "$chart" --reuse-values --force-conflicts --set "$1"; }
+status() { kubectl get "$1" hstore -o "jsonpath=$2"; }
+pause_new_pods() { kubectl create configmap hstore-maintenance --from-literal maintenance=on; }
+resume() { kubectl delete configmap hstore-maintenance; }
+
+evict() {
+  echo '{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "'"$1"'"}}' \
+    | kubectl create --raw "/api/v1/namespaces/default/pods/$1/eviction" -f -
+}
+
+await_pods() { eventually prints "^$1/$1$" status statefulset '{.status.readyReplicas}/{.status.replicas}'; }
+
+expect_cluster() {
+  eventually has_voters "$1" on $(($1 - 1))
+  await_pods "$1"
+  prints bar on $(($1 - 1)) hstore-cli get foo
+}
+
+stop_nodes() {
+  pause_new_pods
+  kubectl delete pods -l app.kubernetes.io/name=hstore
+  for n in $(seq 0 $(($1 - 1))); do eventually offline "$n" true; done
+}
+
+step 'the chart validates its values, and kubernetes.yaml matches it'
+helm lint --strict "$chart" --set monitoring.operator=true,monitoring.dashboard=true,antiAffinity.required=true
+for value in replicas=0 replicas=4 replica=3; do refuses replica helm template "$chart" --set $value; done
+"$SOURCE/packaging/render-manifest" | diff - "$SOURCE/packaging/kubernetes.yaml"
+
+step "kubeadm's unchanged static pod"
+build_images
+trap 'kubectl get pods,events -A &>/var/log/objects.log' EXIT
+# shellcheck source=/dev/null
+. "${0%/*}/control-plane.sh"
+pki=/etc/kubernetes/pki/etcd
+tls=(--cacert "$pki/ca.crt" --cert "$pki/healthcheck-client.crt" --key "$pki/healthcheck-client.key")
+etcdctl --endpoints https://127.0.0.1:2379 "${tls[@]}" snapshot save etcd.db
+eventually kubectl -n kube-system exec etcd-sandbox -- hstore-cli -h 127.0.0.1 "${tls[@]}" status
+
+step 'install, and connect through the Service'
+helm install hstore "$chart" --set image=localhost/hstore:local,monitoring.dashboard=true,resources.requests.cpu=200m
+await_pods 3
+on 0 hstore-server credentials app --role root --dir /tmp/app
+kubectl cp -c hstore hstore-0:/tmp/app app
+kubectl create secret generic app --from-file app
+eventually on 0 hstore-cli -h hstore.default.svc --cacert /tmp/app/ca.pem --cert /tmp/app/cert.pem --key /tmp/app/key.pem set foo bar
+on 0 hstore-cli snapshot save /tmp/saved.snap
+kubectl cp -c hstore hstore-0:/tmp/saved.snap saved.snap
+
+step 'a rolling upgrade keeps the secret, and a lost volume is replaced'
+secret=$(status secret '{.data}')
+upgrade 'env[0].name=HSTORE_QUOTA_BYTES,env[0].value=4GiB'
+kubectl rollout status statefulset hstore --timeout 10m
+[ "$(status secret '{.data}')" = "$secret" ]
+kubectl delete pvc/data-hstore-0 pod/hstore-0
+expect_cluster 3
+
+step 'kubectl scale adds no member, and helm does'
+kubectl scale statefulset hstore --replicas 5
+eventually prints 'helm upgrade' kubectl logs hstore-4 -c prepare
+kubectl scale statefulset hstore --replicas 3
+upgrade replicas=5
+expect_cluster 5
+
+step 'the budget counts the members that kubectl scale stops'
+kubectl scale statefulset hstore --replicas 3
+await_pods 3
+refuses 'disruption budget' evict hstore-1
+kubectl scale statefulset hstore --replicas 5
+expect_cluster 5
+
+step 'with a member down, evictions and scaling down are refused'
+pause_new_pods
+eventually evict hstore-1
+eventually prints maintenance kubectl logs hstore-1 -c prepare
+refuses 'disruption budget' evict hstore-2
+refuses 'scale-down' upgrade replicas=3
+prints 'hstore-1 is not ready' kubectl logs job/hstore-scale-down
+resume
+expect_cluster 5
+
+step 'scale from five to one, and back onto the old volumes'
+upgrade replicas=1
+expect_cluster 1
+upgrade replicas=5
+expect_cluster 5
+
+step 'recover from the last pod'
+stop_nodes 5
+offline 4 hstore-server recover --data data --yes
+for n in 0 1 2 3; do offline $n mv data lost; done
+resume
+expect_cluster 5
+
+step 'a rollback scales down'
+helm rollback hstore 2
+expect_cluster 3
+
+step 'restore'
+on 0 hstore-cli set foo changed
+stop_nodes 3
+for n in 0 1 2; do offline $n mv data old; done
+kubectl cp -c prepare saved.snap hstore-0:/tmp/saved.snap
+offline 0 hstore-server restore /tmp/saved.snap --data data --name hstore-0
+resume
+expect_cluster 3
+
+step 'uninstalling keeps the data, and kubernetes.yaml runs on it'
+helm uninstall hstore --cascade foreground --wait
+kubectl create secret generic hstore --from-literal=secret="$(openssl rand -hex 32)"
+sed 's|image: |&localhost/|' "$SOURCE/packaging/kubernetes.yaml" | kubectl apply -f -
+expect_cluster 3
