@@ -94,7 +94,7 @@ fn current(cli: &Cli) -> Option<SavedContext> {
         note(
             cli,
             &format!("warning: ignoring the current context: {error}"),
-        )
+        );
     };
     SavedContext::load(None).inspect_err(warn).ok()?
 }

@@ -187,7 +187,7 @@ impl AuditLog {
     ) {
         match error.map(|error| status::read(error).code) {
             Some(code) if self.admit_failure() => {
-                self.record(Kind::Access, caller, path, code.as_str(), Map::new())
+                self.record(Kind::Access, caller, path, code.as_str(), Map::new());
             }
             Some(_omitted) => {}
             None if path == AUTHENTICATE => self.record(Kind::Access, caller, path, OK, Map::new()),

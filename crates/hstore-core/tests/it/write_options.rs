@@ -23,7 +23,7 @@ use crate::options::change_options;
 fn store() -> Store {
     Store::default().with(|it| {
         it.machine
-            .raise_cluster_version(ClusterVersion::WRITE_OPTIONS)
+            .raise_cluster_version(ClusterVersion::WRITE_OPTIONS);
     })
 }
 

@@ -139,7 +139,7 @@ fn logs_follow_a_restart_and_outlast_a_background_node() {
     let await_starts = |count| {
         until("every start is shown once", || {
             (remote.output().matches(": ready ").count() == count).then_some(())
-        })
+        });
     };
     await_starts(1);
     node.stop();

@@ -63,7 +63,7 @@ pub(crate) async fn send_snapshot(
                 len,
                 received,
             },
-        )
+        );
     };
     record(0);
     let first = SnapshotChunk {

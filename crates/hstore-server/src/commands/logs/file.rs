@@ -29,7 +29,7 @@ impl Tail {
             file.rewind()?;
             match File::open(path.with_extension(format!("log.{}", newer.len() + 1))) {
                 Ok(older) if found < lines => {
-                    newer.push(std::mem::replace(&mut file, BufReader::new(older)))
+                    newer.push(std::mem::replace(&mut file, BufReader::new(older)));
                 }
                 _ => break,
             }

@@ -62,7 +62,7 @@ pub(super) async fn run(args: &Logs, output: Output) -> Result<Exit, CommandErro
             print_file(&node.data, args, &mut printer).await?;
         }
         Target::Running(node) if is_detached(&node.data) && has_file(&node.data) => {
-            print_file(&node.data, args, &mut printer).await?
+            print_file(&node.data, args, &mut printer).await?;
         }
         Target::Running(node) => print_recent(&node.client_address, args, &mut printer).await?,
         Target::Remote { name, host } => {

@@ -224,7 +224,7 @@ fn erase_keys(data: &Path) {
     match certificates::erase(data) {
         Ok(false) => {}
         Ok(true) => {
-            tracing::warn!("erased the keys in tls/; the log and the store still hold the CA key")
+            tracing::warn!("erased the keys in tls/; the log and the store still hold the CA key");
         }
         Err(error) => tracing::error!(%error, "cannot erase the keys in tls/"),
     }
