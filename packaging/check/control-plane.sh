@@ -44,6 +44,7 @@ localAPIEndpoint: {advertiseAddress: $address}
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 kubernetesVersion: $(kubeadm version -o short)
+controllerManager: {extraArgs: [{name: flex-volume-plugin-dir, value: /var/lib/volume-plugins}]}
 etcd: {local: {imageRepository: localhost, imageTag: local}}
 EOF
 cat >kubelet.yaml <<EOF

@@ -87,7 +87,8 @@ step 'a backup directory'
 for n in 2 3; do on 1 hstore-server remove n$n --yes; done
 on 1 'systemctl stop hstore; useradd --uid 10001 hstore; install -d -o hstore -m 700 /mnt/backup'
 override hstore ReadWritePaths=/mnt/backup
-on 1 'systemctl start hstore; hstore-server config set backup /mnt/backup'
+on 1 systemctl start hstore
+eventually on 1 hstore-server config set backup /mnt/backup
 eventually on 1 hstore-server backup verify /mnt/backup
 
 step "Debian's etcd.service: takeover and restore"
