@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! - Writes get at least a minimum rate.
-//! - Only a learner's first snapshot from this leader paces writes, and not if the learner is
-//!   slow, silent or stuck.
+//! - Only a learner that has acknowledged no entry to this leader starts the pacing. It ends if the
+//!   learner is slow, and pauses while it is silent or stuck.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,6 +72,8 @@ struct Join {
     started_at: Instant,
     progress: JoinProgress,
     progressed_at: Instant,
+    /// A transfer that starts over earns no further time until it gets beyond this.
+    received_max: u64,
     /// The index at which the member has caught up, and when it was the leader's last.
     target: (u64, Instant),
     /// The part of the replay that is left.
@@ -87,6 +89,7 @@ impl Join {
             started_at: now,
             progress: JoinProgress::default(),
             progressed_at: now,
+            received_max: 0,
             target: (u64::MAX, now),
             unreplayed: 1.0,
             granted: 0.0,
@@ -95,10 +98,7 @@ impl Join {
     }
 
     fn is_over(&self, progress: &JoinProgress, now: Instant) -> bool {
-        let received = progress
-            .snapshot
-            .received
-            .max(self.progress.snapshot.received);
+        let received = progress.snapshot.received.max(self.received_max);
         let seconds = now.duration_since(self.started_at + GRACE).as_secs_f64();
         progress.matched >= self.target.0.min(progress.last)
             || (received as f64) < seconds * JOIN_RATE_MIN * self.unit
@@ -107,9 +107,13 @@ impl Join {
     /// Returns the bytes of writes that the time since the last call allows, if there is a limit.
     fn grant(&mut self, mut progress: JoinProgress, now: Instant) -> Option<u64> {
         let before = self.progress;
-        if progress.snapshot.received < before.snapshot.received || progress.snapshot.len == 0 {
+        if progress.snapshot.len == 0 {
             progress.snapshot = before.snapshot;
         }
+        if progress.snapshot.index != before.snapshot.index {
+            self.granted = 0.0;
+        }
+        self.received_max = self.received_max.max(progress.snapshot.received);
         if (progress.matched, progress.snapshot) != (before.matched, before.snapshot) {
             self.progressed_at = now;
         }
@@ -172,6 +176,17 @@ mod tests {
             seconds >= 200 && written >= 2 * seconds,
             "{written} {seconds}"
         );
+    }
+
+    #[test]
+    fn transfer_that_starts_over_is_paced_from_its_start() {
+        let start = Instant::now();
+        let (mut join, mut progress) = (Join::new(64 * MIB, start), JoinProgress::default());
+        (progress.snapshot.len, progress.snapshot.received) = (1000 * MIB, 500 * MIB);
+        assert_eq!(join.grant(progress, start), Some(64 * MIB));
+        assert_eq!(join.grant(progress, start + GRACE), None);
+        (progress.snapshot.index, progress.snapshot.received) = (1, 0);
+        assert_eq!(join.grant(progress, start + GRACE), Some(32 * MIB));
     }
 
     #[test]
