@@ -151,7 +151,7 @@ impl Services {
             node: node(),
             security: options.security.clone(),
         });
-        let standby = StandbyServer::new(StandbyService::new(&context, options));
+        let standby = StandbyServer::new(StandbyService::new(&context, options, &stats_history));
         let discovery = DiscoveryServer::new(DiscoveryService {
             lifecycle: Arc::clone(&context.lifecycle),
             node: node(),

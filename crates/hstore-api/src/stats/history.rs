@@ -25,6 +25,7 @@ pub(crate) struct StatsHistory {
     rows: Mutex<VecDeque<(Instant, PastRow)>>,
     pub(crate) day: DayHistory,
     pub(crate) timeline: Timeline,
+    pub(crate) departure: super::Departure,
 }
 
 impl StatsHistory {

@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use hstore_client::health::ClusterHealth;
 use hstore_core::auth::Auth;
 use hstore_core::codec::{encode_auth, encode_membership};
 use hstore_core::error::ErrorCode;
@@ -24,15 +23,17 @@ use hstore_proto::hstore::v1::{
 };
 use hstore_proto::status;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::call::{CallContext, RpcResult, connection};
 use super::render::index_or_zero;
-use super::{ApiContext, Lifecycle, describe};
+use super::survey::MEMBER_REPORT_TIMEOUT;
+use super::{ApiContext, Lifecycle};
 use crate::errors::{node_error, with_remedy};
 use crate::options::ApiOptions;
+use crate::stats::{Departure, StatsHistory};
 
 /// From this version on, every member serves `FollowCluster`.
 const VERSION: ClusterVersion = ClusterVersion(3);
@@ -40,7 +41,7 @@ const VERSION: ClusterVersion = ClusterVersion(3);
 /// Lets a follower detect a dead connection.
 const HEARTBEAT: Duration = Duration::from_secs(5);
 
-const COMMIT_POLL: Duration = Duration::from_millis(250);
+const POLL: Duration = Duration::from_millis(250);
 
 /// One entry for each open `FollowCluster` stream, which the memory budget bounds.
 static FOLLOWERS: Mutex<Vec<FollowClusterRequest>> = Mutex::new(Vec::new());
@@ -49,14 +50,51 @@ pub(super) struct StandbyService {
     node: Node,
     lifecycle: Arc<dyn Lifecycle>,
     options: ApiOptions,
+    stats: Arc<StatsHistory>,
 }
 
 impl StandbyService {
-    pub(super) fn new(context: &ApiContext, options: &ApiOptions) -> StandbyService {
+    pub(super) fn new(
+        context: &ApiContext,
+        options: &ApiOptions,
+        stats: &Arc<StatsHistory>,
+    ) -> StandbyService {
         StandbyService {
             node: context.node.clone(),
             lifecycle: Arc::clone(&context.lifecycle),
             options: options.clone(),
+            stats: Arc::clone(stats),
+        }
+    }
+
+    /// Fails if this voter's stop would cost the quorum. It must have announced the stop, so that of
+    /// two that stop at once, at least one sees the other. The one with the higher ID gives way.
+    async fn check_quorum(&self, own: NodeId, deadline: Instant) -> Result<(), Status> {
+        loop {
+            let mut voters = self
+                .node
+                .cluster(Instant::now() + MEMBER_REPORT_TIMEOUT)
+                .await;
+            voters.retain(|member| member.voter);
+            let majority = voters.len() / 2 + 1;
+            let others = voters.iter().filter(|member| member.node != own);
+            let (departing, staying): (Vec<_>, Vec<_>) = others
+                .filter_map(|member| Some((member.node, &member.answer.as_ref()?.note)))
+                .partition(|(_, note)| Departure::is_announced(note));
+            let has_quorum = self.node.status().standing.quorum
+                || 1 + departing.len() + staying.len() >= majority;
+            if staying.len() >= majority || !has_quorum {
+                return Ok(());
+            }
+            let giving_way = departing.iter().filter(|(node, _)| *node > own).count();
+            if staying.len() + giving_way < majority
+                || Instant::now() + 2 * MEMBER_REPORT_TIMEOUT > deadline
+            {
+                let detail = "without this node, the cluster would have no quorum. Start another \
+                              voter first, or pass --force (over HTTP, force=true)";
+                return Err(refusal(ErrorCode::ClusterUnhealthy, detail));
+            }
+            sleep(POLL).await;
         }
     }
 }
@@ -81,14 +119,9 @@ impl Standby for StandbyService {
         self.node
             .require_cluster_version(VERSION)
             .map_err(node_error)?;
+        let announcement = self.stats.departure.announce(&self.node);
         if !request.get_ref().force && membership.is_voter(own.node) {
-            let health = ClusterHealth::of(&describe(&self.node, false, Some(call.deadline)).await);
-            let has_quorum = health.has_quorum || health.responding >= health.majority();
-            if has_quorum && health.responding <= health.majority() {
-                let detail = "without this node, the cluster would have no quorum. Start another \
-                              voter first, or pass --force (over HTTP, force=true)";
-                return Err(refusal(ErrorCode::ClusterUnhealthy, detail));
-            }
+            self.check_quorum(own.node, call.deadline).await?;
         }
         if !self.lifecycle.standby() {
             return Err(status::failure(
@@ -96,6 +129,8 @@ impl Standby for StandbyService {
                 "this process has no standby",
             ));
         }
+        // It lasts until the node has stopped.
+        std::mem::forget(announcement);
         Ok(Response::new(EnterStandbyResponse {}))
     }
 
@@ -173,7 +208,7 @@ impl Follower {
         if index_or_zero(membership.log_id) <= index_or_zero(status.committed) {
             (update.membership, self.pause) = (encode_membership(membership), HEARTBEAT);
         } else {
-            self.pause = COMMIT_POLL;
+            self.pause = POLL;
         }
         let listed = membership.members.get(&NodeId(self.member.node_id));
         let is_member = listed.is_some_and(|it| it.incarnation.0 == self.member.incarnation);
