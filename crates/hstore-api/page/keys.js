@@ -177,6 +177,8 @@ function edit(base, first = null) {
       shown.editor = null;
       Object.assign(shown, { value: now, revision });
       notice(`Saved as revision ${count(revision)}.`);
+      const card = area.closest(".card");
+      if (card) Object.assign(card, { tabIndex: -1 }).focus();
       draw();
       drawTree();
     } catch (refused) {

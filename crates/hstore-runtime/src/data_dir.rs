@@ -337,7 +337,8 @@ pub fn lock_error(error: &LockError, registry: &Registry) -> CommandError {
                 dir.display()
             )
             .hint(format!(
-                "stop it with hstore-server stop {name}, or use a different --data"
+                "stop it with hstore-server stop {name}, or use a different --data\n\
+                 if it is in standby, hstore-server restart {name} resumes it"
             ))
         }
         LockError::Io { path, source } => {

@@ -167,6 +167,8 @@ pub(crate) async fn via_hosts(hosts: &str) -> Result<ClusterView, CommandError> 
                 }
                 break;
             }
+            // A rejection explains more than another host that is down.
+            Err(_) if is_auth_error(last_error.code) => {}
             Err(error) => last_error = error,
         }
     }

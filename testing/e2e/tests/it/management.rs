@@ -57,6 +57,10 @@ fn current_context_never_selects_a_cluster_to_change() {
     assert_eq!(cluster_of(""), "dev");
     assert_eq!(cluster_of(&format!("-h {}", local.address())), "dev");
     assert_eq!(cluster_of(&format!("-h {}", remote.address())), "prod");
+    let _cleanup = Cleanup(&laptop);
+    let joined = laptop.server("join --detach --json --listen 127.0.0.1:0 --name n2");
+    laptop.server("remove n2 --yes").ok();
+    assert_eq!(joined.json()["found_alone"], false);
     laptop.server("stop n1 --context prod").ok();
     assert_eq!(remote.wait_exit().0, 0);
 

@@ -63,9 +63,7 @@ fn node_serves_nothing_in_standby_and_resumes_from_another_host() {
     laptop
         .server(format!("kill -h {metrics}"))
         .failed(5, "in standby");
-    world
-        .server("start --data data-n3")
-        .failed(4, "data_in_use");
+    world.server("start --data data-n3").failed(4, "restart n3");
     laptop.cli(format!("-h {third},{first} set key new")).ok();
     await_health(&laptop, &format!("-h {third}"), &["ok", "ok", "standby"]);
     assert_eq!(world.server("status n3 --json").json()["standby"], true);
@@ -85,6 +83,26 @@ fn node_serves_nothing_in_standby_and_resumes_from_another_host() {
         assert_eq!(status, 200, "{body}");
         await_health(&laptop, &format!("-h {first}"), &["ok", "ok", health]);
     }
+}
+
+#[test]
+fn concurrent_requests_do_not_cost_the_quorum() {
+    let world = World::new();
+    let nodes = world.cluster(3, "");
+    nodes[0].await_voters(3);
+    let barrier = &std::sync::Barrier::new(2);
+    let statuses = std::thread::scope(|scope| {
+        let requests = [1, 2].map(|index| {
+            let (address, id) = (nodes[index].address(), nodes[index].record().node_id);
+            scope.spawn(move || {
+                barrier.wait();
+                http(&address, &format!("POST /cluster/nodes/{id}/standby"), "").0
+            })
+        });
+        requests.map(|request| request.join().unwrap())
+    });
+    assert_ne!(statuses, [200, 200]);
+    nodes[0].put("key", "value");
 }
 
 #[test]

@@ -376,7 +376,8 @@ impl Planner<'_> {
         Err(with_fresh_start(
             command_error!(Conflict, "a cluster is already running here: {existing}").hint(
                 "hstore-server join                   adds a node to it\nhstore-server start \
-                 --cluster NAME   creates a second, separate cluster",
+                 --cluster NAME   creates a second, separate cluster\n\
+                 hstore-server restart NODE           resumes a node that is in standby",
             ),
         ))
     }

@@ -326,6 +326,8 @@ fn build_banner(
         client: running.client_address.clone(),
         peer: running.peer_address.clone(),
         discoverable: !local.is_empty()
+// The suggested write would otherwise go to the cluster of the context.
+&& !matches!(hstore_cli::SavedContext::load(None), Ok(Some(_)))
             && local
                 .iter()
                 .all(|node| node.cluster_id == running.cluster_id),
