@@ -227,7 +227,7 @@ async fn try_join(
                 timer.reset();
             }
             Some(Step::CatchingUp(step)) => {
-                reporter.catching_up(step.behind);
+                reporter.catching_up(step.behind, timer.last_progress);
                 if step.behind < min_lag {
                     min_lag = step.behind;
                     timer.reset();
@@ -309,12 +309,16 @@ impl JoinReporter {
         }
     }
 
-    fn catching_up(&mut self, behind: u64) {
+    fn catching_up(&mut self, behind: u64, snapshot_bytes: u64) {
         let now = Instant::now();
         if behind > 0 && now >= self.next_report {
             self.next_report = now + REPORT_INTERVAL;
+            let received = match snapshot_bytes >> 20 {
+                0 => String::new(),
+                mib => format!(", {mib} MiB of the snapshot received"),
+            };
             self.progress
-                .report(&format!("  catching up: {behind} entries behind"));
+                .report(&format!("  catching up: {behind} entries behind{received}"));
         }
     }
 }
