@@ -19,6 +19,7 @@ export async function read(key, signal) {
 
 /** Writes a key, if it is still at `revision`, or not there for null. Answers the new revision. */
 export async function write(key, value, revision) {
+  if (/^(%2E){1,2}$/.test(inPath(key))) throw new Error("a browser cannot address the keys . and ..; use hstore-cli");
   const condition = revision === null ? { "If-None-Match": "*" } : { "If-Match": `"${revision}"` };
   const options = { method: "PUT", body: value, headers: { "Content-Type": "application/octet-stream", ...condition } };
   return (await (await ask(`/write/${inPath(key)}`, options)).json()).revision;
