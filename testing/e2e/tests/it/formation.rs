@@ -115,6 +115,12 @@ fn put(world: &World, name: &str, key: &'static str) {
     until("a write succeeds", || kv.put(key, "v").ok());
 }
 
+/// Waits until the log of etcd's member `a` has all client URLs, which forwarding needs. A member
+/// serves a write only after it has published its own.
+fn await_published(write: impl Fn(&str)) {
+    ["b", "c", "a"].into_iter().for_each(write);
+}
+
 fn assert_one_cluster_with(world: &World, key: &str) {
     for name in NAMES {
         await_value(world, name, key);
@@ -398,6 +404,7 @@ fn rolling_takeover_keeps_writes_and_watches_and_can_be_undone_early() {
     let world = World::new();
     let cluster = Members::new(&world);
     let [a, b, c] = NAMES.map(|name| cluster.start_etcd(&program, name));
+    await_published(|name| put(&world, name, "ready"));
     put(&world, "a", "w/direct");
     drop(a);
     let a = cluster.start("a");
@@ -450,6 +457,7 @@ fn takeover_succeeds_while_forwarded_clients_hold_every_connection() {
     let world = World::new();
     let cluster = Members::new(&world);
     let [a, b, _c] = NAMES.map(|name| cluster.start_etcd(&program, name));
+    await_published(|name| put(&world, name, "ready"));
     put(&world, "a", "k");
     drop(a);
     let (mut limited, plain) = (
@@ -485,6 +493,7 @@ fn forwarding_member_never_lends_its_certificate() {
     };
     let [a, b, _c] = NAMES.map(|name| cluster.start_etcd(&program, name));
     let (root, alice) = (as_user("root"), as_user("alice"));
+    await_published(|name| drop(cluster.etcdctl(name, &format!("{root} put ready v"))));
     cluster.etcdctl("a", &format!("{root} put k secret"));
     drop(a);
     let _a = cluster.start("a");
