@@ -60,6 +60,7 @@ impl Authority {
 
 /// A server with a plaintext listener for passwords and a TLS listener for certificates.
 struct Server<'a> {
+    program: String,
     protos: &'a Protos,
     authority: &'a Authority,
     plain: Channel,
@@ -99,6 +100,7 @@ impl<'a> Server<'a> {
             .unwrap()
             .connect_lazy();
         Server {
+            program: program.display().to_string(),
             protos,
             authority,
             plain,
@@ -245,6 +247,11 @@ impl<'a> Server<'a> {
                 )
                 .await;
                 for method in &methods {
+                    if method.parent_service().name() == "Cluster" {
+                        // etcd responds to a membership change before Raft counts it as applied,
+                        // and drops another until then. A linearizable read waits for that.
+                        self.run(&root, "KV.Range", "key: 'k'").await;
+                    }
                     let mut stream = Stream::open(&channel, method.clone(), &metadata);
                     stream.send(self.request(method, owner, lease)).await;
                     if !method.is_client_streaming() {
@@ -271,7 +278,7 @@ impl<'a> Server<'a> {
                         Next::Failed(error) => {
                             !DENIALS.iter().any(|text| error.message().contains(text))
                         }
-                        Next::TimedOut => panic!("{name} timed out for {call}"),
+                        Next::TimedOut => panic!("{}: {name} timed out for {call}", self.program),
                     };
                     assert!(is_allowed || caller != "root", "{name} is denied to {call}");
                     matrix.insert((name, call), is_allowed);

@@ -233,6 +233,8 @@ async fn members_are_recovered_after_a_snapshot_and_after_a_restore() {
         };
         let added = cluster.member_add(add).await.unwrap().into_inner();
         let (header, id) = (added.header.unwrap(), added.member.unwrap().id);
+        // etcd may drop a membership change that directly follows another.
+        kv.put(put("k", "")).await.unwrap();
         cluster
             .member_update(pb::MemberUpdateRequest {
                 id,
@@ -240,7 +242,7 @@ async fn members_are_recovered_after_a_snapshot_and_after_a_restore() {
             })
             .await
             .unwrap();
-        let mut written = String::new();
+        let mut written = "k".to_owned();
         while fs::read_dir(dir.path("snap")).unwrap().count() < 6 {
             assert!(written.len() < 10_000, "etcd takes no snapshots");
             kv.put(put("k", "")).await.unwrap();
