@@ -33,6 +33,8 @@ pub(crate) struct Pool {
     channels: BTreeMap<Address, Channel>,
     /// A custom transport to use instead of TCP.
     dial: Option<Arc<dyn Dial>>,
+    /// Whether the operating system resolves host names.
+    pub(crate) uses_system_resolver: bool,
     connect_timeout: Duration,
     /// Index of the node that requests try first.
     current: usize,
@@ -56,6 +58,7 @@ impl Pool {
             configured,
             channels: BTreeMap::new(),
             dial: None,
+            uses_system_resolver: true,
             connect_timeout: CONNECT_TIMEOUT,
             current: 0,
             pinned: false,
@@ -64,12 +67,14 @@ impl Pool {
 
     pub(crate) fn with_dialer(mut self, dial: Arc<dyn Dial>) -> Pool {
         self.dial = Some(dial);
+        self.uses_system_resolver = false;
         self
     }
 
     pub(crate) fn with_tls(mut self, tls: Tls) -> Pool {
         self.connect_timeout = TLS_CONNECT_TIMEOUT;
-        self.with_dialer(Arc::new(Http2Dial::new(tls)))
+        self.dial = Some(Arc::new(Http2Dial::new(tls)));
+        self
     }
 
     /// Returns a pool that uses the same transport but only ever contains `address`.

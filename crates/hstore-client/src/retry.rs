@@ -7,6 +7,7 @@
 //! - An unknown outcome is never reported as a failure. If the deadline passes and any attempt may
 //!   have reached the log, the result is `OutcomeUnknown`.
 
+mod diagnose;
 mod state;
 mod token;
 
@@ -38,7 +39,6 @@ use crate::credentials::{Credentials, TokenState};
 use crate::error::Error;
 use crate::pool::Pool;
 use crate::session::Session;
-use crate::tls::check_accepts_plaintext;
 
 /// Maximum writes in flight per client; further writes wait. The cluster retains 1024 outcomes per
 /// session, which leaves headroom for writes that complete out of order.
@@ -244,7 +244,7 @@ impl Shared {
                 }
             };
             let failure = match kind {
-                Kind::Read => self.explain(&address, failure).await,
+                Kind::Read => Box::pin(self.diagnose(&address, failure)).await,
                 // A write is preceded by the read that starts its session.
                 Kind::Write => failure,
             };
@@ -287,21 +287,6 @@ impl Shared {
                 retry.record(&address, failure);
             }
         }
-    }
-
-    /// Detects a server that broke a plaintext connection because it speaks only TLS. An hstore
-    /// node says so in its response, but other servers do not. It runs until the first success.
-    async fn explain(&self, address: &Address, failure: AttemptError) -> AttemptError {
-        let is_broken =
-            !failure.from_node && failure.may_be_applied && failure.code != ErrorCode::Timeout;
-        if is_broken
-            && !self.has_succeeded.load(Ordering::Relaxed)
-            && self.pool().is_plaintext()
-            && let Err(cause) = Box::pin(check_accepts_plaintext(address)).await
-        {
-            return AttemptError::not_connected(cause.code, cause.to_string());
-        }
-        failure
     }
 
     /// Allocates a request ID for a write, starting a session if necessary.

@@ -260,6 +260,17 @@ fn srv_target_is_found_in_dns_or_the_hosts_file_but_not_in_a_search_domain() {
 }
 
 #[test]
+fn timeout_names_a_silent_name_server() {
+    let (network, [host]) = require!(Network::with_hosts());
+    let dns = network.serve_dns("");
+    dns.signal(crate::harness::Signal::STOP).unwrap();
+    for scheme in ["http", "https"] {
+        host.cli(format!("-h {scheme}://db.test:1 --timeout 500ms get k"))
+            .stderr_has("DNS lookup of db.test");
+    }
+}
+
+#[test]
 fn one_dns_name_and_a_secret_bootstrap_a_cluster() {
     let (network, hosts) = require!(Network::with_hosts::<3>());
     let record = |host: &Host| format!("--host-record=db.test,{}", host.ip);
