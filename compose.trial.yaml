@@ -21,17 +21,20 @@ x-node: &node
 services:
   n1:
     <<: *node
+    hostname: n1
     environment: {HSTORE_NAME: n1, HSTORE_ADVERTISE: n1}
     volumes: ["n1:/var/lib/hstore"]
     ports: ["127.0.0.1:8080:2379"]
 
   n2:
     <<: *node
+    hostname: n2
     environment: {HSTORE_NAME: n2, HSTORE_ADVERTISE: n2}
     volumes: ["n2:/var/lib/hstore"]
 
   n3:
     <<: *node
+    hostname: n3
     environment: {HSTORE_NAME: n3, HSTORE_ADVERTISE: n3}
     volumes: ["n3:/var/lib/hstore"]
 

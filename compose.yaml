@@ -23,20 +23,24 @@ x-settings: &settings
   HSTORE_SECRET_FILE: /run/secrets/cluster
   HSTORE_NO_MDNS: "true"
 
+# With `hostname`, hstore-cli and the health check reach their own node without DNS.
 services:
   n1:
     <<: *node
+    hostname: n1
     environment: {<<: *settings, HSTORE_NAME: n1, HSTORE_ADVERTISE: n1}
     volumes: ["n1:/var/lib/hstore"]
     ports: ["127.0.0.1:2379:2379"]
 
   n2:
     <<: *node
+    hostname: n2
     environment: {<<: *settings, HSTORE_NAME: n2, HSTORE_ADVERTISE: n2}
     volumes: ["n2:/var/lib/hstore"]
 
   n3:
     <<: *node
+    hostname: n3
     environment: {<<: *settings, HSTORE_NAME: n3, HSTORE_ADVERTISE: n3}
     volumes: ["n3:/var/lib/hstore"]
 

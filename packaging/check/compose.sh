@@ -38,9 +38,11 @@ docker-compose cp n1:/tmp/app .
 refuses 401 curl -fsS --cacert app/ca.pem https://localhost:2379/api/foo
 hstore-cli -h 127.0.0.1 --cacert app/ca.pem --cert app/cert.pem --key app/key.pem snapshot save saved.snap
 
-step 'a container is killed and loses its volume'
+step 'a container is killed while DNS is down, and loses its volume'
+pkill -STOP aardvark-dns
 docker-compose kill n1
 prints bar on n2 hstore-cli get foo
+pkill -CONT aardvark-dns
 docker-compose down
 podman volume rm hstore_n1
 up
