@@ -239,6 +239,23 @@ fn json_web_tokens_are_interchangeable_with_those_of_etcd() {
 }
 
 #[test]
+fn certificate_user_reaches_other_members_that_use_json_web_tokens() {
+    require!(probe("curl --version"));
+    let world = World::new();
+    world.file("secret", &[b's'; 32]);
+    let flags = "--tls --secret-file secret --jwt-sign-method HS256 --jwt-private-key-file secret";
+    let first = world.start("n1", flags);
+    let second = world.join("n2", &first, flags);
+    let line = format!(
+        "-sS --fail-with-body --cacert data-n1/tls/ca.pem --cert data-n1/tls/admin.pem \
+         https://{}/cluster/nodes/{}/logs",
+        first.address(),
+        second.record().node_id
+    );
+    assert_contains(&world.run(&mut world.command("curl", line)).ok(), "ready");
+}
+
+#[test]
 fn json_web_token_is_checked_and_its_watch_ends_only_by_revocation() {
     require!(probe(OPENSSL));
     let world = World::new();

@@ -24,12 +24,13 @@ pub(super) async fn doctor(ctx: RequestContext) -> HttpResult {
     let cluster = ctx.hub.describe().await;
     // Authentication may have been enabled, or a certificate revoked, during the wait.
     super::caller::principal(&ctx)?;
-    let client = client(&ctx).map_err(|error| Problem::new(error.code(), error))?;
+    let token = CallerToken::new(&ctx).await?;
+    let client = client(&ctx, token).map_err(|error| Problem::new(error.code(), error))?;
     let facts = gather(&client, Some(cluster), Vec::new(), &[]).await;
     Ok(json_response(&Diagnosis::new(facts).to_json()))
 }
 
-fn client(ctx: &RequestContext) -> Result<Client, hstore_client::Error> {
+fn client(ctx: &RequestContext, token: CallerToken) -> Result<Client, hstore_client::Error> {
     let own = vec![ctx.node().status().member.client_address.parse()?];
     let security = &ctx.service.dispatcher.options().security;
     let client = match security.dialer(Port::Client) {
@@ -37,7 +38,7 @@ fn client(ctx: &RequestContext) -> Result<Client, hstore_client::Error> {
         None => Client::from_addresses(own)?,
     };
     // A token takes precedence over this node's certificate.
-    Ok(match CallerToken::new(ctx).0 {
+    Ok(match token.0 {
         Some(token) => client.with_token(token),
         None => client,
     })

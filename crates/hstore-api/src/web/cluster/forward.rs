@@ -27,6 +27,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
 use crate::auth::identity::now_s;
+use crate::auth::jwt;
 use crate::auth::token::Claims;
 use crate::descriptors::{Descriptor, FORWARDED};
 use crate::web::problem::Problem;
@@ -48,32 +49,40 @@ const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub(super) struct CallerToken(pub(super) Option<MetadataValue<Ascii>>);
 
 impl CallerToken {
-    pub(super) fn new(ctx: &RequestContext) -> CallerToken {
+    pub(super) async fn new(ctx: &RequestContext) -> Result<CallerToken, Status> {
         let headers = &ctx.service.headers;
         let token = headers.get(metadata::TOKEN);
         let token = token.or_else(|| headers.get(metadata::AUTHORIZATION));
         let token = token.and_then(|token| MetadataValue::try_from(token.as_bytes()).ok());
-        let token = token.or_else(|| sign_for_certificate(ctx)?.parse().ok());
-        CallerToken(token.map(|mut token| {
+        let token = match token {
+            Some(token) => Some(token),
+            None => sign_for_certificate(ctx)
+                .await?
+                .and_then(|token| token.parse().ok()),
+        };
+        Ok(CallerToken(token.map(|mut token| {
             token.set_sensitive(true);
             token
-        }))
+        })))
     }
 }
 
 /// Returns a token for the user of the caller's certificate, if authentication is enabled.
-fn sign_for_certificate(ctx: &RequestContext) -> Option<String> {
-    let Access::User(name) = &ctx.service.dispatcher.caller().access else {
-        return None;
+async fn sign_for_certificate(ctx: &RequestContext) -> Result<Option<String>, Status> {
+    let (caller, auth) = (ctx.service.dispatcher.caller(), ctx.node().auth());
+    let (Access::User(name), Some(key)) = (&caller.access, auth.token_key()) else {
+        return Ok(None);
     };
-    let auth = ctx.node().auth();
     let claims = Claims {
         name: Arc::clone(name),
         revision: auth.revision(),
         expires_s: now_s() + TOKEN_TTL.as_secs(),
         origin: None,
     };
-    Some(claims.sign(&auth.token_key()?, ctx.node().cluster_id()))
+    Ok(Some(match caller.jwt_key.clone() {
+        Some(key) => jwt::issue(&claims, key).await?,
+        None => claims.sign(&key, ctx.node().cluster_id()),
+    }))
 }
 
 impl Interceptor for CallerToken {
@@ -142,7 +151,7 @@ pub(super) async fn connect_if_remote(
         Ok(Err(error)) => return Err(unreachable(&address, &error)),
         Err(_elapsed) => return Err(unreachable(&address, &TimedOut)),
     };
-    let token = CallerToken::new(ctx);
+    let token = CallerToken::new(ctx).await?;
     let load = LoadClient::with_interceptor(channel.clone(), token.clone());
     let standby = StandbyClient::with_interceptor(channel.clone(), token.clone());
     let client = NodeClient::with_interceptor(channel, token);
