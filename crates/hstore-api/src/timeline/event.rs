@@ -25,6 +25,7 @@ pub(super) enum Kind {
     QuorumRestored = 11,
     AlarmRaised = 12,
     AlarmCleared = 13,
+    Standby = 14,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -52,6 +53,7 @@ impl Event {
             Kind::Started => ("started", "started"),
             Kind::Restarted => ("restarted", "restarted"),
             Kind::Down => ("down", "is unreachable"),
+            Kind::Standby => ("standby", "entered standby"),
             Kind::Up => ("up", "is reachable again"),
             Kind::Joined => ("joined", "joined the cluster"),
             Kind::Left => ("left", "left the cluster"),
@@ -74,7 +76,7 @@ impl Event {
     /// Identifies the state that the event changes.
     fn subject(&self) -> (Kind, u64, &str) {
         let group = match self.kind() {
-            Kind::Restarted | Kind::Down | Kind::Up => Kind::Started,
+            Kind::Restarted | Kind::Down | Kind::Standby | Kind::Up => Kind::Started,
             Kind::Demoted => Kind::Promoted,
             Kind::QuorumRestored => Kind::QuorumLost,
             Kind::AlarmCleared => Kind::AlarmRaised,

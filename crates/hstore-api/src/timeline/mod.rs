@@ -24,6 +24,7 @@ use tokio::time::{Instant, timeout};
 
 use self::recorder::Recorder;
 use crate::clock::now_s;
+use crate::grpc::standby;
 
 /// The pause between surveys. A restart within it is still detected, by the member's uptime.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -57,6 +58,11 @@ impl Timeline {
                 let members = node.cluster(Instant::now() + REPORT_TIMEOUT).await;
                 let status = node.status();
                 self.recorder().observe_members(sent_ms, &members, &status);
+                for member in &members {
+                    if standby::is_follower(status.cluster, member.node) {
+                        self.recorder().observe_standby(member.node);
+                    }
+                }
                 let _elapsed = timeout(INTERVAL, self.survey_due.notified()).await;
             }
         };

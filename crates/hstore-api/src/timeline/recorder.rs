@@ -149,6 +149,17 @@ impl Recorder {
         }
     }
 
+    /// Corrects the record of a member's current absence. It reports its standby only after it has
+    /// stopped responding.
+    pub(super) fn observe_standby(&mut self, node: NodeId) {
+        let since_ms = self.contacts.get(&node).and_then(|it| it.down_since_ms);
+        for event in &mut self.own {
+            if (event.kind(), event.node, Some(event.at_ms)) == (Kind::Down, node.0, since_ms) {
+                event.set_kind(Kind::Standby);
+            }
+        }
+    }
+
     /// Copies the earlier events from the peer that has run the longest.
     fn inherit(&mut self, now_ms: i64, members: &[MemberStatus], status: &NodeStatus) {
         let is_due = self

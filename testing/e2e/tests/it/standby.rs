@@ -66,6 +66,10 @@ fn node_serves_nothing_in_standby_and_resumes_from_another_host() {
     world.server("start --data data-n3").failed(4, "restart n3");
     laptop.cli(format!("-h {third},{first} set key new")).ok();
     await_health(&laptop, &format!("-h {third}"), &["ok", "ok", "standby"]);
+    until("the dashboard reports the standby", || {
+        let status = http(&first, "GET /cluster/status", "").1;
+        (status.contains("n3 entered standby") && status.contains("n3 is in standby")).then_some(())
+    });
     assert_eq!(world.server("status n3 --json").json()["standby"], true);
     assert_contains(
         &laptop.server(format!("logs n3 -h {first}")).ok(),

@@ -296,13 +296,14 @@ impl Health {
         let down = cluster
             .members
             .iter()
-            .filter(|member| !member.reachable)
+            .filter(|row| MemberHealth::of(cluster, row) == MemberHealth::Unreachable)
             .count();
         let impaired = cluster.members.iter().filter_map(|row| {
             let name = &row.member.as_ref()?.name;
             match MemberHealth::of(cluster, row) {
                 MemberHealth::Behind => Some(format!("{name} is behind")),
                 MemberHealth::NoQuorum => Some(format!("{name} has no leader")),
+                MemberHealth::Standby => Some(format!("{name} is in standby")),
                 _ => None,
             }
         });
