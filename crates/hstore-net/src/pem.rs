@@ -26,7 +26,7 @@ pub enum TlsError {
     #[error("file exceeds the 1 MiB limit")]
     TooLarge,
     /// The PEM encoding is damaged.
-    #[error("invalid PEM: {0}")]
+    #[error("invalid PEM: {}", describe(.0))]
     InvalidPem(pem::Error),
     /// The input contains no certificate.
     #[error("no certificate found (expected PEM)")]
@@ -104,6 +104,7 @@ impl TlsError {
             TlsError::KeyMismatch => {
                 Some("use the private key that the certificate was issued for")
             }
+            TlsError::InvalidPem(_) => Some("copy the file again from its source"),
             TlsError::NoSystemRoots => Some("specify the server's CA certificate"),
             _ => None,
         }
@@ -123,7 +124,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 /// Returns the certificates in `pem`, of which there is at least one. Other items are skipped.
 pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let parsed: Result<Vec<_>, pem::Error> = CertificateDer::pem_slice_iter(pem).collect();
-    match parsed.map_err(TlsError::InvalidPem)? {
+    match parsed.map_err(|error| locate(pem, error))? {
         parsed if parsed.is_empty() => Err(TlsError::NoCertificate),
         parsed => Ok(parsed),
     }
@@ -149,12 +150,70 @@ pub fn roots(pem: Option<&[u8]>) -> Result<Arc<RootCertStore>, TlsError> {
 
 /// Returns the first private key in `pem`. Other items are skipped.
 pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let marker = b"-----BEGIN ENCRYPTED PRIVATE KEY-----";
+    let has = |marker: &[u8]| pem.windows(marker.len()).any(|part| part == marker);
     PrivateKeyDer::from_pem_slice(pem).map_err(|error| match error {
-        pem::Error::NoItemsFound if pem.windows(marker.len()).any(|part| part == marker) => {
+        _ if has(b"BEGIN ENCRYPTED PRIVATE KEY") || has(b"Proc-Type: 4,ENCRYPTED") => {
             TlsError::EncryptedKey
         }
         pem::Error::NoItemsFound => TlsError::NoPrivateKey,
-        error => TlsError::InvalidPem(error),
+        error => locate(pem, error),
     })
+}
+
+/// Adds the position of the first damaged section, which the parser does not report.
+fn locate(pem: &[u8], error: pem::Error) -> TlsError {
+    let text = String::from_utf8_lossy(pem).replace("\r\n", "\n");
+    let lines: Vec<&str> = text.split(['\r', '\n']).collect();
+    let mut line = 1;
+    for section in lines.chunk_by(|_, next| !next.starts_with("-----BEGIN ")) {
+        if let Err(error) = pem::from_buf(&mut section.join("\n").as_bytes()) {
+            let message = format!("the section at line {line} has {}", describe(&error));
+            return TlsError::InvalidPem(pem::Error::Io(io::Error::other(message)));
+        }
+        line += section.len();
+    }
+    TlsError::InvalidPem(error)
+}
+
+fn describe(error: &pem::Error) -> String {
+    match error {
+        pem::Error::MissingSectionEnd { .. } => "no matching END line".to_owned(),
+        pem::Error::IllegalSectionStart { .. } => "a malformed BEGIN line".to_owned(),
+        pem::Error::Base64Decode(_) => "invalid base64".to_owned(),
+        pem::Error::Io(error) => error.to_string(),
+        error => error.to_string(),
+    }
+}
+
+#[test]
+fn errors_name_the_damaged_section() {
+    let valid = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    for (damaged, cause) in [
+        (valid.replace("AAAA", "A*AA"), "invalid base64"),
+        (
+            valid.replacen("E-----", "E---", 1),
+            "a malformed BEGIN line",
+        ),
+        (valid[..31].to_owned(), "no matching END line"),
+    ] {
+        for end in ["\n", "\r\n", "\r"] {
+            let pem = format!("comment\n{valid}{damaged}").replace('\n', end);
+            let expected = format!("invalid PEM: the section at line 5 has {cause}");
+            assert_eq!(
+                certificates(pem.as_bytes()).unwrap_err().to_string(),
+                expected
+            );
+            assert_eq!(
+                private_key(pem.as_bytes()).unwrap_err().to_string(),
+                expected
+            );
+        }
+    }
+    let encrypted = valid
+        .replace("CERTIFICATE", "EC PRIVATE KEY")
+        .replace("AAAA", "Proc-Type: 4,ENCRYPTED");
+    assert!(matches!(
+        private_key(encrypted.as_bytes()),
+        Err(TlsError::EncryptedKey)
+    ));
 }

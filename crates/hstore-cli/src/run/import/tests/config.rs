@@ -87,6 +87,8 @@ fn assert_rejected(arguments: &str, text: &str, line: u64, cause: &str) {
 fn errors_name_the_line_and_the_cause() {
     for (arguments, text, line, cause) in [
         ("f.yaml", "a: 1\rb: c: d", 2, "column 5"),
+        ("f.yaml", "a:\n  b: 1\n\t\n\tc: 2\n\td: 3", 4, "use spaces"),
+        ("f.yaml", "a: |\n\tb", 2, "use spaces"),
         ("f.yaml", "a: 1\nb: [2", 2, "invalid YAML"),
         ("f.yaml", "a: 1\n\0b: 2", 2, "zero byte"),
         ("f.yaml", "a: 1\na: 2", 2, "already has the key `a`"),

@@ -3,6 +3,8 @@
 //! The parser knows no read errors: it sees the end of the input, and may complete a truncated
 //! value. `check` must therefore be called before each event is used.
 
+use std::collections::VecDeque;
+
 use crate::run::import::lines::Lines;
 use crate::run::import::sink::Sink;
 use crate::run::import::source::{RECORD_BYTES_MAX, Source, Stop, too_long};
@@ -10,6 +12,9 @@ use crate::run::import::source::{RECORD_BYTES_MAX, Source, Stop, too_long};
 /// Maximum number of indicators between two events. The parser may queue all tokens of a collection
 /// in brackets, which takes up to 400 bytes for each indicator.
 pub(in crate::run) const INDICATORS_MAX: usize = 250_000;
+
+/// More lines with a tab than fit in the parser's lookahead.
+const TAB_LINES_MAX: usize = 16;
 
 /// Returns whether a character can separate the tokens of a collection in brackets.
 pub(in crate::run) fn is_indicator(c: char) -> bool {
@@ -27,6 +32,8 @@ pub(super) struct Input<'r, 'a, 'b> {
     pub(super) position: usize,
     /// The position at the end of the previous top-level entry.
     pub(super) entry_start: usize,
+    /// The newest lines that are indented with a tab.
+    tab_lines: VecDeque<u64>,
     indicators: usize,
     /// The current line, of which `text[offset..]` is unread.
     text: String,
@@ -43,6 +50,7 @@ impl<'r, 'a, 'b> Input<'r, 'a, 'b> {
             lines: Lines::default(),
             position: 0,
             entry_start: 0,
+            tab_lines: VecDeque::new(),
             indicators: 0,
             text: String::new(),
             offset: 0,
@@ -67,12 +75,21 @@ impl<'r, 'a, 'b> Input<'r, 'a, 'b> {
         self.error.take().map_or(Ok(()), Err)
     }
 
+    /// Returns the first line after `line` that is indented with a tab.
+    pub(super) fn tab_after(&self, line: u64) -> Option<u64> {
+        self.tab_lines.iter().copied().rfind(|tab| *tab > line)
+    }
+
     fn read(&mut self) -> Result<Option<char>, Stop> {
         if self.offset == self.text.len() && !self.is_finished {
             let line = self.lines.next(self.source, self.sink)?;
             self.is_finished = line.is_none();
             // Without a final comment, the parser reads an empty block scalar there as a newline.
             (self.text, self.offset) = (line.unwrap_or_else(|| "#".to_owned()) + "\n", 0);
+            if self.text.trim_start_matches(' ').starts_with('\t') && !self.text.trim().is_empty() {
+                self.tab_lines.truncate(TAB_LINES_MAX - 1);
+                self.tab_lines.push_front(self.lines.number);
+            }
         }
         let Some(c) = self.text[self.offset..].chars().next() else {
             return Ok(None);

@@ -64,6 +64,15 @@ impl Events for Stream<'_, '_, '_, '_> {
         let line_of = |marker: &Marker| (marker.line() as u64).saturating_sub(PRELUDE_LINES);
         let (event, marker) = result.map_err(|error| {
             let line = line_of(error.marker());
+            // The parser reports these at the start of the preceding value.
+            if error.info().ends_with(" a tab")
+                && let Some(line) = input.tab_after(line)
+            {
+                return Stop::at(
+                    line,
+                    "invalid YAML: the line is indented with a tab; use spaces",
+                );
+            }
             let place = if line > last {
                 "the end".to_owned()
             } else {
