@@ -13,7 +13,7 @@ use std::time::Duration;
 use hstore_core::id::NodeId;
 use tokio::time::{Instant, sleep};
 
-use crate::raft::JoinProgress;
+use crate::raft::LearnerProgress;
 use crate::shared::Shared;
 
 const IDLE_POLL: Duration = Duration::from_millis(200);
@@ -70,7 +70,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 struct Join {
     unit: f64,
     started_at: Instant,
-    progress: JoinProgress,
+    progress: LearnerProgress,
     progressed_at: Instant,
     /// A transfer that starts over earns no further time until it gets beyond this.
     received_max: u64,
@@ -87,7 +87,7 @@ impl Join {
         Join {
             unit: unit as f64,
             started_at: now,
-            progress: JoinProgress::default(),
+            progress: LearnerProgress::default(),
             progressed_at: now,
             received_max: 0,
             target: (u64::MAX, now),
@@ -97,7 +97,7 @@ impl Join {
         }
     }
 
-    fn is_over(&self, progress: &JoinProgress, now: Instant) -> bool {
+    fn is_over(&self, progress: &LearnerProgress, now: Instant) -> bool {
         let received = progress.snapshot.received.max(self.received_max);
         let seconds = now.duration_since(self.started_at + GRACE).as_secs_f64();
         progress.matched >= self.target.0.min(progress.last)
@@ -105,7 +105,7 @@ impl Join {
     }
 
     /// Returns the bytes of writes that the time since the last call allows, if there is a limit.
-    fn grant(&mut self, mut progress: JoinProgress, now: Instant) -> Option<u64> {
+    fn grant(&mut self, mut progress: LearnerProgress, now: Instant) -> Option<u64> {
         let before = self.progress;
         if progress.snapshot.len == 0 {
             progress.snapshot = before.snapshot;
@@ -144,7 +144,7 @@ mod tests {
     /// Returns the MiB that they write and the seconds for which they are paced.
     fn pace(snapshot_mib: u64, rate: impl Fn(u64) -> u64) -> (u64, u64) {
         let start = Instant::now();
-        let (mut join, mut progress) = (Join::new(64 * MIB, start), JoinProgress::default());
+        let (mut join, mut progress) = (Join::new(64 * MIB, start), LearnerProgress::default());
         // An entry is one byte.
         (progress.snapshot.len, progress.last) = (snapshot_mib * MIB, 1);
         let (mut elapsed, mut sent) = (Duration::ZERO, 0);
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn transfer_that_starts_over_is_paced_from_its_start() {
         let start = Instant::now();
-        let (mut join, mut progress) = (Join::new(64 * MIB, start), JoinProgress::default());
+        let (mut join, mut progress) = (Join::new(64 * MIB, start), LearnerProgress::default());
         (progress.snapshot.len, progress.snapshot.received) = (1000 * MIB, 500 * MIB);
         assert_eq!(join.grant(progress, start), Some(64 * MIB));
         assert_eq!(join.grant(progress, start + GRACE), None);

@@ -49,7 +49,7 @@ pub(crate) use known_damage::wait_for_repair;
 pub(crate) use lease_clock::{LeaseClock, STAMP_INTERVAL};
 pub(crate) use membership::ChangeError;
 pub(crate) use open::ConsensusBuilder;
-pub(crate) use purge::{JoinProgress, LogRetention};
+pub(crate) use purge::{LearnerProgress, LogRetention};
 pub use replay::{Replay, ReplayError, ReplayTarget};
 pub(crate) use snapshot::snapshot_code;
 pub(crate) use state_machine::AppliedState;

@@ -24,7 +24,7 @@ pub(crate) struct LogRetention {
 
 /// How far a learner has caught up.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct JoinProgress {
+pub(crate) struct LearnerProgress {
     /// Empty unless the log after it is retained for the learner.
     pub(crate) snapshot: SentSnapshot,
     /// The last index of the learner, or 0 if none is known, and that of the leader.
@@ -34,7 +34,7 @@ pub(crate) struct JoinProgress {
 
 impl Consensus {
     /// Returns the progress of each learner, if this node leads.
-    pub(crate) fn join_progress(&self) -> BTreeMap<NodeId, JoinProgress> {
+    pub(crate) fn join_progress(&self) -> BTreeMap<NodeId, LearnerProgress> {
         let membership = self.applied().borrow().membership.clone();
         let last = self.log.bounds().1.map_or(0, |id| id.index.0);
         let members = self.matched_indexes().into_iter();
@@ -43,7 +43,7 @@ impl Consensus {
             let snapshot = self.snapshots.sent_to(node).unwrap_or_default();
             (
                 node,
-                JoinProgress {
+                LearnerProgress {
                     snapshot,
                     matched,
                     last,
