@@ -1,17 +1,20 @@
 //! A key-value client that retries across nodes, as the client library does. A retried write keeps
-//! its request ID.
+//! its request ID or idempotency key.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hstore_check::history::{Call, ClientId, Consistency};
 use hstore_core::auth::Principal;
-use hstore_core::command::{Command, Proposal, RequestId};
+use hstore_core::command::RequestId;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogIndex, Revision};
 use hstore_core::key::KeyRange;
-use hstore_core::outcome::{Refusal, Reply};
+use hstore_core::outcome::{Outcome, Refusal, Reply};
+use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::RangeResult;
+use hstore_core::version::ClusterVersion;
+use hstore_core::write_options::{IdempotencyKey, WriteOptions};
 use hstore_node::{Header, Node, NodeError};
 use hstore_workload::kv::KvClient;
 use hstore_workload::{Response, Worker};
@@ -107,6 +110,8 @@ pub(super) struct Client {
     id: ClientId,
     /// Whether writes carry request IDs, which makes them safe to retry.
     idempotent: bool,
+    /// Whether key-value writes send their request ID as an idempotency key instead.
+    uses_keys: bool,
     session: Option<RequestId>,
     /// The last successful write, if writes are repeated.
     answered: Option<(Call, RequestId)>,
@@ -123,6 +128,7 @@ impl Client {
             clients,
             id,
             idempotent,
+            uses_keys: false,
             session: None,
             answered: None,
             rng: StdRng::seed_from_u64(seed),
@@ -372,19 +378,18 @@ impl Client {
             Call::Put(put) => Command::Put(put),
             Call::Txn(txn) => Command::Txn(txn),
         };
-        let request = self.request_id(node);
+        let (request, command) = self.identify_write(node, command);
         let principal = self.principal(node);
         let ledger = self.clients.ledger().cloned();
         let record = ledger.zip(request).map(|(ledger, request)| {
             let index = ledger.begin_proposal(request, principal.clone());
             (ledger, index)
         });
-        let proposal = Proposal {
-            request,
-            author: principal,
-            command,
-        };
-        let proposed = node.propose(proposal, deadline).await;
+        // Such a node first catches up, which can time out before anything is proposed.
+        let lacks_version = node.cluster_version() < command.since();
+        let proposal = Proposal::new(principal, command).with_request(request);
+        let proposed = node.submit(proposal, deadline).await;
+        let proposed = proposed.map(|(header, outcome)| (header, Outcome::from(outcome)));
         if let (Some((ledger, index)), Ok((_header, outcome))) = (record, &proposed) {
             let status = outcome.result.as_ref().map(drop);
             ledger.finish_proposal(index, status.map_err(Refusal::code));
@@ -396,11 +401,32 @@ impl Client {
             },
             Err(error) => {
                 debug_assert!(
-                    !matches!(error, NodeError::Timeout),
+                    lacks_version || !matches!(error, NodeError::Timeout),
                     "a timed-out write must be reported as unknown"
                 );
                 Attempt::Failed(error.code())
             }
+        }
+    }
+
+    /// Gives a write its request ID, or an idempotency key that is derived from it.
+    fn identify_write(&mut self, node: &Node, command: Command) -> (Option<RequestId>, Command) {
+        if self.session.is_none() && self.answered.is_none() {
+            // The ledger finds writes by their request IDs.
+            self.uses_keys = self.id.0.is_multiple_of(2)
+                && self.clients.ledger().is_none()
+                && node.cluster_version() >= ClusterVersion::WRITE_OPTIONS;
+        }
+        match self.request_id(node) {
+            Some(id) if self.uses_keys && !matches!(command, Command::Compact(_)) => {
+                let key = format!("{}-{}", id.client, id.sequence);
+                let key = IdempotencyKey::new(key.as_bytes(), &[]);
+                (
+                    None,
+                    command.with_options(WriteOptions::new(Some(key), None)),
+                )
+            }
+            request => (request, command),
         }
     }
 
