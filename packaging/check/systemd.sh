@@ -69,6 +69,14 @@ expect_cluster
 on 3 'systemctl stop hstore; systemctl clean --what=state hstore; systemctl start hstore'
 expect_cluster
 
+step 'root manages the nodes by name, also after a trial'
+on 1 'hstore-server start --detach --name trial --listen 127.0.0.1:7000; hstore-server stop --all; rm -r hstore-data'
+on 1 'hstore-cli get foo; hstore-server status; hstore-server logs n1'
+eventually on 1 hstore-server stop n3 --standby
+prints standby on 3 hstore-server list
+on 3 hstore-server restart n3
+expect_cluster
+
 step 'recover'
 on_all systemctl stop hstore
 for n in 2 3; do on $n systemctl clean --what=state hstore; done

@@ -19,8 +19,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) fn registry() -> Registry {
     let own = Registry::for_current_user();
     let is_default = std::env::var_os("HSTORE_RUNTIME_DIR").is_none();
+    // A command that is meant for a stopped node must not go to the service instead.
+    let is_gone = |node: &RunningNode| !node.is_alive() && !node.data.exists();
     Registry::for_system_service()
-        .filter(|_| is_default && own.known().is_empty())
+        .filter(|_| is_default && own.known().iter().all(is_gone))
         .unwrap_or(own)
 }
 

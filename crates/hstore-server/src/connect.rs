@@ -63,6 +63,15 @@ pub(crate) fn registries() -> impl Iterator<Item = Registry> {
     [Registry::for_current_user()].into_iter().chain(service)
 }
 
+/// Returns the address of the systemd service's node, if it runs in `cluster`. Commands must treat it
+/// as a remote node, because the service's user writes its record.
+pub(crate) fn service_hosts(cluster: Option<&str>) -> impl Iterator<Item = String> {
+    let nodes = registries().skip(1).flat_map(|registry| registry.running());
+    nodes
+        .filter(move |node| crate::target::in_cluster(node, cluster))
+        .map(|node| node.client_address)
+}
+
 /// Connects to the first responding address of `HOST` or `HOST:PORT`.
 pub(crate) async fn connect(host: &str) -> Result<AdminClient, CommandError> {
     let mut last_error = AdminError::unreachable(host, "the name resolves to no address").into();

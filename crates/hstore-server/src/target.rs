@@ -16,7 +16,7 @@ use hstore_term::text::split_list;
 use hstore_term::{CommandError, ErrorCode, IoContext as _, command_error, output};
 use tokio::time::timeout;
 
-use crate::connect::resolve_host;
+use crate::connect::{resolve_host, service_hosts};
 use crate::{context, discover};
 
 /// Limits the search for a member with the name of a stopped node, which is only a precaution.
@@ -142,7 +142,8 @@ async fn check_namesakes(node: StoppedNode, scope: Scope) -> Target {
         return Target::Stopped(node);
     };
     let registry = Registry::for_current_user();
-    let views = timeout(NAMESAKE_TIMEOUT, discover::clusters(&registry, &[])).await;
+    let service: Vec<String> = service_hosts(None).collect();
+    let views = timeout(NAMESAKE_TIMEOUT, discover::clusters(&registry, &service)).await;
     for view in views.into_iter().flatten().flatten() {
         let is_same_cluster = view.description.cluster_id == own.cluster.0;
         let is_other = |member: &&Member| {
@@ -256,6 +257,7 @@ async fn find_member(
     let registry = &Registry::for_current_user();
     let known = registered_nodes(registry);
     let mut seeds = discover::seeds_from_env();
+    seeds.extend(service_hosts(cluster));
     let default_host = context::default_hosts().filter(|_| scope == Scope::DefaultHost);
     seeds.extend(split_list(&default_host.unwrap_or_default()).map(str::to_owned));
     let mut hosts = Vec::new();

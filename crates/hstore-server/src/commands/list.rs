@@ -12,7 +12,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::args::{List, Output};
-use crate::connect::connect;
+use crate::connect::{connect, service_hosts};
 use crate::render::members::{MemberRow, health_summary, table};
 use crate::{context, discover, target};
 
@@ -45,7 +45,9 @@ async fn fetch_listing(list: &List, registry: &Registry) -> Result<Listing, Comm
     let discovered = if let Some(host) = &list.host {
         vec![discover::via_hosts(host).await?]
     } else {
-        let mut discovered = discover::clusters(registry, &discover::seeds_from_env()).await?;
+        let mut seeds = discover::seeds_from_env();
+        seeds.extend(service_hosts(None));
+        let mut discovered = discover::clusters(registry, &seeds).await?;
         if let Some(name) = &list.cluster {
             discovered.retain(|view| view.matches(name));
         }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::batch;
 use crate::args::{Output, Status};
-use crate::connect::connect;
+use crate::connect::{connect, service_hosts};
 use crate::target::{self, Scope, Target};
 use crate::{context, discover};
 
@@ -42,7 +42,10 @@ pub(super) async fn run(status: &Status, output: Output) -> Result<Exit, Command
             .collect()
     } else {
         let running = target::running(cluster).into_iter();
-        running.map(|node| node.client_address).collect()
+        running
+            .map(|node| node.client_address)
+            .chain(service_hosts(cluster))
+            .collect()
     };
     if hosts.is_empty() {
         return Err(
