@@ -49,7 +49,7 @@ impl Discovery for DiscoveryService {
             client_address: status.member.client_address,
             bootstrap_expect: 0,
             observed: Vec::new(),
-            forming: self.options.is_forming(),
+            forming: self.options.is_forming() && self.lifecycle.awaits_members(),
             foreign_seeds: foreign_seeds.clone(),
         });
         *response.metadata_mut() = formation_reply(

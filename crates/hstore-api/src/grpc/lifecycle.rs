@@ -47,6 +47,11 @@ pub trait Lifecycle: Send + Sync {
         std::future::ready(Err(status::failure(ErrorCode::NodeNotFound, detail))).boxed()
     }
 
+    /// Returns whether a node that refuses clients does so because its new cluster lacks members.
+    fn awaits_members(&self) -> bool {
+        true
+    }
+
     /// Replies to the message of a peer that is forming a cluster. The default takes no part.
     fn formation(&self, _message: &[u8]) -> Option<Vec<u8>> {
         None

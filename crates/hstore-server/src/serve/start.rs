@@ -28,7 +28,7 @@ use super::plan::{Planner, StartPlan, open_files};
 use super::progress::Progress;
 use super::run::background::detach_terminal;
 use super::run::control::ShutdownHandle;
-use super::run::gate::{Cause, Gate};
+use super::run::gate::Cause;
 use super::run::listeners::Listeners;
 use super::run::server::RunningServer;
 use super::run::supervisor::Supervisor;
@@ -111,7 +111,7 @@ pub(super) async fn start(
     for (cluster, _node) in hstore_runtime::recovery::predecessors(&data)? {
         node.fence_cluster(cluster);
     }
-    let gate = Arc::new(Gate::default());
+    let gate = Arc::clone(&control.gate);
     if record.forming {
         gate.set(Cause::Forming, true);
         node.pause_leases(true);

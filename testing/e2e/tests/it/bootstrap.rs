@@ -190,6 +190,24 @@ fn two_clusters_among_the_same_seeds_are_reported() {
 }
 
 #[test]
+fn joiner_of_an_existing_cluster_does_not_wait_for_the_expected_size() {
+    let world = World::new();
+    world.start("n1", "").stop();
+    // Because of this seed, n1 refuses clients, as it does at first after a recovery.
+    let _foreign = world.start("n3", "");
+    let first = launch(&world, "n1", "").ready();
+    let seeds = [
+        first.address(),
+        world.addresses("n2").client.to_string(),
+        crate::harness::closed_address(),
+    ]
+    .join(",");
+    world
+        .start("n2", &format!("--bootstrap-expect 3 --seeds {seeds}"))
+        .put("key", "value");
+}
+
+#[test]
 fn cluster_recovers_through_its_seeds_when_every_address_changes() {
     for flags in MODES {
         let old = World::new();

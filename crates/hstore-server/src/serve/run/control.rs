@@ -12,6 +12,7 @@ use hstore_proto::hstore::v1::StartResponse;
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use super::gate::{Cause, Gate};
 use super::local_nodes;
 use crate::serve::formation::Exchange;
 
@@ -36,6 +37,7 @@ pub(crate) struct ShutdownHandle {
     sender: mpsc::Sender<ShutdownMode>,
     /// Answers the peers that are forming a cluster.
     pub(crate) exchange: Arc<Exchange>,
+    pub(crate) gate: Arc<Gate>,
 }
 
 impl ShutdownHandle {
@@ -45,6 +47,7 @@ impl ShutdownHandle {
             ShutdownHandle {
                 sender,
                 exchange: Arc::default(),
+                gate: Arc::default(),
             },
             receiver,
         )
@@ -77,6 +80,10 @@ impl hstore_api::Lifecycle for ShutdownHandle {
     fn standby(&self) -> bool {
         self.request(ShutdownMode::Standby);
         true
+    }
+
+    fn awaits_members(&self) -> bool {
+        self.gate.has(Cause::Forming)
     }
 
     fn formation(&self, message: &[u8]) -> Option<Vec<u8>> {
