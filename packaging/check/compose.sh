@@ -38,6 +38,11 @@ docker-compose cp n1:/tmp/app .
 refuses 401 curl -fsS --cacert app/ca.pem https://localhost:2379/api/foo
 hstore-cli -h 127.0.0.1 --cacert app/ca.pem --cert app/cert.pem --key app/key.pem snapshot save saved.snap
 
+step 'kill ends the first process of a container'
+on n3 hstore-server kill n3 || [ $? = 137 ]
+eventually prints 1 podman inspect --format '{{.RestartCount}}' hstore-n3-1
+eventually has_voters 3 on n1
+
 step 'a container is killed while DNS is down, and loses its volume'
 pkill -STOP aardvark-dns
 docker-compose kill n1

@@ -49,6 +49,10 @@ impl Signals {
 /// Sends `SIGKILL` to this process, so nothing is closed or flushed.
 pub fn kill_self() -> ! {
     let pid = rustix::process::getpid();
+    if pid.is_init() {
+        // The first process of a container ignores that signal from within the container.
+        std::process::exit(128 + rustix::process::Signal::KILL.as_raw());
+    }
     match rustix::process::kill_process(pid, rustix::process::Signal::KILL) {
         Ok(()) => loop {
             std::thread::park();

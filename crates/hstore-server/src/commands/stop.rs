@@ -132,7 +132,12 @@ async fn kill_one(target: &Target, deadline: Instant) -> Result<Outcome, Command
     match target {
         Target::Stopped(_) => return Ok(ALREADY_STOPPED),
         Target::Running(node) => {
-            signal(node, Signal::KILL)?;
+            if node.pid == 1 {
+                // The first process of a container ignores the signal.
+                connect(&node.client_address).await?.kill().await?;
+            } else {
+                signal(node, Signal::KILL)?;
+            }
             wait_for_exit(node, deadline).await?;
         }
         Target::Remote { host, .. } => {
