@@ -80,7 +80,7 @@ expect_cluster
 step 'recover'
 on_all systemctl stop hstore
 for n in 2 3; do on $n systemctl clean --what=state hstore; done
-on 1 hstore-server recover --data /var/lib/hstore/data --yes
+prints 'its service' on 1 'hstore-server recover --data /var/lib/hstore/data --yes 2>&1'
 on_all systemctl start hstore
 expect_cluster
 

@@ -16,7 +16,7 @@ mod executors;
 pub mod memory;
 mod mount;
 mod open_file_limit;
-mod owner;
+pub mod owner;
 mod panics;
 pub mod peer;
 mod pressure;

@@ -31,6 +31,25 @@ pub(crate) fn copy(reference: &Path, path: &Path) {
     }
 }
 
+/// Returns whether this is root, and `data` belongs to another user. That user could not open the
+/// files that a node in this process would write.
+pub fn is_foreign(data: &Path) -> bool {
+    rustix::process::geteuid().is_root() && fs::metadata(data).is_ok_and(|it| it.uid() != 0)
+}
+
+/// Says how to start the node in `data`, with `flags` appended to its command line.
+pub fn start_hint(data: &Path, flags: &str) -> String {
+    let prefix = if is_foreign(data) {
+        "its service or, as the directory's owner, "
+    } else {
+        ""
+    };
+    format!(
+        "{prefix}hstore-server start --data {}{flags}",
+        output::path(data)
+    )
+}
+
 /// Converts an error about `path` in the data directory `data`, with a remedy for a wrong owner.
 pub(crate) fn io_error(data: &Path, path: &Path, error: &io::Error) -> CommandError {
     let converted = CommandError::from_io(path.display(), error);

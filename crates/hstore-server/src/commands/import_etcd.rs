@@ -1,6 +1,7 @@
 //! `import-etcd`: imports a running etcd into the data directory of a new cluster.
 
 use hstore_import::{Cutover, TlsFiles};
+use hstore_runtime::owner::start_hint;
 use hstore_term::{CommandError, Exit, output};
 use serde_json::json;
 
@@ -43,7 +44,7 @@ pub(super) async fn run(import: &ImportEtcd, output: Output) -> Result<Exit, Com
         ));
     }
     output::eprint_line(format_args!("  data    {data}"));
-    output::eprint_line(format_args!("  start   hstore-server start --data {data}"));
+    output::eprint_line(format_args!("  start   {}", start_hint(&builder.data, "")));
     output::print_line(format_args!(
         "imported {} keys and {} leases, revision {}; etcd and hstore agree at revision {}",
         imported.keys,

@@ -9,6 +9,7 @@ use hstore_backup::restore::{Plan, RestorePoint, Restored, Restorer, SnapshotFil
 use hstore_encryption::Identities;
 use hstore_etcd_snapshot::is_etcd_directory;
 use hstore_runtime::bootstrap::DataDirBuilder;
+use hstore_runtime::owner::start_hint;
 use hstore_term::{CommandError, Exit, command_error, output};
 use serde_json::json;
 
@@ -105,9 +106,7 @@ fn print_result(output: Output, builder: &DataDirBuilder, restored: &Restored) {
     ));
     output::eprint_line(format_args!("  data    {data}"));
     let tls = if restored.needs_tls { " --tls" } else { "" };
-    output::eprint_line(format_args!(
-        "  start   hstore-server start --data {data}{tls}"
-    ));
+    output::eprint_line(format_args!("  start   {}", start_hint(&builder.data, tls)));
     if restored.needs_tls {
         output::eprint_line(
             "  note    root has no password, so TLS is needed; clients need new certificates",

@@ -8,6 +8,7 @@ use hstore_core::auth::TokenKey;
 use hstore_core::id::{LogIndex, Revision};
 use hstore_etcd_snapshot::{Contents, Error, EtcdDirectory, EtcdSnapshot};
 use hstore_runtime::bootstrap::DataDirBuilder;
+use hstore_runtime::owner::start_hint;
 use hstore_storage::os::OsDisk;
 use hstore_storage::snapshot::SnapshotReader;
 use hstore_storage::store::{self, StoreError};
@@ -140,6 +141,6 @@ impl Restored<'_> {
         ));
         let data = output::path(&builder.data);
         output::eprint_line(format_args!("  data    {data}"));
-        output::eprint_line(format_args!("  start   hstore-server start --data {data}"));
+        output::eprint_line(format_args!("  start   {}", start_hint(&builder.data, "")));
     }
 }

@@ -342,6 +342,12 @@ fn configure_process(
         None
     };
     settings.start_log(file);
+    if hstore_runtime::owner::is_foreign(data) {
+        tracing::warn!(
+            data = %data.display(),
+            "running as root in another user's directory; run chown -R before that user starts the node"
+        );
+    }
     abort_on_panic();
     tokio::spawn(hstore_api::budget_descriptors(settings.connections_max));
     if memory_bytes(options, settings).is_some_and(|bytes| bytes < SHARED_ARENAS_BELOW_BYTES) {

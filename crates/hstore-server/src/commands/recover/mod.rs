@@ -18,6 +18,7 @@ use hstore_client::local::Registry;
 use hstore_core::id::Term;
 use hstore_node::{Identity, Stage};
 use hstore_runtime::data_dir::{check_not_etcd, lock_error, read_identity};
+use hstore_runtime::owner::start_hint;
 use hstore_runtime::recovery::{self, Staging};
 use hstore_runtime::{StartRecord, bootstrap};
 use hstore_storage::disk::Disk as _;
@@ -256,10 +257,7 @@ fn print_result(data: &Path, details: Option<Value>, output: Output) -> Result<(
     if let Some(kept) = kept {
         output::eprint_line(format_args!("  old files  {}", output::path(&kept)));
     }
-    let data = output::path(data);
-    output::eprint_line(format_args!(
-        "  start      hstore-server start --data {data}"
-    ));
+    output::eprint_line(format_args!("  start      {}", start_hint(data, "")));
     output::eprint_line("  add nodes  hstore-server join, with empty data directories");
     Ok(())
 }
