@@ -93,6 +93,8 @@ expect_cluster
 
 step 'a backup directory'
 for n in 2 3; do on 1 hstore-server remove n$n --yes; done
+eventually on 1 hstore-server config set backup /var/tmp/backup
+eventually prints ReadWritePaths on 1 'hstore-cli doctor || true'
 on 1 'systemctl stop hstore; useradd --uid 10001 hstore; install -d -o hstore -m 700 /mnt/backup'
 override hstore ReadWritePaths=/mnt/backup
 on 1 systemctl start hstore

@@ -78,7 +78,15 @@ impl Target {
     /// Like [`Target::open`], but creates a missing directory.
     pub(crate) fn create(location: &str) -> Result<Target, TargetError> {
         if let Ok(BackupLocation::Directory(path)) = BackupLocation::parse(location) {
-            create_private(&path).map_err(|error| TargetError::unusable(location, error))?;
+            create_private(&path).map_err(|error| {
+                let remedy = match error.kind() {
+                    std::io::ErrorKind::ReadOnlyFilesystem => {
+                        "; use a volume, which a systemd unit must list in ReadWritePaths="
+                    }
+                    _ => "",
+                };
+                TargetError::unusable(location, format!("{error}{remedy}"))
+            })?;
         }
         Target::open(location)
     }
