@@ -17,6 +17,9 @@ use super::project::{ABSENT, ANY, Event, KeyHistory, OTHER, State, Transition};
 /// Maximum in-flight operations per key, including those with an unknown outcome.
 const SLOTS: usize = 64;
 
+/// The responses on its key after which an optimistic search drops an unknown operation.
+const UNKNOWN_AGE_MAX: u8 = 50;
+
 /// The result of processing an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -59,6 +62,10 @@ pub(super) struct Frontier<'h> {
     /// fit in a slot.
     overflow: BTreeSet<State>,
     steps: u64,
+    /// Assumes that old operations with an unknown outcome take no further effect. An order that
+    /// is found is still valid, but a contradiction proves nothing.
+    pub(super) is_optimistic: bool,
+    ages: [u8; SLOTS],
 }
 
 impl<'h> Frontier<'h> {
@@ -82,6 +89,8 @@ impl<'h> Frontier<'h> {
             deletes: 0,
             overflow: BTreeSet::new(),
             steps: 0,
+            is_optimistic: false,
+            ages: [0; SLOTS],
         }
     }
 
@@ -92,6 +101,9 @@ impl<'h> Frontier<'h> {
 
     pub(super) fn process(&mut self, event: Event) -> Verdict {
         let had_slot = if event.is_return {
+            if self.is_optimistic {
+                self.age_unknown();
+            }
             match self.on_return(event.step) {
                 Ok(()) => true,
                 Err(verdict) => return verdict,
@@ -138,6 +150,7 @@ impl<'h> Frontier<'h> {
         };
         let bit = 1 << slot;
         self.slots[slot] = Some(step);
+        self.ages[slot] = 0;
         self.used |= bit;
         if transitions.iter().any(|t| !t.requires.is_empty()) {
             self.conditional |= bit;
@@ -153,6 +166,16 @@ impl<'h> Frontier<'h> {
             }
         }
         had_slot
+    }
+
+    /// Counts a response, and drops the unknown operations that have seen too many.
+    fn age_unknown(&mut self) {
+        for slot in bits(self.unknown) {
+            self.ages[slot] += 1;
+            if self.ages[slot] > UNKNOWN_AGE_MAX {
+                self.clear(slot);
+            }
+        }
     }
 
     /// Frees the slot of the oldest unknown operation and moves its writes to `overflow`.

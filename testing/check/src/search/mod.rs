@@ -71,24 +71,38 @@ pub fn check(history: &History, limits: &Limits) -> Findings {
     for (key, key_history) in project::project(history) {
         findings.keys += 1;
         findings.operations += key_history.steps.len() as u64;
-        check_key(&key, &key_history, limits, &mut findings);
+        let before = findings.undecided;
+        let mut frontier = Frontier::new(&key_history, limits);
+        if let Err(event) = search(&mut frontier, &key_history, limits, &mut findings) {
+            // Events after a contradiction prove nothing further.
+            findings.windows += 1;
+            report(&key, &key_history, event, &mut findings);
+        } else if findings.undecided > before {
+            // Unknown outcomes never return, so in a long history they multiply the configurations.
+            let (mut frontier, mut second) =
+                (Frontier::new(&key_history, limits), Findings::default());
+            frontier.is_optimistic = true;
+            if search(&mut frontier, &key_history, limits, &mut second).is_ok() {
+                findings.undecided = findings.undecided.min(before + second.undecided);
+            }
+        }
     }
     findings
 }
 
-fn check_key(key: &Bytes, history: &KeyHistory, limits: &Limits, findings: &mut Findings) {
-    let mut frontier = Frontier::new(history, limits);
+/// Counts the windows of one key, or returns the first event that no order explains.
+fn search(
+    frontier: &mut Frontier<'_>,
+    history: &KeyHistory,
+    limits: &Limits,
+    findings: &mut Findings,
+) -> Result<(), project::Event> {
     let (mut in_window, mut gave_up) = (0, false);
     for event in &history.events {
         match frontier.process(*event) {
             frontier::Verdict::Consistent => {}
             frontier::Verdict::Undecided => gave_up = true,
-            frontier::Verdict::Impossible => {
-                report(key, history, *event, findings);
-                // Events after a contradiction prove nothing further.
-                findings.windows += 1;
-                return;
-            }
+            frontier::Verdict::Impossible => return Err(*event),
         }
         in_window += u64::from(event.is_return);
         if in_window >= limits.window_operations {
@@ -102,6 +116,7 @@ fn check_key(key: &Bytes, history: &KeyHistory, limits: &Limits, findings: &mut 
         findings.windows += 1;
         findings.undecided += u64::from(gave_up);
     }
+    Ok(())
 }
 
 fn report(key: &Bytes, history: &KeyHistory, event: project::Event, findings: &mut Findings) {

@@ -114,6 +114,33 @@ fn search_accepts_valid_histories() {
 }
 
 #[test]
+fn search_decides_a_long_history_with_many_unknown_outcomes() {
+    let plan = Plan {
+        clients: 2,
+        operations: 8_000,
+        keys: 1,
+        unknown_percent: 4,
+        calls: Calls::OneKey,
+        unique_values: true,
+        ..Plan::default()
+    };
+    let limits = Limits {
+        window_operations: 200,
+        steps_max: 5_000,
+        ..Limits::default()
+    };
+    let findings = search::check(&generate::good(1, &plan), &limits);
+    assert!(findings.violations.is_empty(), "{findings:?}");
+    assert!(findings.undecided * 4 < findings.windows, "{findings:?}");
+    let bad = generate::bad(1, &plan, Planted::Phantom);
+    let flawed = search::check(&bad, &limits);
+    assert!(
+        !flawed.violations.is_empty() || flawed.undecided * 4 > flawed.windows,
+        "{flawed:?}"
+    );
+}
+
+#[test]
 fn search_detects_violations_visible_in_values() {
     for injected in Planted::ALL {
         if !injected.shows_in_values() {
