@@ -33,6 +33,8 @@ stop_nodes() {
 step 'the chart validates its values, and kubernetes.yaml matches it'
 helm lint --strict "$chart" --set monitoring.operator=true,monitoring.dashboard=true,antiAffinity.required=true
 for value in replicas=0 replicas=4 replica=3; do refuses replica helm template "$chart" --set $value; done
+refuses hosts helm template "$chart" --set 'hosts={*.test}'
+prints 'storageClassName: ""' helm template "$chart" --set enabled=true,hosts=null,persistence.storageClass=- >/dev/null
 "$SOURCE/packaging/render-manifest" | diff - "$SOURCE/packaging/kubernetes.yaml"
 
 step "kubeadm's unchanged static pod"
@@ -49,7 +51,7 @@ step 'install, and connect through the Service'
 helm install hstore "$chart" --set image=localhost/hstore:local,monitoring.dashboard=true,resources.requests.cpu=200m
 await_pods 3
 on 0 hstore-server credentials app --role root --dir /tmp/app
-kubectl cp -c hstore hstore-0:/tmp/app app
+mkdir -m 700 app && kubectl cp -c hstore hstore-0:/tmp/app app
 kubectl create secret generic app --from-file app
 eventually on 0 hstore-cli -h hstore.default.svc --cacert /tmp/app/ca.pem --cert /tmp/app/cert.pem --key /tmp/app/key.pem set foo bar
 on 0 hstore-cli snapshot save /tmp/saved.snap
@@ -61,6 +63,22 @@ upgrade 'env[0].name=HSTORE_QUOTA_BYTES,env[0].value=4GiB'
 kubectl rollout status statefulset hstore --timeout 10m
 [ "$(status secret '{.data}')" = "$secret" ]
 kubectl delete pvc/data-hstore-0 pod/hstore-0
+expect_cluster 3
+
+step 'an upgrade that would cost the quorum is refused'
+eventually on 1 hstore-server stop hstore-0 --standby
+refuses check-quorum upgrade podAnnotations.changed=yes
+prints 'hstore-0 is not ready' kubectl logs job/hstore-check-quorum
+on 1 hstore-server restart hstore-0
+expect_cluster 3
+
+step 'the members return after a scale-down that Kubernetes rejects'
+refuses Forbidden upgrade replicas=1,persistence.size=5Gi
+helm rollback hstore 2 --force-conflicts
+for n in 1 2; do
+  eventually prints 3 on $n cat /etc/cluster/replicas
+  eventually on $n killall sleep
+done
 expect_cluster 3
 
 step 'kubectl scale adds no member, and helm does'
@@ -115,6 +133,7 @@ expect_cluster 3
 
 step 'uninstalling keeps the data, and kubernetes.yaml runs on it'
 helm uninstall hstore --cascade foreground --wait
+refuses 'a cluster of 3' helm install hstore "$chart" --set replicas=1
 kubectl create secret generic hstore --from-literal=secret="$(openssl rand -hex 32)"
 sed 's|image: |&localhost/|' "$SOURCE/packaging/kubernetes.yaml" | kubectl apply -f -
 expect_cluster 3

@@ -12,12 +12,12 @@ managedScaling: true
 
 # A Secret whose key `secret` admits nodes to the cluster. By default, the chart generates one.
 existingSecret: ""
-# More names for the nodes' certificates, such as a load balancer's.
+# More names for the nodes' certificates, such as a load balancer's. Wildcards are not supported.
 hosts: []
 clusterDomain: cluster.local
 serviceType: ClusterIP
 
-# Kubernetes does not allow changing these later. An empty class is the cluster's default.
+# Kubernetes does not allow changing these later. An empty class is the cluster's default, and "-" is none.
 persistence:
   size: 10Gi
   storageClass: ""

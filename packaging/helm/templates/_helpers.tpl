@@ -37,6 +37,17 @@ securityContext:
   readOnlyRootFilesystem: true
 {{- end }}
 
+{{- define "hstore.job" -}}
+{{ include "hstore.container" . }}
+env:
+  - {name: NAME, value: {{ include "hstore.name" . }}}
+  - {name: DOMAIN, value: {{ include "hstore.name" . }}-peers.{{ .Release.Namespace }}.svc}
+  - {name: REPLICAS, value: {{ quote .Values.replicas }}}
+resources:
+  requests: {cpu: 50m, memory: 32Mi}
+  limits: {memory: 256Mi}
+{{- end }}
+
 {{/* The init container has the node's resources, because `recover` and `restore` run in it. */}}
 {{- define "hstore.node" -}}
 {{ include "hstore.container" . }}

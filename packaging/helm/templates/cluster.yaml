@@ -45,6 +45,10 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}-size
+  {{- if .Values.managedScaling }}
+  # It stays with the volumes, so that a new installation cannot leave out members.
+  annotations: {helm.sh/resource-policy: keep}
+  {{- end }}
 data:
   replicas: {{ quote .Values.replicas }}
   {{- if .Values.managedScaling }}

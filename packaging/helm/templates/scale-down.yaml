@@ -1,6 +1,9 @@
 {{- if .Values.managedScaling }}
 {{- $name := include "hstore.name" . }}
 {{- $size := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-size") | dig "data" "replicas" "0" -}}
+{{- if and .Release.IsInstall (gt (int $size) (int .Values.replicas)) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name)) }}
+{{- fail (printf "the retained volumes hold a cluster of %s; install with --set replicas=%s, and then scale down" $size $size) }}
+{{- end -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -28,15 +31,8 @@ spec:
                 matchLabels: {statefulset.kubernetes.io/pod-name: {{ $name }}-0}
       containers:
         - name: scale-down
-          {{- include "hstore.container" . | nindent 10 }}
+          {{- include "hstore.job" . | nindent 10 }}
           command: [sh, -c, {{ .Files.Get "files/scale-down.sh" | quote }}]
-          env:
-            - {name: NAME, value: {{ $name }}}
-            - {name: DOMAIN, value: {{ $name }}-peers.{{ .Release.Namespace }}.svc}
-            - {name: REPLICAS, value: {{ quote .Values.replicas }}}
-          resources:
-            requests: {cpu: 50m, memory: 32Mi}
-            limits: {memory: 256Mi}
           volumeMounts:
             - {name: data, subPath: data/tls, mountPath: /tls, readOnly: true}
       volumes:

@@ -46,7 +46,7 @@ spec:
             # The names of the client Service, which the certificates must cover.
             - name: HSTORE_ALLOWED_HOSTS
               {{- $service := print $name ".$(NAMESPACE)" }}
-              value: {{ $name }},{{ $service }},{{ $service }}.svc,{{ $service }}.svc.{{ prepend .Values.hosts .Values.clusterDomain | join "," }}
+              value: {{ $name }},{{ $service }},{{ $service }}.svc,{{ $service }}.svc.{{ prepend (default list .Values.hosts) .Values.clusterDomain | join "," }}
             - {name: HSTORE_LISTEN, value: "0.0.0.0:2379"}
             - {name: HSTORE_PEER_LISTEN, value: "0.0.0.0:2380"}
             - {name: HSTORE_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381"}
@@ -57,6 +57,17 @@ spec:
             - sh
             - -ec
             - |
+              {{- if .Values.managedScaling }}
+              # A scale-down deletes this pod within that time, unless the upgrade has failed.
+              if [ -e data/tls/REMOVED ]; then
+                echo "this member was removed; it rejoins in five minutes if the pod is still needed"
+                trap 'exit 0' TERM
+                sleep 300 & wait
+                [ "${HSTORE_NAME##*-}" -lt "$(cat /etc/cluster/replicas)" ]
+                rm -rf removed
+                mv data removed
+              fi
+              {{- end }}
               count=$(cat /etc/cluster/replicas)
               seeds=$(seq 0 $((count - 1)) | sed "s/.*/{{ $name }}-&.$DOMAIN:2379/" | xargs | tr ' ' ,)
               exec hstore-server start --bootstrap-expect "$count" --seeds "$seeds"
@@ -99,7 +110,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ . }}
+        storageClassName: {{ ternary "" . (eq . "-") | quote }}
         {{- end }}
         resources:
           requests: {storage: {{ .Values.persistence.size }}}
