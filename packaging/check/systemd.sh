@@ -62,6 +62,7 @@ eventually has_voters 3 on 1
 on 1 hstore-cli set foo bar
 
 step 'rolling restart, kill and a wiped node'
+on 1 systemd-run --pipe -p EnvironmentFile=/etc/hstore/hstore.env hstore-server config check --data /var/lib/hstore/data
 on_all 'systemctl restart hstore; hstore-cli get foo'
 on 2 systemctl kill --signal KILL hstore
 eventually prints 1 on 2 systemctl show -P NRestarts hstore
