@@ -65,7 +65,9 @@ pub(crate) async fn serve(route: Route, links: Arc<Links>, origins: Arc<Origins>
                     Ok(Ok(server)) => {
                         let ends = Endpoints {
                             from: if route.has_rules {
-                                origins.origin(from, route.advertised)
+                                // Reading `/proc` on a busy host would stall the other links.
+                                let find = move || origins.origin(from, route.advertised);
+                                tokio::task::spawn_blocking(find).await.unwrap_or(0)
                             } else {
                                 0
                             },

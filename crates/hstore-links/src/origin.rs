@@ -20,7 +20,7 @@ pub struct Origins {
     registry: Mutex<Registry>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Registry {
     hosts: BTreeMap<IpAddr, NodeNumber>,
     processes: BTreeMap<NodeNumber, u32>,
@@ -39,7 +39,7 @@ impl Origins {
 
     /// Returns the node that owns the socket connected from `local` to `remote`, or 0.
     pub(crate) fn origin(&self, local: SocketAddr, remote: SocketAddr) -> NodeNumber {
-        let registry = self.lock();
+        let registry = self.lock().clone();
         if let Some(node) = registry.hosts.get(&local.ip()) {
             return *node;
         }
