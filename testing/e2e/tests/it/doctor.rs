@@ -211,7 +211,9 @@ fn lagging_node_is_reported() {
             kv.put("k", value.clone()).unwrap();
         }
         slow.pause(false);
-        poll_finding(&world, &[&nodes[0]], "lag", "n3")
+        // After a long pause, the node counts as down until its peers have reconnected.
+        let lag = || poll_finding(&world, &[&nodes[0]], "lag", "n3");
+        poll("lag of n3", DETECT_TIMEOUT / 3, lag).ok()
     })
     .unwrap();
     assert_contains(&message, "entries behind");
