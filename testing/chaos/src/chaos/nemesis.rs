@@ -127,7 +127,7 @@ impl World {
 }
 
 /// Starts each injection at its scheduled time until `duration` elapses, then waits for all of
-/// them.
+/// them. The schedule pauses during an injection that checks progress.
 pub(super) async fn run(
     world: &Arc<World>,
     schedule: Vec<Injection>,
@@ -138,14 +138,21 @@ pub(super) async fn run(
     let mut in_flight = JoinSet::new();
     let mut health = interval(HEALTH_INTERVAL);
     health.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut delay = Duration::ZERO;
     loop {
-        let next = schedule.peek().map_or(duration, |injection| injection.at);
+        let next = schedule
+            .peek()
+            .map_or(duration, |injection| injection.at + delay);
         if start.elapsed() >= duration {
             break;
         }
         tokio::select! {
             () = sleep_until(start + next) => {
-                if let Some(injection) = schedule.next() {
+                // Faults that queued behind an exclusive one would all start at once, and most
+                // would find their targets taken.
+                if world.exclusion.try_read().is_err() {
+                    delay += HEALTH_INTERVAL;
+                } else if let Some(injection) = schedule.next() {
                     let world = Arc::clone(world);
                     in_flight.spawn(async move {
                         let outcome = inject::run(&world, &injection).await?;
