@@ -91,7 +91,8 @@ fn all_steps() -> Vec<Step> {
             &format!("upgrade --from {name} --hold 1m"),
         )
     }));
-    steps.push(step("packages", "dist --static x86_64,aarch64 --check"));
+    // Building the standard library for arm64 makes cargo discard an earlier build for x86-64.
+    steps.push(step("packages", "dist --static aarch64,x86_64 --check"));
     steps.extend(DEPLOYMENTS.map(|name| step(name, &format!("deploy-check {name}"))));
     steps.extend([step("install", "install-check"), step("soak", "soak")]);
     steps
