@@ -104,8 +104,23 @@ fn running_member(mut node: NodeGuard) -> Option<NodeGuard> {
     (node.is_running() && node.joined).then_some(node)
 }
 
-/// Locks the leader or a follower.
+/// Locks the leader or a follower, waiting up to `LOCK_TIMEOUT`.
 async fn lock_by_role(world: &World, want_leader: bool, seed: u64) -> Result<NodeGuard, Outcome> {
+    let start = Instant::now();
+    loop {
+        let locked = try_lock_by_role(world, want_leader, seed).await;
+        if locked.is_ok() || start.elapsed() > LOCK_TIMEOUT {
+            return locked;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn try_lock_by_role(
+    world: &World,
+    want_leader: bool,
+    seed: u64,
+) -> Result<NodeGuard, Outcome> {
     let Some(leader) = wait_for_leader(world).await else {
         return Err(skipped("no leader"));
     };
