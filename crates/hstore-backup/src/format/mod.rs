@@ -1,6 +1,5 @@
 //! The objects of a backup archive: their names, log segments and the head marker.
 //!
-//! A name holds everything that the catalog needs, so one listing describes the whole archive.
 //! Snapshots use the backup format of `hstore_storage::backup`. See `docs/formats.md`.
 //!
 //! Invariants:
@@ -8,10 +7,16 @@
 //! - No part of an object is returned unless its checksum and its name match its contents.
 //! - Decoders never panic and never trust a length field.
 
-use std::fmt;
+mod name;
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+mod tests;
 
 use bytes::{Buf, BufMut, Bytes};
 use hstore_core::id::{ClusterId, LogId, LogIndex, NodeId, Revision, Term};
+
+pub(crate) use self::name::divergence_marker;
+pub use self::name::{ObjectName, Point, SegmentName, SnapshotName};
 
 const SEGMENT_MAGIC: &[u8; 7] = b"hstrseg";
 const HEAD_MAGIC: &[u8; 7] = b"hstrhed";
@@ -25,137 +30,6 @@ const CHAINED: u8 = 4;
 
 /// The largest segment that is read. It fits the largest entry that the WAL accepts.
 pub const SEGMENT_BYTES_MAX: u64 = 320 << 20;
-
-/// A position in a cluster's history.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Point {
-    /// The last log entry that is included.
-    pub index: LogIndex,
-    /// The revision after that entry. For a segment, a lower bound is allowed.
-    pub revision: Revision,
-    /// A time at which the entry had been committed, in microseconds since the Unix epoch.
-    pub time_us: u64,
-}
-
-/// The name of a snapshot object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SnapshotName {
-    /// The cluster that wrote the snapshot.
-    pub cluster: ClusterId,
-    /// The state in the snapshot. The revision is exact.
-    pub point: Point,
-}
-
-/// The name of a log segment object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SegmentName {
-    /// The cluster that wrote the segment.
-    pub cluster: ClusterId,
-    /// The index of the first entry.
-    pub first: LogIndex,
-    /// The last entry.
-    pub last: Point,
-}
-
-/// The name of an object, relative to the root of the archive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum ObjectName {
-    /// A snapshot.
-    Snapshot(SnapshotName),
-    /// A log segment.
-    Segment(SegmentName),
-    /// The [`Head`] of a cluster.
-    Head(ClusterId),
-}
-
-impl ObjectName {
-    /// Parses a name. Returns `None` for an object that is not part of an archive.
-    pub fn parse(text: &str) -> Option<ObjectName> {
-        let (cluster, rest) = text.split_once('/')?;
-        let cluster = ClusterId(u64::from_str_radix(cluster, 16).ok()?);
-        let name = match rest.split_once('/') {
-            None => ObjectName::Head(cluster),
-            Some(("snapshots", file)) => {
-                let point = parse_point(file.strip_suffix(".snap")?)?;
-                ObjectName::Snapshot(SnapshotName { cluster, point })
-            }
-            Some((_directory, file)) => {
-                let (first, last) = file.strip_suffix(".log")?.split_once('-')?;
-                let (first, last) = (parse_index(first)?, parse_point(last)?);
-                if first > last.index {
-                    return None;
-                }
-                ObjectName::Segment(SegmentName {
-                    cluster,
-                    first,
-                    last,
-                })
-            }
-        };
-        // Only the canonical spelling counts, because objects are read and deleted by that name.
-        (name.to_string() == text).then_some(name)
-    }
-
-    /// Returns the cluster that wrote the object.
-    pub fn cluster(&self) -> ClusterId {
-        match self {
-            ObjectName::Snapshot(name) => name.cluster,
-            ObjectName::Segment(name) => name.cluster,
-            ObjectName::Head(cluster) => *cluster,
-        }
-    }
-}
-
-/// Returns the name of an empty object which shows that a second history has this cluster's ID.
-pub(crate) fn divergence_marker(cluster: ClusterId) -> String {
-    format!("{cluster}/diverged")
-}
-
-/// Parses an index that is small enough for its successor to be computed.
-fn parse_index(text: &str) -> Option<LogIndex> {
-    let index = text.parse().ok().filter(|index| *index < u64::MAX)?;
-    Some(LogIndex(index))
-}
-
-fn parse_point(text: &str) -> Option<Point> {
-    let (index, rest) = text.split_once("-r")?;
-    let (revision, time_us) = rest.split_once("-t")?;
-    Some(Point {
-        index: parse_index(index)?,
-        revision: Revision(revision.parse().ok()?),
-        time_us: time_us.parse().ok()?,
-    })
-}
-
-fn write_point(f: &mut fmt::Formatter<'_>, point: Point, extension: &str) -> fmt::Result {
-    let (index, revision, time_us) = (point.index.0, point.revision, point.time_us);
-    write!(f, "{index:020}-r{revision}-t{time_us}.{extension}")
-}
-
-impl fmt::Display for SnapshotName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/snapshots/", self.cluster)?;
-        write_point(f, self.point, "snap")
-    }
-}
-
-impl fmt::Display for SegmentName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/log/{:020}-", self.cluster, self.first.0)?;
-        write_point(f, self.last, "log")
-    }
-}
-
-impl fmt::Display for ObjectName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ObjectName::Snapshot(name) => name.fmt(f),
-            ObjectName::Segment(name) => name.fmt(f),
-            ObjectName::Head(cluster) => write!(f, "{cluster}/head"),
-        }
-    }
-}
 
 /// The reason why an object cannot be decoded. The message continues a sentence about the object.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -453,161 +327,4 @@ fn open_object(
         time_us: bytes.get_u64_le(),
     };
     Ok((version, point, bytes))
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-mod tests {
-    use super::*;
-
-    const CLUSTER: ClusterId = ClusterId(0xc1);
-
-    fn entries() -> Vec<Entry> {
-        let entry = |index, payload: &'static [u8]| Entry {
-            id: LogId {
-                term: Term(2),
-                leader: NodeId(3),
-                index: LogIndex(index),
-            },
-            time_us: 0x100 + index,
-            is_time_exact: index == 7,
-            payload: Bytes::from_static(payload),
-        };
-        vec![entry(7, b"\x01\x00"), entry(8, b"abc")]
-    }
-
-    fn segment() -> (SegmentName, Bytes) {
-        encode_segment(CLUSTER, Revision(5), &entries()).unwrap()
-    }
-
-    fn hex(bytes: &[u8]) -> String {
-        let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        digits.concat()
-    }
-
-    #[test]
-    fn version_1_encoding_is_stable() {
-        let (name, bytes) = segment();
-        let fixed = "01c100000000000000080000000000000005000000000000000801000000000000";
-        let golden = [
-            "68737472736567",
-            fixed,
-            "0700000000000000",
-            "02000000000000000300000000000000070100000000000001020000000100",
-            "0200000000000000030000000000000008010000000000000003000000616263",
-            "6eb24247",
-        ];
-        assert_eq!(hex(&bytes), golden.concat());
-        assert_eq!(decode_segment(&name, bytes), Ok(entries()));
-        let head = Head {
-            cluster: CLUSTER,
-            point: name.last,
-        };
-        assert_eq!(
-            hex(&head.encode()),
-            ["68737472686564", fixed, "9e2bcc96"].concat()
-        );
-        assert_eq!(Head::decode(CLUSTER, head.encode()), Ok(head));
-    }
-
-    #[test]
-    fn version_2_encoding_is_stable() {
-        let (name, plain) = segment();
-        let (outline, file) = (Bytes::from_static(b"ab"), Bytes::from_static(b"c"));
-        let bytes = EncryptedSegment { outline, file }.encode(&name);
-        let fixed = "02c100000000000000080000000000000005000000000000000801000000000000";
-        let golden = ["68737472736567", fixed, "0200000000000000616263"].concat();
-        assert_eq!(hex(&bytes[..bytes.len() - 4]), golden);
-        let decoded = EncryptedSegment::decode(&name, &bytes).unwrap().unwrap();
-        assert_eq!(
-            (&decoded.outline[..], &decoded.file[..]),
-            (&b"ab"[..], &b"c"[..])
-        );
-        assert!(EncryptedSegment::decode(&name, &bytes.slice(..bytes.len() - 1)).is_err());
-        assert!(EncryptedSegment::decode(&name, &plain).unwrap().is_none());
-        assert_eq!(decode_segment(&name, bytes), Err(FormatError::Encrypted));
-    }
-
-    #[test]
-    fn version_4_encoding_is_stable() {
-        let link = |(state_hash, is_verbatim)| Link {
-            state_hash,
-            is_verbatim,
-        };
-        let links = [(Some(0xa1), false), (None, true), (Some(0xa3), true)].map(link);
-        let encode = |links| encode_chained(CLUSTER, Revision(5), &entries(), links).unwrap();
-        let ((name, bytes), (_name, plain)) = (encode(&links), segment());
-        let golden = [
-            "6873747273656704",
-            &hex(&plain[8..plain.len() - 4]),
-            "01a10000000000000002000000000000000003a300000000000000",
-        ];
-        assert_eq!(hex(&bytes[..bytes.len() - 4]), golden.concat());
-        let decoded = decode_chained(&name, bytes).unwrap();
-        assert_eq!(decoded.entries, entries());
-        assert_eq!([6, 7, 8].map(|it| decoded.link(LogIndex(it))), links);
-        let short = decode_chained(&name, encode(&links[1..]).1);
-        assert_eq!(short, Err(FormatError::Damaged));
-    }
-
-    #[test]
-    fn only_canonical_names_are_parsed() {
-        let (name, _bytes) = segment();
-        let log = "00000000000000c1/log/00000000000000000007-00000000000000000008-r5-t264.log";
-        let snapshot = "00000000000000c1/snapshots/00000000000000000008-r5-t264.snap";
-        let (cluster, point) = (CLUSTER, name.last);
-        for (text, name) in [
-            (log, ObjectName::Segment(name)),
-            (
-                snapshot,
-                ObjectName::Snapshot(SnapshotName { cluster, point }),
-            ),
-            ("00000000000000c1/head", ObjectName::Head(CLUSTER)),
-        ] {
-            assert_eq!(ObjectName::parse(text), Some(name));
-            assert_eq!(ObjectName::parse(&format!("{text}#1")), None);
-            assert_eq!(ObjectName::parse(&text[1..]), None);
-        }
-        assert_eq!(ObjectName::parse(&log.replace("07-", "09-")), None);
-        assert_eq!(ObjectName::parse(&log.replace("log/", "old/")), None);
-    }
-
-    #[test]
-    fn every_flipped_bit_and_truncation_is_detected() {
-        let (name, bytes) = segment();
-        for offset in 0..bytes.len() {
-            let truncated = decode_segment(&name, bytes.slice(..offset));
-            assert_eq!(truncated, Err(FormatError::Damaged), "length {offset}");
-            for bit in 0..8 {
-                let mut flipped = bytes.to_vec();
-                flipped[offset] ^= 1 << bit;
-                let expected = match offset {
-                    0..7 => FormatError::Foreign,
-                    _ => FormatError::Damaged,
-                };
-                assert_eq!(decode_segment(&name, flipped.into()), Err(expected));
-            }
-        }
-    }
-
-    #[test]
-    fn intact_segment_is_rejected_under_another_name_or_version() {
-        let (name, bytes) = segment();
-        let (cluster, first) = (ClusterId(9), LogIndex(6));
-        let foreign = decode_segment(&SegmentName { cluster, ..name }, bytes.clone());
-        assert_eq!(foreign, Err(FormatError::OtherCluster(CLUSTER)));
-        let renamed = decode_segment(&SegmentName { first, ..name }, bytes.clone());
-        assert_eq!(renamed, Err(FormatError::Renamed));
-        let mut newer = bytes.to_vec();
-        newer[7] = 7;
-        let newer = decode_segment(&name, newer.into());
-        assert_eq!(newer, Err(FormatError::TooNew(7)));
-    }
-
-    #[test]
-    fn entries_with_a_gap_are_not_encoded() {
-        let mut entries = entries();
-        entries[1].id.index = LogIndex(9);
-        assert_eq!(encode_segment(CLUSTER, Revision(5), &entries), None);
-    }
 }
