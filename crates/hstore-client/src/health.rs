@@ -27,7 +27,7 @@ impl MemberHealth {
     /// Classifies one member of `cluster`.
     pub fn of(cluster: &ClusterDescription, member: &MemberStatus) -> MemberHealth {
         let leader = responding(cluster, member.leader);
-        if !member.reachable && member.role() == Role::Stopped {
+        if is_in_standby(member) {
             MemberHealth::Standby
         } else if !member.reachable {
             MemberHealth::Unreachable
@@ -50,6 +50,11 @@ impl MemberHealth {
             MemberHealth::Standby => "standby",
         }
     }
+}
+
+/// Returns whether the member is [`MemberHealth::Standby`], which does not depend on the others.
+pub fn is_in_standby(member: &MemberStatus) -> bool {
+    !member.reachable && member.role() == Role::Stopped
 }
 
 /// The health of a cluster as one node sees it.

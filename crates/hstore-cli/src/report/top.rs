@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use hstore_client::health::is_in_standby;
 use hstore_client::v1::{ClusterDescription, MemberStatus, Timing, Vitals};
 
 use crate::nodes::{self, id, name_of};
@@ -247,7 +248,13 @@ fn changes(before: &ClusterDescription, after: &ClusterDescription) -> Vec<Strin
             continue;
         };
         match (previous.reachable, row.reachable) {
+            _ if is_in_standby(row) && !is_in_standby(previous) => {
+                events.push(format!("{name} entered standby"));
+            }
             (true, false) => events.push(format!("{name} is unreachable")),
+            (false, false) if is_in_standby(previous) && !is_in_standby(row) => {
+                events.push(format!("{name} left standby"));
+            }
             (false, true) => events.push(format!("{name} is reachable again")),
             (true, true) if row.uptime_ms < previous.uptime_ms => {
                 events.push(format!("{name} restarted"));

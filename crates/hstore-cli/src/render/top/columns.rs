@@ -3,6 +3,7 @@
 //! Invariant: a column is dropped rather than truncated, because a partial number is misleading.
 //! Only node names may be truncated.
 
+use hstore_client::health::is_in_standby;
 use hstore_client::v1::{MemberStatus, Timing, Vitals};
 
 use super::{percentiles, rate};
@@ -75,13 +76,14 @@ const fn number(
 }
 
 impl Column {
-    /// Returns the cell text for a node. An unreachable node shows only its name and `DOWN`.
+    /// Returns the cell text for a node. An unreachable node shows only its name and state.
     pub(super) fn cell(&self, row: &MemberStatus) -> String {
         match self.rank {
             0 => (self.cell)(row),
             1 if row.reachable && row.leader == 0 => "NO QUORUM".to_owned(),
             1 if row.reachable && !row.problem.is_empty() => "BEHIND".to_owned(),
             _ if row.reachable => (self.cell)(row),
+            1 if is_in_standby(row) => "STANDBY".to_owned(),
             1 => "DOWN".to_owned(),
             _ => String::new(),
         }

@@ -96,6 +96,23 @@ fn render(state: &TopState, now: u64, width: u16, height: u16) -> String {
 }
 
 #[test]
+fn standby_is_not_shown_as_a_failure() {
+    let (mut state, mut cluster) = (TopState::default(), cluster());
+    state.update(Duration::ZERO, cluster.clone());
+    cluster.members[2] = fixtures::member(3, '-');
+    for (role, cell, event) in [
+        (Role::Stopped, "n3   STANDBY", "n3 entered standby"),
+        (Role::Unspecified, "n3   DOWN", "n3 left standby"),
+    ] {
+        cluster.members[2].set_role(role);
+        state.update(Duration::from_secs(1), cluster.clone());
+        let text = render(&state, 1, 122, 26);
+        assert!(text.contains(cell) && text.contains(event), "{text}");
+        assert!(!text.contains("n3 is unreachable"), "{text}");
+    }
+}
+
+#[test]
 fn frames_match_golden_file() {
     let mut state = TopState::default();
     state.update(Duration::ZERO, cluster());
