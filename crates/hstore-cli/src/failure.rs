@@ -196,7 +196,7 @@ impl From<TlsError> for Failure {
             return Failure::file(path, io::Error::new(cause.kind(), cause.to_string()));
         }
         let hint = error.hint().map(|hint| format!("; {hint}"));
-        Failure::with_code(error.code(), format!("{error}{}", hint.unwrap_or_default()))
+        Failure::with_code(error.code(), error.message() + &hint.unwrap_or_default())
     }
 }
 

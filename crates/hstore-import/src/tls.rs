@@ -39,7 +39,7 @@ impl TlsFiles {
 }
 
 fn command_error(error: &TlsError) -> CommandError {
-    let converted = CommandError::new(error.code(), error.to_string());
+    let converted = CommandError::new(error.code(), error.message());
     match (error.cause(), error.hint()) {
         (TlsError::Io(cause), _) => converted.exit(CommandError::from_io("", cause).exit),
         (TlsError::NoSystemRoots, _) => {

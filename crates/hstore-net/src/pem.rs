@@ -89,6 +89,26 @@ impl TlsError {
         }
     }
 
+    /// Returns the displayed text, followed by the [position](Self::position_in) in the file.
+    pub fn message(&self) -> String {
+        match self {
+            TlsError::File { path, .. } => format!("{self}{}", self.position_in(path)),
+            _ => self.to_string(),
+        }
+    }
+
+    /// Returns a suffix that names the line of a damaged section, or an empty string. The parser's
+    /// error has no position, so this reads the file again, unless it is a pipe or a device.
+    pub fn position_in(&self, path: &Path) -> String {
+        if matches!(self.cause(), TlsError::InvalidPem(_))
+            && path.is_file()
+            && let Some(line) = read(path).ok().and_then(|pem| first_damaged_line(&pem))
+        {
+            return format!(" in the section at line {line}");
+        }
+        String::new()
+    }
+
     /// Returns the stable error code.
     pub fn code(&self) -> ErrorCode {
         match self {
@@ -124,7 +144,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 /// Returns the certificates in `pem`, of which there is at least one. Other items are skipped.
 pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let parsed: Result<Vec<_>, pem::Error> = CertificateDer::pem_slice_iter(pem).collect();
-    match parsed.map_err(|error| locate(pem, error))? {
+    match parsed.map_err(TlsError::InvalidPem)? {
         parsed if parsed.is_empty() => Err(TlsError::NoCertificate),
         parsed => Ok(parsed),
     }
@@ -156,23 +176,22 @@ pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
             TlsError::EncryptedKey
         }
         pem::Error::NoItemsFound => TlsError::NoPrivateKey,
-        error => locate(pem, error),
+        error => TlsError::InvalidPem(error),
     })
 }
 
-/// Adds the position of the first damaged section, which the parser does not report.
-fn locate(pem: &[u8], error: pem::Error) -> TlsError {
+/// Returns the line on which the first damaged section starts.
+fn first_damaged_line(pem: &[u8]) -> Option<usize> {
     let text = String::from_utf8_lossy(pem).replace("\r\n", "\n");
     let lines: Vec<&str> = text.split(['\r', '\n']).collect();
     let mut line = 1;
     for section in lines.chunk_by(|_, next| !next.starts_with("-----BEGIN ")) {
-        if let Err(error) = pem::from_buf(&mut section.join("\n").as_bytes()) {
-            let message = format!("the section at line {line} has {}", describe(&error));
-            return TlsError::InvalidPem(pem::Error::Io(io::Error::other(message)));
+        if pem::from_buf(&mut section.join("\n").as_bytes()).is_err() {
+            return Some(line);
         }
         line += section.len();
     }
-    TlsError::InvalidPem(error)
+    None
 }
 
 fn describe(error: &pem::Error) -> String {
@@ -180,7 +199,6 @@ fn describe(error: &pem::Error) -> String {
         pem::Error::MissingSectionEnd { .. } => "no matching END line".to_owned(),
         pem::Error::IllegalSectionStart { .. } => "a malformed BEGIN line".to_owned(),
         pem::Error::Base64Decode(_) => "invalid base64".to_owned(),
-        pem::Error::Io(error) => error.to_string(),
         error => error.to_string(),
     }
 }
@@ -188,6 +206,7 @@ fn describe(error: &pem::Error) -> String {
 #[test]
 fn errors_name_the_damaged_section() {
     let valid = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    let file = tempfile::NamedTempFile::new().unwrap();
     for (damaged, cause) in [
         (valid.replace("AAAA", "A*AA"), "invalid base64"),
         (
@@ -198,15 +217,19 @@ fn errors_name_the_damaged_section() {
     ] {
         for end in ["\n", "\r\n", "\r"] {
             let pem = format!("comment\n{valid}{damaged}").replace('\n', end);
-            let expected = format!("invalid PEM: the section at line 5 has {cause}");
-            assert_eq!(
-                certificates(pem.as_bytes()).unwrap_err().to_string(),
-                expected
-            );
-            assert_eq!(
-                private_key(pem.as_bytes()).unwrap_err().to_string(),
-                expected
-            );
+            std::fs::write(&file, &pem).unwrap();
+            let pem = pem.as_bytes();
+            let original = PrivateKeyDer::from_pem_slice(pem).unwrap_err();
+            for error in [
+                certificates(pem).unwrap_err(),
+                private_key(pem).unwrap_err(),
+            ] {
+                // Programs may match on the parser's error.
+                assert_eq!(format!("{error:?}"), format!("InvalidPem({original:?})"));
+                let message = error.in_file(file.path()).message();
+                let expected = format!("invalid PEM: {cause} in the section at line 5");
+                assert!(message.ends_with(&expected), "{message}");
+            }
         }
     }
     let encrypted = valid

@@ -53,7 +53,11 @@ pub(crate) fn init(
 
 #[allow(clippy::needless_pass_by_value, reason = "used with map_err")]
 fn tls_error(error: hstore_client::TlsError) -> CommandError {
-    CommandError::new(error.code(), error.to_string())
+    let converted = CommandError::new(error.code(), error.message());
+    match error.hint() {
+        Some(hint) => converted.hint(hint),
+        None => converted,
+    }
 }
 
 /// Returns the current user's registry and, for root, that of the systemd service.

@@ -204,22 +204,22 @@ impl PortFiles {
 fn read_identity((chain, key): &(PathBuf, PathBuf)) -> Result<CertifiedKey, SecurityError> {
     let certificates = read_certificates(chain)?;
     let loaded = pem::private_key(&read(key)?).and_then(|key| certified_key(certificates, &key));
-    loaded.map_err(|error| match (&error, error.hint()) {
-        (TlsError::KeyMismatch, _) => {
-            unusable(key, format!("it is not the key of {}", chain.display()))
-        }
-        (TlsError::UnusableCertificate(_), _) => unusable(chain, error),
-        (_, Some(hint)) => unusable(key, format!("{error}; {hint}")),
-        (_, None) => unusable(key, error),
+    loaded.map_err(|error| match error {
+        TlsError::KeyMismatch => unusable(key, format!("it is not the key of {}", chain.display())),
+        TlsError::UnusableCertificate(_) => invalid(chain, &error),
+        _ => invalid(key, &error),
     })
 }
 
 /// Returns at least one certificate.
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecurityError> {
-    match pem::certificates(&read(path)?) {
-        Ok(all) if all.is_empty() => Err(unusable(path, "it contains no PEM certificate")),
-        result => result.map_err(|error| unusable(path, error)),
-    }
+    pem::certificates(&read(path)?).map_err(|error| invalid(path, &error))
+}
+
+fn invalid(path: &Path, error: &TlsError) -> SecurityError {
+    let hint = error.hint().map(|hint| format!("; {hint}"));
+    let (position, hint) = (error.position_in(path), hint.unwrap_or_default());
+    unusable(path, format!("{error}{position}{hint}"))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, SecurityError> {

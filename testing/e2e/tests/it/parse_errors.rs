@@ -1,6 +1,6 @@
-//! Errors in settings files, patches and request bodies give their positions.
+//! Errors in settings files, certificates, patches and request bodies give their positions.
 
-use crate::harness::{World, assert_contains, http, server_binary};
+use crate::harness::{World, assert_contains, closed_address, http, server_binary};
 
 #[test]
 fn settings_errors_name_the_line() {
@@ -22,6 +22,23 @@ fn settings_errors_name_the_line() {
         world
             .run(&mut world.command(server_binary(), args))
             .stderr_has(expected);
+    }
+}
+
+#[test]
+fn certificate_errors_name_the_line_and_the_remedy() {
+    let (world, address) = (World::new(), closed_address());
+    world.file("f", b"comment\n-----BEGIN CERTIFICATE-----\nAAAA\n");
+    let flags = "--cert-file f --key-file f --peer-auto-tls";
+    for output in [
+        world.cli(format!("-h {address} --cacert f get k")),
+        world.server(format!("list -h {address} --cacert f")),
+        crate::import::import_once(&world, &address, "--cacert f"),
+        world.run(&mut crate::etcd_mode::etcd(&world, "a", "https", flags)),
+    ] {
+        output
+            .stderr_has("no matching END line in the section at line 2")
+            .stderr_has("copy the file again");
     }
 }
 
