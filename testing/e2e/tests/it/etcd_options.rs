@@ -239,20 +239,29 @@ fn json_web_tokens_are_interchangeable_with_those_of_etcd() {
 }
 
 #[test]
-fn certificate_user_reaches_other_members_that_use_json_web_tokens() {
+fn certificate_user_reaches_other_members_only_through_one_that_signs_tokens() {
     require!(probe("curl --version"));
+    require!(probe(OPENSSL));
     let world = World::new();
     world.file("secret", &[b's'; 32]);
-    let flags = "--tls --secret-file secret --jwt-sign-method HS256 --jwt-private-key-file secret";
-    let first = world.start("n1", flags);
-    let second = world.join("n2", &first, flags);
-    let line = format!(
-        "-sS --fail-with-body --cacert data-n1/tls/ca.pem --cert data-n1/tls/admin.pem \
-         https://{}/cluster/nodes/{}/logs",
-        first.address(),
-        second.record().node_id
-    );
-    assert_contains(&world.run(&mut world.command("curl", line)).ok(), "ready");
+    openssl(&world, "genpkey -algorithm ed25519 -out key");
+    openssl(&world, "pkey -in key -pubout -out pub");
+    let flags = "--tls --secret-file secret --jwt-sign-method EdDSA --jwt-public-key-file pub";
+    let signer = world.start("n1", &format!("{flags} --jwt-private-key-file key"));
+    let verifier = world.join("n2", &signer, flags);
+    for (via, target, expected) in [
+        (&signer, &verifier, "ready"),
+        (&verifier, &verifier, "ready"),
+        (&verifier, &signer, "only the public key"),
+    ] {
+        let line = format!(
+            "-sS --cacert data-n1/tls/ca.pem --cert data-n1/tls/admin.pem \
+             https://{}/cluster/nodes/{}/logs",
+            via.address(),
+            target.record().node_id
+        );
+        assert_contains(&world.run(&mut world.command("curl", line)).ok(), expected);
+    }
 }
 
 #[test]
