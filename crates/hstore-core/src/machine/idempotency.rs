@@ -155,6 +155,10 @@ impl IdempotencyKeys {
         self.results.expire(now);
     }
 
+    pub(super) fn usage_thousandths(&self, now: LeaseTime) -> u64 {
+        self.keys.unexpired_bytes(now) as u64 * 1000 / SHARED_BYTES_MAX as u64
+    }
+
     pub(super) fn chunks(&self) -> Vec<Bytes> {
         self.keys.chunks().chain(self.results.chunks()).collect()
     }

@@ -291,6 +291,12 @@ impl Machine {
         self.idempotency.chunks()
     }
 
+    /// Returns how much of the room for idempotency keys is used. From 1000 on, only users with few
+    /// keys can add more.
+    pub fn idempotency_usage_thousandths(&self) -> u64 {
+        self.idempotency.usage_thousandths(self.lease_clock())
+    }
+
     /// Encodes the state for a backup, which has neither the CA's keys nor the signing key.
     pub fn encode_backup_state(&self) -> Bytes {
         state::encode(

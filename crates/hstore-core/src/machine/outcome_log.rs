@@ -64,6 +64,12 @@ impl OutcomeLog {
         self.bytes
     }
 
+    /// Like `bytes`, without the expired chunks that await removal.
+    pub(super) fn unexpired_bytes(&self, now: LeaseTime) -> usize {
+        let expired = self.chunks.iter().take_while(|chunk| chunk.expires <= now);
+        self.bytes - expired.map(|chunk| chunk.bytes.len()).sum::<usize>()
+    }
+
     pub(super) fn count_of(&self, owner: u32) -> u32 {
         self.counts.get(&owner).copied().unwrap_or(0)
     }

@@ -222,7 +222,9 @@ fn full_table_refuses_new_keys_of_heavy_users_first_and_forgets_none() {
     // The largest entries, at 1,000 per second for 610 s.
     fill(&mut store, 610_000 * 61 / 65_536 + 2);
     assert_eq!(send(&mut store, "both", "b"), Ok(3));
+    assert!((980..1000).contains(&store.machine.idempotency_usage_thousandths()));
     fill(&mut store, 37 * 16);
+    assert!(store.machine.idempotency_usage_thousandths() >= 1000);
     assert_eq!(
         send(&mut store, "both", "c"),
         Err(Refusal::IdempotencyKeysFull)
@@ -236,6 +238,7 @@ fn full_table_refuses_new_keys_of_heavy_users_first_and_forgets_none() {
     assert_eq!(send(&mut store, "both", "a"), Ok(2));
     assert_eq!(send(&mut store, "both", ""), Ok(5));
     store.machine.advance(LeaseTime(610_000));
+    assert_eq!(store.machine.idempotency_usage_thousandths(), 0);
     assert_eq!(send(&mut store, "both", "c"), Ok(6));
 }
 

@@ -32,6 +32,8 @@ pub struct HealthStats {
     pub early_elections: u64,
     /// The time after a heartbeat at which this node would currently give up on its leader.
     pub leader_timeout: Duration,
+    /// How much of the room for idempotency keys is used.
+    pub idempotency_usage_thousandths: u64,
 }
 
 impl Node {
@@ -48,6 +50,7 @@ impl Node {
             disk_handovers: disk.handovers.load(Ordering::Relaxed),
             early_elections: detector.elections.load(Ordering::Relaxed),
             leader_timeout: shared.consensus.leader_timeout(),
+            idempotency_usage_thousandths: shared.store().idempotency_usage_thousandths(),
         }
     }
 

@@ -136,6 +136,8 @@ pub struct Store {
     was_closed_cleanly: bool,
     /// The last result of `lease_count`.
     lease_count: AtomicU64,
+    /// The last result of `idempotency_usage_thousandths`.
+    idempotency_usage: AtomicU64,
     loaded_bytes: AtomicU64,
     /// Requests that dead records be reclaimed even below the usual threshold.
     force_reclaim: AtomicBool,
@@ -360,6 +362,16 @@ impl Store {
             self.lease_count.store(leases, Ordering::Relaxed);
         }
         self.lease_count.load(Ordering::Relaxed)
+    }
+
+    /// Returns [`Machine::idempotency_usage_thousandths`] without blocking. While an entry is being
+    /// applied, returns the previous result.
+    pub fn idempotency_usage_thousandths(&self) -> u64 {
+        if let Ok(machine) = self.machine.try_lock() {
+            let usage = machine.idempotency_usage_thousandths();
+            self.idempotency_usage.store(usage, Ordering::Relaxed);
+        }
+        self.idempotency_usage.load(Ordering::Relaxed)
     }
 
     /// Returns the state machine's [`Notices`] as of the last applied entry.

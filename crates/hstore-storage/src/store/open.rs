@@ -111,6 +111,7 @@ impl Store {
             write_buffer_hits: AtomicU64::new(0),
             compresses: AtomicBool::new(true),
             was_closed_cleanly: loaded.was_closed_cleanly,
+            idempotency_usage: AtomicU64::new(machine.idempotency_usage_thousandths()),
             lease_count: AtomicU64::new(machine.leases().count() as u64),
             loaded_bytes: AtomicU64::new(0),
             force_reclaim: AtomicBool::new(false),

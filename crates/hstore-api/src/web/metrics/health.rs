@@ -51,6 +51,11 @@ pub(super) fn write(node: &NodeStatus, stats: &HealthStats, text: &mut TextEncod
         "Time after a heartbeat at which this node would give up on its leader.",
         stats.leader_timeout.as_secs_f64(),
     );
+    text.gauge(
+        "hstore_idempotency_usage_ratio",
+        "Used share of the room for idempotency keys. New keys are refused from 1 on.",
+        stats.idempotency_usage_thousandths as f64 / 1000.0,
+    );
     let membership = &node.standing.membership;
     let members = membership.members.keys();
     let voters = members.clone().filter(|id| membership.is_voter(**id));
