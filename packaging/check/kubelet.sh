@@ -30,6 +30,16 @@ stop_nodes() {
   for n in $(seq 0 $(($1 - 1))); do eventually offline "$n" true; done
 }
 
+# Until the file `stop` exists, writes through the Service on new connections and without retries.
+keep_writing() {
+  local address
+  address=$(status service '{.spec.clusterIP}')
+  until [ -e stop ]; do
+    curl -sS --max-time 10 --cacert app/ca.pem --cert app/cert.pem --key app/key.pem -w ' status %{http_code}\n' \
+      --resolve "hstore:2379:$address" -H 'Connection: close' --rate 20/s -X PUT -d 1 'https://hstore:2379/api/[1-20]' || true
+  done
+}
+
 step 'the chart validates its values, and kubernetes.yaml matches it'
 helm lint --strict "$chart" --set monitoring.operator=true,monitoring.dashboard=true,antiAffinity.required=true
 for value in replicas=0 replicas=4 replica=3; do refuses replica helm template "$chart" --set $value; done
@@ -57,10 +67,14 @@ eventually on 0 hstore-cli -h hstore.default.svc --cacert /tmp/app/ca.pem --cert
 on 0 hstore-cli snapshot save /tmp/saved.snap
 kubectl cp -c hstore hstore-0:/tmp/saved.snap saved.snap
 
-step 'a rolling upgrade keeps the secret, and a lost volume is replaced'
+step 'a rolling upgrade keeps the secret and fails no write, and a lost volume is replaced'
 secret=$(status secret '{.data}')
+keep_writing &>/var/log/writes.log &
 upgrade 'env[0].name=HSTORE_QUOTA_BYTES,env[0].value=4GiB'
 kubectl rollout status statefulset hstore --timeout 10m
+touch stop
+wait $!
+awk '/ status / { all++; failed += $NF != 200 } END { print failed, "of", all, "writes failed"; exit failed || all < 50 }' /var/log/writes.log
 [ "$(status secret '{.data}')" = "$secret" ]
 kubectl delete pvc/data-hstore-0 pod/hstore-0
 expect_cluster 3

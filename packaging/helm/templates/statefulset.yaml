@@ -75,6 +75,9 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
+          # The Service sends connections here until every kube-proxy has seen the deletion.
+          lifecycle:
+            preStop: {exec: {command: [sleep, "5"]}}
           # Allows 30 minutes for waiting for the peers or rebuilding the store.
           startupProbe:
             httpGet: {path: /livez, port: metrics}
