@@ -62,6 +62,15 @@ impl Members {
         Ok(state.membership)
     }
 
+    /// Rejects an operation that needs a silent member, once that member has had time to respond.
+    pub(super) fn retry_or_reject(&self, error: impl Into<OpError>) -> OpError {
+        if self.consensus.is_newly_elected() {
+            OpError::Retry
+        } else {
+            error.into()
+        }
+    }
+
     /// Performs the next step of a node's join.
     async fn advance_join(&self, node: NodeId, member: Member) -> Result<JoinProgress, OpError> {
         let membership = self.stable_membership()?;
@@ -179,7 +188,7 @@ impl Members {
             return Err(NodeError::NotALearner(node).into());
         }
         if !self.is_ready(node) {
-            return Err(NodeError::NotReady(node).into());
+            return Err(self.retry_or_reject(NodeError::NotReady(node)));
         }
         self.make_voter(&membership, node, member).await
     }
@@ -191,7 +200,7 @@ impl Members {
         match (kind, membership.is_voter(node)) {
             (NodeType::Voter, true) | (NodeType::Learner, false) => Ok(()),
             (NodeType::Voter, false) if self.is_ready(node) => Ok(()),
-            (NodeType::Voter, false) => Err(NodeError::NotReady(node).into()),
+            (NodeType::Voter, false) => Err(self.retry_or_reject(NodeError::NotReady(node))),
             (NodeType::Learner, true) => self.check_quorum_without(&membership, node),
         }
     }
@@ -241,10 +250,9 @@ impl Members {
             );
         }
         if self.count_responsive(&voters) <= all / 2 {
-            return Err(NodeError::Unhealthy(
+            return Err(self.retry_or_reject(NodeError::Unhealthy(
                 "the responding voters would not form a majority with another member",
-            )
-            .into());
+            )));
         }
         Ok(())
     }
@@ -262,6 +270,9 @@ impl Members {
             let is_predecessor = has_same_name(other, member)
                 && other.incarnation != member.incarnation
                 && !self.consensus.is_responsive(holder);
+            if is_predecessor && self.consensus.is_newly_elected() {
+                return Err(OpError::Retry);
+            }
             let is_taken = other.name == member.name || has_same_name(other, member);
             if is_taken && !is_predecessor {
                 return Err(OpError::Rejected(NodeError::NameTaken {
@@ -352,10 +363,9 @@ impl Members {
             .into());
         }
         if self.count_responsive(&remaining) <= remaining.len() / 2 {
-            return Err(NodeError::Unhealthy(
+            return Err(self.retry_or_reject(NodeError::Unhealthy(
                 "the responding voters would not form a majority without this member",
-            )
-            .into());
+            )));
         }
         Ok(())
     }

@@ -35,7 +35,9 @@ impl Members {
                 Err(NodeError::MemberNotFound(to).into())
             }
             Some(to) if !membership.is_voter(to) => Err(NodeError::CannotLead(to).into()),
-            Some(to) if !self.consensus.is_responsive(to) => Err(busy(NOT_RESPONDING)),
+            Some(to) if !self.consensus.is_responsive(to) => {
+                Err(self.retry_or_reject(busy(NOT_RESPONDING)))
+            }
             Some(to) => match self.examine(to).await {
                 Some(Grade::Healthy | Grade::Fast) => self.transfer_to(to).await,
                 Some(Grade::Unhealthy) => Err(busy(

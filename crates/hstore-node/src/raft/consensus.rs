@@ -446,4 +446,6 @@ pub(super) struct Contact {
     pub(super) newest: Option<Vote>,
     /// The last leader that resigned, possibly this node. Its delayed appends are not contact.
     pub(super) resigned: Option<Vote>,
+    /// When this node itself last became the leader.
+    pub(super) elected: Option<(Vote, Instant)>,
 }

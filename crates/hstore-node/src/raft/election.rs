@@ -54,8 +54,8 @@ impl Consensus {
                 self.announce_resignation(former, &rpc, &tasks);
             }
             let is_leader = self.is_leader();
-            if is_leader && vote.committed {
-                leader_vote = Some(vote);
+            if is_leader && vote.committed && leader_vote.replace(vote).is_none() {
+                self.contact.lock().elected = Some((vote, now));
             }
             if now >= due {
                 let last_seen = self.contact.lock().last_seen;
@@ -78,6 +78,13 @@ impl Consensus {
                 () = sleep_until(due) => {}
             }
         }
+    }
+
+    /// Returns whether this leader was elected so recently that a healthy member may not have
+    /// responded to it yet.
+    pub(crate) fn is_newly_elected(&self) -> bool {
+        let (current, elected) = (self.vote(), self.contact.lock().elected);
+        elected.is_none_or(|(vote, at)| vote != current || at.elapsed() < self.timing.election)
     }
 
     /// Starts a pre-vote. openraft ignores it on a learner.

@@ -17,6 +17,7 @@ mod lifecycle;
 mod locks;
 mod maintenance;
 mod membership;
+mod new_leaders;
 mod pacing;
 mod progress;
 mod renewals;
