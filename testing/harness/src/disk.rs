@@ -77,6 +77,11 @@ impl Disk {
         &self.dir
     }
 
+    /// Returns whether the path is only the empty mount point of an image.
+    pub fn is_detached(&self) -> bool {
+        self.image.is_some() && !self.mounted
+    }
+
     /// Mounts the image. Does nothing for a plain directory.
     pub fn mount(&mut self) -> Result<()> {
         if let Some(image) = &self.image
@@ -108,6 +113,7 @@ impl Disk {
         wait::poll("the loop device is free", wait::TIMEOUT, || {
             self.image.iter().all(is_released).then_some(())
         })
+        .context("a mount namespace may still hold the disk; run this under `unshare --mount`")
     }
 
     /// Allocates space until less than one block is free.

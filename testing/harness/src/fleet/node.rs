@@ -158,6 +158,10 @@ impl Node {
         if self.is_running() {
             bail!("{} is already running", self.name());
         }
+        // The node would found an empty cluster, which the checkers would report as lost data.
+        if self.disk.is_detached() {
+            bail!("the disk of {} is not mounted", self.name());
+        }
         let process = Process::start_detached(command, &self.log)?;
         self.killed = false;
         if let Some(origins) = &self.origins {
