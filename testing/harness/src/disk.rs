@@ -138,7 +138,8 @@ impl Disk {
     pub fn free_space(&self) -> Result<()> {
         match std::fs::remove_file(self.dir.join(FILLER)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
-            _ => Ok(()),
+            // Without the sync, a power loss would bring the file back.
+            _ => Ok(File::open(&self.dir)?.sync_all()?),
         }
     }
 }

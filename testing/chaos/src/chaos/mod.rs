@@ -308,6 +308,9 @@ async fn run_under_load(
         let (entries, violations) = log_reader.finish();
         summary.errors.extend(violations);
         log = entries;
+    } else {
+        let caveat = "the log was not read back, so lease expiries may be reported as violations";
+        summary.errors.push(caveat.to_owned());
     }
     let (history, stats) = (load.finish(log), world.recorder.stats());
     summary.acknowledged = stats.writes;

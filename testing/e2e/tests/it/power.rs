@@ -52,6 +52,25 @@ fn power_loss_on_all_nodes_at_once_loses_no_acknowledged_write() {
 }
 
 #[test]
+fn a_cleared_disk_full_fault_does_not_return_with_a_power_loss() {
+    require!(probe_images());
+    let world = World::new();
+    let mut disk = Disk::image(world.dir(), "disk", 64).unwrap();
+    let write = |disk: &Disk| std::fs::write(disk.path().join("file"), vec![1; 1 << 20]);
+    disk.fill().unwrap();
+    write(&disk).unwrap_err();
+    std::fs::File::open(disk.path())
+        .unwrap()
+        .sync_all()
+        .unwrap();
+    disk.free_space().unwrap();
+    cut_power(&[&disk]).unwrap();
+    disk.unmount().unwrap();
+    disk.mount().unwrap();
+    write(&disk).unwrap();
+}
+
+#[test]
 fn the_store_is_reused_after_a_crash_in_a_container_but_not_after_a_remount() {
     require!(probe("unshare -m true"));
     let world = World::new();
