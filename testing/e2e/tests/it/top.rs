@@ -22,10 +22,10 @@ fn only_one_shot_output_works_without_a_terminal() {
         let all = rows
             .iter()
             .all(|row| row["vitals"]["window_ms"].as_u64() > Some(0));
-        (rows.len() == 2 && all).then_some(report)
+        // The newest sample may predate the write.
+        (rows.len() == 2 && all && rows[0]["vitals"]["keys"] == 1).then_some(report)
     });
     assert_eq!(report["health"], "healthy; tolerates no failure");
-    assert_eq!(report["nodes"][0]["vitals"]["keys"], 1);
     let text = world.cli(format!("top --once -h {address}")).ok();
     assert!(
         text.starts_with("cluster ") && text.contains("leader n1"),

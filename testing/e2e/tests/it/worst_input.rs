@@ -480,6 +480,7 @@ fn capped_node_patches_large_documents_and_replays_them() {
     }
     node.kill();
     let node = start_capped(&world);
+    until("the log is replayed", || node.kv().count().ok());
     assert!(node.get("nested") == nested && node.get("records").ends_with(br#"{"id":"last"}]"#));
 }
 
