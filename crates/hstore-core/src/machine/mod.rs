@@ -291,8 +291,8 @@ impl Machine {
         self.idempotency.chunks()
     }
 
-    /// Returns how much of the room for idempotency keys is used. From 1000 on, only users with few
-    /// keys can add more.
+    /// Returns the used share of the capacity for idempotency keys. From 1000 on, only users with
+    /// few keys can add more.
     pub fn idempotency_usage_thousandths(&self) -> u64 {
         self.idempotency.usage_thousandths(self.lease_clock())
     }

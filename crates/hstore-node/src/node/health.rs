@@ -32,7 +32,7 @@ pub struct HealthStats {
     pub early_elections: u64,
     /// The time after a heartbeat at which this node would currently give up on its leader.
     pub leader_timeout: Duration,
-    /// How much of the room for idempotency keys is used.
+    /// The used share of the capacity for idempotency keys.
     pub idempotency_usage_thousandths: u64,
 }
 

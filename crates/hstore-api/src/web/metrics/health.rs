@@ -53,7 +53,7 @@ pub(super) fn write(node: &NodeStatus, stats: &HealthStats, text: &mut TextEncod
     );
     text.gauge(
         "hstore_idempotency_usage_ratio",
-        "Used share of the room for idempotency keys. New keys are refused from 1 on.",
+        "Used share of the idempotency key capacity. At 1, only users with few keys can add more.",
         stats.idempotency_usage_thousandths as f64 / 1000.0,
     );
     let membership = &node.standing.membership;
