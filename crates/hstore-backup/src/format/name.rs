@@ -45,7 +45,7 @@ pub enum ObjectName {
     Snapshot(SnapshotName),
     /// A log segment.
     Segment(SegmentName),
-    /// The [`Head`] of a cluster.
+    /// The [`Head`](super::Head) of a cluster.
     Head(ClusterId),
 }
 
