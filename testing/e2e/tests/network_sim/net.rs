@@ -163,11 +163,23 @@ impl Net {
         }
     }
 
+    /// Repairs every link, and disarms the write faults that have not fired, which would otherwise
+    /// break idle connections later. Connections that are already broken stay broken.
     pub(crate) fn repair_all(&self, sim: &Sim<'_>) {
         let broken: Vec<_> = self.state().links.keys().cloned().collect();
         for (a, b) in broken {
             self.repair_link(sim, &a, &b);
         }
+        for socket in self.sockets() {
+            if let RESET_PENDING | STALL_PENDING = socket.fault.load(Ordering::Relaxed) {
+                socket.fault.store(HEALTHY, Ordering::Relaxed);
+            }
+        }
+    }
+
+    fn sockets(&self) -> Vec<Arc<Socket>> {
+        let state = self.state();
+        state.sockets.iter().filter_map(Weak::upgrade).collect()
     }
 
     /// Powers off a host, so that its peers do not even see its connections close. Returns `false`
@@ -215,10 +227,7 @@ impl Net {
     /// Arms `fault` on the healthy connections of `host`, optionally only for `port`. Returns their
     /// number.
     pub(crate) fn arm_fault(&self, host: &str, port: Option<u16>, fault: WriteFault) -> usize {
-        let mut state = self.state();
-        state.sockets.retain(|socket| socket.strong_count() > 0);
-        let sockets: Vec<Arc<Socket>> = state.sockets.iter().filter_map(Weak::upgrade).collect();
-        drop(state);
+        let sockets = self.sockets();
         let targets = sockets
             .iter()
             .filter(|socket| socket.host == host && port.is_none_or(|port| socket.port == port));
