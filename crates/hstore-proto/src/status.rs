@@ -193,7 +193,8 @@ pub fn advice(code: ErrorCode) -> &'static str {
         ErrorCode::NotForLearners => "Send the request to a voter.",
         ErrorCode::NotLeader => "Send the request to the leader.",
         ErrorCode::NoQuorum => {
-            "Start enough nodes for a majority; if they are lost for good, use hstore-server recover."
+            "Wait if the node is still starting; otherwise, start enough nodes for a majority, or \
+             use hstore-server recover if they are lost for good."
         }
         ErrorCode::OutcomeUnknown => "Read the key to see whether the write was applied.",
         ErrorCode::Overloaded => "Wait a moment, then try again.",
