@@ -88,6 +88,26 @@ async fn until_promoted(node: &Node, id: NodeId) -> Result<(), NodeError> {
 }
 
 #[test]
+fn new_leader_waits_for_a_late_learner_before_promotion() {
+    run(69, async |world| {
+        let nodes = world.cluster(2).await;
+        assert_eq!(world.wait_leader().await, 0);
+        let host = world.add_host();
+        let id = reserve(&nodes[0], world.address(host), true).await.unwrap();
+        join(&world, host, &nodes[0]).await;
+        world.net.refuse(&world.address(1), &world.address(host));
+        let transfer = nodes[0].transfer_leader(Some(world.id(1)), soon());
+        transfer.await.unwrap();
+        let heal = async {
+            sleep(Duration::from_millis(80)).await;
+            world.net.heal();
+        };
+        let (promoted, ()) = tokio::join!(nodes[1].promote_member(id, soon()), heal);
+        assert_eq!(promoted, Ok(()));
+    });
+}
+
+#[test]
 fn stopped_learner_cannot_be_promoted() {
     run(62, async |world| {
         let nodes = world.cluster(1).await;

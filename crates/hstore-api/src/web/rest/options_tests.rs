@@ -77,6 +77,31 @@ async fn every_route_with_side_effects_honors_or_refuses_a_key() {
 }
 
 #[tokio::test]
+async fn metrics_report_the_capacity_used_by_keys() {
+    let world = world().await;
+    let usage = async || {
+        let body = call(&world, "GET /metrics", &[], "").await.body;
+        let (_, rest) = body
+            .split_once("\nhstore_idempotency_usage_ratio ")
+            .unwrap();
+        rest.lines().next().unwrap().to_owned()
+    };
+    assert_eq!(usage().await, "0");
+    // The gauge counts thousandths, and one holds fewer than 2,000 keys.
+    for key in 0..2000 {
+        let header = format!("idempotency-key: {key}");
+        assert_eq!(
+            call(&world, "PUT /api/k", &[&header], "1").await.status,
+            200
+        );
+        if key % 100 == 0 && usage().await != "0" {
+            break;
+        }
+    }
+    assert_eq!(usage().await, "0.001");
+}
+
+#[tokio::test]
 async fn failed_condition_is_repeated_and_is_part_of_the_request() {
     let world = world().await;
     let headers = ["idempotency-key: a", "if-match: *"];
