@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use hstore_core::id::{Incarnation, NodeId};
+use hstore_core::id::{Incarnation, NodeId, Revision};
 use hstore_storage::disk::Disk as _;
 use tokio::time::Instant;
 
@@ -46,6 +46,8 @@ struct HostState {
     damaged_segments: Vec<PathBuf>,
     /// Whether one of them has stopped the node, so that its next start knows of the damage.
     has_hit_segment: bool,
+    /// The compaction revision at the last restart, whose records a repair at startup needs.
+    compacted_at_start: Option<Revision>,
     repair: Repair,
 }
 
@@ -105,6 +107,7 @@ impl Operator {
             damaged: false,
             damaged_segments: Vec::new(),
             has_hit_segment: false,
+            compacted_at_start: None,
             repair: Repair::NotNeeded,
         };
         self.state().hosts.insert(index, host);

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use hstore_core::id::Revision;
 use hstore_node::{Halt, Node, StartError, StopReason};
 use tokio::time::{Instant, sleep};
 
@@ -38,9 +37,7 @@ impl Operator {
         self.trace(&format!("stopped {index}: {reason}"));
         // Killing the process resets the disk's fault count, so read it first.
         let has_faults = self.has_faults(index);
-        let node = self.world.node(index);
-        let halt = node.as_ref().and_then(Node::halted);
-        let compacted = node.map(|node| node.status().store.compacted);
+        let halt = self.world.node(index).and_then(|node| node.halted());
         self.world.kill_now(index);
         let intent = self.intent(index);
         match reason {
@@ -61,7 +58,7 @@ impl Operator {
                 if has_faults {
                     self.hold_down(index, RESTART_DELAY);
                 } else {
-                    self.handle_damaged_read(index, compacted);
+                    self.handle_damaged_read(index);
                 }
             }
             StopReason::DataCorrupt(_) if self.is_damaged(index) => self.replace(index),
@@ -82,10 +79,11 @@ impl Operator {
     }
 
     /// Restarts a node that read a damaged segment, so that it repairs that. If this has not helped
-    /// and the others have compacted further than it has, its records may be gone.
-    fn handle_damaged_read(&self, index: usize, compacted: Option<Revision>) {
+    /// and the others have compacted further than it had at its start, its records may be gone.
+    fn handle_damaged_read(&self, index: usize) {
         let mut state = self.state();
         let host = state.hosts.get_mut(&index);
+        let compacted = host.as_ref().and_then(|it| it.compacted_at_start);
         let is_repeated = host.is_some_and(|it| std::mem::replace(&mut it.has_hit_segment, true));
         drop(state);
         let is_ahead = |node: &Node| Some(node.status().store.compacted) > compacted;
@@ -161,6 +159,7 @@ impl Operator {
         let started = self.world.try_start(index).await;
         if let Some(host) = self.state().hosts.get_mut(&index) {
             host.starting = false;
+            host.compacted_at_start = started.as_ref().ok().map(|it| it.status().store.compacted);
         }
         let result = started.as_ref().map(|_node| ());
         self.trace(&format!("start {index}: {result:?}"));
