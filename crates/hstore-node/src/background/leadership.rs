@@ -1,5 +1,6 @@
 //! The leader's periodic duties: sending heartbeats, stepping down without a quorum, and
-//! transferring leadership to a better connected voter during a partial partition.
+//! transferring leadership away from a learner, or to a better connected voter during a partial
+//! partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use hstore_core::id::NodeId;
 use hstore_core::membership::Membership;
 use tokio::time::{Instant, sleep};
 
+use crate::peer::MESH_VOTERS_MAX;
 use crate::shared::Shared;
 
 /// For how many leases a leader stays while a majority responds to probes but acknowledges nothing.
@@ -50,7 +52,11 @@ pub(crate) async fn check_connectivity(shared: Arc<Shared>) {
         let state = shared.consensus.leader_state();
         if state.quorum {
             quorum_lost = None;
-            transfer_if_poorly_connected(&shared, &state.membership).await;
+            if state.membership.is_voter(shared.identity.node) {
+                transfer_if_poorly_connected(&shared, &state.membership).await;
+            } else {
+                transfer_to_voter(&shared, &state.membership).await;
+            }
         } else {
             // Never at once: after a pause of this process, the next heartbeat restores the quorum.
             let grace = if reaches_majority(&shared, &state.membership) {
@@ -74,6 +80,31 @@ fn reaches_majority(shared: &Shared, membership: &Membership) -> bool {
             .filter(|voter| !shared.monitor.is_unreachable(**voter));
         reachable.count() > voters.len() / 2
     })
+}
+
+/// Hands a learner's leadership to a voter that reaches a majority.
+///
+/// A demoted node may campaign until it knows that its demotion is committed, because the others
+/// may need its log. A crash can erase that knowledge, and openraft lets the winner lead forever.
+async fn transfer_to_voter(shared: &Shared, membership: &Membership) {
+    let [voters] = &membership.voters[..] else {
+        return;
+    };
+    if shared.consensus.applied().borrow().membership.log_id != membership.log_id {
+        return;
+    }
+    for (to, peers) in shared.monitor.reported_links() {
+        let is_connected =
+            voters.len() > MESH_VOTERS_MAX || (&peers & voters).len() >= voters.len() / 2;
+        if voters.contains(&to)
+            && is_connected
+            && shared.members.is_ready(to)
+            && let Ok(leader) = shared.members.transfer_leader(Some(to)).await
+        {
+            tracing::info!(%leader, "transferred leadership from this learner to a voter");
+            return;
+        }
+    }
 }
 
 async fn transfer_if_poorly_connected(shared: &Shared, membership: &Membership) {

@@ -87,7 +87,7 @@ impl Consensus {
         elected.is_none_or(|(vote, at)| vote != current || at.elapsed() < self.timing.election)
     }
 
-    /// Starts a pre-vote. openraft ignores it on a learner.
+    /// Starts a pre-vote. openraft ignores it on a node that is known to be a learner.
     async fn campaign(&self) {
         // A sole voter wins as soon as its vote is on disk; a new term would only restart the wait.
         let state = self.raft.server_metrics().borrow_watched().state;

@@ -114,6 +114,41 @@ fn next_leader_completes_pending_demotion() {
     });
 }
 
+/// After a power loss, a learner does not know that its demotion was committed, and can be elected.
+#[test]
+fn elected_learner_hands_over_to_a_voter() {
+    run(1280, async |world| {
+        let nodes = world.cluster(3).await;
+        let id = world.id(2);
+        set(&nodes[0], Some(id), SettingValue::Type(NodeType::Learner)).await;
+        world.settle().await;
+        sleep(Duration::from_secs(1)).await;
+        for host in 0..3 {
+            world.crash(host).await;
+        }
+        // Only the learner reaches both voters.
+        world.net.refuse(&world.address(0), &world.address(1));
+        world.net.refuse(&world.address(1), &world.address(0));
+        for host in 0..3 {
+            world.start(host).await;
+        }
+        assert_eq!(world.wait_leader().await, 2);
+        let learner = world.node(2).unwrap();
+        let term = learner.status().standing.term;
+        sleep(Duration::from_secs(10)).await;
+        write(&learner, "k", "v").await.unwrap();
+        assert_eq!(
+            learner.status().standing.term,
+            term,
+            "no voter can lead yet"
+        );
+        world.net.heal();
+        until("a voter leads", || world.leader().filter(|host| *host != 2)).await;
+        learner.promote_member(id, soon()).await.unwrap();
+        world.settle().await;
+    });
+}
+
 #[test]
 fn demotion_of_last_or_required_voter_is_rejected() {
     run(122, async |world| {
