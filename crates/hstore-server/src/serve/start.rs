@@ -30,7 +30,7 @@ use super::run::background::detach_terminal;
 use super::run::control::ShutdownHandle;
 use super::run::gate::Cause;
 use super::run::listeners::Listeners;
-use super::run::server::RunningServer;
+use super::run::server::{RunningServer, register_resumed};
 use super::run::supervisor::Supervisor;
 use crate::commands;
 use crate::ports::{self, Ports};
@@ -149,6 +149,10 @@ pub(super) async fn start(
     };
     // Before the listeners, so that a client never sees a repair as finished during its restart.
     super::run::self_repair::start(node.clone()).await;
+    let is_new = is_new || is_formed;
+    if !is_new && join.is_none() {
+        register_resumed(registry, &member, &identity, &data);
+    }
     let mut listeners = Listeners::start(context, ports, &settings, &certificates, gate)?;
     if let Some(monitor) = monitor {
         listeners.spawn(monitor.run(security.clone(), member.peer_address.clone()));
@@ -161,7 +165,7 @@ pub(super) async fn start(
         identity,
         member,
         name_is_generated,
-        is_new: is_new || is_formed,
+        is_new,
         initial_voters,
         had_leader: false,
         node,

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::harness::{World, assert_contains, server_binary, until};
+use crate::harness::{Node, World, assert_contains, server_binary, until};
 
 /// Kills the background nodes of a world, which have no process handle.
 struct Cleanup<'a>(&'a World);
@@ -111,6 +111,17 @@ fn name_refers_to_the_member_that_replaced_a_local_node() {
             .then_some(())
     });
     assert_contains(&world.server("stop n3").ok(), "stopped already");
+}
+
+#[test]
+fn stop_finds_a_node_that_is_waiting_for_a_leader() {
+    let world = World::new();
+    let mut nodes = world.cluster(2, "");
+    nodes.iter_mut().for_each(Node::kill);
+    let mut waiting = world.launch("n1", "start");
+    until("the node responds", || nodes[0].members());
+    assert_contains(&world.server("stop n1").ok(), "n1 stopped");
+    assert_eq!(waiting.wait_exit().0, 0);
 }
 
 #[test]

@@ -246,7 +246,8 @@ async fn announce_addresses(server: &RunningServer, membership: &Membership, reg
     let own_address = &server.member.client_address;
     let cluster = server.identity.cluster.to_string();
     let local = registry.running().into_iter();
-    let local = local.filter(|node| node.cluster_id == cluster);
+    let local =
+        local.filter(|node| node.cluster_id == cluster && node.node_id != server.identity.node.0);
     let local = local.map(|node| (node.client_address, node.peer_address));
     let members = membership.members.iter();
     let members = members.filter(|(node, _)| **node != server.identity.node);

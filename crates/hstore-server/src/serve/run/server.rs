@@ -1,9 +1,9 @@
 //! The state of a started server.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use hstore_client::local::{RunningNode, process_start};
+use hstore_client::local::{Registry, RunningNode, process_start};
 use hstore_core::membership::Member;
 use hstore_node::{Identity, Node};
 use hstore_runtime::{StartRecord, ThreadExecutors};
@@ -46,19 +46,7 @@ pub(crate) struct RunningServer {
 
 impl RunningServer {
     pub(crate) fn registry_entry(&self) -> RunningNode {
-        let pid = std::process::id();
-        RunningNode {
-            name: self.member.name.clone(),
-            pid,
-            process_start: process_start(pid).unwrap_or(0),
-            client_address: self.member.client_address.clone(),
-            peer_address: self.member.peer_address.clone(),
-            cluster_id: self.identity.cluster.to_string(),
-            cluster_name: self.identity.cluster_name.clone(),
-            node_id: self.identity.node.0,
-            data: self.data.clone(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-        }
+        registry_entry(&self.member, &self.identity, &self.data)
     }
 
     pub(crate) fn to_proto_member(&self) -> hstore_proto::hstore::v1::Member {
@@ -70,5 +58,38 @@ impl RunningServer {
             incarnation: self.identity.incarnation.0,
             started_as: self.member.started_as.clone().unwrap_or_default(),
         }
+    }
+}
+
+/// Registers a resumed member, so that commands find it while it waits for a leader. A copy of a
+/// running node's data directory must not replace that node's entry.
+pub(crate) fn register_resumed(
+    registry: &Registry,
+    member: &Member,
+    identity: &Identity,
+    data: &Path,
+) {
+    let entry = registry_entry(member, identity, data);
+    let is_same = |other: &RunningNode| {
+        other.cluster_id == entry.cluster_id && other.node_id == entry.node_id
+    };
+    if !registry.running().iter().any(is_same) {
+        let _repeated_when_ready = registry.publish(&entry);
+    }
+}
+
+fn registry_entry(member: &Member, identity: &Identity, data: &Path) -> RunningNode {
+    let pid = std::process::id();
+    RunningNode {
+        name: member.name.clone(),
+        pid,
+        process_start: process_start(pid).unwrap_or(0),
+        client_address: member.client_address.clone(),
+        peer_address: member.peer_address.clone(),
+        cluster_id: identity.cluster.to_string(),
+        cluster_name: identity.cluster_name.clone(),
+        node_id: identity.node.0,
+        data: data.to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
     }
 }
