@@ -254,6 +254,8 @@ fn with_remedy(failure: Failure, command: &Command) -> Failure {
         _ => false,
     };
     let message = match failure.code() {
+        // A node that names itself as the cause refuses serializable reads too.
+        ErrorCode::NoQuorum if failure.to_string().contains("this node ") => return failure,
         ErrorCode::NoQuorum if is_linearizable_read => {
             "cannot read: no quorum. Wait if the node is still starting. Otherwise, start a \
              majority of the voters, or use --serializable for a possibly stale value. If they are \

@@ -196,7 +196,9 @@ pub fn advice(code: ErrorCode) -> &'static str {
             "Wait if the node is still starting; otherwise, start enough nodes for a majority, or \
              use hstore-server recover if they are lost for good."
         }
-        ErrorCode::OutcomeUnknown => "Read the key to see whether the write was applied.",
+        ErrorCode::OutcomeUnknown => {
+            "Read the key, or the member list, to see whether the change was applied."
+        }
         ErrorCode::Overloaded => "Wait a moment, then try again.",
         ErrorCode::Partial => "Resume from where the command stopped.",
         ErrorCode::PeerAddressTaken => "List the members, and use another address.",

@@ -29,12 +29,14 @@ fn crashed_members_restart_without_credentials_and_serve_nothing_stale() {
     let alone = world.join("n2", &nodes[0], "");
     let lines = [
         "get secret --serializable",
+        "get secret",
         "snapshot save stale.snap",
         "status",
     ];
     concurrently(&lines, |line| {
         let rejected = alone.cli(format!("--timeout 1s {line}"));
         assert_ne!(rejected.code, 0, "{line}");
+        assert!(!rejected.stderr.contains("--serializable"), "{line}");
         rejected.stderr_has("no_quorum");
     });
     assert!(!world.path("stale.snap").exists());
