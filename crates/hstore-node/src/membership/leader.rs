@@ -44,8 +44,10 @@ impl Members {
                 return self.transfer_leader(to).await.map(OpReply::NewLeader);
             }
             LeaderOp::SetType(node, kind) => self.set_type(node, kind).await?,
-            LeaderOp::CheckType(node, kind) => self.check_type(node, kind)?,
-            LeaderOp::CheckAdd(member) => self.check_add(&member.peer_address, member.learner)?,
+            LeaderOp::CheckType(node, kind) => drop(self.check_type(node, kind).await?),
+            LeaderOp::CheckAdd(member) => {
+                self.check_add(&member.peer_address, member.learner).await?;
+            }
             LeaderOp::Update(node, member) => self.update(node, member).await?,
             LeaderOp::Promote(node) => self.promote(node).await?,
             LeaderOp::Remove(node) => self.remove(node).await?,
@@ -60,15 +62,6 @@ impl Members {
             return Err(OpError::Retry);
         }
         Ok(state.membership)
-    }
-
-    /// Rejects an operation that needs a silent member, once that member has had time to respond.
-    pub(super) fn retry_or_reject(&self, error: impl Into<OpError>) -> OpError {
-        if self.consensus.is_newly_elected() {
-            OpError::Retry
-        } else {
-            error.into()
-        }
     }
 
     /// Performs the next step of a node's join.
@@ -187,31 +180,32 @@ impl Members {
         if membership.is_voter(node) {
             return Err(NodeError::NotALearner(node).into());
         }
-        if !self.is_ready(node) {
-            return Err(self.retry_or_reject(NodeError::NotReady(node)));
-        }
+        self.check_promotion(node).await?;
         self.make_voter(&membership, node, member).await
     }
 
-    /// Checks that a member can be changed to `kind` now. Succeeds if it already has that type.
-    fn check_type(&self, node: NodeId, kind: NodeType) -> Result<(), OpError> {
+    /// Checks that a member can be changed to `kind` now, or already has that type. Returns the
+    /// membership for which this holds.
+    async fn check_type(&self, node: NodeId, kind: NodeType) -> Result<Membership, OpError> {
         let membership = self.stable_membership()?;
         find_member(&membership, node)?;
         match (kind, membership.is_voter(node)) {
-            (NodeType::Voter, true) | (NodeType::Learner, false) => Ok(()),
-            (NodeType::Voter, false) if self.is_ready(node) => Ok(()),
-            (NodeType::Voter, false) => Err(self.retry_or_reject(NodeError::NotReady(node))),
-            (NodeType::Learner, true) => self.check_quorum_without(&membership, node),
+            (NodeType::Voter, true) | (NodeType::Learner, false) => {}
+            (NodeType::Voter, false) => self.check_promotion(node).await?,
+            (NodeType::Learner, true) => self.check_quorum_without(&membership, node).await?,
         }
+        Ok(membership)
     }
 
     /// Promotes or demotes a member, unless it already has the type `kind`.
     pub(crate) async fn set_type(&self, node: NodeId, kind: NodeType) -> Result<(), OpError> {
-        self.check_type(node, kind)?;
-        let membership = self.stable_membership()?;
+        let membership = self.check_type(node, kind).await?;
         match (kind, membership.is_voter(node)) {
             (NodeType::Voter, true) | (NodeType::Learner, false) => Ok(()),
-            (NodeType::Voter, false) => self.promote(node).await,
+            (NodeType::Voter, false) => {
+                let member = find_member(&membership, node)?;
+                self.make_voter(&membership, node, member).await
+            }
             (NodeType::Learner, true) if node == self.consensus.node() => {
                 // Another leader demotes this node, so that the cluster never waits for an
                 // election.
@@ -224,7 +218,7 @@ impl Members {
 
     /// Checks that an ID can be reserved for a new member. As in etcd, the responding voters
     /// must be a majority of the enlarged cluster, even if the new member is a learner.
-    fn check_add(&self, peer_address: &str, learner: bool) -> Result<(), OpError> {
+    async fn check_add(&self, peer_address: &str, learner: bool) -> Result<(), OpError> {
         let membership = self.stable_membership()?;
         let mut members = membership.members.iter();
         if let Some((holder, _)) =
@@ -249,12 +243,10 @@ impl Members {
                 NodeError::TooFewStarted("previously added members have not started yet").into(),
             );
         }
-        if self.count_responsive(&voters) <= all / 2 {
-            return Err(self.retry_or_reject(NodeError::Unhealthy(
-                "the responding voters would not form a majority with another member",
-            )));
-        }
-        Ok(())
+        let error = NodeError::Unhealthy(
+            "the responding voters would not form a majority with another member",
+        );
+        self.require_responses(&voters, all / 2 + 1, error).await
     }
 
     /// Checks that the member's name is unique. A wiped node may reuse its former name, even if the
@@ -342,7 +334,7 @@ impl Members {
         let membership = self.stable_membership()?;
         find_member(&membership, node)?;
         if membership.is_voter(node) {
-            self.check_quorum_without(&membership, node)?;
+            self.check_quorum_without(&membership, node).await?;
         }
         if node == self.consensus.node() {
             // Another leader removes this node, so that the cluster never waits for an election.
@@ -350,29 +342,6 @@ impl Members {
             return Err(OpError::Retry);
         }
         commit(self.consensus.remove(&membership, node)).await
-    }
-
-    /// Checks that a majority of the remaining voters is responding.
-    fn check_quorum_without(&self, membership: &Membership, node: NodeId) -> Result<(), OpError> {
-        let voters = membership.voters.iter().flatten().copied();
-        let remaining: Vec<NodeId> = voters.filter(|voter| *voter != node).collect();
-        if remaining.is_empty() {
-            return Err(NodeError::TooFewStarted(
-                "the last voter of a cluster cannot be removed or demoted",
-            )
-            .into());
-        }
-        if self.count_responsive(&remaining) <= remaining.len() / 2 {
-            return Err(self.retry_or_reject(NodeError::Unhealthy(
-                "the responding voters would not form a majority without this member",
-            )));
-        }
-        Ok(())
-    }
-
-    fn count_responsive(&self, nodes: &[NodeId]) -> usize {
-        let is_responsive = |node: &&NodeId| self.consensus.is_responsive(**node);
-        nodes.iter().filter(is_responsive).count()
     }
 
     /// Updates a member's name and addresses.

@@ -2,4 +2,5 @@
 
 pub(crate) mod leader;
 pub(crate) mod op;
+mod quorum;
 mod transfer;

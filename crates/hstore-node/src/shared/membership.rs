@@ -66,7 +66,8 @@ impl Shared {
         self.tasks.seeded(future).await.map(|_reply| ())
     }
 
-    /// Runs `op` on the leader, retrying until it succeeds, is rejected or the deadline passes.
+    /// Runs `op` on the leader, retrying until it succeeds or is rejected, the deadline passes, or
+    /// this node stops.
     pub(crate) async fn run_on_leader(
         &self,
         op: &LeaderOp,
@@ -83,9 +84,12 @@ impl Shared {
                 Err(OpError::Retry) => {}
                 Err(OpError::Unknown) => maybe_applied = op.is_mutation(),
             }
-            if Instant::now() + RETRY_DELAY >= deadline {
+            let has_stopped = self.shutdown.reason().is_some();
+            if has_stopped || Instant::now() + RETRY_DELAY >= deadline {
                 return Err(if maybe_applied {
                     NodeError::OutcomeUnknown
+                } else if has_stopped {
+                    self.stop_error()
                 } else if self.consensus.leader().is_none() {
                     NodeError::NoQuorum
                 } else {

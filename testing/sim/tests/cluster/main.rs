@@ -29,6 +29,7 @@ mod safety;
 mod settings;
 mod silent_leaders;
 mod startup;
+mod stopped_members;
 mod support;
 mod unhealthy_disks;
 mod versions;

@@ -1,0 +1,90 @@
+//! Checks that a membership change leaves the cluster with a quorum.
+//!
+//! Invariant: a member counts only if it responds after the check has begun. A change cannot be
+//! undone without the new quorum, so relying on a member that has just stopped causes an outage.
+
+use std::future::ready;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use hstore_core::id::NodeId;
+use hstore_core::membership::Membership;
+use tokio::time::Instant;
+
+use super::leader::Members;
+use super::op::OpError;
+use crate::error::NodeError;
+use crate::peer::kind;
+
+impl Members {
+    /// Rejects an operation that needs a silent member, once that member has had time to respond.
+    pub(super) fn retry_or_reject(&self, error: impl Into<OpError>) -> OpError {
+        if self.consensus.is_newly_elected() {
+            OpError::Retry
+        } else {
+            error.into()
+        }
+    }
+
+    /// Checks that a majority of the remaining voters is responding.
+    pub(super) async fn check_quorum_without(
+        &self,
+        membership: &Membership,
+        node: NodeId,
+    ) -> Result<(), OpError> {
+        let voters = membership.voters.iter().flatten().copied();
+        let remaining: Vec<NodeId> = voters.filter(|voter| *voter != node).collect();
+        if remaining.is_empty() {
+            return Err(NodeError::TooFewStarted(
+                "the last voter of a cluster cannot be removed or demoted",
+            )
+            .into());
+        }
+        let error = NodeError::Unhealthy(
+            "the responding voters would not form a majority without this member",
+        );
+        self.require_responses(&remaining, remaining.len() / 2 + 1, error)
+            .await
+    }
+
+    /// Checks that a learner is ready to vote, and still running.
+    pub(super) async fn check_promotion(&self, node: NodeId) -> Result<(), OpError> {
+        let error = NodeError::NotReady(node);
+        if !self.is_ready(node) {
+            return Err(self.retry_or_reject(error));
+        }
+        self.require_responses(&[node], 1, error).await
+    }
+
+    /// Succeeds if `needed` of the nodes respond now. Fails with `error` if too many have been
+    /// silent for a lease; until then, the operation is retried.
+    pub(super) async fn require_responses(
+        &self,
+        nodes: &[NodeId],
+        needed: usize,
+        error: NodeError,
+    ) -> Result<(), OpError> {
+        let deadline = Instant::now() + self.consensus.timing().lease;
+        let pings = FuturesUnordered::new();
+        for &node in nodes {
+            if self.consensus.is_responsive(node) {
+                pings.push(self.ping(node, deadline));
+            }
+        }
+        if pings.len() < needed {
+            return Err(self.retry_or_reject(error));
+        }
+        let responses = pings.filter_map(ready).take(needed).count().await;
+        (responses == needed).then_some(()).ok_or(OpError::Retry)
+    }
+
+    async fn ping(&self, node: NodeId, deadline: Instant) -> Option<()> {
+        if node != self.consensus.node() {
+            // Every release responds to this request.
+            let call = self.rpc.call(node, kind::STATUS, Bytes::new(), deadline);
+            call.await.ok()?;
+        }
+        Some(())
+    }
+}
