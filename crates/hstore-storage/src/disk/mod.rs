@@ -17,10 +17,13 @@
 
 mod large_file;
 pub mod memory;
+mod small_file;
 
 use std::{io, path::Path, sync::Arc};
 
 pub(crate) use self::large_file::{SYNC_BYTES, UnlinkedFile, WRITEBACK_BYTES, remove_large};
+#[doc(hidden)]
+pub use self::small_file::{read_file, write_file};
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

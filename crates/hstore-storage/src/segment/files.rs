@@ -259,6 +259,11 @@ impl SegmentFiles {
         segments: &[Segment],
         publish: impl FnOnce() -> Result<PathBuf, SnapshotError>,
     ) -> Result<PathBuf, SnapshotError> {
+        let is_closed = |segment: &Segment| !segment.is_active;
+        assert!(
+            segments.iter().all(is_closed),
+            "a manifest lists no segment that may grow"
+        );
         self.sync_dir()?;
         let numbers: BTreeSet<u32> = segments.iter().map(|it| it.info.number).collect();
         // After a failure, either manifest may be the newest.

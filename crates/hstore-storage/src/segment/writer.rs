@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::record::Position;
 
 use super::outline::OutlineBuilder;
 use super::{LENGTH_BYTES, MAGIC, Segment, SegmentFiles, SegmentInfo, chain, put_frame};
@@ -29,6 +30,8 @@ pub(crate) struct SegmentWriter {
     buffer: Vec<u8>,
     unsynced: usize,
     sealed: Vec<Segment>,
+    /// The position of the last appended record.
+    last: Option<Position>,
 }
 
 impl SegmentWriter {
@@ -41,6 +44,7 @@ impl SegmentWriter {
             buffer: Vec::new(),
             unsynced: 0,
             sealed: Vec::new(),
+            last: None,
         }
     }
 
@@ -50,6 +54,8 @@ impl SegmentWriter {
         bytes: &Bytes,
         block: &Block,
     ) -> Result<BlockInfo, SnapshotError> {
+        let previous = self.last.replace(block.last());
+        assert!(previous < Some(block.first()), "positions must increase");
         let segment = match self.active.take() {
             Some(segment) => segment,
             None => self.create()?,

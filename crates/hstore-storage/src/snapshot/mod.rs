@@ -12,6 +12,7 @@
 //!
 //! See `docs/formats.md` for the layout.
 
+mod copy;
 mod directory;
 mod error;
 mod format;
@@ -26,6 +27,9 @@ use hstore_core::{
     membership::Membership,
 };
 
+#[doc(hidden)]
+pub use self::copy::repair_from_copy;
+pub(crate) use self::copy::save_copy;
 use self::directory::TEMPORARY_SUFFIX;
 pub(crate) use self::directory::snapshots;
 pub(crate) use self::reader::check_preamble;

@@ -192,7 +192,8 @@ impl Store {
             let list = encode_segments(segments.iter());
             snapshot_parts::write(&mut writer, &Part::State(state.clone()))?;
             snapshot_parts::write(&mut writer, &Part::Segments(list))?;
-            writer.finish()
+            let path = writer.finish()?;
+            snapshot::save_copy(&*self.setup.disk, &path).map(|()| path)
         })
     }
 }

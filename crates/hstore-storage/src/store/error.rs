@@ -66,6 +66,15 @@ impl StoreFault {
         }
     }
 
+    /// Returns whether stored data is corrupt, missing or unreadable.
+    #[doc(hidden)]
+    pub fn is_damage(&self) -> bool {
+        match self {
+            StoreFault::Engine(EngineFault::Io { source, .. }) => crate::scrub::is_damage(source),
+            fault => fault.code() == ErrorCode::DataCorrupt,
+        }
+    }
+
     pub(crate) fn damaged(message: impl Into<String>) -> StoreFault {
         StoreFault::Damaged {
             what: message.into(),

@@ -10,13 +10,14 @@
 //! - `CURRENT` is switched only once the new engine is complete.
 //! - If the store cannot be rebuilt, opening fails instead of losing data.
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 
 use bytes::Bytes;
 use tracing::{info, warn};
 
-use hstore_core::id::LogId;
+use hstore_core::id::{LogId, LogIndex};
 use hstore_core::injected_bugs::{self, Bug};
 
 use super::load::{Catalog, CatalogBuilder, EngineContents, EngineLoader};
@@ -34,7 +35,7 @@ use crate::blocks;
 use crate::cache::Cache;
 use crate::engine::{EngineNumber, EngineSource, WriteBatch};
 use crate::segment::{SegmentFiles, SegmentWriter};
-use crate::snapshot;
+use crate::snapshot::{self, SnapshotHeader};
 use crate::write_buffer::WriteBuffer;
 
 /// An open engine with the catalog and state loaded from it.
@@ -83,6 +84,37 @@ impl Store {
         while store.segments.remove_unused()? {}
         store.migrate()?;
         Ok((store, outcome))
+    }
+
+    /// Returns the last applied entry if the store was closed cleanly. It changes no file.
+    #[doc(hidden)]
+    pub fn closed_at(setup: &StoreSetup) -> Result<Option<LogId>, StoreFault> {
+        let Ok(Some(number)) = setup.engines.current() else {
+            return Ok(None);
+        };
+        let marker = check_marker(setup, number)?.ok();
+        Ok(marker.and_then(|marker| marker.clean?.applied))
+    }
+
+    /// Writes a snapshot of the existing engine, whatever the log contains. Returns `None` if the
+    /// engine cannot be trusted or is behind the newest manifest. It removes no segment.
+    #[doc(hidden)]
+    pub fn checkpoint_engine(
+        setup: StoreSetup,
+    ) -> Result<Option<(PathBuf, SnapshotHeader)>, StoreError> {
+        let (segments, purged) = checkpoint::open_segments(&setup)?;
+        let last = Some(LogId {
+            index: LogIndex(u64::MAX),
+            ..LogId::default()
+        });
+        let loaded = reuse(&setup, &segments, LogRange { purged, last })?.ok();
+        let Some(loaded) = loaded.filter(|it| it.state.applied.is_some()) else {
+            return Ok(None);
+        };
+        let store = Store::new(setup, segments, loaded);
+        let snapshot = store.checkpoint()?;
+        store.close_as(store.was_closed_cleanly)?;
+        Ok(Some(snapshot))
     }
 
     /// Moves the blocks out of the engine of an earlier release. After a crash, this continues.

@@ -11,8 +11,7 @@ use super::metadata::{COUNTS_KEY, SEGMENTS_KEY, STATE_KEY};
 use super::{Store, StoreFault, fetch};
 use crate::blocks;
 use crate::disk::open_evicted;
-use crate::engine::EngineFault;
-use crate::scrub::{STEP_BYTES, Scrub, ScrubError, is_damage};
+use crate::scrub::{STEP_BYTES, Scrub, ScrubError};
 use crate::segment::{Segment, SegmentFile, SegmentReader};
 use crate::snapshot::SnapshotError;
 
@@ -56,7 +55,7 @@ impl Store {
                 // Opening by name also detects a deleted file, which the engine can still read.
                 open_evicted(&*self.setup.disk, path).map_err(|it| ScrubError::io(path, &it))?;
             }
-            read().map_err(|fault| match (is_lost(&fault), location) {
+            read().map_err(|fault| match (fault.is_damage(), location) {
                 (false, _) => ScrubError::Failed(fault.to_string()),
                 (true, Some((path, offset))) => ScrubError::damaged(&path, offset),
                 (true, None) => ScrubError::Damaged {
@@ -135,13 +134,5 @@ impl StoreScrub {
             }
         }
         Ok(bytes)
-    }
-}
-
-fn is_lost(fault: &StoreFault) -> bool {
-    match fault {
-        StoreFault::Engine(EngineFault::Io { source, .. }) => is_damage(source),
-        StoreFault::Damaged { .. } | StoreFault::Engine(EngineFault::Damaged { .. }) => true,
-        _ => false,
     }
 }

@@ -192,7 +192,11 @@ impl ActiveSegment {
     /// Writes a close record after the synced records, without syncing it or advancing the end.
     /// The next record overwrites it.
     pub(super) fn write_seal(&mut self) -> Result<(), WalError> {
-        debug_assert_eq!(self.end(), self.synced);
+        assert_eq!(
+            self.end(),
+            self.synced,
+            "a seal follows only synced records"
+        );
         let checksum = self.checksum;
         self.push(RecordKind::Close, None, &[])?;
         let write = self.file.write_at(self.written.into(), &self.buffer);

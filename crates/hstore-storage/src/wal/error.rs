@@ -6,6 +6,8 @@ use std::{
     sync::Arc,
 };
 
+use super::file_names::segment_name;
+
 use hstore_core::id::LogIndex;
 
 /// An error from a WAL operation. Cheap to clone, because every call after a failed write or sync
@@ -76,6 +78,20 @@ impl WalError {
             doing,
             path: path.into(),
             source: Arc::new(source),
+        }
+    }
+
+    pub(super) fn is_damage(&self) -> bool {
+        matches!(self, WalError::Corrupt { .. } | WalError::Missing { .. })
+    }
+
+    /// Returns the name of the damaged or missing file and the offset in it, if that is the error.
+    #[doc(hidden)]
+    pub fn damage(&self) -> Option<(String, u64)> {
+        match *self {
+            WalError::Corrupt { segment, offset } => Some((segment_name(segment), offset)),
+            WalError::Missing { segment } => Some((segment_name(segment), 0)),
+            _ => None,
         }
     }
 

@@ -3,6 +3,7 @@
 const SEGMENT_SUFFIX: &str = ".wal";
 /// A purged segment that is kept, under its old number, to reuse its written blocks.
 const SPARE_SUFFIX: &str = ".spare";
+const MARKER_SUFFIX: &str = ".newest";
 /// Sequence numbers are zero-padded to this width, so that names sort numerically.
 const DIGITS: usize = 20;
 
@@ -12,6 +13,15 @@ pub(super) fn segment_name(sequence: u64) -> String {
 
 pub(super) fn spare_name(sequence: u64) -> String {
     format!("{sequence:020}{SPARE_SUFFIX}")
+}
+
+pub(super) fn marker_name(sequence: u64) -> String {
+    format!("{sequence:020}{MARKER_SUFFIX}")
+}
+
+/// Returns the sequence number in the marker's name, or `None` for any other name.
+pub(super) fn parse_marker(name: &str) -> Option<u64> {
+    parse(name, MARKER_SUFFIX)
 }
 
 /// Returns the sequence number in a segment file name, or `None` for any other name.

@@ -25,10 +25,12 @@ mod file_names;
 #[cfg(test)]
 mod forgery_tests;
 mod index;
+mod marker;
 mod reader;
 mod record;
 mod recovery;
 mod replay;
+mod salvage;
 mod scan;
 mod scrub;
 mod segment_head;
@@ -40,6 +42,8 @@ mod writer;
 use bytes::Bytes;
 use hstore_core::id::LogId;
 
+#[doc(hidden)]
+pub use self::salvage::Salvage;
 pub use self::{
     error::WalError,
     reader::WalReader,

@@ -25,8 +25,9 @@ use hstore_core::injected_bugs::{self, Bug};
 use super::{
     LogState, Recovered, Wal, WalError, WalOptions, WalReader,
     active_segment::{ActiveSegment, SegmentParams},
-    file_names::{parse_segment, parse_spare, segment_name, spare_name},
+    file_names::{parse_marker, parse_segment, parse_spare, segment_name, spare_name},
     index::EntryIndex,
+    marker,
     record::RecordKind,
     replay::{Replay, first_segment_of_purge},
     scan::{Scan, Segment},
@@ -43,18 +44,20 @@ const FIRST_SEGMENT: u64 = 1;
 const ZEROS_BYTES: usize = 1 << 20;
 
 /// A listing of the WAL directory.
-struct WalDirectory<'a> {
+pub(super) struct WalDirectory<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
     /// How segments are opened.
     mode: OpenMode,
-    segments: BTreeSet<u64>,
+    pub(super) segments: BTreeSet<u64>,
+    /// The segment that the marker names.
+    pub(super) marked: Option<u64>,
     spares: Vec<u64>,
 }
 
 /// The newest segment that has a valid head record.
-struct NewestSegment {
-    sequence: u64,
+pub(super) struct NewestSegment {
+    pub(super) sequence: u64,
     scan: Scan,
     /// The oldest segment that is still needed.
     first: u64,
@@ -93,6 +96,9 @@ pub(super) fn open(
     repair_tail(segment.file.as_ref(), &segment.path, synced..end, torn_end)?;
     disk.sync_dir(dir)
         .map_err(|error| io_error("sync", error))?;
+    if listing.marked != Some(newest.sequence) {
+        marker::advance(&*disk, dir, listing.marked.unwrap_or(0), newest.sequence)?;
+    }
     let closed = newest.scan.closed;
     let active = ActiveSegment {
         tag: newest.scan.tag,
@@ -175,6 +181,7 @@ fn create_empty(
         dir,
     };
     let active = ActiveSegment::create(disk.as_ref(), &params, &mut Vec::new())?;
+    marker::advance(&*disk, dir, 0, FIRST_SEGMENT)?;
     let files = BTreeMap::from([(FIRST_SEGMENT, active.file.clone())]);
     let log = Log::new(LogState::default(), EntryIndex::default(), files);
     let wal = Wal {
@@ -196,7 +203,11 @@ fn create_empty(
 }
 
 impl<'a> WalDirectory<'a> {
-    fn list(disk: &'a dyn Disk, dir: &'a Path, mode: OpenMode) -> Result<Self, WalError> {
+    pub(super) fn list(
+        disk: &'a dyn Disk,
+        dir: &'a Path,
+        mode: OpenMode,
+    ) -> Result<Self, WalError> {
         let names = disk
             .list(dir)
             .map_err(|error| WalError::io("list", dir, error))?;
@@ -210,11 +221,12 @@ impl<'a> WalDirectory<'a> {
             dir,
             mode,
             segments,
+            marked: names.iter().filter_map(|name| parse_marker(name)).max(),
             spares,
         })
     }
 
-    fn open(&self, sequence: u64) -> Result<Segment, WalError> {
+    pub(super) fn open(&self, sequence: u64) -> Result<Segment, WalError> {
         let path = self.dir.join(segment_name(sequence));
         if !self.segments.contains(&sequence) {
             return Err(WalError::Missing { segment: sequence });
@@ -229,19 +241,25 @@ impl<'a> WalDirectory<'a> {
     }
 
     /// Returns the newest segment with a valid head, or `None` if the WAL was never initialized.
-    fn newest(&self) -> Result<Option<NewestSegment>, WalError> {
+    pub(super) fn newest(&self) -> Result<Option<NewestSegment>, WalError> {
+        if let Some(segment) = self.marked.filter(|it| Some(it) > self.segments.last()) {
+            return Err(WalError::Missing { segment });
+        }
         let Some(&last) = self.segments.last() else {
             return Ok(None);
         };
         if let Some(newest) = self.try_newest(last)? {
             return Ok(Some(newest));
         }
+        let corrupt = |segment| WalError::Corrupt { segment, offset: 0 };
+        if self.marked == Some(last) {
+            return Err(corrupt(last));
+        }
         // A crash interrupted the creation of this segment before its head was durable. Either it
         // is the very first segment, or the previous one is complete.
         if last == FIRST_SEGMENT {
             return Ok(None);
         }
-        let corrupt = |segment| WalError::Corrupt { segment, offset: 0 };
         let previous = last - 1;
         let newest = self.try_newest(previous)?.ok_or(corrupt(previous))?;
         // Alternatively, the disk lost the start of a recycled file and exposed its old contents.
@@ -316,7 +334,7 @@ impl<'a> WalDirectory<'a> {
     }
 
     /// Checks that a segment ends at the offset and checksum recorded in the next segment's head.
-    fn check_chain(&self, segment: &Segment, scan: &Scan) -> Result<(), WalError> {
+    pub(super) fn check_chain(&self, segment: &Segment, scan: &Scan) -> Result<(), WalError> {
         let next = self.open(segment.sequence + 1)?;
         let Some((head, previous)) = next.head()? else {
             return Err(next.corrupt(0));

@@ -13,6 +13,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use crc32c::crc32c;
+use hstore_core::id::LogId;
 use hstore_core::injected_bugs::{self, Bug};
 
 use super::{
@@ -58,6 +59,8 @@ pub(super) struct TailScan {
     /// the tail if there is none. Nothing past this offset can be mistaken for a record of this
     /// segment once new records are written before it.
     pub(super) tail_end: u32,
+    /// The first intact record that certainly has this segment's tag.
+    first: Option<Header>,
 }
 
 /// A segment file that is open for scanning.
@@ -175,11 +178,40 @@ impl Segment {
         Ok(scan.end.saturating_add(bytes).min(window.len))
     }
 
+    /// Returns the next intact record, if the bytes at `end` were durable and are therefore damaged.
+    pub(super) fn record_after_damage(
+        &self,
+        end: u32,
+        salt: Option<u32>,
+    ) -> Result<Option<Header>, WalError> {
+        let tail = match salt.map(|salt| SegmentTag::new(self.sequence, salt)) {
+            Some(tag) => self.scan_tail_with(end, TagFilter::only(tag))?,
+            None => self.scan_tail(end)?,
+        };
+        Ok(tail.first.filter(|_| tail.synced > end))
+    }
+
+    /// Returns the ID in an entry's header, if its record is all that lies between `scan` and `next`.
+    pub(super) fn damaged_entry(
+        &self,
+        scan: &Scan,
+        next: &Header,
+    ) -> Result<Option<LogId>, WalError> {
+        let raw = Window::new(self)?.header(TagFilter::only(scan.tag), scan.end)?;
+        let raw = raw.filter(|raw| {
+            raw.header.kind == RecordKind::Entry
+                && (raw.header.previous, raw.checksum) == (scan.checksum, next.previous)
+                && record_bytes(raw.length) == next.offset - scan.end
+        });
+        Ok(raw.and_then(|raw| raw.header.id))
+    }
+
     fn scan_tail_with(&self, end: u32, filter: TagFilter) -> Result<TailScan, WalError> {
         let mut window = Window::new(self)?;
         let mut tail = TailScan {
             synced: 0,
             tail_end: end,
+            first: None,
         };
         let mut offset = end.max(PREAMBLE_BYTES);
         while let Some(candidate) = window.find(self.sequence, offset)? {
@@ -191,6 +223,9 @@ impl Segment {
             tail.tail_end = tail.tail_end.max(record_end.min(window.len));
             if window.record(filter, candidate)?.is_some() {
                 tail.synced = tail.synced.max(raw.header.synced);
+                if filter.copies.contains(&raw.header.segment) {
+                    tail.first.get_or_insert(raw.header);
+                }
                 offset = record_end;
             }
         }

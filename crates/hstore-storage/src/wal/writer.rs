@@ -23,6 +23,7 @@ use super::{
     LogEntry, Recovered, WalError, WalOptions, WalReader, WalStats,
     active_segment::{ActiveSegment, EVICT_BYTES, SegmentParams},
     file_names::{segment_name, spare_name},
+    marker,
     record::{PAYLOAD_BYTES_MAX, RecordKind},
     recovery,
     segment_head::SegmentHead,
@@ -105,6 +106,18 @@ impl Wal {
         check_size(vote.len(), VOTE_BYTES_MAX)?;
         let written = self.push(RecordKind::Vote, None, &vote);
         self.vote = Some(vote);
+        self.record_failure(written)
+    }
+
+    /// Records the vote and the last log ID again, so that they outlast damage to any earlier
+    /// record; durable after `sync`.
+    #[doc(hidden)]
+    pub fn repeat_state(&mut self) -> Result<(), WalError> {
+        let Some(vote) = self.vote.clone() else {
+            return Ok(());
+        };
+        self.save_vote(vote)?;
+        let written = self.push(RecordKind::Truncate, self.last, &[]);
         self.record_failure(written)
     }
 
@@ -365,6 +378,7 @@ impl Wal {
             dir: &self.shared.dir,
         };
         let active = ActiveSegment::create(self.disk.as_ref(), &params, &mut self.spares)?;
+        marker::advance(&*self.disk, &self.shared.dir, sequence - 1, sequence)?;
         self.syncs += 1;
         self.written_bytes += u64::from(active.written);
         self.shared
