@@ -15,6 +15,7 @@ tests:
       - {series: etcd_mvcc_db_total_size_in_bytes, values: 84x60 86x60}
       - {series: hstore_disk_unhealthy, values: 0x60 1x60}
       - {series: hstore_scrub_unrepaired, values: 0x60 1x60}
+      - {series: hstore_self_replacements_recent, values: 0x60 1x60}
       - {series: hstore_backup_age_seconds, values: 59x60 61x60}
       - {series: hstore_backup_failing, values: 0x60 0x60}
       - {series: hstore_backup_unready_followers, values: 0x60 1x60}
@@ -27,7 +28,7 @@ tests:
       - {eval_time: 1h, expr: ALERTS, exp_samples: []}
       - eval_time: 2h
         expr: count(ALERTS{alertstate="firing", alertname!="HstoreClusterDown"})
-        exp_samples: [{value: 15}]
+        exp_samples: [{value: 16}]
       - eval_time: 3h
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="HstoreClusterDown"}', value: 1}]

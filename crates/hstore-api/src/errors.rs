@@ -28,6 +28,13 @@ const MESSAGE_MALFORMED: &str = "failed to decode Protobuf message";
 
 /// Converts a `NodeError` to a gRPC status.
 pub(crate) fn node_error(error: NodeError) -> Status {
+    if error.code() == ErrorCode::Unreachable {
+        // A node has this code only for damaged data, and its usual text is about the network.
+        let text = "hstore: the data is damaged on this member";
+        let detail =
+            format!("{error}. Retry, or use another node; hstore-cli doctor shows the repair");
+        return with_remedy(error.code(), text, detail);
+    }
     status::failure(error.code(), error)
 }
 

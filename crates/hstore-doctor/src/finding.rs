@@ -98,6 +98,7 @@ codes! {
     TlsFailed = "tls_failed", "The TLS handshake with a node failed.";
     TlsOptional = "tls_optional", "A cluster with a CA still accepts plaintext.";
     VersionsMixed = "versions_mixed", "Nodes run different versions.";
+    SelfReplaced = "self_replaced", "A node has rejoined under a new ID within the last day.";
 }
 
 /// A diagnosed problem and its suggested fix.

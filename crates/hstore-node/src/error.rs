@@ -5,6 +5,8 @@ use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, LogIndex, NodeId};
 use hstore_core::reply::Refusal;
 
+use crate::identity::IdentityError;
+
 /// A failed request. Rejections by the state machine are reported as outcomes instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NodeError {
@@ -166,7 +168,7 @@ pub enum Halt {
     /// The node has a new ID and must be restarted to use it.
     #[error("restarting as member {0}")]
     Replaced(NodeId),
-    /// The store is damaged. The node must be restarted, which rebuilds it.
+    /// Files are damaged. The node must be restarted, which repairs them.
     #[error("restarting to rebuild the damaged store")]
     Rebuilding,
     /// The process or the system is at its limit of open files.
@@ -263,6 +265,16 @@ impl StartError {
             StartError::DiskFull(_) => ErrorCode::DiskFull,
             StartError::Config(_) => ErrorCode::InvalidConfig,
             StartError::Internal(_) => ErrorCode::Internal,
+        }
+    }
+}
+
+impl From<IdentityError> for StartError {
+    fn from(error: IdentityError) -> StartError {
+        match error {
+            IdentityError::Corrupt => StartError::Corrupt(error.to_string()),
+            IdentityError::TooNew { .. } => StartError::TooNew(error.to_string()),
+            IdentityError::Disk(_) => StartError::Disk(error.to_string()),
         }
     }
 }

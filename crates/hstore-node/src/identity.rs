@@ -7,16 +7,18 @@
 //!   start.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use hstore_core::codec::is_later_version;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, Incarnation, LogIndex, NodeId};
-use hstore_storage::disk::{Disk, OpenMode};
+use hstore_storage::disk::{Disk, read_file, write_file};
 use prost::Message;
 
 const FILE: &str = "identity";
-const TEMP_FILE: &str = "identity.tmp";
+
+/// The second copy is beside the log, so that it moves and disappears with the data that it names.
+const COPY_DIR: &str = "wal";
 /// The format version, stored in the first byte.
 const VERSION: u8 = 1;
 /// The same layout, written once the cluster version is 2 or higher. Releases that predate cluster
@@ -107,50 +109,46 @@ impl Identity {
         }
     }
 
-    /// Reads the identity of a data directory, if it has one.
+    /// Reads the identity of a data directory, if it has one. If the file is damaged or missing, its
+    /// second copy is used.
     pub fn read(disk: &dyn Disk, data_dir: &Path) -> Result<Option<Identity>, IdentityError> {
-        let path = data_dir.join(FILE);
-        let file = match disk.open(&path, OpenMode::Read) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error.into()),
+        let bytes = read_either(disk, data_dir)?;
+        bytes.map(|bytes| Identity::decode(&bytes)).transpose()
+    }
+
+    /// Makes both copies equal, once the log exists. Returns whether the first was damaged or missing.
+    pub(crate) fn repair(disk: &dyn Disk, data_dir: &Path) -> Result<bool, IdentityError> {
+        let is_intact = matches!(read_valid(disk, data_dir), Ok(Some(_)));
+        let Some(bytes) = read_either(disk, data_dir)? else {
+            return Ok(false);
         };
-        let len = file.len()?;
-        if len > BYTES_MAX {
-            return Err(IdentityError::Corrupt);
+        write_both(disk, data_dir, &bytes).map(|()| !is_intact)
+    }
+
+    /// Returns the path of a copy that is damaged or missing, if there is one.
+    pub(crate) fn find_damage(
+        disk: &dyn Disk,
+        data_dir: &Path,
+    ) -> Result<Option<PathBuf>, IdentityError> {
+        for dir in [data_dir, &data_dir.join(COPY_DIR)] {
+            match read_valid(disk, dir) {
+                Ok(Some(_)) => {}
+                Err(error @ IdentityError::Disk(_)) => return Err(error),
+                Ok(None) | Err(_) => return Ok(Some(dir.join(FILE))),
+            }
         }
-        let mut bytes = vec![0; len as usize];
-        file.read_exact_at(0, &mut bytes)?;
-        Identity::decode(&bytes).map(Some)
+        Ok(None)
     }
 
     /// Writes the identity atomically and durably, creating the data directory if necessary.
     pub fn write(&self, disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityError> {
-        self.write_as(VERSION, disk, data_dir)
+        disk.create_dir_all(data_dir)?;
+        write_both(disk, data_dir, &self.encode(VERSION))
     }
 
     /// Rewrites the identity in the format that releases without cluster versions refuse.
     pub(crate) fn upgrade(&self, disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityError> {
-        let mut version = [0];
-        disk.open(&data_dir.join(FILE), OpenMode::Read)?
-            .read_exact_at(0, &mut version)?;
-        if version == [VERSION_UPGRADED] {
-            return Ok(());
-        }
-        self.write_as(VERSION_UPGRADED, disk, data_dir)
-    }
-
-    fn write_as(&self, version: u8, disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityError> {
-        disk.create_dir_all(data_dir)?;
-        let temp = data_dir.join(TEMP_FILE);
-        let file = disk.open(&temp, OpenMode::Create)?;
-        let bytes = self.encode(version);
-        file.set_len(0)?;
-        file.write_at(0, &bytes)?;
-        file.sync_data()?;
-        disk.rename(&temp, &data_dir.join(FILE))?;
-        disk.sync_dir(data_dir)?;
-        Ok(())
+        write_both(disk, data_dir, &self.encode(VERSION_UPGRADED))
     }
 
     fn encode(&self, version: u8) -> Vec<u8> {
@@ -194,6 +192,37 @@ impl Identity {
             member_since: wire.member_since.map(LogIndex),
         })
     }
+}
+
+fn read_valid(disk: &dyn Disk, dir: &Path) -> Result<Option<Vec<u8>>, IdentityError> {
+    match read_file(disk, &dir.join(FILE), BYTES_MAX) {
+        Ok(bytes) => Identity::decode(&bytes).map(|_identity| Some(bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn read_either(disk: &dyn Disk, data_dir: &Path) -> Result<Option<Vec<u8>>, IdentityError> {
+    match read_valid(disk, data_dir) {
+        first @ (Ok(None) | Err(IdentityError::Corrupt)) => {
+            read_valid(disk, &data_dir.join(COPY_DIR))?.map_or(first, |bytes| Ok(Some(bytes)))
+        }
+        first => first,
+    }
+}
+
+/// Writes each copy that differs from `bytes`.
+fn write_both(disk: &dyn Disk, data_dir: &Path, bytes: &[u8]) -> Result<(), IdentityError> {
+    for dir in [data_dir, &data_dir.join(COPY_DIR)] {
+        let path = dir.join(FILE);
+        if read_file(disk, &path, BYTES_MAX).is_ok_and(|old| old == bytes) {
+            // An earlier process may have ended before its rename was durable.
+            disk.sync_dir(dir)?;
+        } else if disk.exists(dir)? {
+            write_file(disk, &path, bytes)?;
+        }
+    }
+    Ok(())
 }
 
 impl Stage {

@@ -10,8 +10,9 @@
 //! 3. `shared`: the state of a node and the operations on it.
 //! 4. `propose`, `read`, `lease`, `watch` and `membership`: the request paths.
 //! 5. `raft`: consensus, the log and snapshots.
-//! 6. `peer`: connections and RPCs.
-//! 7. `runtime` and `env`: tasks and I/O interfaces.
+//! 6. `damage`: the choice of a remedy.
+//! 7. `peer`: connections and RPCs.
+//! 8. `runtime` and `env`: tasks and I/O interfaces.
 
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests may panic"))]
 
@@ -19,6 +20,7 @@ mod background;
 mod client;
 mod concurrency;
 mod config;
+mod damage;
 mod deprecated;
 mod env;
 mod error;
@@ -43,6 +45,9 @@ mod watch;
 pub use client::ClientId;
 pub use concurrency::{Claim, ClaimError, ClaimKind, ClaimLease, GrantedClaim, Observation};
 pub use config::{KeepHistory, NodeConfig, ResponseLimits};
+pub use damage::Damage;
+#[doc(hidden)]
+pub use damage::{REPLACEMENTS_PER_DAY_MAX, Replacement};
 pub use deprecated::*;
 pub use env::{
     Class, Duplex, Env, Executor, ExecutorClosed, Executors, FRAME_BYTES_MAX, FRAMES_IN_FLIGHT_MAX,
@@ -58,7 +63,7 @@ pub use raft::CommittedEntry;
 pub use raft::{Replay, ReplayError, ReplayTarget, encoded_proposals, without_signing_keys};
 pub use read::response_budget::ResponsePermit;
 pub use shared::archive::ArchiveStatus;
-pub use shared::repair::{Damage, RepairConfig, ScrubStatus};
+pub use shared::repair::{RepairConfig, ScrubStatus};
 pub use shared::settings::EffectiveSettings;
 pub use status::{
     Allocation, Consistency, Header, JoinProgress, LeaderState, Lease, MemberReport, MemberStatus,

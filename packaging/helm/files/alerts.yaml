@@ -57,11 +57,16 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is hung or slow. Check the device and its other users."
       - alert: HstoreDataDamaged
-        expr: hstore_scrub_unrepaired > 0
+        expr: hstore_scrub_unrepaired > 0 or hstore_self_replacement_pending > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot repair its data. Do not restart it; run hstore-cli scrub --status."
+          summary: "{{ $labels.instance }} cannot repair its data. Run hstore-cli doctor, and read its log."
+      - alert: HstoreMemberReplacedItself
+        expr: hstore_self_replacements_recent > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejoined under a new ID within the last day. Check its disk; hstore-cli doctor shows the cause."
       - alert: HstoreBackupStale
         expr: min by (job) (hstore_backup_age_seconds) > 60
         for: 5m

@@ -18,15 +18,22 @@ pub(super) struct ScrubService {
 impl v1::scrub_server::Scrub for ScrubService {
     async fn start_scrub(&self, _request: Request<StartScrubRequest>) -> RpcResult<ScrubStatus> {
         self.node.start_scrub().map_err(node_error)?;
-        Ok(Response::new(render(self.node.scrub_status())))
+        Ok(Response::new(render(&self.node)))
     }
 
     async fn get_scrub(&self, _request: Request<GetScrubRequest>) -> RpcResult<ScrubStatus> {
-        Ok(Response::new(render(self.node.scrub_status())))
+        Ok(Response::new(render(&self.node)))
     }
 }
 
-fn render(status: hstore_node::ScrubStatus) -> ScrubStatus {
+fn render(node: &Node) -> ScrubStatus {
+    let status = node.scrub_status();
+    let replacements = node.replacements().1.into_iter().map(|it| ScrubDamage {
+        component: "member".to_owned(),
+        description: it.reason,
+        repaired: true,
+        action: format!("the old files were moved to replaced-{}", it.old_id),
+    });
     let damage = status.damage.into_iter().map(|damage| ScrubDamage {
         component: damage.component,
         description: damage.description,
@@ -38,7 +45,7 @@ fn render(status: hstore_node::ScrubStatus) -> ScrubStatus {
         verified_bytes: status.verified_bytes,
         total_bytes: status.total_bytes,
         finished_ms: status.finished_ms,
-        damage: damage.collect(),
+        damage: damage.chain(replacements).collect(),
         skipped: status.skipped,
     }
 }

@@ -109,10 +109,13 @@ fn has_quorum(node: &Node) -> bool {
     node.leader_state().borrow().quorum
 }
 
-/// Fails if this node stopped because of corruption or any member raised a `CORRUPT` alarm.
+/// Fails if this node is stopped or fenced for corruption, or any member raised a `CORRUPT` alarm.
 fn data_corruption(node: &Node) -> Result<(), String> {
     if let Some(StopReason::DataCorrupt(reason)) = node.end_reason()() {
         return Err(reason);
+    }
+    if let Some(reason) = node.pending_replacement() {
+        return Err(format!("waiting to be replaced: {reason}"));
     }
     let alarms = node.status().alarms;
     match alarms.iter().find(|alarm| alarm.kind == AlarmKind::Corrupt) {

@@ -153,8 +153,8 @@ pub(crate) enum Config {
     /// Change a setting for the cluster or for one node
     Set {
         /// Setting name: auto-compaction, backup, backup-retention, cache-bytes, heartbeat,
-        /// log-level, name, quota-bytes, replace-voter-after, scrub-interval, scrub-rate, type,
-        /// user-leases, user-request-rate or user-watches
+        /// log-level, name, quota-bytes, replace-voter-after, scrub-interval, scrub-rate,
+        /// self-replacements, type, user-leases, user-request-rate or user-watches
         #[arg(value_name = "SETTING")]
         key: String,
         /// New value, in the format of the hstore-server flag of the same name

@@ -39,6 +39,10 @@ pub(super) async fn run(context: &Context, only_status: bool) -> Result<Data, Fa
     if !only_status {
         wait(&mut scrubs, context.progress).await;
     }
+    for status in scrubs.iter_mut().filter_map(|it| it.status.as_mut().ok()) {
+        // An earlier self-replacement is not a result of this scrub. `doctor` reports it.
+        status.damage.retain(|it| it.component != "member");
+    }
     let row = |Scrub { name, status, .. }| ScrubRow {
         name,
         status: status.map_err(|error| error.to_string()),

@@ -53,9 +53,7 @@ async fn record(
     unreachable: &mut BTreeSet<NodeId>,
 ) {
     let result = match result {
-        Ok(report) if report.is_fenced => {
-            Err("it lost log entries and is being replaced".to_owned())
-        }
+        Ok(report) if report.is_fenced => Err("it lost data and is being replaced".to_owned()),
         result => result.map_err(|error| error.to_string()),
     };
     if let Ok(report) = &result {

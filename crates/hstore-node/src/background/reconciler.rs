@@ -25,7 +25,7 @@ use crate::error::{Halt, StopReason};
 use crate::identity::{Identity, Stage};
 use crate::raft::AppliedState;
 use crate::shared::Shared;
-use crate::status::{LeaderState, Role};
+use crate::status::{LeaderState, Recovered, Role};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -116,6 +116,7 @@ impl Reconciler {
         let state = self.shared.consensus.leader_state();
         self.apply_settings();
         self.update_directory(&state);
+        self.update_history(&state).await;
         self.check_applied_membership().await;
         self.finish_joint(&state).await;
         self.correct_drift(&state).await;
@@ -199,6 +200,26 @@ impl Reconciler {
             let members = &state.membership.members;
             self.shared.rpc.retain(|node| members.contains_key(&node));
         }
+    }
+
+    /// Saves what the next start needs to know if it finds the log or the store unreadable.
+    async fn update_history(&self, state: &LeaderState) {
+        let (shared, members) = (&self.shared, &state.membership.members);
+        if state.term.0 == 0
+            || shared.consensus.is_fenced()
+            || !members.contains_key(&self.identity.node)
+        {
+            return;
+        }
+        // Until the node has caught up, its settings may be outdated.
+        let config = shared.repair.progress.lock().config;
+        let config = config.filter(|_| shared.has_recovered(Recovered::Everything));
+        let saving = shared.update_history(|history| {
+            history.incarnation = self.identity.incarnation.0;
+            history.has_peers = members.len() > 1;
+            history.limit = config.map(|it| it.replacements_per_day).or(history.limit);
+        });
+        saving.await;
     }
 
     async fn check_applied_membership(&mut self) {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::raft::wait_for_repair;
 use crate::shared::Shared;
 use crate::status::Recovered;
 
@@ -20,7 +19,6 @@ const SCAN_DELAY: Duration = Duration::from_millis(100);
 /// may have applied entries that the log does not contain.
 pub(crate) async fn run(shared: Arc<Shared>, trusts_log: bool) {
     let catch_up = async {
-        wait_for_repair(shared.store(), shared.started).await;
         let mut changes = shared.consensus.changes();
         loop {
             // Long, because a new attempt would have to reach a newer read index.
@@ -42,7 +40,7 @@ pub(crate) async fn run(shared: Arc<Shared>, trusts_log: bool) {
     tokio::select! {
         // A fenced node never recovers.
         biased;
-        () = shared.consensus.fenced() => {}
+        _ = shared.consensus.fenced() => {}
         () = catch_up => {
             let revision = shared.store().revision();
             tracing::info!(%revision, "caught up; serving data");

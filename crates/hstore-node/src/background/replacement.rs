@@ -1,4 +1,4 @@
-//! Replaces a member that lost acknowledged log entries, or whose data a scrub has given up.
+//! Replaces a member whose data is lost, wrong or given up.
 //!
 //! Such a node may also have lost a vote, so it must not take part in Raft under its ID again. It
 //! rejoins under a new ID over the peer protocol, which needs no client credentials. The file
@@ -19,12 +19,13 @@ use hstore_core::id::Incarnation;
 use hstore_core::membership::Member;
 use hstore_core::proposal::Command;
 use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValue};
-use hstore_storage::disk::Disk;
 use tokio::time::{Instant, sleep};
 
-use crate::error::{Halt, NodeError};
+use crate::env::Env;
+use crate::error::{Halt, NodeError, StopReason};
 use crate::identity::{Identity, IdentityError, Stage};
 use crate::membership::op::LeaderOp;
+use crate::runtime::split_mix;
 use crate::shared::Shared;
 use crate::status::Recovered;
 
@@ -54,12 +55,17 @@ pub(crate) enum Progress {
 
 /// Reads the progress and completes step 2 if it is due, which changes `identity`.
 pub(crate) fn prepare(
-    disk: &dyn Disk,
+    env: &Env,
     dir: &Path,
     identity: &mut Identity,
 ) -> Result<Progress, IdentityError> {
-    let Some(successor) = Identity::read(disk, &dir.join(DIR))? else {
-        return Ok(Progress::NotNeeded);
+    let disk = &*env.disk;
+    let successor = match Identity::read(disk, &dir.join(DIR)) {
+        Ok(None) => return Ok(Progress::NotNeeded),
+        Ok(Some(successor)) => successor,
+        // Starting over is safe at any step.
+        Err(IdentityError::Corrupt) => Identity::unassigned(Incarnation(split_mix(env.seed) | 1)),
+        Err(error) => return Err(error),
     };
     if successor.stage == Stage::Drawn {
         return Ok(Progress::Fenced(successor.incarnation));
@@ -67,13 +73,23 @@ pub(crate) fn prepare(
     if successor.node != identity.node {
         let aside = dir.join(format!("{ASIDE_PREFIX}{}", identity.node));
         identity.write(disk, &aside)?;
-        // The working store is derived data. It is rebuilt because it does not match the empty log.
+        // The only intact copy may be the one that moves with the log.
+        Identity::repair(disk, dir)?;
         for name in ["wal", "snapshots"] {
             if disk.exists(&dir.join(name))? {
                 disk.rename(&dir.join(name), &aside.join(name))?;
                 disk.sync_dir(&aside.join(name))?;
             }
         }
+        if disk.exists(&dir.join("store"))? {
+            // This fails if it is a mount point, or has been moved before a crash.
+            let _best_effort = disk.rename(&dir.join("store"), &aside.join("store"));
+            disk.create_dir_all(&dir.join("store"))?;
+        }
+        // A remaining engine would prove that the new, empty log has lost entries.
+        let remove = |numbers: Vec<_>| numbers.into_iter().try_for_each(|it| env.engine.remove(it));
+        let removed = env.engine.list().and_then(remove);
+        removed.map_err(|fault| IdentityError::Disk(fault.to_string()))?;
         disk.sync_dir(&aside)?;
         disk.sync_dir(dir)?;
         successor.write(disk, dir)?;
@@ -84,22 +100,28 @@ pub(crate) fn prepare(
 }
 
 /// Finishes a replacement in progress, and starts one if the node gets fenced.
-pub(crate) async fn run(shared: Arc<Shared>, progress: Progress) {
+pub(crate) async fn run(shared: Arc<Shared>, progress: Progress, was_fenced_at_start: bool) {
     if progress == Progress::TakingOver {
         tokio::select! {
             // The successor can lose entries as well.
             biased;
-            () = shared.consensus.fenced() => {}
+            _ = shared.consensus.fenced() => {}
             () = retry(|deadline| take_over(&shared, deadline)) => {
                 shared.write_files(|disk, dir| Ok(disk.remove_dir_all(&dir.join(DIR))?)).await;
                 tracing::info!(node = %shared.identity.node, "replacement complete");
+                remove_old_files(&shared).await;
             }
         }
     }
-    shared.consensus.fenced().await;
+    let reason = shared.consensus.fenced().await;
     shared.recovered.send_replace(Recovered::Nothing);
     shared.hub.close();
-    tracing::warn!("this member no longer votes or serves data; rejoining under a new ID");
+    tracing::error!(reason, "this member no longer votes or serves data");
+    if was_fenced_at_start {
+        // Without a leader nothing changes, so the node can resume if its files are put back.
+        let leader = || shared.consensus.leader().ok_or(NodeError::NoQuorum);
+        retry(|_deadline| std::future::ready(leader())).await;
+    }
     let incarnation = match progress {
         Progress::Fenced(incarnation) => incarnation,
         Progress::NotNeeded | Progress::TakingOver => Incarnation(shared.tasks.random() | 1),
@@ -107,11 +129,23 @@ pub(crate) async fn run(shared: Arc<Shared>, progress: Progress) {
     let save = |identity: Identity| {
         shared.write_files(move |disk, dir| identity.write(disk, &dir.join(DIR)))
     };
-    if save(Identity::unassigned(incarnation)).await {
-        let successor = retry(|deadline| add_successor(&shared, incarnation, deadline)).await;
-        if save(successor.clone()).await {
-            shared.shutdown.halt(Halt::Replaced(successor.node));
-        }
+    if !save(Identity::unassigned(incarnation)).await {
+        return;
+    }
+    // A leader has made contact, even if this node's old files know no other member.
+    shared.update_history(|it| it.has_peers = true).await;
+    if let Err(refusal) = shared.check_replacement() {
+        let reason = StopReason::DataCorrupt(format!("{reason}; {refusal}"));
+        return shared.shutdown.trigger(reason);
+    }
+    tracing::warn!("rejoining under a new ID");
+    let successor = retry(|deadline| add_successor(&shared, incarnation, deadline)).await;
+    let (node, now) = (shared.identity.node, shared.env.clock.since_epoch());
+    shared
+        .update_history(|it| it.record_replacement(node, reason, now))
+        .await;
+    if save(successor.clone()).await {
+        shared.shutdown.halt(Halt::Replaced(successor.node));
     }
 }
 
@@ -202,7 +236,11 @@ where
         match Box::pin(attempt(Instant::now() + ATTEMPT_MAX)).await {
             Ok(value) => return value,
             Err(error) if warned.elapsed() >= WARN_EVERY => {
-                tracing::warn!(%error, "replacement is pending; it needs a majority without this node");
+                tracing::warn!(
+                    %error,
+                    "replacement is pending; it needs a majority without this node. If none can be \
+                     started, stop all members and run hstore-server recover on one"
+                );
                 warned = Instant::now();
             }
             Err(error) => tracing::debug!(%error, "retrying the replacement"),

@@ -1,60 +1,35 @@
-//! Saves the scrub status in the data directory, because a repair may restart the node.
+//! Saves the state of repairs in the data directory, because a repair may restart the node.
 //!
-//! The file is advisory: if it is lost or damaged, the node only forgets its last scrub.
+//! These files are advisory: one that is lost or damaged reads as its default.
 
-use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
-use hstore_storage::disk::{Disk, OpenMode};
+use hstore_storage::disk::{Disk, read_file, write_file};
+use prost::Message;
 
 use crate::peer::{decode, encode};
-use crate::shared::Shared;
-use crate::shared::repair::ScrubStatus;
-
-const FILE: &str = "last-scrub";
 
 /// A larger file is ignored.
 const BYTES_MAX: u64 = 1 << 20;
 
-pub(super) async fn load(shared: &Shared) -> ScrubStatus {
-    let (disk, path) = (shared.env.disk.clone(), shared.config.data_dir.join(FILE));
-    let read = move || {
-        let file = disk.open(&path, OpenMode::Read).ok()?;
-        let mut bytes = vec![0; file.len().ok()?.min(BYTES_MAX) as usize];
-        file.read_exact_at(0, &mut bytes).ok()?;
-        from_bytes(&bytes)
-    };
-    let status = shared.repair.run(read).await;
-    status.ok().flatten().unwrap_or_default()
+pub(crate) fn load<T: Message + Default>(disk: &dyn Disk, path: &Path) -> T {
+    let bytes = read_file(disk, path, BYTES_MAX).unwrap_or_default();
+    from_bytes(&bytes).unwrap_or_default()
 }
 
-/// Saves `status`. If it is running, the next start continues with a scrub.
-pub(super) async fn save(shared: &Shared, status: &ScrubStatus) {
-    let (disk, path) = (shared.env.disk.clone(), shared.config.data_dir.join(FILE));
-    let bytes = to_bytes(status);
-    if let Ok(Err(error)) = shared
-        .repair
-        .run(move || write(&*disk, &path, &bytes))
-        .await
-    {
-        tracing::warn!(%error, "failed to save the result of the scrub");
+pub(crate) fn save(disk: &dyn Disk, path: &Path, state: &impl Message) {
+    if let Err(error) = write_file(disk, path, &to_bytes(state)) {
+        tracing::warn!(path = %path.display(), %error, "failed to save the state of repairs");
     }
 }
 
-fn write(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let file = disk.open(path, OpenMode::Create)?;
-    file.write_at(0, bytes)?;
-    file.set_len(bytes.len() as u64)?;
-    file.sync_data()
-}
-
-fn to_bytes(status: &ScrubStatus) -> Vec<u8> {
-    let body = encode(status);
+fn to_bytes(state: &impl Message) -> Vec<u8> {
+    let body = encode(state);
     [&body[..], &crc32c::crc32c(&body).to_le_bytes()].concat()
 }
 
-fn from_bytes(bytes: &[u8]) -> Option<ScrubStatus> {
+fn from_bytes<T: Message + Default>(bytes: &[u8]) -> Option<T> {
     let (body, checksum) = bytes.split_last_chunk()?;
     (crc32c::crc32c(body).to_le_bytes() == *checksum).then_some(())?;
     decode(&Bytes::copy_from_slice(body))
@@ -63,7 +38,7 @@ fn from_bytes(bytes: &[u8]) -> Option<ScrubStatus> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared::repair::Damage;
+    use crate::{Damage, ScrubStatus};
 
     #[test]
     fn format_is_pinned_and_damage_is_detected() {
@@ -87,6 +62,6 @@ mod tests {
         assert_eq!(bytes[..bytes.len() - 4], golden[..]);
         assert_eq!(from_bytes(&bytes), Some(status));
         bytes[4] ^= 1;
-        assert_eq!(from_bytes(&bytes), None);
+        assert_eq!(from_bytes::<ScrubStatus>(&bytes), None);
     }
 }

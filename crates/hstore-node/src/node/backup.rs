@@ -109,6 +109,7 @@ impl Node {
     /// Converts a failure during a backup. Only failures of the store itself stop the node.
     fn backup_error(&self, fault: &StoreFault) -> NodeError {
         match fault {
+            _ if fault.is_damage() => self.shared.read_failed(fault),
             StoreFault::Snapshot(error) => snapshot_error(error),
             StoreFault::NothingApplied => NodeError::NoQuorum,
             StoreFault::Replaced => NodeError::Overloaded,
@@ -116,7 +117,7 @@ impl Node {
             StoreFault::Damaged { .. }
             | StoreFault::Engine(_)
             | StoreFault::Failed
-            | StoreFault::OutOfOrder { .. } => self.shared.fail_stop(fault),
+            | StoreFault::OutOfOrder { .. } => self.shared.read_failed(fault),
         }
     }
 }

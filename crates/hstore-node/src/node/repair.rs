@@ -4,6 +4,7 @@ use hstore_core::error::ErrorCode;
 
 use super::Node;
 use crate::background::repair;
+use crate::damage::Replacement;
 use crate::error::NodeError;
 use crate::shared::repair::{RepairConfig, ScrubStatus};
 
@@ -22,7 +23,7 @@ impl Node {
 
     /// Changes the settings of self-repair on this node.
     pub fn configure_self_repair(&self, config: RepairConfig) {
-        self.shared.repair.progress.lock().config = config;
+        self.shared.repair.progress.lock().config = Some(config);
     }
 
     /// Starts a scrub in the background. If one is running, another one follows it.
@@ -39,5 +40,19 @@ impl Node {
     /// Returns the progress of the running scrub and the result of the last one.
     pub fn scrub_status(&self) -> ScrubStatus {
         self.shared.repair.status()
+    }
+
+    /// Returns why this node is out of service until it has rejoined under a new ID, if it is.
+    #[doc(hidden)]
+    pub fn pending_replacement(&self) -> Option<&str> {
+        self.shared.consensus.fence.reason()
+    }
+
+    /// Returns how often this data directory has changed its ID, and the changes of the last day.
+    #[doc(hidden)]
+    pub fn replacements(&self) -> (u64, Vec<Replacement>) {
+        let history = self.shared.history.lock();
+        let recent = history.recent_replacements(self.shared.env.clock.since_epoch());
+        (history.replacements_total, recent.cloned().collect())
     }
 }

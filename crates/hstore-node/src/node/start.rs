@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
-use hstore_core::id::Revision;
+use hstore_core::id::{LogIndex, Revision};
 use hstore_core::peer_url::host_port;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
@@ -21,14 +21,15 @@ use crate::background::{
     leadership, lease_expiry, probe, quota, recovery, repair, storage,
 };
 use crate::config::NodeConfig;
+use crate::damage::{History, file};
 use crate::env::{Env, Executor, ReadPool};
 use crate::error::{NodeError, StartError, StopReason};
-use crate::identity::{Identity, IdentityError, Stage};
+use crate::identity::{Identity, Stage};
 use crate::lease::{self, Renewer};
 use crate::membership::leader::Members;
 use crate::peer::{Directory, Monitor, RpcClient};
 use crate::propose::{Proposer, QueueLimits};
-use crate::raft::{ConsensusBuilder, FastFailover};
+use crate::raft::{ApplyHold, ConsensusBuilder, FastFailover, Fence, Storage, recover};
 use crate::read::linearizable;
 use crate::read::response_budget::ResponsePool;
 use crate::runtime::{Shutdown, Tasks};
@@ -84,8 +85,15 @@ fn start_boxed(
 async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> {
     validate_config(&config)?;
     let identity_executor = env.lanes.lane("identity");
-    let (identity, replacement) = read_identity(&config, &env, &identity_executor).await?;
-    let shutdown = Shutdown::default();
+    let (identity, replacement, history, mut storage) =
+        open_directory(&config, &env, &identity_executor).await?;
+    let shutdown = Shutdown::new(history.may_restart(env.clock.since_epoch()));
+    let (fence, repairs) = (Fence::default(), std::mem::take(&mut storage.repairs));
+    if let Some(loss) = storage.loss.take() {
+        fence.raise(loss);
+    } else if matches!(replacement, Progress::Fenced(_)) {
+        fence.raise("an earlier run found that this node's data cannot be trusted".to_owned());
+    }
     let tasks = Tasks::new(shutdown.clone(), env.seed, env.gate.clone());
     let directory = Directory::new(identity.clone(), env.transport.clone(), shutdown.clone());
     let rpc = RpcClient::new(directory.clone(), tasks.clone());
@@ -96,9 +104,10 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
         identity: &identity,
         flusher: flusher.clone(),
         shutdown: shutdown.clone(),
-        is_fenced: matches!(replacement, Progress::Fenced(_)),
+        fence,
+        hold: Arc::new(ApplyHold::before(history.failed_entry.map(LogIndex))),
     };
-    let consensus = tasks.seeded(builder.open(rpc.clone())).await?;
+    let consensus = tasks.seeded(builder.open(storage, rpc.clone())).await?;
     let limits = QueueLimits {
         proposals_max: config.proposals_max,
         bytes_max: config.proposal_bytes_max,
@@ -121,7 +130,7 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
     let (closed_tx, closed) = watch::channel(false);
     let remote_traces = RemoteTraces::new(config.follows_requests);
     let monitor = Monitor::new(consensus.timing().lease);
-    let trusts_log = replacement == Progress::NotNeeded;
+    let trusts_log = replacement == Progress::NotNeeded && !consensus.is_fenced();
     let is_new_cluster = identity.stage == Stage::Founding && consensus.positions().last.is_none();
     let is_current = trusts_log && (is_new_cluster || consensus.store().was_closed_cleanly());
     let shared = Arc::new(Shared {
@@ -172,9 +181,11 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
         note: Mutex::default(),
         archive: crate::shared::archive::ArchiveReports::default(),
         repair: crate::shared::repair::RepairState::default(),
+        history: Arc::new(Mutex::new(history)),
     });
+    shared.repair.progress.lock().status.damage = repairs;
     tasks.spawn_cleanup(close(shared.clone(), flusher.clone(), closed_tx));
-    if identity.stage == Stage::Founding {
+    if identity.stage == Stage::Founding && !shared.consensus.is_fenced() {
         let bootstrap = shared.consensus.bootstrap(shared.member());
         if let Err(error) = tasks.seeded(bootstrap).await {
             shared.shutdown.trigger(StopReason::Internal(error.clone()));
@@ -214,7 +225,10 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
     tasks.spawn_critical("connectivity", leadership::check_connectivity(state()));
     tasks.spawn_critical("probes", probe::run(state()));
     tasks.spawn_critical("duplicate check", duplicate::run(state()));
-    tasks.spawn_critical("replacement", replacement::run(state(), replacement));
+    tasks.spawn_critical(
+        "replacement",
+        replacement::run(state(), replacement, shared.consensus.is_fenced()),
+    );
     tasks.spawn("cluster version", cluster_version::raise(state()));
     if !is_current {
         tasks.spawn("recovery", recovery::run(state(), trusts_log));
@@ -260,29 +274,23 @@ fn validate_config(config: &NodeConfig) -> Result<(), StartError> {
     Ok(())
 }
 
-async fn read_identity(
+async fn open_directory(
     config: &NodeConfig,
     env: &Env,
     executor: &Executor,
-) -> Result<(Identity, Progress), StartError> {
-    let disk = env.disk.clone();
-    let dir = config.data_dir.clone();
-    let read = move || {
-        let Some(mut identity) = Identity::read(&*disk, &dir)? else {
-            return Ok(None);
-        };
-        let progress = replacement::prepare(&*disk, &dir, &mut identity)?;
-        Ok(Some((identity, progress)))
+) -> Result<(Identity, Progress, History, Storage), StartError> {
+    let (config, env) = (config.clone(), env.clone());
+    let open = move || {
+        let (disk, dir) = (&*env.disk, &config.data_dir);
+        let mut identity = Identity::read(disk, dir)?.ok_or(StartError::NoIdentity)?;
+        if identity.stage == Stage::Drawn {
+            return Err(StartError::NoCluster);
+        }
+        let progress = replacement::prepare(&env, dir, &mut identity)?;
+        let mut history = file::load(disk, &dir.join(History::FILE));
+        let storage = recover(&config, &env, &identity, &mut history)?;
+        Ok((identity, progress, history, storage))
     };
-    match executor.run(read).await {
-        Ok(Ok(Some((identity, _)))) if identity.stage == Stage::Drawn => Err(StartError::NoCluster),
-        Ok(Ok(Some(loaded))) => Ok(loaded),
-        Ok(Ok(None)) => Err(StartError::NoIdentity),
-        Ok(Err(error)) => Err(match error {
-            IdentityError::Corrupt => StartError::Corrupt(error.to_string()),
-            IdentityError::TooNew { .. } => StartError::TooNew(error.to_string()),
-            IdentityError::Disk(_) => StartError::Disk(error.to_string()),
-        }),
-        Err(closed) => Err(StartError::Internal(closed.to_string())),
-    }
+    let opened = executor.run(open).await;
+    opened.map_err(|closed| StartError::Internal(closed.to_string()))?
 }

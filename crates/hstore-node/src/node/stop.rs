@@ -66,7 +66,7 @@ impl Node {
     }
 }
 
-/// Waits for shutdown, then stops the tasks, consensus, the store and the log, in that order. After
+/// Waits for shutdown, then stops the tasks, consensus, the log and the store, in that order. After
 /// a failure the store and log are not closed, because the in-memory state cannot be trusted.
 pub(super) async fn close(shared: Arc<Shared>, flusher: Executor, closed: watch::Sender<bool>) {
     let reason = shared.shutdown.wait().await;
@@ -78,7 +78,11 @@ pub(super) async fn close(shared: Arc<Shared>, flusher: Executor, closed: watch:
     let is_clean = matches!(reason, StopReason::Requested | StopReason::Removed);
     consensus.stop().await;
     if is_clean {
-        let is_current = shared.has_recovered(Recovered::Everything);
+        // A cleanly closed store proves to the next start that the log had all of its entries.
+        let log = consensus.close_log().await;
+        let log =
+            log.inspect_err(|error| tracing::warn!("the log was not closed cleanly: {error}"));
+        let is_current = log.is_ok() && shared.has_recovered(Recovered::Everything);
         let close = move || {
             if is_current {
                 store.close()
@@ -91,7 +95,13 @@ pub(super) async fn close(shared: Arc<Shared>, flusher: Executor, closed: watch:
             Ok(Err(fault)) => tracing::warn!("the store was not closed cleanly: {fault}"),
             Err(error) => tracing::warn!("the store was not closed: {error}"),
         }
-        consensus.close_log().await;
+    } else if matches!(reason, StopReason::DataCorrupt(_)) {
+        let failed_entry = consensus.hold.failed_entry.get().map(|index| index.0);
+        let saving = shared.update_history(|history| {
+            history.record_stop(shared.env.clock.since_epoch());
+            history.failed_entry = failed_entry.or(history.failed_entry);
+        });
+        saving.await;
     }
     let _no_receiver = closed.send(true);
 }

@@ -34,7 +34,7 @@ pub(crate) struct Report {
     /// The peer address that the process advertises.
     #[prost(string, tag = "4")]
     pub(crate) peer_address: String,
-    /// Whether it lost log entries and is waiting to be replaced.
+    /// Whether it lost data and is waiting to be replaced.
     #[prost(bool, tag = "5")]
     pub(crate) is_fenced: bool,
     /// Whether it has explicit timing or a starved host, and must not be replaced early.

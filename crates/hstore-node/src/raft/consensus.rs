@@ -18,11 +18,12 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::{Instant as _, ServerState};
 use tokio::sync::{Notify, RwLock, watch};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
+use super::apply_hold::ApplyHold;
 use super::codec;
 use super::config::Timing;
 use super::disk_health::DiskHealth;
+use super::fence::Fence;
 use super::followers::Followers;
 use super::lease_clock::LeaseClock;
 use super::log::Log;
@@ -65,8 +66,8 @@ pub(crate) struct Consensus {
     pub(super) disk: Arc<DiskHealth>,
     pub(super) detector: Arc<Detector>,
     pub(super) resignations: Arc<Notify>,
-    /// Canceled once this node is known to have lost log entries.
-    pub(super) fence: CancellationToken,
+    pub(crate) fence: Fence,
+    pub(crate) hold: Arc<ApplyHold>,
     pub(super) timing: Timing,
     /// Each membership change that this node runs holds a weak reference until it ends.
     pub(super) active_changes: Arc<()>,
@@ -162,17 +163,6 @@ impl Consensus {
     /// Retries replication to a peer without waiting for the backoff.
     pub(crate) async fn resume_replication(&self, peer: NodeId) {
         let _stopped = self.raft.trigger().reset_backoff([peer.0]).await;
-    }
-
-    /// Returns whether this node has lost log entries. A fenced node never votes, campaigns or
-    /// acknowledges anything again. It still tracks the leader, to request its replacement.
-    pub(crate) fn is_fenced(&self) -> bool {
-        self.fence.is_cancelled()
-    }
-
-    /// Waits until this node is fenced. Cancel safe.
-    pub(crate) async fn fenced(&self) {
-        self.fence.cancelled().await;
     }
 
     /// Appends an entry that raises the cluster version, and waits for the result. The caller reads
@@ -415,10 +405,8 @@ impl Consensus {
     }
 
     /// Writes pending changes and closes the log. Must be called after `stop`.
-    pub(crate) async fn close_log(&self) {
-        if let Err(error) = self.log.writer().close().await {
-            tracing::warn!("the log was not closed cleanly: {error}");
-        }
+    pub(crate) async fn close_log(&self) -> std::io::Result<()> {
+        self.log.writer().close().await
     }
 }
 

@@ -58,6 +58,7 @@ impl Consensus {
             // openraft would queue a response for as long as the disk hangs.
             return Err(Rejection::disk_hung());
         }
+        self.check_leader_log(&request);
         if self.is_fenced() {
             // Take only the leader's identity from it.
             (request.prev_log_id, request.leader_commit) = (None, None);
@@ -72,12 +73,10 @@ impl Consensus {
             AppendEntriesResponse::PartialSuccess(matching) => Ok(matching),
             AppendEntriesResponse::Conflict => {
                 // A heartbeat names the last entry that this node acknowledged as durable.
-                tracing::error!(
-                    acknowledged = prev.map(|id| id.index),
-                    last = self.log.last().map(|index| index.0),
-                    "acknowledged log entries are missing: the data directory was rolled back"
-                );
-                self.fence.cancel();
+                let index = prev.map_or(0, |id| id.index);
+                self.fence.raise(format!(
+                    "the acknowledged entry {index} is missing: the data directory was rolled back"
+                ));
                 return Err(fenced());
             }
             AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
@@ -109,6 +108,7 @@ impl Consensus {
                 Some((_, false)) | None => this.sync_deferred(),
             }
             let (request, is_notice) = append?;
+            this.check_leader_log(&request);
             if this.is_fenced() {
                 return None;
             }
@@ -161,7 +161,7 @@ async fn read_append(
 fn fenced() -> Rejection {
     Rejection::new(
         ErrorCode::DataCorrupt,
-        "this member lost log entries and is being replaced",
+        "this member lost data and is being replaced",
     )
 }
 

@@ -3,6 +3,8 @@
 //! Invariants:
 //! - Entries are readable as soon as `append` returns, and the log has no gaps.
 //! - A replication read is bounded in bytes, but returns at least one entry if any is available.
+//! - Log IDs and votes only increase. No applied entry is truncated, and no entry is purged unless
+//!   a snapshot covers it. A violation stops the node before the log changes.
 //! - Disk reads run on the read pool.
 
 use std::fmt::Debug;
@@ -18,12 +20,14 @@ use hstore_core::injected_bugs::{self, Bug};
 use hstore_storage::wal::{LogEntry, Recovered, WalError, WalReader};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::archive::Backlog;
 use super::codec;
 use super::disk_health::Activity;
 use super::log_writer::LogWriter;
+use super::snapshot::SnapshotFiles;
+use super::state_machine::AppliedState;
 use super::types::{Entry, RaftLogId, TypeConfig, Vote, core_log_id, raft_log_id};
 use crate::env::Executors;
 use crate::runtime::Shutdown;
@@ -60,6 +64,8 @@ pub(crate) struct Log {
     backlog: Arc<Backlog>,
     /// The reads that need the disk.
     reads: Arc<Mutex<Activity>>,
+    /// Absent only in openraft's storage suite, which changes the log without a state machine.
+    machine: Option<Arc<(watch::Receiver<AppliedState>, SnapshotFiles)>>,
 }
 
 impl Log {
@@ -87,7 +93,25 @@ impl Log {
             vote: Arc::new(Mutex::new(vote)),
             backlog: Arc::default(),
             reads: Arc::default(),
+            machine: None,
         })
+    }
+
+    /// Enables the checks of the invariants.
+    pub(super) fn checked_against(
+        mut self,
+        applied: watch::Receiver<AppliedState>,
+        snapshots: SnapshotFiles,
+    ) -> Log {
+        self.machine = Some(Arc::new((applied, snapshots)));
+        self
+    }
+
+    fn check(&self, holds: bool, violation: &str) -> io::Result<()> {
+        if holds || self.machine.is_none() {
+            return Ok(());
+        }
+        Err(self.shutdown.fail(ErrorCode::Internal, violation))
     }
 
     pub(crate) fn writer(&self) -> &LogWriter {
@@ -375,6 +399,8 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let saved = self.vote.lock().map(|it| it.leader_id);
+        self.check(saved <= Some(vote.leader_id), "the vote would go back")?;
         if !injected_bugs::is_enabled(Bug::VoteNotPersisted) {
             self.writer.save_vote(codec::encode_vote(vote)).await?;
         }
@@ -394,6 +420,12 @@ impl RaftLogStorage<TypeConfig> for Log {
                 payload: codec::encode_payload(&entry.payload),
             })
             .collect();
+        let ids = self
+            .bounds()
+            .1
+            .into_iter()
+            .chain(entries.iter().map(|it| it.id));
+        self.check(ids.is_sorted(), "log IDs would decrease")?;
         let first = entries.first().map(|entry| entry.id.index.0);
         let last = entries.last().map(|entry| entry.id);
         let bytes: usize = entries.iter().map(|entry| entry.payload.len()).sum();
@@ -417,6 +449,9 @@ impl RaftLogStorage<TypeConfig> for Log {
         if current.map(|id| id.index) <= last.map(|id| id.index) {
             return Ok(());
         }
+        let applied = self.machine.as_ref().and_then(|it| it.0.borrow().last);
+        let keeps_applied = applied.map(|id| id.index) <= last.map(|id| id.index);
+        self.check(keeps_applied, "an applied entry would be truncated")?;
         self.writer.truncate_after(last).await?;
         let mut extent = self.extent.lock();
         extent.last = last.max(extent.purged);
@@ -425,6 +460,9 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn purge(&mut self, log_id: RaftLogId) -> io::Result<()> {
         let upto = core_log_id(&log_id);
+        let covered = self.machine.as_ref().and_then(|it| it.1.last_log_id());
+        let is_covered = covered.is_some_and(|id| id.index >= upto.index);
+        self.check(is_covered, "the log would be purged beyond the snapshot")?;
         {
             let mut extent = self.extent.lock();
             if extent.purged.map(|purged| purged.index) >= Some(upto.index) {

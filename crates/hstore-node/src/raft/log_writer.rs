@@ -40,6 +40,7 @@ enum Change {
     Vote(Bytes, Completion),
     Truncate(Option<LogId>, Completion),
     Purge(LogId),
+    RepeatState,
     /// Writes nothing; completes when all earlier changes are durable.
     Barrier(Completion),
 }
@@ -180,6 +181,11 @@ impl LogWriter {
         self.submit(self.queue.lock(), Change::Purge(upto));
     }
 
+    /// Makes the earlier records dispensable once a snapshot or a closed store covers their entries.
+    pub(super) fn repeat_state(&self) {
+        self.submit(self.queue.lock(), Change::RepeatState);
+    }
+
     /// Returns the first index of the longest range that ends at `upto` and fits both limits, or 0
     /// if the log is closed. Blocks while a sync is in progress.
     pub(crate) fn keep_from(&self, upto: u64, entries_max: u64, bytes_max: u64) -> u64 {
@@ -230,6 +236,7 @@ impl LogWriter {
 
     /// Writes the queued changes and closes the WAL. Later changes fail.
     pub(crate) async fn close(&self) -> io::Result<()> {
+        self.repeat_state();
         let this = self.clone();
         self.executor
             .run(move || {
@@ -317,7 +324,7 @@ impl LogWriter {
                 Change::Vote(_, done) | Change::Truncate(_, done) | Change::Barrier(done) => {
                     let _gone = done.send(clone_result(&result));
                 }
-                Change::Purge(_) => {}
+                Change::Purge(_) | Change::RepeatState => {}
             }
         }
     }
@@ -333,6 +340,7 @@ impl LogWriter {
                 Ok(())
             }
             Change::Barrier(_) => Ok(()),
+            Change::RepeatState => wal.repeat_state(),
             Change::Vote(vote, _) => wal.save_vote(vote.clone()),
             Change::Truncate(last, _) => wal.truncate_after(*last),
             Change::Purge(upto) => {
@@ -359,7 +367,11 @@ impl LogWriter {
 fn last_appended(changes: &[Change]) -> Option<LogIndex> {
     let entries = changes.iter().filter_map(|change| match change {
         Change::Append(entries, _) => entries.last(),
-        Change::Vote(..) | Change::Truncate(..) | Change::Barrier(_) | Change::Purge(_) => None,
+        Change::Vote(..)
+        | Change::Truncate(..)
+        | Change::Barrier(_)
+        | Change::Purge(_)
+        | Change::RepeatState => None,
     });
     entries.map(|entry| entry.id.index).max()
 }

@@ -8,11 +8,6 @@ use super::consensus::Consensus;
 use super::snapshot::SnapshotFiles;
 
 impl Consensus {
-    /// Fences this node, which makes it rejoin under a new ID.
-    pub(crate) fn fence(&self) {
-        self.fence.cancel();
-    }
-
     pub(crate) fn snapshot_files(&self) -> &SnapshotFiles {
         &self.snapshots
     }

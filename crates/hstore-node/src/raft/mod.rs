@@ -7,6 +7,7 @@
 //! - An append completes only after it is synced.
 //! - A read is confirmed by a quorum contacted after the read began, never by a lease.
 
+mod apply_hold;
 mod archive;
 mod codec;
 mod config;
@@ -14,10 +15,10 @@ mod consensus;
 mod disk_health;
 mod election;
 mod fast_failover;
+mod fence;
 mod followers;
 mod handlers;
 mod inflight_appends;
-mod known_damage;
 mod lease_clock;
 mod log;
 mod log_writer;
@@ -28,6 +29,7 @@ mod open;
 mod pacer;
 mod purge;
 mod read_index;
+mod recovery;
 mod replay;
 mod reply_budget;
 mod silence;
@@ -38,6 +40,7 @@ mod storage_tests;
 mod types;
 pub(crate) mod wire;
 
+pub(crate) use apply_hold::ApplyHold;
 pub use archive::CommittedEntry;
 pub(crate) use archive::Hold;
 pub(crate) use codec::encode_payload;
@@ -45,11 +48,12 @@ pub use codec::{encoded_proposals, without_signing_keys};
 pub(crate) use consensus::{Consensus, ProposeError, StateChanges};
 pub(crate) use disk_health::Grade;
 pub(crate) use fast_failover::FastFailover;
-pub(crate) use known_damage::wait_for_repair;
+pub(crate) use fence::Fence;
 pub(crate) use lease_clock::{LeaseClock, STAMP_INTERVAL};
 pub(crate) use membership::ChangeError;
 pub(crate) use open::ConsensusBuilder;
 pub(crate) use purge::{LearnerProgress, LogRetention};
+pub(crate) use recovery::{Storage, recover};
 pub use replay::{Replay, ReplayError, ReplayTarget};
 pub(crate) use snapshot::snapshot_code;
 pub(crate) use state_machine::AppliedState;

@@ -28,7 +28,9 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
+use super::apply_hold::ApplyHold;
 use super::codec::{self, Body};
+use super::fence::Fence;
 use super::lease_clock::LeaseClock;
 use super::log_writer::LogWriter;
 use super::reply_budget::ReplyBudget;
@@ -80,8 +82,8 @@ pub(crate) struct StateMachine {
     pub(super) flusher: Executor,
     /// The last flush that apply started, unless it has seen the result.
     pub(super) flush: Option<Flush>,
-    /// Set until the first entry is applied.
-    pub(super) opened_at: Option<Instant>,
+    pub(super) hold: Arc<ApplyHold>,
+    pub(super) fence: Fence,
     /// Applies entries that may touch any number of keys.
     pub(super) executor: Executor,
     pub(super) log: LogWriter,
@@ -113,6 +115,15 @@ impl StateMachine {
         for item in chunk {
             let (entry, responder) = item?;
             let id = core_log_id(&entry.log_id);
+            if self.hold.entry == Some(id.index) {
+                let is_given_up =
+                    || self.fence.reason().is_some() || self.shutdown.reason().is_some();
+                self.hold.wait(&self.store, is_given_up).await;
+            }
+            if self.hold.is_active() {
+                // This replica is given up, but openraft must keep tracking the leader.
+                continue;
+            }
             let is_own = id.leader == self.node && id.term > self.start_term;
             own &= is_own || !matches!(entry.payload, EntryPayload::Normal(_));
             self.timeline.committed(id.index);
@@ -187,6 +198,9 @@ impl StateMachine {
         } else {
             self.store.apply_entry(id, item)
         };
+        if applied.as_ref().is_err_and(StoreFault::is_damage) {
+            self.hold.failed_entry.get_or_init(|| id.index);
+        }
         if summary.changes_trust && applied.is_ok() {
             self.publish_trust();
         }
@@ -297,9 +311,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        if let Some(opened_at) = self.opened_at.take() {
-            super::wait_for_repair(&self.store, opened_at).await;
-        }
         let mut chunks = entries.ready_chunks(CHUNK_ENTRIES_MAX);
         while let Some(chunk) = chunks.next().await {
             let mut rest = chunk.into_iter();
@@ -326,12 +337,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Builder {
             store: self.store.clone(),
             snapshots: self.snapshots.clone(),
+            log: self.log.clone(),
         }
     }
 
     async fn install_snapshot(&mut self, meta: &Meta, snapshot: SnapshotData) -> io::Result<()> {
         self.record_removed(&core_membership(&meta.last_membership));
         self.snapshots.install(snapshot).await?;
+        self.log.repeat_state();
         let (last, membership) = self.store.applied();
         if last.map(raft_log_id) != meta.last_log_id {
             let message = format!(

@@ -129,9 +129,12 @@ impl Builder {
             identity: &first_node(),
             flusher: env.lanes.lane("flush"),
             shutdown: Shutdown::default(),
-            is_fenced: false,
+            fence: super::Fence::default(),
+            hold: Arc::default(),
         };
-        let (log, machine) = builder.open_storage().await.unwrap();
+        let mut history = crate::damage::History::default();
+        let storage = super::recover(&config, &env, &first_node(), &mut history);
+        let (log, machine) = builder.wrap(storage.unwrap()).unwrap();
         (log, Gapless(machine))
     }
 }

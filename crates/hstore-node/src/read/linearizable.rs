@@ -290,7 +290,11 @@ impl IndexSource {
             () = leader_changed(&self.consensus, leader) => return None,
         };
         let index: IndexWire = decode(&response)?;
-        Some(LogIndex(index.index))
+        // A read index is in the leader's term. If an older entry is applied there, this replica has
+        // diverged, and the leader's next append fences it.
+        let applied = self.consensus.applied().borrow().last;
+        let has_diverged = applied.is_some_and(|id| id.index.0 >= index.index && id.term.0 < term);
+        (!has_diverged && !self.consensus.is_fenced()).then_some(LogIndex(index.index))
     }
 
     /// Returns the local applied index if an injected bug uses it as the read index.

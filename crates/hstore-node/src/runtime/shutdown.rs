@@ -3,6 +3,7 @@
 //! The first reason wins and never changes. The node serves no requests once it is set.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use hstore_core::error::ErrorCode;
@@ -10,16 +11,27 @@ use hstore_storage::disk::is_out_of_descriptors;
 use hstore_storage::store::{Store, StoreFault};
 use tokio::sync::watch;
 
-use crate::error::{Halt, StopReason};
+use crate::error::{Halt, NodeError, StopReason};
 
 /// A node's shutdown signal. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shutdown {
     reason: Arc<watch::Sender<Option<StopReason>>>,
     halt: Arc<OnceLock<Halt>>,
+    /// Whether damage that stops the node asks for a restart, at which startup repairs it.
+    restarts_for_damage: bool,
+    /// Set when a read finds damage outside the segments, which record their own.
+    pub(crate) needs_scrub: Arc<AtomicBool>,
 }
 
 impl Shutdown {
+    pub(crate) fn new(restarts_for_damage: bool) -> Shutdown {
+        Shutdown {
+            restarts_for_damage,
+            ..Shutdown::default()
+        }
+    }
+
     /// Stops the node, unless it has already stopped.
     pub(crate) fn trigger(&self, reason: StopReason) {
         if let StopReason::DiskFailed(cause) | StopReason::Internal(cause) = &reason
@@ -48,6 +60,9 @@ impl Shutdown {
             ErrorCode::DataCorrupt | ErrorCode::FormatTooNew => StopReason::DataCorrupt,
             _ => StopReason::Internal,
         };
+        if code == ErrorCode::DataCorrupt && self.restarts_for_damage && self.reason().is_none() {
+            self.halt.get_or_init(|| Halt::Rebuilding);
+        }
         self.trigger(reason(message.to_string()));
         io_error(code, message)
     }
@@ -55,8 +70,39 @@ impl Shutdown {
     /// Like `fail`, but reports the root cause of a store fault as the stop reason.
     pub(crate) fn store_failed(&self, store: &Store, fault: &StoreFault) -> io::Error {
         let (code, message) = store.root_cause(fault);
-        self.fail(code, &message);
+        let is_damage = fault.is_damage();
+        self.fail(
+            if is_damage {
+                ErrorCode::DataCorrupt
+            } else {
+                code
+            },
+            &message,
+        );
         io_error(fault.code(), fault)
+    }
+
+    /// Returns the error for a failed read. Damage fails only that read, with a retryable error,
+    /// until it is repaired. Any other fault stops the node.
+    pub(crate) fn read_failed(&self, store: &Store, fault: &StoreFault) -> NodeError {
+        if !fault.is_damage() {
+            self.store_failed(store, fault);
+            return self.stop_error();
+        }
+        if !matches!(fault, StoreFault::Snapshot(_)) {
+            self.needs_scrub.store(true, Ordering::Relaxed);
+        }
+        let reason = format!("this node cannot read the data until it is repaired: {fault}");
+        NodeError::refused(ErrorCode::Unreachable, reason)
+    }
+
+    /// Returns the error for a request that a stopping node does not serve.
+    pub(crate) fn stop_error(&self) -> NodeError {
+        match self.reason() {
+            None | Some(StopReason::Requested) => NodeError::ShuttingDown,
+            Some(_) if self.halted() == Some(Halt::Rebuilding) => NodeError::ShuttingDown,
+            Some(reason) => NodeError::Stopped(reason),
+        }
     }
 
     /// Stops the node for a cause that the host program must act on.

@@ -3,6 +3,7 @@
 //! Operations that `Node` exposes under the same name are documented there.
 
 pub(crate) mod archive;
+mod damage;
 mod injected_bugs;
 mod membership;
 mod probe;
@@ -27,6 +28,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 
 use crate::config::NodeConfig;
+use crate::damage::History;
 use crate::env::{Env, Executor, ReadPool};
 use crate::error::{NodeError, StopReason};
 use crate::identity::{Identity, IdentityError};
@@ -96,6 +98,7 @@ pub(crate) struct Shared {
     /// The state of continuous backup, set by the host program.
     pub(crate) archive: archive::ArchiveReports,
     pub(crate) repair: repair::RepairState,
+    pub(crate) history: Arc<Mutex<History>>,
 }
 
 impl Shared {
@@ -130,11 +133,12 @@ impl Shared {
         self.stop_error()
     }
 
+    pub(crate) fn read_failed(&self, fault: &StoreFault) -> NodeError {
+        self.shutdown.read_failed(self.store(), fault)
+    }
+
     pub(crate) fn stop_error(&self) -> NodeError {
-        match self.shutdown.reason() {
-            None | Some(StopReason::Requested) => NodeError::ShuttingDown,
-            Some(reason) => NodeError::Stopped(reason),
-        }
+        self.shutdown.stop_error()
     }
 
     /// Fails if the node has stopped.

@@ -46,7 +46,7 @@ impl Shared {
         } else {
             Box::pin(self.try_range_in_turn(principal, &range, permit.as_ref())).await
         };
-        let read = match attempt.map_err(|fault| self.fail_stop(&fault))? {
+        let read = match attempt.map_err(|fault| self.read_failed(&fault))? {
             Attempt::Read(read) => read,
             Attempt::NoRoom => return Err(NodeError::Overloaded),
             // Boxed to keep the future small for the common case.
@@ -135,9 +135,8 @@ impl Shared {
     ) -> Result<(), NodeError> {
         self.check_serving()?;
         let is_recovered = self.has_recovered(Recovered::Everything);
-        if !is_recovered {
-            // Boxed to keep the future of every read small.
-            Box::pin(self.repaired(deadline)).await?;
+        if !is_recovered && self.consensus.is_fenced() {
+            return Err(self.not_recovered());
         }
         match consistency {
             Consistency::Serializable => self.recovered(deadline).await,
@@ -198,7 +197,7 @@ impl Shared {
     ) -> Result<T, NodeError> {
         match timeout_at(deadline, reading).await {
             Ok(Ok(Ok(value))) => Ok(value),
-            Ok(Ok(Err(fault))) => Err(self.fail_stop(&fault)),
+            Ok(Ok(Err(fault))) => Err(self.read_failed(&fault)),
             Ok(Err(_closed)) => Err(self.stop_error()),
             Err(_elapsed) => Err(NodeError::Timeout),
         }

@@ -7,11 +7,10 @@
 use std::time::Duration;
 
 use hstore_core::error::ErrorCode;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::Shared;
 use crate::error::NodeError;
-use crate::raft::wait_for_repair;
 use crate::status::Recovered;
 
 /// How long a request waits for recovery while there is no leader.
@@ -40,12 +39,6 @@ impl Shared {
         Box::pin(self.wait_for(Recovered::Everything, deadline)).await
     }
 
-    /// Waits for the repair of the damage that stopped the last process, if any.
-    pub(super) async fn repaired(&self, deadline: Instant) -> Result<(), NodeError> {
-        let repaired = timeout_at(deadline, wait_for_repair(self.store(), self.started)).await;
-        repaired.map_err(|_elapsed| self.not_recovered())
-    }
-
     pub(crate) async fn wait_for(
         &self,
         level: Recovered,
@@ -69,7 +62,7 @@ impl Shared {
 
     pub(crate) fn not_recovered(&self) -> NodeError {
         let cause = if self.consensus.is_fenced() {
-            "lost log entries and is waiting to be replaced"
+            "lost data and is waiting to be replaced"
         } else {
             "has not caught up since it started"
         };

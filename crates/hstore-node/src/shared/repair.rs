@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
+use crate::damage::{Damage, REPLACEMENTS_PER_DAY};
 use crate::env::{Executor, ExecutorClosed};
 use crate::sync::Mutex;
 
@@ -22,6 +23,9 @@ pub struct RepairConfig {
     pub scrub_bytes_per_second: u64,
     /// How long a voter must be dead before a learner replaces it, or `None` for never.
     pub replace_voter_after: Option<Duration>,
+    /// How often the node may rejoin under a new ID within a day.
+    #[doc(hidden)]
+    pub replacements_per_day: u32,
 }
 
 impl Default for RepairConfig {
@@ -30,6 +34,7 @@ impl Default for RepairConfig {
             scrub_interval: Some(Duration::from_hours(6)),
             scrub_bytes_per_second: 32 << 20,
             replace_voter_after: None,
+            replacements_per_day: REPLACEMENTS_PER_DAY,
         }
     }
 }
@@ -61,24 +66,6 @@ pub struct ScrubStatus {
     pub repairs: u64,
 }
 
-/// One finding of a scrub.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-#[non_exhaustive]
-pub struct Damage {
-    /// What is damaged: `identity`, `wal`, `snapshot`, `store` or `hash`.
-    #[prost(string, tag = "1")]
-    pub component: String,
-    /// The file and offset, or the hashes that differ.
-    #[prost(string, tag = "2")]
-    pub description: String,
-    /// Whether the damage has been repaired.
-    #[prost(bool, tag = "3")]
-    pub is_repaired: bool,
-    /// How it was or is being repaired, or why it was not.
-    #[prost(string, tag = "4")]
-    pub action: String,
-}
-
 /// The grade of the free space on the node's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum DiskSpace {
@@ -93,7 +80,10 @@ pub(crate) enum DiskSpace {
 /// The state behind the lock of [`RepairState`].
 #[derive(Default)]
 pub(crate) struct RepairProgress {
-    pub(crate) config: RepairConfig,
+    /// `None` until the host program has set it.
+    pub(crate) config: Option<RepairConfig>,
+    /// The reason for which this node should give up its data.
+    pub(crate) requested_replacement: Option<String>,
     pub(crate) status: ScrubStatus,
     /// Whether a scrub has been requested since the last one began.
     pub(crate) is_requested: bool,
@@ -131,7 +121,7 @@ impl Default for RepairState {
 
 impl RepairState {
     pub(crate) fn config(&self) -> RepairConfig {
-        self.progress.lock().config
+        self.progress.lock().config.unwrap_or_default()
     }
 
     pub(crate) fn status(&self) -> ScrubStatus {
@@ -176,7 +166,11 @@ impl RepairState {
     pub(crate) async fn throttle(&self, bytes: u64) {
         let until = {
             let mut progress = self.progress.lock();
-            let rate = progress.config.scrub_bytes_per_second.max(1);
+            let rate = progress
+                .config
+                .unwrap_or_default()
+                .scrub_bytes_per_second
+                .max(1);
             let now = Instant::now();
             let start = progress.next_read.map_or(now, |next| next.max(now));
             let pause = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);

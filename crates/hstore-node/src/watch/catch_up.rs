@@ -41,6 +41,9 @@ pub(super) async fn catch_up_step(hub: &Hub, history: &HistorySource) -> bool {
         [KeyRange::One(key), ..] => store.key_changes_from(key, from, DISK_CHUNK_BYTES),
         keys => store.changes_from(keys, from, DISK_CHUNK_BYTES),
     };
-    hub.deliver(&batch, history.fetch(read).await);
+    match history.fetch(read).await {
+        Some(history) => hub.deliver(&batch, history),
+        None => hub.postpone(&batch),
+    }
     true
 }

@@ -226,6 +226,11 @@ impl Hub {
         self.state.lock().next_catch_up()
     }
 
+    /// Gives the next watcher its turn after the read for `batch` has failed.
+    pub(super) fn postpone(&self, batch: &CatchUpBatch) {
+        self.state.lock().postpone(batch);
+    }
+
     /// Delivers the history read for a catch-up batch.
     pub(super) fn deliver(&self, batch: &CatchUpBatch, history: HistoryRead) {
         let mut state = self.state.lock();

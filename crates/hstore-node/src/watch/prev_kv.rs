@@ -22,6 +22,7 @@ use hstore_storage::store::{Store, StoreFault};
 use super::history::HistorySource;
 use super::outbox::event_bytes;
 use super::types::{Delivery, Event, WatchId};
+use crate::error::NodeError;
 
 /// The amount loaded per step, small enough to count as a short read.
 const STEP_BYTES: usize = 256 * 1024;
@@ -48,7 +49,7 @@ pub(super) struct PrevKvLoader {
     /// Previous values loaded for the events after `part`.
     loaded: IntoIter<Option<Record>>,
     /// The disk read in progress. It is stored here to survive cancellation.
-    lookup: Option<BoxFuture<'static, Option<PrevRecords>>>,
+    lookup: Option<BoxFuture<'static, Result<PrevRecords, NodeError>>>,
 }
 
 impl PrevKvLoader {
@@ -123,15 +124,15 @@ impl PrevKvLoader {
         None
     }
 
-    /// Loads more previous values. Returns false if the node is stopping. Cancel safe.
-    pub(super) async fn load_more(&mut self, history: &HistorySource) -> bool {
+    /// Loads more previous values. Cancel safe.
+    pub(super) async fn load_more(&mut self, history: &HistorySource) -> Result<(), NodeError> {
         let from = self.sent + self.part.len();
         // Fast path: the values are usually in memory. An error here recurs in the read below.
         if self.lookup.is_none() && self.part.is_empty() {
             let loaded = load(&history.store, &self.events[from..], false).unwrap_or_default();
             if !loaded.is_empty() {
                 self.loaded = loaded.into_iter();
-                return true;
+                return Ok(());
             }
         }
         let lookup = self.lookup.get_or_insert_with(|| {
@@ -141,11 +142,8 @@ impl PrevKvLoader {
         });
         let loaded = lookup.await;
         self.lookup = None;
-        let Some(loaded) = loaded else {
-            return false;
-        };
-        self.loaded = loaded.into_iter();
-        true
+        self.loaded = loaded?.into_iter();
+        Ok(())
     }
 }
 

@@ -426,6 +426,14 @@ impl State {
         })
     }
 
+    pub(super) fn postpone(&mut self, batch: &CatchUpBatch) {
+        let later = (
+            Bound::Excluded((batch.from, batch.watchers[0])),
+            Bound::Unbounded,
+        );
+        self.catch_up_cursor = self.behind.range(later).next().copied();
+    }
+
     pub(super) fn deliver(
         &mut self,
         batch: &CatchUpBatch,

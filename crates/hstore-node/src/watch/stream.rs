@@ -70,7 +70,8 @@ impl WatchStream {
         self.outbox.control_len()
     }
 
-    /// Waits for the next delivery. Fails when the node stops. Cancel safe.
+    /// Waits for the next delivery. Fails when the node stops, or a previous value is damaged.
+    /// Cancel safe.
     pub async fn next(&mut self) -> Result<Delivery, NodeError> {
         loop {
             if let Some(loader) = &mut self.loader {
@@ -82,9 +83,7 @@ impl WatchStream {
                     }
                     return Ok(part);
                 }
-                if !loader.load_more(&self.history).await {
-                    return Err(NodeError::ShuttingDown);
-                }
+                loader.load_more(&self.history).await?;
                 continue;
             }
             // The caller has finished sending the previous part.

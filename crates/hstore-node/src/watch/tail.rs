@@ -111,9 +111,11 @@ pub(super) async fn tail_step(hub: &Hub, history: &HistorySource) -> bool {
     let bytes = hub.limits().chunk_bytes;
     let read = move |store: &Store| store.changes_from(&[KeyRange::all()], from, bytes);
     let result = match history.store.tail(from, bytes) {
-        Some(chunk) => HistoryRead::Stretch(chunk),
+        Some(chunk) => Some(HistoryRead::Stretch(chunk)),
         None => history.fetch(read).await,
     };
-    hub.publish(from, result);
+    if let Some(result) = result {
+        hub.publish(from, result);
+    }
     true
 }

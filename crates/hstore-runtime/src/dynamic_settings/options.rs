@@ -8,7 +8,7 @@ use hstore_core::user_limit::{self, UserLimit};
 use hstore_core::version::ClusterVersion;
 use hstore_encryption::Recipients;
 
-use super::repair::{REPLACE_VOTER_AFTER, SCRUB_INTERVAL, SCRUB_RATE};
+use super::repair::{REPLACE_VOTER_AFTER, SCRUB_INTERVAL, SCRUB_RATE, SELF_REPLACEMENTS};
 use super::{BackupLocation, duration_within};
 
 /// The value that disables a feature.
@@ -37,6 +37,7 @@ pub const OPTIONS: &[ClusterOption] = &[
     REPLACE_VOTER_AFTER,
     SCRUB_INTERVAL,
     SCRUB_RATE,
+    SELF_REPLACEMENTS,
     USER_LEASES,
     USER_REQUEST_RATE,
     USER_WATCHES,

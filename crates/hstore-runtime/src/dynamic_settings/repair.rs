@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hstore_core::options::Options;
-use hstore_node::RepairConfig;
+use hstore_node::{REPLACEMENTS_PER_DAY_MAX, RepairConfig};
 use hstore_term::units::{format_bytes, format_duration};
 
 use super::options::{ClusterOption, OFF};
@@ -38,6 +38,17 @@ pub(super) const SCRUB_RATE: ClusterOption = ClusterOption {
     validate: |text| rate(text).map(format_bytes),
 };
 
+/// How often a damaged node may rejoin under a new ID.
+pub(super) const SELF_REPLACEMENTS: ClusterOption = ClusterOption {
+    name: "self-replacements",
+    help: "Times a day that a damaged node may rejoin under a new ID, or \"off\"",
+    default: "3",
+    validate: |text| match replacements(text)? {
+        0 => Ok(OFF.to_owned()),
+        count => Ok(count.to_string()),
+    },
+};
+
 /// Returns the configuration that the options describe. An invalid value means the default.
 pub fn repair_config(options: &Options) -> RepairConfig {
     let period_of = |option: ClusterOption| period(options.get(option.name)?).ok();
@@ -46,7 +57,20 @@ pub fn repair_config(options: &Options) -> RepairConfig {
     config.replace_voter_after = period_of(REPLACE_VOTER_AFTER).flatten();
     config.scrub_interval = period_of(SCRUB_INTERVAL).unwrap_or(config.scrub_interval);
     config.scrub_bytes_per_second = rate.unwrap_or(config.scrub_bytes_per_second);
+    if let Some(Ok(count)) = options.get(SELF_REPLACEMENTS.name).map(replacements) {
+        config.replacements_per_day = count;
+    }
     config
+}
+
+fn replacements(text: &str) -> Result<u32, String> {
+    let count = if text == OFF {
+        Some(0)
+    } else {
+        text.parse().ok()
+    };
+    let count = count.filter(|count| *count <= REPLACEMENTS_PER_DAY_MAX);
+    count.ok_or_else(|| format!("use off, or a number up to {REPLACEMENTS_PER_DAY_MAX}"))
 }
 
 fn period(text: &str) -> Result<Option<Duration>, String> {
@@ -77,6 +101,10 @@ mod tests {
             Ok(config.replace_voter_after)
         );
         assert_eq!(period(SCRUB_INTERVAL.default), Ok(config.scrub_interval));
+        assert_eq!(
+            replacements(SELF_REPLACEMENTS.default),
+            Ok(config.replacements_per_day)
+        );
         assert_eq!(rate(SCRUB_RATE.default), Ok(config.scrub_bytes_per_second));
     }
 

@@ -18,7 +18,8 @@ Cluster settings apply immediately and override flags, environment and settings 
   hstore-server config print --origin --node alpha
 Settings that can be changed at runtime: auto-compaction, backup, backup-retention,
 cache-bytes, heartbeat, log-level, name, quota-bytes, replace-voter-after,
-scrub-interval, scrub-rate, type (voter or learner), user-leases, user-request-rate, user-watches.";
+scrub-interval, scrub-rate, self-replacements, type (voter or learner),
+user-leases, user-request-rate, user-watches.";
 
 /// Arguments of `config`.
 #[derive(Clone, Debug, Args)]

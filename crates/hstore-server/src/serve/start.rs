@@ -437,7 +437,12 @@ pub(super) fn start_error(error: &StartError, data: &Path) -> CommandError {
     }
     let err = CommandError::new(error.code(), format!("{}: {error}", data.display()));
     match error {
-        StartError::NoCluster | StartError::NoIdentity | StartError::Corrupt(_) => err.hint(
+        StartError::Corrupt(_) => err.hint(format!(
+            "all data files were kept. If the other members are running, join with an empty data \
+             directory; otherwise, see what can be saved with hstore-server recover --data {} --dry-run",
+            output::path(data)
+        )),
+        StartError::NoCluster | StartError::NoIdentity => err.hint(
             "nothing was changed; if other nodes are running, remove this one and rejoin with an \
              empty data directory",
         ),

@@ -55,7 +55,7 @@ pub(super) fn metrics(node: &Node, security: &Security) -> Response<Body> {
     if let Some(status) = node.archive_status() {
         backup::write(&status, &mut text);
     }
-    scrub::write(&node.scrub_status(), &mut text);
+    scrub::write(node, &mut text);
     certificates::write(security, &mut text);
     clock::write(&mut text);
     connections::write(&mut text);

@@ -1,10 +1,11 @@
-//! Metrics of the scrub.
+//! Metrics of the scrub and of self-replacement.
 
-use hstore_node::ScrubStatus;
+use hstore_node::Node;
 
 use super::text::TextEncoder;
 
-pub(super) fn write(status: &ScrubStatus, text: &mut TextEncoder) {
+pub(super) fn write(node: &Node, text: &mut TextEncoder) {
+    let (status, (total, recent)) = (node.scrub_status(), node.replacements());
     text.gauge(
         "hstore_scrub_running",
         "Whether a scrub or a repair is in progress.",
@@ -24,5 +25,20 @@ pub(super) fn write(status: &ScrubStatus, text: &mut TextEncoder) {
         "hstore_scrub_repairs_total",
         "Findings repaired in this data directory.",
         status.repairs,
+    );
+    text.counter(
+        "hstore_self_replacements_total",
+        "Times that this data directory has rejoined under a new member ID.",
+        total,
+    );
+    text.gauge(
+        "hstore_self_replacements_recent",
+        "Self-replacements within the last day.",
+        recent.len(),
+    );
+    text.gauge(
+        "hstore_self_replacement_pending",
+        "Whether this node has lost its data and waits for a new member ID.",
+        u8::from(node.pending_replacement().is_some()),
     );
 }

@@ -189,7 +189,7 @@ pub(crate) async fn respond_with_digest(shared: &Shared, body: &Bytes) -> Result
     }
 }
 
-/// Hashes the store at the configured rate. Unlike `Node::hash`, a failure does not stop the node.
+/// Hashes the store at the configured rate.
 async fn digest(
     shared: &Shared,
     request: DigestRequest,

@@ -8,7 +8,6 @@ mod consent;
 mod disk_space;
 mod reclaim;
 mod remedy;
-mod report;
 mod segments;
 mod spare;
 mod supersede;
@@ -20,12 +19,16 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::reclaim::Reclaimer;
+use crate::damage::file;
 use crate::shared::Shared;
+use crate::shared::repair::ScrubStatus;
 use crate::status::Recovered;
 
 pub(crate) use compare::respond_with_digest;
 pub(crate) use consent::respond_with_consent;
 pub(crate) use segments::{repair_segments, respond_with_records};
+
+const STATUS_FILE: &str = "last-scrub";
 
 /// How often the schedule and the disk use are checked.
 const TICK: Duration = Duration::from_secs(5);
@@ -55,8 +58,20 @@ pub(crate) async fn start(shared: &Arc<Shared>) {
     if shared.repair.executor.set(executor).is_err() {
         return;
     }
-    let status = report::load(shared).await;
+    let (disk, path) = (
+        shared.env.disk.clone(),
+        shared.config.data_dir.join(STATUS_FILE),
+    );
+    let load = move || file::load::<ScrubStatus>(&*disk, &path);
+    let mut status = shared.repair.run(load).await.unwrap_or_default();
     let has_restarted = status.is_running;
+    let repaired_at_start = shared.repair.status().damage;
+    if !repaired_at_start.is_empty() {
+        status.repairs += repaired_at_start.len() as u64;
+        status.damage.retain(|it| !it.is_repaired);
+        status.damage.extend(repaired_at_start);
+        save_status(shared, status.clone()).await;
+    }
     shared.repair.progress.lock().status = status;
     let tasks = &shared.tasks;
     tasks.spawn_critical("scrub", run(shared.clone(), has_restarted));
@@ -104,6 +119,16 @@ async fn run(shared: Arc<Shared>, mut has_restarted: bool) {
             reclaimer.poll(&shared).await;
         }
     }
+}
+
+/// Saves `status`. If it is running, the next start continues with a scrub.
+async fn save_status(shared: &Shared, status: ScrubStatus) {
+    let (disk, path) = (
+        shared.env.disk.clone(),
+        shared.config.data_dir.join(STATUS_FILE),
+    );
+    let save = move || file::save(&*disk, &path, &status);
+    let _not_started = shared.repair.run(save).await;
 }
 
 fn back_off(previous: Option<Duration>) -> Duration {

@@ -1,51 +1,24 @@
-//! Runs one scrub: verifies everything, chooses the least disruptive repair and records the result.
-//!
-//! A damaged segment gets its records from any other member. The store then supersedes a damaged
-//! snapshot or WAL, and those rebuild a damaged engine. A node gives up its data only if that fails,
-//! or if the data itself is wrong.
+//! Runs one scrub: verifies everything, carries out the remedy and records the result.
 //!
 //! Invariants:
 //! - A copy is used for a repair only if this scrub has verified all of it.
 //! - A node gives up its data only if a majority of other voters, including the leader, has proven
 //!   to have the same data and has consented. It rejoins under a new ID, so it never votes twice.
 
-use std::collections::BTreeSet;
 use std::future::pending;
 
-use hstore_core::id::NodeId;
 use hstore_core::injected_bugs::ExtensionBug;
 use hstore_storage::scrub::{ScrubError, keep_copy};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::compare::{Verdict, compare, voters};
-use super::verify::{Component, Finding, Findings, rewrite_identity};
-use super::{Obstacle, POLL, TICK, consent, report, segments, supersede};
+use super::verify::{Finding, Findings, rewrite_identity};
+use super::{Obstacle, POLL, TICK, consent, save_status, segments, supersede};
 use crate::background::replacement;
+use crate::damage::{COPIES_DIR, Component, Condition, Damage, Remedy};
 use crate::error::Halt;
 use crate::shared::Shared;
-use crate::shared::repair::{Damage, ScrubStatus};
-
-/// The directory for copies of damaged files.
-const COPIES_DIR: &str = "damaged";
-
-enum Remedy {
-    /// A new snapshot of the store replaces damaged snapshots and WAL segments.
-    Supersede,
-    /// The node restarts, which rebuilds a damaged store from the snapshot and the WAL.
-    Rebuild,
-    /// The node rejoins and receives the data of these voters.
-    Replace(BTreeSet<NodeId>),
-}
-
-impl Remedy {
-    fn action(&self) -> &'static str {
-        match self {
-            Remedy::Supersede => "replaced by a new snapshot",
-            Remedy::Rebuild => "rebuilt from the snapshot and the WAL",
-            Remedy::Replace(_) => "replaced by the data of a majority, under a new member ID",
-        }
-    }
-}
+use crate::shared::repair::ScrubStatus;
 
 /// Scrubs and repairs the node, and returns whether no damage remains. `has_restarted` means that
 /// the node was already restarted for the known damage, and must not be restarted again.
@@ -62,13 +35,13 @@ pub(super) async fn scrub(shared: &Shared, has_restarted: bool) -> bool {
     preserve(shared, &findings.damage, &known).await;
     let mut segments = repair_segments(shared).await;
     let mut remedy = choose(shared, &mut findings, segments.as_ref().err()).await;
-    if segments.is_err() && matches!(remedy, Ok(Remedy::Replace(_))) {
+    if segments.is_err() && matches!(remedy, Ok(Remedy::Replace)) {
         // The comparison waited for the peers and their compactions, which the repair did not.
         segments = retry_segments(shared).await;
         remedy = choose(shared, &mut findings, segments.as_ref().err()).await;
     }
     preserve(shared, &findings.damage[verified..], &known).await;
-    if has_restarted && matches!(remedy, Ok(Remedy::Rebuild | Remedy::Replace(_))) {
+    if has_restarted && matches!(remedy, Ok(Remedy::Rebuild | Remedy::Replace)) {
         remedy = Err("the damage is still there after a repair; check the hardware".into());
     }
     let is_rewritten = findings.is_damaged(Component::Identity);
@@ -90,13 +63,8 @@ pub(super) async fn scrub(shared: &Shared, has_restarted: bool) -> bool {
             Component::Segment if segments.is_ok() => &segments,
             _ => &data,
         };
-        let action = result.as_ref().map_or_else(|it| it.0.as_str(), |it| *it);
-        Damage {
-            component: finding.component.name().to_owned(),
-            description: finding.description.clone(),
-            is_repaired: result.is_ok(),
-            action: action.to_owned(),
-        }
+        let result = result.as_deref().map_err(|it| it.0.as_str());
+        Damage::new(finding.component, &finding.description, result)
     }));
     let is_intact = damage.iter().all(|it| it.is_repaired);
     let status = finish(shared, damage, &findings).await;
@@ -156,41 +124,53 @@ async fn choose(
     unrepaired: Option<&Obstacle>,
 ) -> Result<Remedy, Obstacle> {
     let durable = [Component::Wal, Component::Snapshot];
-    if findings.is_damaged(Component::Store) || unrepaired.is_some() {
-        let lost = unrepaired.filter(|_| shared.store().is_checkpoint_damaged());
-        if lost.is_none() && durable.iter().all(|it| findings.is_intact(*it))
-            || ExtensionBug::RebuildFromDamagedFiles.is_enabled()
-        {
-            return Ok(Remedy::Rebuild);
-        }
-        if lost.is_none() && !durable.iter().any(|it| findings.is_damaged(*it)) {
-            return Err("the snapshot and the WAL could not be verified".into());
-        }
-        return match compare(shared, false).await? {
-            Verdict::Outvoted(majority) => Ok(Remedy::Replace(majority)),
-            _ => Err(match lost {
-                Some(Obstacle(reason)) => format!(
-                    "{reason}; start one, restore a backup, or run hstore-server \
-                     recover --discard-damaged"
-                )
-                .into(),
-                None => "a rebuild needs damaged files, and no majority has intact data".into(),
-            }),
-        };
-    }
-    if !findings.is_intact(Component::Store) {
+    let lost = unrepaired.filter(|_| shared.store().is_checkpoint_damaged());
+    let is_store_intact = !findings.is_damaged(Component::Store) && unrepaired.is_none();
+    if is_store_intact && !findings.is_intact(Component::Store) {
         return Err("the store could not be verified".into());
     }
-    let (others, remedy) = match compare(shared, true).await {
+    let condition = Condition {
+        is_trusted: !is_store_intact || matches_majority(shared, findings).await?,
+        are_files_intact: lost.is_none() && !durable.iter().any(|it| findings.is_damaged(*it)),
+        is_store_intact,
+    };
+    match shared.remedy(condition) {
+        _ if !is_store_intact && ExtensionBug::RebuildFromDamagedFiles.is_enabled() => {
+            Ok(Remedy::Rebuild)
+        }
+        Remedy::Rebuild if !durable.iter().all(|it| findings.is_intact(*it)) => {
+            Err("the snapshot and the WAL could not be verified".into())
+        }
+        Remedy::Replace if !is_store_intact => {
+            let Verdict::Outvoted(majority) = compare(shared, false).await? else {
+                return Err(
+                    "no majority has intact data; start the members that are down, restore \
+                            a backup, or run hstore-server recover"
+                        .into(),
+                );
+            };
+            findings.majority = majority;
+            Ok(Remedy::Replace)
+        }
+        remedy => Ok(remedy),
+    }
+}
+
+/// Returns false if a majority has other data. Fails if the hashes differ, but no majority agrees.
+async fn matches_majority(shared: &Shared, findings: &mut Findings) -> Result<bool, Obstacle> {
+    let (others, result) = match compare(shared, true).await {
         Ok(Verdict::Consistent) => {
             findings.is_consistent = true;
-            return Ok(Remedy::Supersede);
+            return Ok(true);
         }
-        Ok(Verdict::Outvoted(majority)) => (majority.clone(), Ok(Remedy::Replace(majority))),
+        Ok(Verdict::Outvoted(majority)) => {
+            findings.majority.clone_from(&majority);
+            (majority, Ok(false))
+        }
         Ok(Verdict::Disputed(others)) => (others, Err("no majority has the same hash".into())),
         Err(Obstacle(reason)) => {
             findings.add(Component::Hash, ScrubError::Failed(reason));
-            return Ok(Remedy::Supersede);
+            return Ok(true);
         }
     };
     let name = |node| shared.recorded_member(node).unwrap_or_default().name;
@@ -198,7 +178,7 @@ async fn choose(
     let message = format!("the data differs from that of {}", names.join(", "));
     let location = None;
     findings.add(Component::Hash, ScrubError::Damaged { location, message });
-    remedy
+    result
 }
 
 /// Logs new findings and copies their files.
@@ -234,43 +214,57 @@ async fn apply(
     findings: &Findings,
     remedy: Remedy,
 ) -> Result<&'static str, Obstacle> {
-    if matches!(remedy, Remedy::Supersede) {
-        return supersede_damaged(shared, findings)
-            .await
-            .map(|()| remedy.action());
-    }
-    let damage = findings.damage.iter().map(|finding| Damage {
-        component: finding.component.name().to_owned(),
-        description: finding.description.clone(),
-        is_repaired: false,
-        action: remedy.action().to_owned(),
-    });
+    let cause = || {
+        findings
+            .damage
+            .last()
+            .map_or("", |it| &it.description)
+            .to_owned()
+    };
+    let action = match remedy {
+        // A damaged snapshot that is not the newest needs no remedy, but is removed.
+        Remedy::NotNeeded | Remedy::Supersede => {
+            supersede_damaged(shared, findings).await?;
+            return Ok("replaced by a new snapshot");
+        }
+        Remedy::Manual(reason) => {
+            if findings.is_damaged(Component::Hash) {
+                // Wrong data must not be served, even if the node cannot replace itself.
+                shared.consensus.fence.raise(cause());
+            }
+            return Err(reason.into());
+        }
+        Remedy::Rebuild => "rebuilt from the snapshot and the WAL",
+        Remedy::Replace => "replaced by the data of a majority, under a new member ID",
+    };
+    let damage = findings.damage.iter();
+    let damage = damage.map(|it| Damage::new(it.component, &it.description, Err(action)));
     // A node that rejoins keeps its old files, and a rebuild turns the log into new segments.
     let mut needed = durable_bytes(shared).await;
-    if matches!(remedy, Remedy::Replace(_)) {
+    if remedy == Remedy::Replace {
         needed += shared.store().stats().used_bytes();
     }
     supersede::check_free_space(shared, needed).await?;
     shared.repair.progress.lock().status.damage = damage.collect();
-    report::save(shared, &shared.repair.status()).await;
+    save_status(shared, shared.repair.status()).await;
     let voters = voters(shared)?;
     let _consent = match remedy {
-        Remedy::Replace(majority) => {
+        Remedy::Replace => {
             let consent = consent::obtain(shared).await?;
             // The leader sends the data.
             if !shared
                 .consensus
                 .leader()
-                .is_some_and(|it| majority.contains(&it))
+                .is_some_and(|it| findings.majority.contains(&it))
             {
                 return Err("the leader is not part of the majority with the same hash".into());
             }
             tracing::warn!("replacing this member's data with that of the majority");
-            shared.consensus.fence();
+            shared.consensus.fence.raise(cause());
             Some(consent)
         }
         // A learner is never needed. One of two voters can never be spared, and a short outage is
-        // better than stopping at the next read of the damaged block.
+        // better than failing every read of the damaged block.
         _ if voters.len() <= 2
             || !voters.contains(&shared.identity.node)
             || ExtensionBug::RebuildWithoutConsent.is_enabled() =>
@@ -366,7 +360,7 @@ async fn finish(shared: &Shared, damage: Vec<Damage>, findings: &Findings) -> Sc
         damage,
         ..previous
     };
-    report::save(shared, &status).await;
+    save_status(shared, status.clone()).await;
     let mut progress = shared.repair.progress.lock();
     progress.status = ScrubStatus {
         is_running: progress.is_requested,

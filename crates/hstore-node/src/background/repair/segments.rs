@@ -5,6 +5,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,36 +13,88 @@ use hstore_core::error::ErrorCode;
 use hstore_storage::store::DamagedSegment;
 use tokio::time::{Instant, sleep};
 
-use super::verify::Component;
-use super::{Obstacle, RETRY_MIN};
+use super::{Obstacle, consent, save_status};
+use crate::damage::{Component, Damage};
 use crate::env::Executor;
+use crate::error::StopReason;
 use crate::peer::{Rejection, decode_request, encode, kind};
 use crate::shared::Shared;
-use crate::shared::repair::Damage;
 
 pub(super) const ACTION: &str = "replaced by a new segment";
 
-/// Also the first pause after a failed repair. It doubles up to `RETRY_MIN`.
+/// Also the first pause after a failed repair. It doubles up to `PAUSE_MAX`.
 const POLL: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(8);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Repairs the damage that reads and compaction come across. Runs until the node stops.
+/// Repairs the damage that reads, apply and compaction come across. Runs until the node stops.
 pub(crate) async fn repair_segments(shared: Arc<Shared>, executor: Executor) {
     let mut pause = POLL;
     loop {
         sleep(pause).await;
+        if shared.shutdown.needs_scrub.swap(false, Ordering::Relaxed) {
+            request_scrub(&shared);
+        }
+        let requested = shared.repair.progress.lock().requested_replacement.take();
+        if let Some(reason) = requested {
+            replace(&shared, reason, async { true }).await;
+        }
         let Err(Obstacle(reason)) = repair_all(&shared, &executor).await else {
             pause = POLL;
             continue;
         };
-        tracing::error!(reason, "cannot repair a damaged segment yet");
-        // A scrub reports the damage, and has other remedies.
-        let status = shared.repair.status();
-        let is_known = status.is_running || status.damage.iter().any(|it| !it.is_repaired);
-        if pause > CALL_TIMEOUT && !is_known && shared.repair.executor.get().is_some() {
-            shared.repair.request_scrub();
+        if pause == POLL {
+            tracing::error!(reason, "cannot repair a damaged segment yet");
+        } else if shared.consensus.hold.is_active() {
+            give_up_replica(&shared, &executor, &reason).await;
+        } else {
+            request_scrub(&shared);
         }
-        pause = RETRY_MIN.min(2 * pause);
+        pause = PAUSE_MAX.min(2 * pause);
+    }
+}
+
+/// Starts a scrub, which reports the damage and has other remedies, unless one has done so.
+fn request_scrub(shared: &Shared) {
+    let status = shared.repair.status();
+    let is_known = status.is_running || status.damage.iter().any(|it| !it.is_repaired);
+    if !is_known && shared.repair.executor.get().is_some() {
+        shared.repair.request_scrub();
+    }
+}
+
+/// Replaces or stops a node that cannot apply its next entry.
+async fn give_up_replica(shared: &Shared, executor: &Executor, cause: &str) {
+    let reason = format!("a committed entry needs a damaged value, and {cause}");
+    if let Err(refusal) = shared.check_replacement() {
+        let reason = StopReason::DataCorrupt(format!("{reason}; {refusal}"));
+        return shared.shutdown.trigger(reason);
+    }
+    // As the leader it would stall the cluster, even if it cannot be spared as a voter.
+    let _not_leader = shared.members.transfer_leader(None).await;
+    // The peers that consent may have been unreachable before.
+    replace(shared, reason, async {
+        repair_all(shared, executor).await.is_err()
+    })
+    .await;
+}
+
+/// Fences this node if the cluster can spare it, and that `is_still_needed` then.
+async fn replace(shared: &Shared, reason: String, is_still_needed: impl Future<Output = bool>) {
+    let permission = async {
+        shared.check_replacement()?;
+        consent::obtain(shared).await
+    };
+    match permission.await {
+        Ok(_permission) => {
+            if is_still_needed.await && !shared.consensus.is_leader() {
+                shared.consensus.fence.raise(reason);
+                std::future::pending::<()>().await;
+            }
+        }
+        Err(Obstacle(obstacle)) => {
+            tracing::error!(reason, obstacle, "cannot replace this member yet")
+        }
     }
 }
 
@@ -69,25 +122,27 @@ async fn repair(shared: &Shared, executor: &Executor, path: PathBuf) -> Result<(
         return Err(format!("no other member provided the records that {name} has lost").into());
     }
     tracing::warn!(path = name, fetched_blocks, "repaired a damaged segment");
-    report(shared, &name);
+    if report(shared, &name) {
+        save_status(shared, shared.repair.status()).await;
+    }
     shared.wake_compaction.notify_one();
     Ok(())
 }
 
 /// Shows the latest repair to `doctor` and counts it, unless a scrub is responsible for the damage.
-fn report(shared: &Shared, name: &str) {
+/// Returns whether it did.
+fn report(shared: &Shared, name: &str) -> bool {
     let status = &mut shared.repair.progress.lock().status;
     if status.is_running || status.damage.iter().any(|it| !it.is_repaired) {
-        return;
+        return false;
     }
     status.repairs += 1;
     status.damage.retain(|it| it.action != ACTION);
-    status.damage.push(Damage {
-        component: Component::Segment.name().to_owned(),
-        description: format!("{name} was damaged"),
-        is_repaired: true,
-        action: ACTION.to_owned(),
-    });
+    let description = format!("{name} was damaged");
+    status
+        .damage
+        .push(Damage::new(Component::Segment, &description, Ok(ACTION)));
+    true
 }
 
 async fn fetch_missing(shared: &Shared, damaged: &mut DamagedSegment) {

@@ -1,51 +1,19 @@
 //! Verifies this node's files at the configured rate.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use hstore_core::id::NodeId;
 use hstore_core::version::ClusterVersion;
 use hstore_storage::scrub::{Scrub, ScrubError, SnapshotScrub};
 
 use super::Obstacle;
-use crate::identity::{Identity, IdentityError};
+use crate::damage::Component;
+use crate::identity::Identity;
 use crate::shared::Shared;
 
 /// The maximum number of findings and of skipped checks that a scrub records.
 const FINDINGS_MAX: usize = 64;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Component {
-    Identity,
-    Wal,
-    /// The newest snapshot, without which the store cannot be rebuilt.
-    Snapshot,
-    OldSnapshot,
-    /// The engine.
-    Store,
-    Segment,
-    Hash,
-}
-
-impl Component {
-    pub(super) const ALL: [Component; 7] = [
-        Component::Identity,
-        Component::Wal,
-        Component::Snapshot,
-        Component::OldSnapshot,
-        Component::Store,
-        Component::Segment,
-        Component::Hash,
-    ];
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Component::Identity => "identity",
-            Component::Wal => "wal",
-            Component::Snapshot | Component::OldSnapshot => "snapshot",
-            Component::Store | Component::Segment => "store",
-            Component::Hash => "hash",
-        }
-    }
-}
 
 pub(super) struct Finding {
     pub(super) component: Component,
@@ -62,6 +30,8 @@ pub(super) struct Findings {
     pub(super) skipped: Vec<(Component, String)>,
     /// Whether the hashes were compared, and matched.
     pub(super) is_consistent: bool,
+    /// A majority with the same data, if this replica lacks that data.
+    pub(super) majority: BTreeSet<NodeId>,
 }
 
 impl Findings {
@@ -127,6 +97,9 @@ impl Findings {
                 self.add_all(Component::OldSnapshot, errors);
             }
         }
+        if self.is_intact(Component::Snapshot) {
+            files.refresh_copy().await?;
+        }
         Ok(())
     }
 
@@ -147,15 +120,14 @@ impl Findings {
 
     pub(super) async fn verify_identity(&mut self, shared: &Shared) {
         let (disk, dir) = (shared.env.disk.clone(), shared.config.data_dir.clone());
-        let path = dir.join("identity");
         let error = match shared
             .repair
-            .run(move || Identity::read(&*disk, &dir))
+            .run(move || Identity::find_damage(&*disk, &dir))
             .await
         {
-            Ok(Ok(Some(_))) | Err(_) => return,
-            Ok(Err(error @ IdentityError::Disk(_))) => ScrubError::Failed(error.to_string()),
-            Ok(Ok(None) | Err(_)) => ScrubError::Damaged {
+            Ok(Ok(None)) | Err(_) => return,
+            Ok(Err(error)) => ScrubError::Failed(error.to_string()),
+            Ok(Ok(Some(path))) => ScrubError::Damaged {
                 message: format!("{} is damaged or missing", path.display()),
                 location: Some((path, 0)),
             },

@@ -81,8 +81,10 @@ impl Calls {
     async fn attempt(&self, key: &Bytes, mut chain: Vec<Call>) -> bool {
         let inputs = chain.iter().map(|call| Arc::clone(&call.input)).collect();
         let Some(proposals) = self.runner.evaluate(inputs).await else {
-            // The node is stopping, which also ends this task.
-            return std::future::pending().await;
+            for call in chain {
+                self.reject(call.pending);
+            }
+            return false;
         };
         let unevaluated = chain.split_off(proposals.len());
         // This loop does not await, so the proposals are adjacent in the log, as their guards need.

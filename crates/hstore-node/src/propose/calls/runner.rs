@@ -132,7 +132,7 @@ impl Runner {
     }
 
     /// Evaluates a prefix of the calls, which all have the same key, and returns their encoded
-    /// proposals. On failure, stops the node and returns `None`.
+    /// proposals. Returns `None` if the key's value is damaged or the node is stopping.
     pub(super) async fn evaluate(self: &Arc<Self>, calls: Vec<Arc<Input>>) -> Option<Vec<Bytes>> {
         let first = self.function(&calls[0].function);
         let turn = match first.as_ref().filter(|function| function.is_slow()) {
@@ -150,7 +150,7 @@ impl Runner {
         let job = move || runner.evaluate_blocking(&calls, is_slow);
         match executor.run(job).await {
             Ok(Ok(proposals)) => return Some(proposals),
-            Ok(Err(fault)) => drop(self.shutdown.store_failed(&self.store, &fault)),
+            Ok(Err(fault)) => drop(self.shutdown.read_failed(&self.store, &fault)),
             Err(closed) => {
                 let message = format!("cannot run user functions: {closed}");
                 self.shutdown.trigger(StopReason::Internal(message));

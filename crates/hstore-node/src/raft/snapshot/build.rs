@@ -7,11 +7,13 @@ use hstore_storage::store::Store;
 use openraft::storage::RaftSnapshotBuilder;
 
 use super::files::{Meta, Snapshot, SnapshotData, SnapshotFiles, file_snapshot};
+use crate::raft::log_writer::LogWriter;
 use crate::raft::types::TypeConfig;
 
 pub(crate) struct Builder {
     pub(crate) store: Arc<Store>,
     pub(crate) snapshots: SnapshotFiles,
+    pub(crate) log: LogWriter,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
@@ -25,11 +27,12 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             });
         }
         let files = self.snapshots.clone();
-        let store = self.store.clone();
+        let (store, log) = (self.store.clone(), self.log.clone());
         let build = move || {
             let failed = |fault| files.shutdown.store_failed(&store, &fault);
             let (path, header) = store.checkpoint().map_err(failed)?;
             let snapshot = file_snapshot(path.clone(), &header)?;
+            log.repeat_state();
             files.set_newest(path, header);
             Ok(snapshot)
         };

@@ -150,6 +150,13 @@ impl SnapshotFiles {
         let _stopping = self.executor.run(verify).await;
     }
 
+    /// Rewrites the second copy of the newest file if it differs.
+    pub(crate) async fn refresh_copy(&self) -> io::Result<()> {
+        let SnapshotFiles { disk, dir, .. } = self.clone();
+        let refresh = move || snapshot::repair_from_copy(&*disk, &dir).map(drop);
+        self.executor.run(refresh).await?.map_err(io::Error::other)
+    }
+
     /// Flags the newest file for a rebuild.
     pub(crate) fn mark_damaged(&self) {
         self.is_damaged.store(true, Ordering::Relaxed);

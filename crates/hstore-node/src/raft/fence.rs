@@ -1,0 +1,73 @@
+//! Excludes a replica that cannot be trusted from Raft, until it has rejoined under a new ID.
+
+use std::sync::{Arc, OnceLock};
+
+use hstore_core::id::LogId;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::AppendEntriesRequest;
+use tokio_util::sync::CancellationToken;
+
+use super::consensus::Consensus;
+use super::types::{TypeConfig, core_log_id};
+
+/// Clones share the state. The first reason wins.
+#[derive(Clone, Default)]
+pub(crate) struct Fence {
+    reason: Arc<OnceLock<String>>,
+    raised: CancellationToken,
+}
+
+impl Fence {
+    pub(crate) fn raise(&self, reason: String) {
+        self.reason.get_or_init(|| reason);
+        self.raised.cancel();
+    }
+
+    pub(crate) fn reason(&self) -> Option<&str> {
+        self.reason.get().map(String::as_str)
+    }
+}
+
+impl Consensus {
+    /// A fenced node never votes, campaigns or acknowledges anything again. It still tracks the
+    /// leader, to request its replacement.
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.fence.reason().is_some()
+    }
+
+    /// Waits until this node is fenced, and returns the reason. Cancel safe.
+    pub(crate) async fn fenced(&self) -> &str {
+        self.fence.raised.cancelled().await;
+        self.fence.reason().expect("the reason is set first")
+    }
+
+    /// Fences this node if its leader lacks an entry that is committed here, which means that a
+    /// majority has lost it. openraft would truncate that entry, or take it for the leader's.
+    pub(super) fn check_leader_log(&self, request: &AppendEntriesRequest<TypeConfig>) {
+        let committed = self.raft.metrics().borrow_watched().local_committed;
+        let committed = committed.as_ref().map(core_log_id);
+        let Some(committed) = committed.max(self.applied.borrow().last) else {
+            return;
+        };
+        let entries = request.entries.iter().map(|entry| &entry.log_id);
+        let mut ids = entries
+            .chain(&request.prev_log_id)
+            .chain(&request.leader_commit);
+        // A deposed leader may lack it.
+        if ids.any(|id| !can_share_log(core_log_id(id), committed))
+            && request.vote >= self.vote()
+            && Some(request.vote) >= self.contact.lock().newest
+        {
+            let index = committed.index;
+            self.fence.raise(format!(
+                "the leader lacks the committed entry {index}, so a majority has lost writes that \
+                 only this node's old files have"
+            ));
+        }
+    }
+}
+
+/// Within one log, IDs increase with their indexes.
+fn can_share_log(a: LogId, b: LogId) -> bool {
+    a.cmp(&b) == a.index.cmp(&b.index)
+}

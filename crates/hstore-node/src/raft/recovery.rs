@@ -1,0 +1,367 @@
+//! Recovers the log, snapshot and store from a data directory, and repairs what it can.
+//!
+//! Invariants:
+//! - `purged <= snapshot` and `applied <= last`.
+//! - The store is opened only after its evidence of a longer log has been checked, because a
+//!   rebuild deletes that evidence.
+//! - A snapshot takes precedence over a conflicting log tail, because it contains only committed
+//!   entries.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use hstore_core::error::ErrorCode;
+use hstore_core::id::{LogId, LogIndex, Term};
+use hstore_storage::disk::memory::MemoryDisk;
+use hstore_storage::engine::memory::MemorySource;
+use hstore_storage::scrub::keep_copy;
+use hstore_storage::snapshot::{self, Newest, SnapshotHeader};
+use hstore_storage::store::{LogRange, OpenOutcome, Store, StoreError, StoreOptions, StoreSetup};
+use hstore_storage::wal::{Recovered, Salvage, Wal, WalError, WalOptions};
+
+use super::log_writer::wal_code;
+use crate::config::NodeConfig;
+use crate::damage::{COPIES_DIR, Component, Condition, Damage, History, Remedy, decide};
+use crate::env::Env;
+use crate::error::StartError;
+use crate::identity::{Identity, Stage};
+use crate::runtime::split_mix;
+
+/// The log of a placeholder holds only votes.
+const PLACEHOLDER_SEGMENT_BYTES: u32 = 64 << 10;
+
+const FROM_COPY: Result<&str, &str> = Ok("restored from its second copy");
+
+/// The storage on which Raft starts.
+pub(crate) struct Storage {
+    pub(super) wal: Wal,
+    pub(super) recovered: Recovered,
+    pub(super) store: Store,
+    pub(super) setup: StoreSetup,
+    pub(super) newest: Option<(PathBuf, SnapshotHeader)>,
+    /// The damage that was repaired.
+    pub(crate) repairs: Vec<Damage>,
+    /// Why the files are unusable, if they are. The storage is then an empty placeholder in memory,
+    /// on which the node may only request its replacement.
+    pub(crate) loss: Option<String>,
+}
+
+enum FoundLog {
+    Intact(Box<Wal>, Recovered),
+    Damaged(Box<Salvage>, WalError),
+}
+
+struct Recovery<'a> {
+    config: &'a NodeConfig,
+    identity: &'a Identity,
+    setup: StoreSetup,
+    options: WalOptions,
+    newest: Newest,
+    repairs: Vec<Damage>,
+}
+
+/// Opens a data directory. Fails with `Corrupt` if its damage needs an operator.
+pub(crate) fn recover(
+    config: &NodeConfig,
+    env: &Env,
+    identity: &Identity,
+    history: &mut History,
+) -> Result<Storage, StartError> {
+    let mut recovery = Recovery::new(config, env, identity);
+    recovery.find_snapshot()?;
+    let has_voted = history.describes(identity.incarnation);
+    if !has_voted {
+        let members = recovery.header().map(|it| it.membership.members.len());
+        history.has_peers = identity.stage == Stage::Joining || members > Some(1);
+    }
+    let replacement = history.check_replacement(identity.node, env.clock.since_epoch());
+    let cause = match recovery.open(has_voted, |condition| decide(condition, replacement)) {
+        Err(StartError::Corrupt(cause)) => cause,
+        result => return result,
+    };
+    match decide(Condition::UNUSABLE, replacement) {
+        Remedy::Manual(reason) => Err(StartError::Corrupt(format!("{cause}; {reason}"))),
+        _ => Recovery::new(config, env, identity).placeholder(cause),
+    }
+}
+
+impl<'a> Recovery<'a> {
+    fn new(config: &'a NodeConfig, env: &Env, identity: &'a Identity) -> Recovery<'a> {
+        Recovery {
+            config,
+            identity,
+            setup: StoreSetup {
+                options: StoreOptions {
+                    cache_bytes: config.cache_bytes,
+                    recent_bytes_max: config.recent_bytes_max,
+                    block_bytes: config.block_bytes,
+                },
+                cluster_id: identity.cluster,
+                engines: env.engine.clone(),
+                disk: env.disk.clone(),
+                snapshots: config.data_dir.join("snapshots"),
+                log: LogRange::default(),
+            },
+            options: WalOptions {
+                segment_bytes: config.segment_bytes,
+                tail_bytes_max: config.log_tail_bytes_max,
+                // Independent of the seed sequence that tasks use.
+                salt: split_mix(!env.seed) as u32,
+            },
+            newest: Newest::default(),
+            repairs: Vec::new(),
+        }
+    }
+
+    fn find_snapshot(&mut self) -> Result<(), StartError> {
+        let (disk, dir) = (&*self.setup.disk, &self.setup.snapshots);
+        disk.create_dir_all(dir)
+            .map_err(|error| StartError::Disk(error.to_string()))?;
+        snapshot::remove_unfinished(disk, dir).map_err(store_error)?;
+        if let Some(path) = snapshot::repair_from_copy(disk, dir).map_err(store_error)? {
+            let cause = format!("{} was damaged or missing", path.display());
+            self.repairs
+                .push(Damage::new(Component::Snapshot, &cause, FROM_COPY));
+        }
+        self.newest = snapshot::newest_valid(disk, dir).map_err(store_error)?;
+        for (path, error) in &self.newest.damaged {
+            tracing::error!(path = %path.display(), "snapshot file is corrupt: {error}");
+        }
+        Ok(())
+    }
+
+    /// Fails with `Corrupt` if no remedy within the directory succeeds.
+    fn open(
+        mut self,
+        has_voted: bool,
+        decide: impl Fn(Condition) -> Remedy,
+    ) -> Result<Storage, StartError> {
+        let (log, state) = self.find_log(has_voted)?;
+        let loss = self.find_loss(&state)?;
+        let (needed, component, cause) = self.needed_snapshot(&log, &state);
+        let is_covered = |last: Option<LogId>| last.map(|id| id.index) >= needed;
+        let condition = Condition {
+            is_trusted: loss.is_none(),
+            are_files_intact: is_covered(self.covered()),
+            // Opening the store verifies it, and rebuilds it if the files are intact.
+            is_store_intact: true,
+        };
+        let remedy = decide(condition);
+        if remedy == Remedy::Supersede {
+            let written = Store::checkpoint_engine(self.setup.clone());
+            self.newest.snapshot = written.map_err(store_error)?;
+        }
+        if !matches!(remedy, Remedy::NotNeeded | Remedy::Supersede) || !is_covered(self.covered()) {
+            return Err(StartError::Corrupt(loss.unwrap_or(cause)));
+        }
+        if remedy == Remedy::Supersede || matches!(log, FoundLog::Damaged(..)) {
+            self.repairs
+                .push(Damage::new(component, &cause, Ok("replaced by a snapshot")));
+        }
+        let (wal, recovered) = match log {
+            FoundLog::Intact(wal, recovered) => (*wal, recovered),
+            FoundLog::Damaged(salvage, error) => self.rewrite_log(&salvage, &error)?,
+        };
+        if Identity::repair(&*self.setup.disk, &self.config.data_dir)? {
+            let cause = "the identity file was damaged or missing";
+            self.repairs
+                .push(Damage::new(Component::Identity, cause, FROM_COPY));
+        }
+        self.open_store(wal, recovered)
+    }
+
+    /// Returns the log with its state, or fails if the vote or the end of the log is unknown.
+    fn find_log(&self, has_voted: bool) -> Result<(FoundLog, Recovered), StartError> {
+        let (disk, dir) = (&*self.setup.disk, self.wal_dir());
+        // A member has voted or followed a leader, unless it was restored, with a snapshot of term 0.
+        let is_restored = self.covered().is_some_and(|id| id.term == Term(0));
+        let needs_log = has_voted || self.identity.stage == Stage::Member && !is_restored;
+        let missing = || StartError::Corrupt(format!("the log in {} is missing", dir.display()));
+        if needs_log && disk.exists(&dir).is_ok_and(|exists| !exists) {
+            return Err(missing());
+        }
+        match self.open_log() {
+            Ok((_wal, state)) if needs_log && state == Recovered::default() => Err(missing()),
+            Ok((wal, state)) => Ok((FoundLog::Intact(Box::new(wal), state.clone()), state)),
+            Err(error) if error.damage().is_some() => {
+                let salvage = Salvage::read(disk, &dir).map_err(|error| wal_error(&error))?;
+                let state = salvage.state().cloned().ok_or_else(|| wal_error(&error))?;
+                Ok((FoundLog::Damaged(Box::new(salvage), error), state))
+            }
+            Err(error) => Err(wal_error(&error)),
+        }
+    }
+
+    /// Describes the entries that the log has lost since a clean stop, if there are any.
+    fn find_loss(&self, log: &Recovered) -> Result<Option<String>, StartError> {
+        let end = log
+            .last
+            .iter()
+            .chain(&self.covered())
+            .map(|id| id.index)
+            .max();
+        let applied = Store::closed_at(&self.setup).map_err(store_error)?;
+        let lost = applied
+            .map(|id| id.index)
+            .filter(|index| Some(*index) > end);
+        let end = end.unwrap_or_default();
+        Ok(lost.map(|index| {
+            format!("the log ends at entry {end}, but had entry {index} at the last stop")
+        }))
+    }
+
+    /// Returns the last entry that a snapshot must cover, and the damage if none does.
+    fn needed_snapshot(
+        &self,
+        log: &FoundLog,
+        state: &Recovered,
+    ) -> (Option<LogIndex>, Component, String) {
+        let index_of = |path: &PathBuf| snapshot::parse_file_name(path.file_name()?.to_str()?);
+        let damaged = self.newest.damaged.first();
+        // A snapshot from the leader is acknowledged even if it is ahead of the log.
+        let ahead = damaged.and_then(|(path, _error)| Some(index_of(path)?.0));
+        let ahead = ahead.filter(|index| Some(*index) > state.last.map(|id| id.index));
+        let needed = ahead.max(state.purged.map(|id| id.index));
+        if let FoundLog::Damaged(salvage, error) = log {
+            let unreadable = salvage.intact_from().0.checked_sub(1).map(LogIndex);
+            return (needed.max(unreadable), Component::Wal, error.to_string());
+        }
+        let cause = match damaged {
+            Some((_path, error)) => error.to_string(),
+            None => format!(
+                "the snapshot that covers entry {} is missing",
+                needed.unwrap_or_default()
+            ),
+        };
+        (needed, Component::Snapshot, cause)
+    }
+
+    fn rewrite_log(
+        &self,
+        salvage: &Salvage,
+        damage: &WalError,
+    ) -> Result<(Wal, Recovered), StartError> {
+        let (disk, copies) = (&*self.setup.disk, self.config.data_dir.join(COPIES_DIR));
+        if let Some((name, offset)) = damage.damage() {
+            let _best_effort = keep_copy(disk, &copies, &self.wal_dir().join(name), offset);
+        }
+        match salvage.rewrite(disk, self.options, self.covered()) {
+            Ok(true) => self.open_log().map_err(|error| wal_error(&error)),
+            Ok(false) => Err(wal_error(damage)),
+            Err(error) => Err(wal_error(&error)),
+        }
+    }
+
+    fn open_store(mut self, mut wal: Wal, mut recovered: Recovered) -> Result<Storage, StartError> {
+        if let Some(header) = self.header() {
+            truncate_conflict(&mut wal, &mut recovered, header).map_err(|it| wal_error(&it))?;
+        }
+        self.setup.log = LogRange {
+            purged: recovered.purged,
+            last: recovered.last,
+        };
+        let (store, opened) = Store::open(self.setup.clone()).map_err(store_error)?;
+        match opened {
+            OpenOutcome::Empty => tracing::debug!("created a new store"),
+            OpenOutcome::Reused => tracing::debug!("opened the existing store"),
+            OpenOutcome::Rebuilt { reason } => tracing::info!("rebuilt the store: {reason}"),
+        }
+        for repair in &self.repairs {
+            tracing::warn!(
+                damage = repair.description,
+                action = repair.action,
+                "repaired damage"
+            );
+        }
+        Ok(Storage {
+            wal,
+            recovered,
+            store,
+            setup: self.setup,
+            newest: self.newest.snapshot,
+            repairs: self.repairs,
+            loss: None,
+        })
+    }
+
+    fn placeholder(mut self, loss: String) -> Result<Storage, StartError> {
+        self.setup.disk = Arc::new(MemoryDisk::new());
+        self.setup.engines = Arc::new(MemorySource::new());
+        self.options.segment_bytes = PLACEHOLDER_SEGMENT_BYTES;
+        self.find_snapshot()?;
+        let (wal, recovered) = self.open_log().map_err(|error| wal_error(&error))?;
+        Ok(Storage {
+            loss: Some(loss),
+            ..self.open_store(wal, recovered)?
+        })
+    }
+
+    fn open_log(&self) -> Result<(Wal, Recovered), WalError> {
+        Wal::open(self.setup.disk.clone(), &self.wal_dir(), self.options)
+    }
+
+    fn wal_dir(&self) -> PathBuf {
+        self.config.data_dir.join("wal")
+    }
+
+    fn header(&self) -> Option<&SnapshotHeader> {
+        self.newest.snapshot.as_ref().map(|(_path, header)| header)
+    }
+
+    fn covered(&self) -> Option<LogId> {
+        self.header().map(|header| header.last)
+    }
+}
+
+/// Truncates a log tail that conflicts with the snapshot. Those entries were never committed: the
+/// node stopped between saving the snapshot and truncating them.
+fn truncate_conflict(
+    wal: &mut Wal,
+    recovered: &mut Recovered,
+    header: &SnapshotHeader,
+) -> Result<(), WalError> {
+    let index = header.last.index;
+    let (Some(last), purged) = (recovered.last, recovered.purged) else {
+        return Ok(());
+    };
+    if last.index < index || purged.is_some_and(|purged| purged.index >= index) {
+        return Ok(());
+    }
+    let reader = wal.reader();
+    let first = purged.map_or(0, |purged| purged.index.0 + 1);
+    let start = LogIndex(index.0.saturating_sub(1).max(first));
+    let entries = reader.read(start..LogIndex(index.0 + 1), usize::MAX)?;
+    if entries.iter().any(|entry| entry.id == header.last) {
+        return Ok(());
+    }
+    let previous = entries
+        .iter()
+        .map(|entry| entry.id)
+        .find(|id| id.index < index)
+        .or(purged);
+    tracing::warn!(index = %index, "truncating log entries that conflict with the newest snapshot");
+    wal.truncate_after(previous)?;
+    wal.sync()?;
+    recovered.last = previous;
+    Ok(())
+}
+
+fn wal_error(error: &WalError) -> StartError {
+    start_error(wal_code(error), error)
+}
+
+fn store_error(error: impl Into<StoreError>) -> StartError {
+    let error = error.into();
+    start_error(error.code(), &error)
+}
+
+pub(super) fn start_error(code: ErrorCode, message: &(impl ToString + ?Sized)) -> StartError {
+    let message = message.to_string();
+    match code {
+        ErrorCode::DiskFull => StartError::DiskFull(message),
+        ErrorCode::DiskFailed => StartError::Disk(message),
+        ErrorCode::DataCorrupt | ErrorCode::ClusterMismatch => StartError::Corrupt(message),
+        ErrorCode::FormatTooNew => StartError::TooNew(message),
+        _ => StartError::Internal(message),
+    }
+}

@@ -1,0 +1,39 @@
+//! Gives the node's tasks the remedy for damage, and keeps the history on which it depends.
+
+use super::Shared;
+use crate::damage::{Condition, History, NoReplacement, Remedy, decide, file};
+
+impl Shared {
+    pub(crate) fn remedy(&self, condition: Condition) -> Remedy {
+        decide(condition, self.check_replacement())
+    }
+
+    pub(crate) fn check_replacement(&self) -> Result<(), NoReplacement> {
+        let history = self.history.lock();
+        history.check_replacement(self.identity.node, self.env.clock.since_epoch())
+    }
+
+    /// Makes one attempt, in the background, to give up this node's data and rejoin under a new ID.
+    pub(crate) fn request_replacement(&self, reason: String) {
+        self.repair.progress.lock().requested_replacement = Some(reason);
+    }
+
+    /// Edits the history, and saves it if that changed anything.
+    pub(crate) async fn update_history(&self, edit: impl FnOnce(&mut History)) {
+        {
+            let mut history = self.history.lock();
+            let before = history.clone();
+            edit(&mut history);
+            if *history == before {
+                return;
+            }
+        }
+        let (disk, history) = (self.env.disk.clone(), self.history.clone());
+        let path = self.config.data_dir.join(History::FILE);
+        let save = move || {
+            let latest = history.lock().clone();
+            file::save(&*disk, &path, &latest);
+        };
+        let _stopping = self.identity_executor.run(save).await;
+    }
+}
