@@ -5,6 +5,8 @@
 
 #[path = "cluster/changes.rs"]
 mod changes;
+#[path = "cluster/damage.rs"]
+mod damage;
 #[path = "cluster/fairness.rs"]
 mod fairness;
 #[path = "cluster/flush.rs"]
@@ -38,7 +40,7 @@ use hstore_core::membership::Member;
 use hstore_core::trust::TRUST_BYTES_MAX;
 use hstore_node::{
     Class, Duplex, Env, Executor, ExecutorClosed, Executors, Hello, Identity, Job, Node,
-    NodeConfig, PeerAddress, Transport, TransportError, WallClock,
+    NodeConfig, PeerAddress, StartError, Transport, TransportError, WallClock,
 };
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
@@ -177,6 +179,14 @@ impl Host {
     }
 
     async fn start_with(&self, address: &str, configure: fn(&mut NodeConfig)) -> Node {
+        self.try_start(address, configure).await.unwrap()
+    }
+
+    async fn try_start(
+        &self,
+        address: &str,
+        configure: fn(&mut NodeConfig),
+    ) -> Result<Node, StartError> {
         let (name, address) = (self.name.clone(), address.to_owned());
         let mut config = NodeConfig::new(DATA.into(), name, address.clone(), address.clone());
         config.segment_bytes = 1 << 18;
@@ -193,13 +203,13 @@ impl Host {
             seed: self.name.bytes().map(u64::from).sum(),
             gate: None,
         };
-        let node = Node::start(config, env).await.unwrap();
+        let node = Node::start(config, env).await?;
         self.network
             .nodes
             .lock()
             .unwrap()
             .insert(address, node.clone());
-        node
+        Ok(node)
     }
 }
 

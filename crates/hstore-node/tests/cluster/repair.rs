@@ -84,7 +84,7 @@ impl Host {
     pub(super) fn files(&self, dir: &str) -> Vec<PathBuf> {
         let dir = Path::new(DATA).join(dir);
         let mut names = self.disk.list(&dir).unwrap_or_default();
-        names.retain(|name| name != "segments");
+        names.retain(|name| name.starts_with(char::is_numeric) && !name.contains("newest"));
         names.iter().map(|name| dir.join(name)).collect()
     }
 
@@ -432,7 +432,11 @@ async fn damaged_snapshot_that_startup_skipped_is_removed_instead_of_the_valid_o
     let (hosts, mut nodes) = filled(1).await;
     let (host, node) = (&hosts[0], &mut nodes[0]);
     let valid = host.files("snapshots").pop().unwrap();
-    let skipped = valid.with_file_name(format!("{:020}-{:020}.snap", 1000, 1));
+    let skipped = valid.with_file_name(format!(
+        "{:020}-{:020}.snap",
+        node.status().last.unwrap().0,
+        1
+    ));
     host.disk.open(&skipped, OpenMode::Create).unwrap();
     host.restart(node).await;
     assert_eq!(summary(&host.scrub(node).await.1), "snapshot");

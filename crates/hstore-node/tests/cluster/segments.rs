@@ -6,19 +6,20 @@ use std::time::Duration;
 use futures::future::join_all;
 use hstore_core::auth::Principal;
 use hstore_core::command::Put;
+use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::Command;
+use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::Range;
-use hstore_node::{Consistency, Node, StopReason};
+use hstore_node::{Consistency, Delivery, Halt, Node, StopReason, WatchRequest};
 use tokio::time::{sleep, timeout_at};
 
-use super::repair::{filled, hash, noise, propose, summary};
+use super::repair::{compact, filled, hash, noise, propose, put, summary};
 use super::{Host, deadline, until};
 
 pub(super) const SEGMENTS: &str = "snapshots/segments";
 
 /// Flips a bit in the value of a key that `filled` wrote, and returns the file.
-fn damage(host: &Host, key: u64) -> PathBuf {
+pub(super) fn damage(host: &Host, key: u64) -> PathBuf {
     let path = host.files(SEGMENTS)[0].with_extension("seg");
     assert!(host.disk.flip(&path, key * 10_000 + 5_000, 1));
     path
@@ -76,43 +77,92 @@ async fn scrub_repairs_a_segment_without_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn read_that_stopped_a_node_waits_for_the_repair_at_the_next_start() {
-    for consistency in [Consistency::Linearizable, Consistency::Serializable] {
+async fn damaged_value_fails_only_its_reads_until_it_is_repaired() {
+    let (hosts, nodes) = with_damaged_follower().await;
+    let (node, consistency) = (&nodes[2], Consistency::Linearizable);
+    hosts[2].network.lanes.pause("compact");
+    let range = Range::new(KeyRange::One("0".into()));
+    let read = node.range(&Principal::Node, range, consistency, deadline());
+    assert!(read.await.unwrap_err().code().is_retryable());
+    assert!(is_readable(node, 10, consistency).await);
+    put(node, 20, 1).await;
+    hosts[2].network.lanes.resume("compact");
+    until(|| node.scrub_status().repairs == 1).await;
+    assert!(is_readable(node, 0, consistency).await);
+    assert_eq!(summary(&node.scrub_status()), "store");
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_of_a_damaged_value_waits_without_holding_up_others() {
+    let (hosts, nodes) = with_damaged_follower().await;
+    hosts[2].network.lanes.pause("compact");
+    let mut stream = nodes[2].watch().unwrap();
+    for key in ["0", "10"] {
+        stream.create(WatchRequest {
+            start: Revision(1),
+            ..WatchRequest::new(KeyRange::One(key.into()))
+        });
+    }
+    let mut next_key = async || loop {
+        let delivery = timeout_at(deadline(), stream.next()).await.unwrap();
+        if let Delivery::Events { events, .. } = delivery.unwrap() {
+            return events[0].record.key.clone();
+        }
+    };
+    assert_eq!(next_key().await, "10");
+    hosts[2].network.lanes.resume("compact");
+    assert_eq!(next_key().await, "0");
+}
+
+/// Returns a write that needs the value of key 0.
+fn touch(node: &Node) -> Command {
+    Command::Put(Put {
+        ignore_value: true,
+        ..noise(node, 0, 0)
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn entry_that_needs_a_damaged_value_costs_the_id_only_if_no_peer_has_that_value() {
+    for is_reclaimed in [false, true] {
         let (hosts, mut nodes) = with_damaged_follower().await;
-        let (host, node) = (&hosts[2], &mut nodes[2]);
-        assert!(!is_readable(node, 0, consistency).await);
-        assert_stops_for_damage(node).await;
-        host.restart(node).await;
-        assert!(is_readable(node, 0, consistency).await);
-        until(|| node.scrub_status().repairs == 1).await;
-        assert_eq!(summary(&node.scrub_status()), "store");
+        for n in 0..2 {
+            // Without the entries, the follower would get a snapshot instead.
+            nodes[n].stop(deadline()).await;
+            nodes[n] = hosts[n]
+                .start_with(&hosts[n].name, |it| it.log_keep_entries_max = 1000)
+                .await;
+        }
+        nodes[0]
+            .transfer_leader(Some(nodes[0].status().node), deadline())
+            .await
+            .unwrap();
+        propose(&nodes[0], touch(&nodes[0])).await;
+        assert_stops_for_damage(&nodes[2]).await;
+        if is_reclaimed {
+            put(&nodes[0], 20, 1).await;
+            compact(&nodes[0]).await;
+            sleep(Duration::from_secs(5)).await;
+        }
+        hosts[2].heal(&mut nodes[2]).await;
+        assert_eq!(hash(&nodes[2]).await, hash(&nodes[0]).await);
+        assert_eq!(nodes[2].replacements().0, u64::from(is_reclaimed));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn watches_wait_for_the_repair_at_the_next_start() {
-    let (hosts, mut nodes) = with_damaged_follower().await;
-    let (host, node) = (&hosts[2], &mut nodes[2]);
-    assert!(!is_readable(node, 0, Consistency::Serializable).await);
-    host.network.lanes.pause("compact");
+async fn single_node_that_cannot_apply_an_entry_restarts_once_and_names_the_remedy() {
+    let (hosts, mut nodes) = filled(1).await;
+    let (host, node) = (&hosts[0], &mut nodes[0]);
     host.restart(node).await;
-    sleep(Duration::from_secs(3)).await;
-    assert!(node.watch().is_err());
-    host.network.lanes.resume("compact");
-    until(|| node.watch().is_ok()).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn entry_that_stopped_a_node_waits_for_the_repair_at_the_next_start() {
-    let (hosts, mut nodes) = with_damaged_follower().await;
-    let put = Put {
-        ignore_value: true,
-        ..noise(&nodes[0], 0, 0)
-    };
-    propose(&nodes[0], Command::Put(put)).await;
-    assert_stops_for_damage(&nodes[2]).await;
-    hosts[2].restart(&mut nodes[2]).await;
-    assert_eq!(hash(&nodes[2]).await, hash(&nodes[0]).await);
+    damage(host, 0);
+    let proposal = Proposal::new(Principal::Node, touch(node));
+    assert!(node.submit(proposal, deadline()).await.is_err());
+    assert_eq!(node.halted(), Some(Halt::Rebuilding));
+    host.restart(node).await;
+    assert_stops_for_damage(node).await;
+    assert_eq!(node.halted(), None);
+    assert!(node.failed().await.to_string().contains("recover"));
 }
 
 #[tokio::test(start_paused = true)]

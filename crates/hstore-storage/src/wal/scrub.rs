@@ -116,6 +116,7 @@ mod tests {
 
     use hstore_core::id::{LogId, LogIndex};
 
+    use super::super::file_names::marker_name;
     use super::super::{LogEntry, WalOptions};
     use super::*;
     use crate::disk::memory::MemoryDisk;
@@ -200,7 +201,10 @@ mod tests {
             wal.start_segment().unwrap();
             wal.purge(id(4)).unwrap();
             wal.shrink().unwrap().remove().unwrap();
-            assert_eq!(disk.list(Path::new("/wal")).unwrap(), [segment_name(3)]);
+            assert_eq!(
+                disk.list(Path::new("/wal")).unwrap(),
+                [marker_name(3), segment_name(3)]
+            );
 
             let disk = Arc::new(disk.crash(1));
             let (_, recovered) = Wal::open(disk, Path::new("/wal"), OPTIONS).unwrap();
@@ -218,7 +222,7 @@ mod tests {
         wal.shrink().unwrap().remove().unwrap();
         assert_eq!(
             disk.list(Path::new("/wal")).unwrap(),
-            [2, 3].map(segment_name)
+            [segment_name(2), marker_name(3), segment_name(3)]
         );
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
-use hstore_node::NodeStatus;
+use hstore_node::{Node, NodeStatus};
 use hstore_storage::disk::memory::{Edition, MemoryDisk};
 use hstore_storage::wal::{Wal, WalError, WalOptions};
 
@@ -129,10 +129,12 @@ impl ClusterSample {
             .running_hosts()
             .into_iter()
             .filter_map(|host| {
+                // A node that cannot read its files runs on an empty placeholder.
+                let is_real = |it: &Node| lost != Some(host) || it.pending_replacement().is_none();
                 Some(NodeSample {
                     at: host,
                     life: world.generation(host),
-                    status: world.node(host)?.status(),
+                    status: world.node(host).filter(is_real)?.status(),
                 })
             })
             .collect();

@@ -170,7 +170,7 @@ fn files(disk: &MemoryDisk) -> Vec<(PathBuf, u64)> {
     entries
 }
 
-/// Stops a node and corrupts one of its files.
+/// Stops a node, and corrupts, truncates or removes one of its files.
 async fn flip_bits(nemesis: &Nemesis, event: &FaultEvent, host: usize, rng: &mut StdRng) -> bool {
     let world = &nemesis.world;
     if !nemesis.steward.try_reserve_disk_loss(host) {
@@ -185,18 +185,40 @@ async fn flip_bits(nemesis: &Nemesis, event: &FaultEvent, host: usize, rng: &mut
     let is_segment = !segments.is_empty() && rng.random_bool(0.4);
     let targets = if is_segment {
         segments
+    } else if rng.random_bool(0.2) {
+        let mut small = files(&disk);
+        small.retain(|(path, len)| *len > 0 && path.extension().is_none_or(|it| it == "copy"));
+        small
     } else {
         damageable_files(&disk)
     };
     let mut had_effect = false;
     if !targets.is_empty() {
         let (path, len) = &targets[rng.random_range(0..targets.len())];
-        for _ in 0..=event.strength / 20 {
-            let offset = rng.random_range(0..(*len).max(1));
-            had_effect |= disk.flip(path, offset, 1 << rng.random_range(0..8));
-            world
-                .trace
-                .record(&format!("flip {} at {offset}", path.display()));
+        match rng.random_range(0..6) {
+            0 => {
+                had_effect = disk.remove_file(path).is_ok();
+                world.trace.record(&format!("remove {}", path.display()));
+            }
+            1 => {
+                let (len, file) = (
+                    rng.random_range(0..(*len).max(1)),
+                    disk.open(path, OpenMode::Write),
+                );
+                had_effect = file.and_then(|file| file.set_len(len)).is_ok();
+                world
+                    .trace
+                    .record(&format!("truncate {} to {len}", path.display()));
+            }
+            _ => {
+                for _ in 0..=event.strength / 20 {
+                    let offset = rng.random_range(0..(*len).max(1));
+                    had_effect |= disk.flip(path, offset, 1 << rng.random_range(0..8));
+                    world
+                        .trace
+                        .record(&format!("flip {} at {offset}", path.display()));
+                }
+            }
         }
         if is_segment {
             nemesis.steward.mark_segment_damaged(host, path);

@@ -1,5 +1,5 @@
-//! A simulated operator that restarts stopped nodes, completes joins and removals, and replaces
-//! members with damaged disks.
+//! A simulated operator that restarts stopped nodes, and completes joins and removals. It never
+//! helps a damaged node, which must heal by itself.
 //!
 //! Invariants:
 //! 1. At most one member's disk is lost or damaged at a time, and only with three or more voters. A
@@ -19,11 +19,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use hstore_core::id::{Incarnation, NodeId, Revision};
+use hstore_core::id::{Incarnation, NodeId};
 use hstore_storage::disk::Disk as _;
 use tokio::time::Instant;
 
-use crate::world::World;
+use crate::invariants::snapshot::verify_newest;
+use crate::world::{World, data_dir};
 
 /// The desired state of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,14 +41,12 @@ struct HostState {
     intent: Intent,
     down_until: Instant,
     starting: bool,
-    /// The disk was damaged, so the node may fail to start.
+    /// The disk was damaged, so the node may replace itself.
     damaged: bool,
     /// Startup reads no values, so this damage can stop the node for as long as the files exist.
     damaged_segments: Vec<PathBuf>,
-    /// Whether one of them has stopped the node, so that its next start knows of the damage.
+    /// Whether one of them has kept the node from applying an entry.
     has_hit_segment: bool,
-    /// The compaction revision at the last restart, whose records a repair at startup needs.
-    compacted_at_start: Option<Revision>,
     repair: Repair,
 }
 
@@ -107,7 +106,6 @@ impl Operator {
             damaged: false,
             damaged_segments: Vec::new(),
             has_hit_segment: false,
-            compacted_at_start: None,
             repair: Repair::NotNeeded,
         };
         self.state().hosts.insert(index, host);
@@ -211,9 +209,6 @@ impl Operator {
             host.damaged_segments
                 .retain(|path| disk.exists(path).unwrap_or(true));
         }
-        if self.world.node(index).is_some() {
-            self.clear_harmless_damage(index);
-        }
     }
 
     /// Releases the reservation of a disk that turned out to be undamaged.
@@ -266,7 +261,7 @@ impl Operator {
     pub fn is_settled(&self) -> bool {
         let state = self.state();
         state.hosts.iter().all(|(index, host)| match host.intent {
-            Intent::Member => self.world.node(*index).is_some(),
+            Intent::Member => self.is_healed(*index),
             Intent::Removed => self.world.node(*index).is_none(),
             Intent::Joining | Intent::Leaving => false,
         })
@@ -301,13 +296,25 @@ impl Operator {
             .is_some_and(|host| host.damaged)
     }
 
-    /// The damage of a running node was harmless, unless a scrub or a read may still find it.
+    /// Returns whether the host's node runs, and is not in the middle of replacing itself.
+    fn is_healed(&self, index: usize) -> bool {
+        let is_replacing = self
+            .world
+            .disk(index)
+            .exists(&data_dir().join("replacement"));
+        let node = self.world.node(index);
+        node.is_some_and(|it| it.pending_replacement().is_none()) && !is_replacing.unwrap_or(true)
+    }
+
+    /// The damage of a healed node is gone, unless a scrub or a read may still find it.
     fn clear_harmless_damage(&self, index: usize) {
         let is_member = self.intent(index) == Some(Intent::Member);
         if self.is_damaged(index)
             && !self.has_damaged_segment(index)
             && is_member
+            && self.is_healed(index)
             && self.repair(index) == Repair::NotNeeded
+            && verify_newest(&self.world.disk(index).synced_copy()).is_ok()
         {
             self.clear_damage(index);
         }

@@ -24,6 +24,7 @@ impl Operator {
                 if self.has_damaged_segment(index) {
                     self.forget_removed_segments(index);
                 }
+                self.clear_harmless_damage(index);
                 if self.try_begin_start(index) {
                     tokio::spawn(self.clone().start(index));
                 }
@@ -54,16 +55,14 @@ impl Operator {
                 self.set_intent(index, Intent::Removed);
             }
             StopReason::DataCorrupt(_) if self.has_damaged_segment(index) => {
-                // A disk fault may have kept the node from recording the damage.
-                if has_faults {
-                    self.hold_down(index, RESTART_DELAY);
-                } else {
-                    self.handle_damaged_read(index);
+                if let Some(host) = self.state().hosts.get_mut(&index) {
+                    host.has_hit_segment = true;
                 }
+                self.hold_down(index, RESTART_DELAY);
             }
-            StopReason::DataCorrupt(_) if self.is_damaged(index) => self.replace(index),
-            // A request read the damaged store first. The restart rebuilds it.
-            StopReason::DataCorrupt(_) if self.repair(index) != Repair::NotNeeded => {}
+            // The next start repairs the damage.
+            StopReason::DataCorrupt(_)
+                if self.is_damaged(index) || self.repair(index) != Repair::NotNeeded => {}
             StopReason::DataCorrupt(_)
             | StopReason::DiskFailed(_)
             | StopReason::DiskFull(_)
@@ -78,26 +77,6 @@ impl Operator {
         }
     }
 
-    /// Restarts a node that read a damaged segment, so that it repairs that. If this has not helped
-    /// and the others have compacted further than it had at its start, its records may be gone.
-    fn handle_damaged_read(&self, index: usize) {
-        let mut state = self.state();
-        let host = state.hosts.get_mut(&index);
-        let compacted = host.as_ref().and_then(|it| it.compacted_at_start);
-        let is_repeated = host.is_some_and(|it| std::mem::replace(&mut it.has_hit_segment, true));
-        drop(state);
-        let is_ahead = |node: &Node| Some(node.status().store.compacted) > compacted;
-        if is_repeated
-            && self.world.running().iter().any(is_ahead)
-            && (self.is_damaged(index) || self.lost_disk().is_none())
-        {
-            self.state().lost_disk = Some(index);
-            self.replace(index);
-        } else {
-            self.hold_down(index, RESTART_DELAY);
-        }
-    }
-
     /// Checks that a node had a reason to stop itself, and that the cluster can spare it.
     fn handle_halt(&self, index: usize, halt: &Halt) {
         let id = self.world.id(index);
@@ -105,6 +84,10 @@ impl Operator {
         self.hold_down(index, RESTART_DELAY);
         match halt {
             Halt::Replaced(_) if self.is_damaged(index) => {}
+            Halt::Replaced(_) if self.state().hosts[&index].has_hit_segment => {
+                self.state().lost_disk.get_or_insert(index);
+                self.mark_damaged(index);
+            }
             Halt::Replaced(_) if self.repair(index) != Repair::NotNeeded => {
                 self.record_failure(format!(
                     "repair_in_place: node {id} gave up its ID for damage that it could repair"
@@ -136,13 +119,6 @@ impl Operator {
         self.world.disk(index).faults() > 0
     }
 
-    /// Wipes a damaged disk and rejoins the host under a new ID.
-    fn replace(&self, index: usize) {
-        self.trace(&format!("replace {index}"));
-        self.world.wipe(index);
-        self.join(index);
-    }
-
     fn try_begin_start(&self, index: usize) -> bool {
         let down = self.world.node(index).is_none();
         let mut state = self.state();
@@ -159,13 +135,12 @@ impl Operator {
         let started = self.world.try_start(index).await;
         if let Some(host) = self.state().hosts.get_mut(&index) {
             host.starting = false;
-            host.compacted_at_start = started.as_ref().ok().map(|it| it.status().store.compacted);
         }
         let result = started.as_ref().map(|_node| ());
         self.trace(&format!("start {index}: {result:?}"));
         if self.repair(index) == Repair::Rebuilding {
             self.set_repair(index, Repair::Pending);
-            if let Err(error @ StartError::Corrupt(_)) = &started {
+            if let Some(error) = started.as_ref().ok().and_then(Node::pending_replacement) {
                 self.record_failure(format!(
                     "repair_source: host {index} stopped for a rebuild from damaged files: {error}"
                 ));
@@ -173,7 +148,6 @@ impl Operator {
         }
         match started {
             Ok(_node) => self.handle_started(index),
-            Err(StartError::Corrupt(_)) if self.is_damaged(index) => self.replace(index),
             Err(error) => {
                 if !self.handle_failed_start(index, &error) {
                     self.hold_down(index, Duration::from_secs(5));

@@ -277,6 +277,10 @@ impl World {
         self.net.listen(&host.address, node.clone());
         host.node = Some(node.clone());
         node.set_adaptive_failover(state.has_adaptive_failover);
+        // A run has the damage of many years.
+        let mut repair = hstore_node::RepairConfig::default();
+        repair.replacements_per_day = hstore_node::REPLACEMENTS_PER_DAY_MAX;
+        node.configure_self_repair(repair);
         if state.has_self_repair {
             let node = node.clone();
             tokio::spawn(async move { node.start_self_repair().await });

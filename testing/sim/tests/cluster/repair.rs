@@ -68,7 +68,7 @@ fn member_that_lost_entries_rejoins_under_a_new_id_with_its_settings() {
 
 #[test]
 fn replacement_survives_power_loss_at_any_step() {
-    for operations in 0..70 {
+    for operations in 0..110 {
         run(operations, async |world| {
             let nodes = world.cluster(3).await;
             roll_back(&world, &nodes[0]).await;

@@ -80,7 +80,10 @@ fn start_fails_on_mid_log_corruption() {
         let disk = world.disk(0);
         let dir = data_dir().join("wal");
         let names = disk.list(&dir).unwrap();
-        let segment = names.first().expect("the log has a segment");
+        let segment = names
+            .iter()
+            .find(|it| it.contains(".wal"))
+            .expect("the log has a segment");
         assert!(disk.flip(&dir.join(segment), 300, 1));
         let error = world.try_start(0).await.unwrap_err();
         assert_eq!(error.code(), ErrorCode::DataCorrupt);

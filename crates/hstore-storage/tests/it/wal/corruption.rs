@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::disk::{Disk, OpenMode};
-use hstore_storage::wal::{Wal, WalError, WalOptions};
+use hstore_storage::wal::{Salvage, Wal, WalError, WalOptions};
 
 use super::model::{DIR, Driver, OPTIONS, Op, State, driver, entry, open_wal, range, read_all};
 use crate::common::{assert_err, content, set_len};
@@ -42,7 +42,8 @@ fn build_wal(close: bool) -> (MemoryDisk, Vec<State>) {
 }
 
 fn files(disk: &MemoryDisk) -> Vec<(PathBuf, u64)> {
-    let names = disk.list(Path::new(DIR)).unwrap();
+    let mut names = disk.list(Path::new(DIR)).unwrap();
+    names.retain(|name| !name.contains("newest"));
     let path = |name: &String| Path::new(DIR).join(name);
     let with_len = |path: PathBuf| {
         let len = disk.open(&path, OpenMode::Read).unwrap().len().unwrap();
@@ -94,7 +95,7 @@ fn corrupt_older_segment_reports_offset_and_is_left_unmodified() {
 fn missing_segment_is_rejected() {
     let (disk, states) = build_wal(true);
     let segments = files(&disk);
-    for (path, _) in &segments[..segments.len() - 1] {
+    for (path, _) in &segments {
         let bad = disk.copy();
         bad.remove_file(path).unwrap();
         let result = Driver::open(&bad, &states, 100);
@@ -107,10 +108,9 @@ fn truncated_segment_is_rejected() {
     let (disk, states) = build_wal(true);
     let segments = files(&disk);
     for (nth, (path, len)) in segments.iter().enumerate() {
-        // A very short newest segment is indistinguishable from one whose creation was interrupted
-        // by a crash, so skip those lengths. An older segment may lose only unused bytes.
+        // An older segment may lose only unused bytes.
         let newest = nth == segments.len() - 1;
-        for new_len in (if newest { 512 } else { 0 }..*len).step_by(8) {
+        for new_len in (0..*len).step_by(8) {
             let bad = disk.copy();
             set_len(&bad, path, new_len);
             match Driver::open(&bad, &states, 100) {
@@ -173,4 +173,62 @@ fn bit_flip_in_open_wal_is_detected_on_read() {
     assert!(driver.disk.flip(&files(&driver.disk)[0].0, 600, 1));
     let result = driver.wal.reader().read(range(0, 1), 1);
     assert_err!(result, WalError::Corrupt { segment: 1, .. });
+}
+
+/// Rewrites a damaged copy of `disk` for a snapshot, and checks that the result, if any, is exact.
+fn rewrite(disk: &MemoryDisk, state: &State, snapshot: u64) -> bool {
+    let mut expected = state.clone();
+    expected.purge(state.entries[&snapshot].id);
+    let salvage = Salvage::read(disk, Path::new(DIR)).unwrap();
+    let is_rewritten = salvage.rewrite(disk, OPTIONS, expected.purged);
+    if is_rewritten.as_ref().is_ok_and(|it| *it) {
+        Driver::open(&disk.crash(1), &[expected], 100).unwrap();
+    }
+    is_rewritten.unwrap_or(false)
+}
+
+#[test]
+fn rewrite_keeps_the_vote_and_every_uncovered_entry_or_refuses() {
+    let (disk, states) = build_wal(true);
+    let state = states.last().unwrap();
+    let (mut rewritten, mut refused) = (0, 0);
+    for (path, len) in files(&disk) {
+        for offset in (0..len).step_by(13) {
+            let (flipped, zeroed, cut) = (disk.copy(), disk.copy(), disk.copy());
+            flipped.flip(&path, offset, 1 << (offset % 8));
+            let file = zeroed.open(&path, OpenMode::Write).unwrap();
+            file.write_at(offset, &[0; 40]).unwrap();
+            set_len(&cut, &path, offset);
+            for bad in [flipped, zeroed, cut] {
+                let snapshot = state.last.unwrap().index.0 - offset % 2 * 4;
+                if open_wal(&bad.copy(), OPTIONS).is_ok() {
+                    continue;
+                }
+                if rewrite(&bad, state, snapshot) {
+                    rewritten += 1;
+                } else {
+                    refused += 1;
+                }
+            }
+        }
+    }
+    assert!(rewritten > 1000 && refused > 100, "{rewritten} {refused}");
+}
+
+#[test]
+fn rewrite_survives_a_power_loss_at_any_step() {
+    let (disk, states) = build_wal(true);
+    let state = states.last().unwrap();
+    let snapshot = state.last.unwrap().index.0 - 3;
+    assert!(disk.flip(&files(&disk)[0].0, 600, 1));
+    for operations in 0.. {
+        let bad = disk.copy();
+        let salvage = Salvage::read(&bad, Path::new(DIR)).unwrap();
+        bad.cut_power_after(operations);
+        let result = salvage.rewrite(&bad, OPTIONS, Some(state.entries[&snapshot].id));
+        assert!(rewrite(&bad.crash(operations), state, snapshot));
+        if result.is_ok() {
+            return assert!(operations > 5);
+        }
+    }
 }

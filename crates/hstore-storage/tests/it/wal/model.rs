@@ -94,7 +94,7 @@ impl State {
         Some(self.entries.values().nth(nth as usize)?.id)
     }
 
-    fn purge(&mut self, upto: LogId) {
+    pub(crate) fn purge(&mut self, upto: LogId) {
         self.entries.retain(|index, _| *index > upto.index.0);
         self.purged = Some(upto);
         if self.entries.is_empty() {
