@@ -57,6 +57,8 @@ pub use env::{
 pub use error::{AcceptError, Halt, NodeError, StartError, StopReason};
 pub use fuzz::fuzz_peer_frame;
 pub use identity::{Identity, IdentityError, Stage};
+#[doc(hidden)]
+pub use membership::departure::Leaving;
 pub use node::{Backup, HealthStats, Node, PendingClaim, Roster};
 pub use peer::RoundTrips;
 pub use raft::CommittedEntry;

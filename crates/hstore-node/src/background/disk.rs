@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use futures::future::{Fuse, FusedFuture as _, FutureExt as _};
 use tokio::time::sleep;
 
+use crate::membership::successor::Reason;
 use crate::raft::Grade;
 use crate::shared::Shared;
 
@@ -31,30 +32,17 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         }
         if let Some(grade) = disk.successor_grade()
             && handover.is_terminated()
-            && others_have_quorum(&shared)
+            && consensus.is_leader()
         {
             handover.set(hand_over(&shared, grade).fuse());
         }
     }
 }
 
-/// Returns whether this node leads, and a successor could be elected without its disk.
-fn others_have_quorum(shared: &Shared) -> bool {
-    let consensus = &shared.consensus;
-    consensus.is_leader()
-        && consensus.membership().voters.iter().all(|voters| {
-            let others = voters.iter().filter(|voter| **voter != consensus.node());
-            others
-                .filter(|voter| consensus.is_responsive(**voter))
-                .count()
-                > voters.len() / 2
-        })
-}
-
 async fn hand_over(shared: &Shared, grade: Grade) {
     let disk = shared.consensus.disk();
     let reason = disk.problem();
-    if let Ok(leader) = shared.members.transfer_to_best(grade).await {
+    if let Ok(leader) = shared.members.hand_over(Reason::Disk(grade)).await {
         disk.handovers.fetch_add(1, Ordering::Relaxed);
         tracing::warn!(%leader, reason, "transferred leadership");
     }

@@ -2,22 +2,18 @@
 //! transferring leadership away from a learner, or to a better connected voter during a partial
 //! partition.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hstore_core::id::NodeId;
 use hstore_core::membership::Membership;
 use tokio::time::{Instant, sleep};
 
-use crate::peer::MESH_VOTERS_MAX;
+use crate::membership::successor::Reason;
+use crate::raft::Quorum as _;
 use crate::shared::Shared;
 
 /// For how many leases a leader stays while a majority responds to probes but acknowledges nothing.
 /// That points at slow disks, which an election would not cure.
 const STALLED_LEASES_MAX: u32 = 10;
-
-/// The peers that each voter is linked to.
-type Links = BTreeMap<NodeId, BTreeSet<NodeId>>;
 
 /// Sends heartbeats at the configured interval while this node leads. Runs until the node stops.
 pub(crate) async fn send_heartbeats(shared: Arc<Shared>) {
@@ -59,7 +55,8 @@ pub(crate) async fn check_connectivity(shared: Arc<Shared>) {
             }
         } else {
             // Never at once: after a pause of this process, the next heartbeat restores the quorum.
-            let grace = if reaches_majority(&shared, &state.membership) {
+            let is_reachable = |voter| !shared.monitor.is_unreachable(voter);
+            let grace = if state.membership.is_quorum(is_reachable) {
                 STALLED_LEASES_MAX * timing.lease
             } else {
                 timing.election / 4
@@ -73,84 +70,25 @@ pub(crate) async fn check_connectivity(shared: Arc<Shared>) {
     }
 }
 
-fn reaches_majority(shared: &Shared, membership: &Membership) -> bool {
-    membership.voters.iter().all(|voters| {
-        let reachable = voters
-            .iter()
-            .filter(|voter| !shared.monitor.is_unreachable(**voter));
-        reachable.count() > voters.len() / 2
-    })
-}
-
 /// Hands a learner's leadership to a voter that reaches a majority.
 ///
 /// A demoted node may campaign until it knows that its demotion is committed, because the others
 /// may need its log. A crash can erase that knowledge, and openraft lets the winner lead forever.
 async fn transfer_to_voter(shared: &Shared, membership: &Membership) {
-    let [voters] = &membership.voters[..] else {
-        return;
-    };
-    if shared.consensus.applied().borrow().membership.log_id != membership.log_id {
-        return;
-    }
-    for (to, peers) in shared.monitor.reported_links() {
-        let is_connected =
-            voters.len() > MESH_VOTERS_MAX || (&peers & voters).len() >= voters.len() / 2;
-        if voters.contains(&to)
-            && is_connected
-            && shared.members.is_ready(to)
-            && let Ok(leader) = shared.members.transfer_leader(Some(to)).await
-        {
-            tracing::info!(%leader, "transferred leadership from this learner to a voter");
-            return;
-        }
+    let is_applied = shared.consensus.applied().borrow().membership.log_id == membership.log_id;
+    if is_applied
+        && !membership.is_joint()
+        && let Ok(leader) = shared.members.hand_over(Reason::Learner).await
+    {
+        tracing::info!(%leader, "transferred leadership from this learner to a voter");
     }
 }
 
 async fn transfer_if_poorly_connected(shared: &Shared, membership: &Membership) {
-    let [voters] = &membership.voters[..] else {
-        return;
-    };
-    let node = shared.identity.node;
-    let own = &shared.monitor.links() & voters;
-    if own.len() + 1 >= voters.len() {
-        return;
-    }
-    let mut links = shared.monitor.reported_links();
-    links.insert(node, own);
-    for peers in links.values_mut() {
-        peers.retain(|peer| voters.contains(peer));
-    }
-    let candidates = links.iter().filter(|(voter, peers)| {
-        voters.contains(voter)
-            && peers.len() >= voters.len() / 2
-            && shared.members.is_ready(**voter)
-    });
-    let best = candidates
-        .map(|(voter, _)| (connectivity(&links, *voter), *voter))
-        .max();
-    if let Some((score, to)) = best
-        && score > connectivity(&links, node)
+    if let [voters] = &membership.voters[..]
+        && (&shared.monitor.links() & voters).len() + 1 < voters.len()
+        && let Ok(to) = shared.members.hand_over(Reason::Partition).await
     {
-        tracing::warn!(%to, "partial partition: transferring leadership to a better connected voter");
-        if shared.members.transfer_leader(Some(to)).await.is_err() {
-            sleep(shared.consensus.timing().election).await;
-        }
+        tracing::warn!(%to, "partial partition: transferred leadership to a better connected voter");
     }
-}
-
-/// Ranks a voter by its number of links, then by the links among its peers. With up to five voters,
-/// the best one reaches every node that is part of a mutually connected majority.
-fn connectivity(links: &Links, voter: NodeId) -> (usize, usize) {
-    let peers = &links[&voter];
-    let reports = |a, b| links.get(a).is_some_and(|peers| peers.contains(b));
-    let pairs = peers
-        .iter()
-        .flat_map(|a| peers.range(..a).map(move |b| (a, b)));
-    (
-        peers.len(),
-        pairs
-            .filter(|(a, b)| reports(*a, *b) || reports(*b, *a))
-            .count(),
-    )
 }

@@ -4,6 +4,8 @@
 //! requests one step at a time, so an interrupted change can be resumed through any node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use hstore_core::error::ErrorCode;
@@ -12,13 +14,16 @@ use hstore_core::membership::{Member, Membership};
 use hstore_core::peer_url::{host_port, is_url};
 use hstore_core::settings::NodeType;
 use hstore_core::version::ClusterVersion;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
+use super::departure::Leaving;
 use super::op::{LeaderOp, OpError, OpReply};
 use crate::error::NodeError;
 use crate::peer::{Monitor, RpcClient};
 use crate::raft::{ChangeError, Consensus};
-use crate::status::{JoinProgress, Role};
+use crate::runtime::Tasks;
+use crate::status::{JoinProgress, Recovered, Role};
 
 /// The maximum lag at which a learner counts as caught up.
 const CAUGHT_UP_ENTRIES: u64 = 128;
@@ -26,15 +31,38 @@ const CAUGHT_UP_ENTRIES: u64 = 128;
 /// The timeout for one membership change, which cannot commit without a quorum.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Executes membership operations on the leader.
-#[derive(Clone)]
+/// Executes membership operations on the leader, and departures on any node.
 pub(crate) struct Members {
-    pub(crate) consensus: Consensus,
-    pub(crate) rpc: RpcClient,
-    pub(crate) monitor: Monitor,
+    pub(super) consensus: Consensus,
+    pub(super) rpc: RpcClient,
+    pub(super) monitor: Monitor,
+    pub(super) tasks: Tasks,
+    pub(super) recovered: watch::Receiver<Recovered>,
+    /// The number of [`Leaving`] guards.
+    pub(super) departures: Arc<AtomicUsize>,
+    /// Allows one poll at a time for clients' checks, so that they cannot delay heartbeats.
+    pub(super) inquiries: Semaphore,
 }
 
 impl Members {
+    pub(crate) fn new(
+        consensus: &Consensus,
+        rpc: &RpcClient,
+        monitor: &Monitor,
+        tasks: &Tasks,
+        recovered: &watch::Sender<Recovered>,
+    ) -> Members {
+        Members {
+            consensus: consensus.clone(),
+            rpc: rpc.clone(),
+            monitor: monitor.clone(),
+            tasks: tasks.clone(),
+            recovered: recovered.subscribe(),
+            departures: Arc::default(),
+            inquiries: Semaphore::new(1),
+        }
+    }
+
     pub(crate) async fn execute(&self, op: LeaderOp) -> Result<OpReply, OpError> {
         match op {
             LeaderOp::AdvanceJoin(node, member) => {
@@ -185,21 +213,28 @@ impl Members {
     }
 
     /// Checks that a member can be changed to `kind` now, or already has that type. Returns the
-    /// membership for which this holds.
-    async fn check_type(&self, node: NodeId, kind: NodeType) -> Result<Membership, OpError> {
+    /// membership for which this holds, and the permission for a demotion.
+    async fn check_type(
+        &self,
+        node: NodeId,
+        kind: NodeType,
+    ) -> Result<(Membership, Option<Leaving>), OpError> {
         let membership = self.stable_membership()?;
         find_member(&membership, node)?;
         match (kind, membership.is_voter(node)) {
             (NodeType::Voter, true) | (NodeType::Learner, false) => {}
             (NodeType::Voter, false) => self.check_promotion(node).await?,
-            (NodeType::Learner, true) => self.check_quorum_without(&membership, node).await?,
+            (NodeType::Learner, true) => {
+                let leaving = self.permit_removal(&membership, node).await?;
+                return Ok((membership, Some(leaving)));
+            }
         }
-        Ok(membership)
+        Ok((membership, None))
     }
 
     /// Promotes or demotes a member, unless it already has the type `kind`.
     pub(crate) async fn set_type(&self, node: NodeId, kind: NodeType) -> Result<(), OpError> {
-        let membership = self.check_type(node, kind).await?;
+        let (membership, _leaving) = self.check_type(node, kind).await?;
         match (kind, membership.is_voter(node)) {
             (NodeType::Voter, true) | (NodeType::Learner, false) => Ok(()),
             (NodeType::Voter, false) => {
@@ -333,9 +368,11 @@ impl Members {
     async fn remove(&self, node: NodeId) -> Result<(), OpError> {
         let membership = self.stable_membership()?;
         find_member(&membership, node)?;
-        if membership.is_voter(node) {
-            self.check_quorum_without(&membership, node).await?;
-        }
+        let _leaving = if membership.is_voter(node) {
+            Some(self.permit_removal(&membership, node).await?)
+        } else {
+            None
+        };
         if node == self.consensus.node() {
             // Another leader removes this node, so that the cluster never waits for an election.
             self.transfer_leader(None).await?;

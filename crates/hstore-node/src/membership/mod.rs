@@ -1,6 +1,8 @@
-//! Membership changes and leadership transfers.
+//! Membership changes, departures and leadership transfers.
 
+pub(crate) mod departure;
 pub(crate) mod leader;
 pub(crate) mod op;
 mod quorum;
+pub(crate) mod successor;
 mod transfer;

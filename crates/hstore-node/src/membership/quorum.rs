@@ -12,10 +12,12 @@ use hstore_core::id::NodeId;
 use hstore_core::membership::Membership;
 use tokio::time::Instant;
 
+use super::departure::{Denial, Departure, Leaving};
 use super::leader::Members;
 use super::op::OpError;
 use crate::error::NodeError;
 use crate::peer::kind;
+use crate::raft::Quorum as _;
 
 impl Members {
     /// Rejects an operation that needs a silent member, once that member has had time to respond.
@@ -27,25 +29,31 @@ impl Members {
         }
     }
 
-    /// Checks that a majority of the remaining voters is responding.
-    pub(super) async fn check_quorum_without(
+    /// Obtains the permission to remove or demote a voter. It must be held during the change.
+    pub(super) async fn permit_removal(
         &self,
         membership: &Membership,
         node: NodeId,
-    ) -> Result<(), OpError> {
-        let voters = membership.voters.iter().flatten().copied();
-        let remaining: Vec<NodeId> = voters.filter(|voter| *voter != node).collect();
-        if remaining.is_empty() {
+    ) -> Result<Leaving, OpError> {
+        if membership.voters.iter().flatten().all(|it| *it == node) {
             return Err(NodeError::TooFewStarted(
                 "the last voter of a cluster cannot be removed or demoted",
             )
             .into());
         }
         let error = NodeError::Unhealthy(
-            "the responding voters would not form a majority without this member",
+            "the voters in service would not form a majority without this member",
         );
-        self.require_responses(&remaining, remaining.len() / 2 + 1, error)
-            .await
+        // A voter that responds to the poll may still be unable to acknowledge the change.
+        let remaining = membership.without(node);
+        if !remaining.is_quorum(|it| self.consensus.is_responsive(it)) {
+            return Err(self.retry_or_reject(error));
+        }
+        match self.obtain(Departure::Removal(node)).await {
+            Ok(leaving) => Ok(leaving),
+            Err(Denial::NoQuorum) if self.consensus.is_leader() => Err(self.retry_or_reject(error)),
+            Err(_) => Err(OpError::Retry),
+        }
     }
 
     /// Checks that a learner is ready to vote, and still running.

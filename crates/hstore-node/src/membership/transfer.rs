@@ -1,9 +1,8 @@
-//! Chooses a successor and transfers leadership to it.
+//! Tests a successor and transfers leadership to it.
 //!
 //! Invariant: the successor has just responded and synced its WAL. openraft cannot cancel a
 //! transfer, so one to a node that cannot lead leaves the cluster without a leader.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::leader::Members;
 use super::op::OpError;
+use super::successor::{Candidate, Reason, View};
 use crate::error::NodeError;
 use crate::peer::{CallError, decode, kind};
 use crate::raft::Grade;
@@ -45,25 +45,45 @@ impl Members {
                 )),
                 None => Err(busy(NOT_RESPONDING)),
             },
-            None => self.transfer_to_best(Grade::Unhealthy).await,
+            None => self.hand_over(Reason::Required).await,
         }
     }
 
-    /// Transfers leadership to the most up-to-date voter whose disk has at least `grade_min`. An
-    /// unhealthy one is the last resort.
-    pub(crate) async fn transfer_to_best(&self, grade_min: Grade) -> Result<NodeId, OpError> {
-        // A voter that has just exited still appears responsive, so try each candidate in turn.
-        let (mut tried, mut successor) = (BTreeSet::new(), None);
-        while let Some(to) = self.consensus.best_successor(&tried) {
-            tried.insert(to);
-            match self.examine(to).await.filter(|grade| *grade >= grade_min) {
-                Some(Grade::Unhealthy) => successor = successor.or(Some(to)),
-                Some(Grade::Healthy | Grade::Fast) => return self.transfer_to(to).await,
-                None => {}
+    /// Transfers leadership to the best successor that is acceptable for `reason`.
+    pub(crate) async fn hand_over(&self, reason: Reason) -> Result<NodeId, OpError> {
+        let mut view = self.view();
+        while let Some(to) = view.successor(reason)
+            && let Some(mut candidate) = view.candidates.remove(&to)
+        {
+            if candidate.grade.is_some() {
+                return self.transfer_to(to).await;
+            }
+            // A voter that has just exited still appears responsive, but fails this test.
+            candidate.grade = self.examine(to).await;
+            if candidate.grade.is_some() {
+                view.candidates.insert(to, candidate);
             }
         }
-        let to = successor.ok_or_else(|| busy("no other voter is responding"))?;
-        self.transfer_to(to).await
+        Err(busy("no other voter is responding"))
+    }
+
+    fn view(&self) -> View {
+        let (leader, membership) = (self.consensus.node(), self.consensus.membership());
+        let mut links = self.monitor.reported_links();
+        links.insert(leader, self.monitor.links());
+        let candidate = |node| Candidate {
+            lag: self.consensus.replication_lag(node).unwrap_or(u64::MAX),
+            is_ready: self.is_ready(node),
+            grade: None,
+        };
+        let voters = membership.voters.iter().flatten().copied();
+        let others = voters.filter(|it| *it != leader && self.consensus.is_responsive(*it));
+        View {
+            candidates: others.map(|node| (node, candidate(node))).collect(),
+            leader,
+            membership,
+            links,
+        }
     }
 
     /// Returns the grade of a member's disk, or `None` if the member or its disk does not respond.

@@ -153,7 +153,10 @@ async fn handle_rpc(
         }
         kind::STATUS => Ok(encode_report(&shared.member_report())),
         kind::ARCHIVE => Ok(shared.archive.respond(from, &body)),
-        kind::CONSENT => repair::respond_with_consent(shared),
+        kind::IN_SERVICE => {
+            shared.check_serving()?;
+            shared.members.confirm_service()
+        }
         // Boxed to keep the future of every other request small.
         kind::RECORDS => Box::pin(repair::respond_with_records(shared, &body)).await,
         kind::DIGEST => Box::pin(repair::respond_with_digest(shared, &body)).await,

@@ -133,19 +133,16 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
     let trusts_log = replacement == Progress::NotNeeded && !consensus.is_fenced();
     let is_new_cluster = identity.stage == Stage::Founding && consensus.positions().last.is_none();
     let is_current = trusts_log && (is_new_cluster || consensus.store().was_closed_cleanly());
+    let recovered = watch::Sender::new(if is_current {
+        Recovered::Everything
+    } else {
+        Recovered::Nothing
+    });
     let shared = Arc::new(Shared {
-        members: Members {
-            consensus: consensus.clone(),
-            rpc: rpc.clone(),
-            monitor: monitor.clone(),
-        },
+        members: Members::new(&consensus, &rpc, &monitor, &tasks, &recovered),
         monitor,
         process: tasks.random(),
-        recovered: watch::Sender::new(if is_current {
-            Recovered::Everything
-        } else {
-            Recovered::Nothing
-        }),
+        recovered,
         fast_failover: FastFailover::new(consensus.clone(), rpc.clone()),
         started: Instant::now(),
         stopping: AtomicBool::new(false),

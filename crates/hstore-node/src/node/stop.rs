@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use hstore_core::id::NodeId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::Node;
 use crate::env::Executor;
-use crate::error::{Halt, StopReason};
+use crate::error::{Halt, NodeError, StopReason};
+use crate::membership::departure::{Denial, Departure, Leaving};
 use crate::raft::Consensus;
 use crate::shared::Shared;
 use crate::status::{Recovered, Role};
@@ -19,6 +21,7 @@ impl Node {
     pub async fn stop(&self, deadline: Instant) {
         let shared = &self.shared;
         shared.stopping.store(true, Ordering::SeqCst);
+        let _leaving = shared.members.announce_departure();
         // Watchers can reconnect to another node while this one transfers leadership and drains.
         shared.hub.close();
         if shared.shutdown.reason().is_none() {
@@ -38,6 +41,30 @@ impl Node {
         }
         let mut closed = shared.closed.clone();
         let _closed = timeout_at(deadline, closed.wait_for(|closed| *closed)).await;
+    }
+
+    /// Announces a stop. Unless it is forced, fails if the cluster would lose its quorum.
+    #[doc(hidden)]
+    pub async fn prepare_stop(&self, is_forced: bool) -> Result<Leaving, NodeError> {
+        let (members, own) = (&self.shared.members, [self.shared.identity.node]);
+        if is_forced {
+            return Ok(members.announce_departure());
+        }
+        let permission = members.obtain(Departure::Stop(&own)).await;
+        permission.map_err(|denial| match denial {
+            Denial::NoQuorum => {
+                NodeError::Unhealthy("without this node, the cluster would have no quorum")
+            }
+            Denial::Busy | Denial::NoSuccessor => NodeError::MembershipBusy(denial.to_string()),
+        })
+    }
+
+    /// Returns whether these members could all stop now without ending the quorum.
+    #[doc(hidden)]
+    pub async fn may_stop(&self, nodes: &[NodeId], deadline: Instant) -> Result<bool, NodeError> {
+        let asking = self.shared.members.would_permit(Departure::Stop(nodes));
+        let result = timeout_at(deadline, asking).await;
+        result.map_err(|_elapsed| NodeError::Timeout)
     }
 
     /// Stops the node as if its process had crashed, without transferring leadership, draining,

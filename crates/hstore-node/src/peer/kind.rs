@@ -34,8 +34,8 @@ pub(crate) const PROBE_NOW: u32 = 30;
 pub(crate) const ARCHIVE: u32 = 20;
 /// Requests the hashes of the peer's data, for a scrub.
 pub(crate) const DIGEST: u32 = 21;
-/// Requests the peer's consent to go out of service for a repair.
-pub(crate) const CONSENT: u32 = 22;
+/// Asks whether the peer is in service, before a departure.
+pub(crate) const IN_SERVICE: u32 = 22;
 /// Renews a batch of leases without waiting for the log. Leader only.
 pub(crate) const RENEW_LEASES: u32 = 23;
 /// Requests the time since a lease's latest renewal, which may be unlogged. Leader only.

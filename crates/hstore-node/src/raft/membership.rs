@@ -13,7 +13,6 @@ use hstore_core::membership::{Member, Membership};
 use hstore_core::peer_url::is_url;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
-use openraft::metrics::RaftDataMetrics;
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, Instant as _};
 
@@ -165,31 +164,10 @@ impl Consensus {
 
     /// Returns whether a member responded to this leader within the lease.
     pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
-        node == self.node || self.has_recent_ack(&self.raft.data_metrics().borrow_watched(), node)
-    }
-
-    /// Like `is_responsive`, for callers that already hold the metrics. A second borrow could
-    /// deadlock with a waiting writer.
-    fn has_recent_ack(&self, data: &RaftDataMetrics<TypeConfig>, node: NodeId) -> bool {
-        let acks = data.heartbeat.as_ref();
-        let acked_at = acks.and_then(|acks| *acks.get(&node.0)?);
-        acked_at.is_some_and(|at| at.elapsed() < self.timing.lease)
-    }
-
-    /// Returns the most up-to-date responsive voter other than this node and `excluded`.
-    pub(crate) fn best_successor(&self, excluded: &BTreeSet<NodeId>) -> Option<NodeId> {
-        let membership = self.membership();
         let data = self.raft.data_metrics();
         let data = data.borrow_watched();
-        let replication = data.replication.as_ref()?;
-        let voters = membership.members.keys().copied();
-        voters
-            .filter(|node| *node != self.node && membership.is_voter(*node))
-            .filter(|node| !excluded.contains(node) && self.has_recent_ack(&data, *node))
-            .max_by_key(|node| {
-                let matched = replication.get(&node.0).copied().flatten();
-                matched.map(|log_id| log_id.index)
-            })
+        let acked_at = data.heartbeat.as_ref().and_then(|acks| *acks.get(&node.0)?);
+        node == self.node || acked_at.is_some_and(|at| at.elapsed() < self.timing.lease)
     }
 
     /// Starts a leadership transfer. It is asynchronous and may not succeed.

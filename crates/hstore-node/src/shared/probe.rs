@@ -2,8 +2,6 @@
 //! copies of one data directory: the one at the recorded peer address is the original, and the
 //! other one stops.
 
-use std::sync::atomic::Ordering;
-
 use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
@@ -46,7 +44,7 @@ impl Shared {
         }
         self.monitor.record_inbound(from);
         let mut links = self.monitor.established_links();
-        if self.stopping.load(Ordering::SeqCst) || self.consensus.disk().is_unhealthy() {
+        if self.members.is_leaving() || self.consensus.disk().is_unhealthy() {
             // Such a node must not attract leadership.
             links.clear();
         }

@@ -87,10 +87,6 @@ pub(crate) struct RepairProgress {
     pub(crate) status: ScrubStatus,
     /// Whether a scrub has been requested since the last one began.
     pub(crate) is_requested: bool,
-    /// Whether this node is asking for consent to go out of service, or has received it.
-    pub(crate) is_leaving: bool,
-    /// Until when this node has promised a peer to stay in service.
-    pub(crate) promised_until: Option<Instant>,
     /// When the rate limit allows the next read.
     next_read: Option<Instant>,
     disk_space: DiskSpace,

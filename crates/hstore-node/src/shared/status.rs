@@ -5,6 +5,7 @@ use hstore_core::membership::Member;
 use tokio::time::sleep;
 
 use super::Shared;
+use crate::membership::departure::STANDBY_NOTE;
 use crate::status::{Header, LeaderState, MemberReport, Role};
 
 /// The number of election timeouts after which `leader_lost` resolves, as in etcd.
@@ -43,6 +44,10 @@ impl Shared {
         let state = self.reported_state();
         let positions = self.consensus.positions();
         let store = self.store().stats();
+        let mut note = self.note.lock().clone();
+        if self.members.is_leaving() && !note.is_empty() {
+            note = [&note, STANDBY_NOTE].concat().into();
+        }
         MemberReport {
             role: state.role,
             term: state.term,
@@ -54,7 +59,7 @@ impl Shared {
             state_hash: store.state_hash,
             version: self.config.version.clone(),
             uptime: self.started.elapsed(),
-            note: self.note.lock().clone(),
+            note,
             settings: self.consensus.settings().borrow().version(),
         }
     }

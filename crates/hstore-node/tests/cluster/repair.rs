@@ -328,6 +328,21 @@ async fn rebuild_waits_until_the_cluster_can_spare_the_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn rebuild_waits_for_a_voter_that_is_entering_standby() {
+    let (hosts, mut nodes) = filled(3).await;
+    hosts[1].change_block(1, false);
+    nodes[1].start_scrub().unwrap();
+    let standby = nodes[2].prepare_stop(false).await.unwrap();
+    let (halts, status) = hosts[1].supervise(&mut nodes[1]).await;
+    assert_eq!((summary(&status).as_str(), halts), ("store!", vec![]));
+
+    drop(standby);
+    nodes[1].start_scrub().unwrap();
+    until(|| nodes[1].halted() == Some(Halt::Rebuilding)).await;
+    nodes[2].prepare_stop(false).await.unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
 async fn damaged_voters_restart_one_at_a_time() {
     let (hosts, mut nodes) = filled(3).await;
     for (host, node) in hosts.iter().zip(&nodes) {

@@ -8,6 +8,7 @@
 
 mod auth;
 mod deferred_ranges;
+mod departures;
 mod descriptors;
 mod determinism;
 mod hidden_failures;
@@ -30,6 +31,7 @@ mod settings;
 mod silent_leaders;
 mod startup;
 mod stopped_members;
+mod successors;
 mod support;
 mod unhealthy_disks;
 mod versions;

@@ -4,7 +4,6 @@
 //! them. Scrubs, repairs and reclamation share one task, and therefore never overlap.
 
 mod compare;
-mod consent;
 mod disk_space;
 mod reclaim;
 mod remedy;
@@ -25,7 +24,6 @@ use crate::shared::repair::ScrubStatus;
 use crate::status::Recovered;
 
 pub(crate) use compare::respond_with_digest;
-pub(crate) use consent::respond_with_consent;
 pub(crate) use segments::{repair_segments, respond_with_records};
 
 const STATUS_FILE: &str = "last-scrub";

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::compare::{Verdict, compare, voters};
 use super::verify::{Finding, Findings, rewrite_identity};
-use super::{Obstacle, POLL, TICK, consent, save_status, segments, supersede};
+use super::{Obstacle, POLL, TICK, save_status, segments, supersede};
 use crate::background::replacement;
 use crate::damage::{COPIES_DIR, Component, Condition, Damage, Remedy};
 use crate::error::Halt;
@@ -250,7 +250,7 @@ async fn apply(
     let voters = voters(shared)?;
     let _consent = match remedy {
         Remedy::Replace => {
-            let consent = consent::obtain(shared).await?;
+            let consent = shared.members.leave_for_repair().await?;
             // The leader sends the data.
             if !shared
                 .consensus
@@ -274,7 +274,7 @@ async fn apply(
             None
         }
         _ => {
-            let consent = consent::obtain(shared).await?;
+            let consent = shared.members.leave_for_repair().await?;
             shared.shutdown.halt(Halt::Rebuilding);
             Some(consent)
         }

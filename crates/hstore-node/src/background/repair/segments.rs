@@ -13,7 +13,7 @@ use hstore_core::error::ErrorCode;
 use hstore_storage::store::DamagedSegment;
 use tokio::time::{Instant, sleep};
 
-use super::{Obstacle, consent, save_status};
+use super::{Obstacle, save_status};
 use crate::damage::{Component, Damage};
 use crate::env::Executor;
 use crate::error::StopReason;
@@ -83,7 +83,7 @@ async fn give_up_replica(shared: &Shared, executor: &Executor, cause: &str) {
 async fn replace(shared: &Shared, reason: String, is_still_needed: impl Future<Output = bool>) {
     let permission = async {
         shared.check_replacement()?;
-        consent::obtain(shared).await
+        Ok(shared.members.leave_for_repair().await?)
     };
     match permission.await {
         Ok(_permission) => {

@@ -1,0 +1,120 @@
+//! Ranks the voters that could lead next, by their links, disks and logs (ADR 0007).
+//!
+//! Every transfer without an explicit target uses [`View::successor`], which is a pure function.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use hstore_core::id::NodeId;
+use hstore_core::membership::Membership;
+
+use crate::peer::MESH_VOTERS_MAX;
+use crate::raft::{Grade, Quorum as _};
+
+/// Why a leader hands over, which determines the worst successor that it accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reason {
+    /// A stop, repair, removal, demotion or operator requires it, so any voter will do.
+    Required,
+    /// Its disk is unhealthy, and the successor's needs at least this grade.
+    Disk(Grade),
+    /// It is not a voter.
+    Learner,
+    /// It is not linked to every voter.
+    Partition,
+}
+
+/// Another voter that responds to the leader.
+pub(super) struct Candidate {
+    /// The number of entries that it lacks.
+    pub(super) lag: u64,
+    pub(super) is_ready: bool,
+    /// `None` until its disk has been tested.
+    pub(super) grade: Option<Grade>,
+}
+
+/// The voters that a candidate could get votes from.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reach {
+    Minority,
+    /// The candidate has no current report.
+    Unreported,
+    /// It depends on a node that reports no links: a new, leaving or unhealthy one, or an old release.
+    PossibleQuorum,
+    Quorum,
+}
+
+/// The leader's knowledge of the cluster.
+pub(super) struct View {
+    pub(super) leader: NodeId,
+    pub(super) membership: Membership,
+    /// The peers that each node reports a link to.
+    pub(super) links: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    pub(super) candidates: BTreeMap<NodeId, Candidate>,
+}
+
+impl View {
+    /// Returns the best acceptable candidate. An untested disk is assumed to be fast.
+    pub(super) fn successor(&self, reason: Reason) -> Option<NodeId> {
+        let ranked = self.candidates.iter().filter_map(|(&node, candidate)| {
+            let reach = self.reach(node, reason);
+            let grade = candidate.grade.unwrap_or(Grade::Fast);
+            let is_healthy = grade > Grade::Unhealthy;
+            let is_fit = reach == Reach::Quorum && is_healthy && candidate.is_ready;
+            // Otherwise the longest log wins, because it makes for the shortest pause.
+            let connectivity = (reason == Reason::Partition).then(|| self.connectivity(node));
+            let is_acceptable = match reason {
+                Reason::Required => true,
+                Reason::Disk(grade_min) => reach >= Reach::PossibleQuorum && grade >= grade_min,
+                Reason::Learner => is_fit,
+                Reason::Partition => is_fit && connectivity > Some(self.connectivity(self.leader)),
+            };
+            let fitness = (is_fit, reach > Reach::Minority, is_healthy);
+            is_acceptable.then_some((fitness, connectivity, Reverse(candidate.lag), node))
+        });
+        ranked.max().map(|(.., node)| node)
+    }
+
+    fn reach(&self, node: NodeId, reason: Reason) -> Reach {
+        let Some(peers) = self.links.get(&node) else {
+            return Reach::Unreported;
+        };
+        let can_vote = |voter| match reason {
+            Reason::Required | Reason::Disk(_) => self.candidates.contains_key(&voter),
+            Reason::Learner | Reason::Partition => true,
+        };
+        let voters = &self.membership.voters;
+        let has_mesh = voters.iter().all(|it| it.len() <= MESH_VOTERS_MAX);
+        let is_linked =
+            |voter| voter == node || !has_mesh || !peers.is_empty() && self.are_linked(node, voter);
+        let is_unknown =
+            |voter| peers.is_empty() || self.links.get(&voter).is_some_and(BTreeSet::is_empty);
+        let membership = &self.membership;
+        if membership.is_quorum(|it| can_vote(it) && is_linked(it)) {
+            Reach::Quorum
+        } else if membership.is_quorum(|it| can_vote(it) && (is_linked(it) || is_unknown(it))) {
+            Reach::PossibleQuorum
+        } else {
+            Reach::Minority
+        }
+    }
+
+    /// Counts a node's links to voters, then the links among those. With up to five voters, the best
+    /// one reaches every node that is part of a mutually connected majority.
+    fn connectivity(&self, node: NodeId) -> (usize, usize) {
+        let peers = self.links.get(&node).into_iter().flatten().copied();
+        let peers: BTreeSet<_> = peers.filter(|it| self.membership.is_voter(*it)).collect();
+        let links = |a: &NodeId| {
+            peers
+                .range(..a)
+                .filter(|b| self.are_linked(*a, **b))
+                .count()
+        };
+        (peers.len(), peers.iter().map(links).sum())
+    }
+
+    fn are_linked(&self, a: NodeId, b: NodeId) -> bool {
+        let reports = |from, to| self.links.get(&from).is_some_and(|it| it.contains(&to));
+        reports(a, b) || reports(b, a)
+    }
+}
