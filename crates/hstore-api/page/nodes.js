@@ -1,7 +1,7 @@
 // The table of nodes, and what can be done to them. Whatever ends or removes something is asked for
 // once more.
 
-import { ask, post } from "./api.js";
+import { ask, get, post } from "./api.js";
 import { byName, cluster, member, sinceContact, vitals } from "./cluster.js";
 import { confirmed, inform, menuButton, notice } from "./dialog.js";
 import { $, each, h, put, say } from "./dom.js";
@@ -85,25 +85,25 @@ const NODE = (row, verb) => `/cluster/nodes/${row.id}/${verb}`;
 
 /** The stop that ends the process, for a cluster that has members without standby. */
 const EXIT = { verb: "stop", label: "Stop", danger: true,
-  says: (row) => `Standby needs every member to be upgraded. ${row.name} will exit instead, and can be started only on its own host.${loss(row)}` };
+  says: (row) => `Standby needs every member to be upgraded. ${row.name} will exit instead, and can be started only on its own host.` };
 
 const ACTIONS = [
   { verb: "transfer", label: "Elect", when: (row) => row.state === "up" && row.voter && row.id !== cluster.state.leader,
     says: (row) => `Leadership will be transferred to ${row.name}. Writes will pause briefly.` },
   { verb: "restart", label: "Restart", process: true, when: (row) => row.state === "up",
-    says: (row) => `${row.name} will shut down gracefully and restart.${loss(row)}` },
+    says: (row) => `${row.name} will shut down gracefully and restart.` },
   { verb: "standby", label: "Stop", process: true, when: (row) => row.state === "up", danger: true,
-    says: (row) => `${row.name} will shut down gracefully and wait in standby.${undo(row)}${loss(row)}` },
+    says: (row) => `${row.name} will shut down gracefully and wait in standby.${undo(row)}` },
   { verb: "kill", label: "Kill", process: true, when: (row) => row.state === "up" || inStandby(row), danger: true,
-    says: (row) => `${row.name} will terminate immediately, as if its host had crashed. No acknowledged writes will be lost.${loss(row)}` },
+    says: (row) => `${row.name} will terminate immediately, as if its host had crashed. No acknowledged writes will be lost.` },
   { verb: "start", label: "Start", process: true, when: (row) => row.state === "stopped",
     says: (row) => `${row.name} will start with its previous settings.` },
   { verb: "promote", label: "Promote", when: (row) => row.state === "up" && !row.voter,
     says: (row) => `${row.name} will become a voter.` },
   { verb: "demote", label: "Demote", when: (row) => row.state === "up" && row.voter && cluster.state.members.length > 1, danger: true,
-    says: (row) => `${row.name} will become a non-voting learner.${loss(row)}` },
+    says: (row) => `${row.name} will become a non-voting learner.` },
   { verb: "remove", label: "Remove", when: () => cluster.state.members.length > 1, danger: true, typed: true,
-    says: (row) => `${row.name} will be removed permanently. It can rejoin only with an empty data directory.${loss(row)}` },
+    says: (row) => `${row.name} will be removed permanently. It can rejoin only with an empty data directory.` },
 ];
 
 function undo(row) {
@@ -111,20 +111,17 @@ function undo(row) {
   return ` It serves this dashboard, so start it from another member's, or with hstore-server restart -h ${row.client_address}.`;
 }
 
-/** What a voter's end would mean. */
-function loss(row) {
-  if (!row.voter || row.state !== "up") return "";
-  const tolerates = cluster.state.health.tolerates;
-  if (tolerates > 0 && impaired(row)) return "";
-  if (tolerates > 0) return ` The cluster will then tolerate ${tolerates - 1} more failure${tolerates === 2 ? "" : "s"}.`;
-  return " Without this node, the cluster has no quorum and cannot accept writes.";
-}
+const STOPS = ["stop", "restart", "standby", "kill"];
+const NO_QUORUM = " Without this node, the cluster has no quorum and cannot accept writes.";
 
 async function act(action, row) {
   const title = `${action.label} ${row.name}?`;
+  const check = STOPS.includes(action.verb) ? await get(NODE(row, "quorum")).catch(() => null) : {};
+  const endsQuorum = check?.may_stop === false;
+  const text = action.says(row) + (endsQuorum ? NO_QUORUM : "") + (check ? "" : " The effect on the quorum is unknown.");
   // Only a dialog that announced the loss of the quorum may override the node's own check.
-  const query = action.verb === "standby" && row.voter && cluster.state.health.tolerates === 0 ? "?force=true" : "";
-  if (!(await confirmed({ title, text: action.says(row), yes: action.label, danger: action.danger, typed: action.typed ? row.name : null }))) return;
+  const query = action.verb === "standby" && endsQuorum ? "?force=true" : "";
+  if (!(await confirmed({ title, text, yes: action.label, danger: action.danger, typed: action.typed ? row.name : null }))) return;
   notice(`${action.label} ${row.name} …`);
   try {
     await post(NODE(row, action.verb) + query, undefined);

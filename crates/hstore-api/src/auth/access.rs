@@ -116,6 +116,7 @@ pub(crate) const ACCESS_TABLE: &[(&str, AccessLevel)] = &[
     ("/hstore.v1.Node/Start", AccessLevel::Root),
     ("/hstore.v1.Node/Status", AccessLevel::User),
     ("/hstore.v1.Node/Stop", AccessLevel::Root),
+    ("/hstore.v1.Quorum/CheckStop", AccessLevel::User),
     ("/hstore.v1.Scrub/GetScrub", AccessLevel::User),
     ("/hstore.v1.Scrub/StartScrub", AccessLevel::Root),
     ("/hstore.v1.Settings/Change", AccessLevel::Root),
@@ -151,6 +152,7 @@ pub(crate) fn is_diagnostic(path: &str) -> bool {
                 | "/hstore.v1.Cluster/Describe"
                 | "/hstore.v1.Credentials/GetSecurityStatus"
                 | "/hstore.v1.Load/GetLoad"
+                | "/hstore.v1.Quorum/CheckStop"
                 | "/hstore.v1.Scrub/GetScrub"
                 | "/hstore.v1.Trust/GetTrust"
         )

@@ -45,6 +45,7 @@ mod metering;
 mod node_service;
 mod peer_urls;
 mod propose;
+mod quorum;
 mod range_stream;
 mod reflection;
 mod render;

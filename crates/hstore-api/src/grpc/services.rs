@@ -22,6 +22,7 @@ use hstore_proto::hstore::v1::functions_server::FunctionsServer;
 use hstore_proto::hstore::v1::kv_server::KvServer;
 use hstore_proto::hstore::v1::load_server::LoadServer;
 use hstore_proto::hstore::v1::node_server::NodeServer;
+use hstore_proto::hstore::v1::quorum_server::QuorumServer;
 use hstore_proto::hstore::v1::scrub_server::ScrubServer;
 use hstore_proto::hstore::v1::settings_server::SettingsServer;
 use hstore_proto::hstore::v1::standby_server::StandbyServer;
@@ -51,6 +52,7 @@ use super::lock::LockService;
 use super::maintenance::MaintenanceService;
 use super::metered_kv::MeteredKv;
 use super::node_service::NodeService;
+use super::quorum::QuorumService;
 use super::reflection::ReflectionService;
 use super::scrub::ScrubService;
 use super::settings::{SettingsService, StartSettings};
@@ -151,7 +153,7 @@ impl Services {
             node: node(),
             security: options.security.clone(),
         });
-        let standby = StandbyServer::new(StandbyService::new(&context, options, &stats_history));
+        let standby = StandbyServer::new(StandbyService::new(&context, options));
         let discovery = DiscoveryServer::new(DiscoveryService {
             lifecycle: Arc::clone(&context.lifecycle),
             node: node(),
@@ -216,6 +218,7 @@ impl Services {
             entry!(BackupServer::new(BackupService { node: node() }), small),
             entry!(cluster, small),
             entry!(LoadServer::new(LoadService), small),
+            entry!(QuorumServer::new(QuorumService { node: node() }), small),
             entry!(ScrubServer::new(ScrubService { node: node() }), small),
             entry!(node_service, small),
             entry!(ServerReflectionServer::new(ReflectionService), small),

@@ -25,7 +25,6 @@ pub(crate) struct StatsHistory {
     rows: Mutex<VecDeque<(Instant, PastRow)>>,
     pub(crate) day: DayHistory,
     pub(crate) timeline: Timeline,
-    pub(crate) departure: super::Departure,
 }
 
 impl StatsHistory {

@@ -7,7 +7,6 @@
 //! - Statistics never influence behavior.
 
 mod day;
-mod departure;
 mod history;
 mod window;
 
@@ -25,7 +24,6 @@ use prost::Message as _;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 pub(crate) use self::day::DAY_METADATA;
-pub(crate) use self::departure::Departure;
 pub(crate) use self::history::StatsHistory;
 use self::window::{Sample, Window};
 use crate::{clock, descriptors};
@@ -59,9 +57,7 @@ pub(crate) async fn run_sampler(node: Node, data_dir: String, history: Arc<Stats
         let lag = index(status.committed).saturating_sub(index(status.applied));
         history.add(Instant::now(), &stats, lag);
         let note = [stats.encode_to_vec(), history.timeline.note()].concat();
-        history
-            .departure
-            .write_note(&node, clock::stamp(note, status.uptime));
+        node.write_note(clock::stamp(note, status.uptime));
     }
 }
 

@@ -39,6 +39,8 @@ pub(super) enum Check {
     DataCorruption,
     /// The node has a healthy disk and can reach a quorum, and a peer can reach the node.
     LinearizableRead,
+    /// Stopping the node would not end the quorum. Readiness does not include this.
+    MayStop,
     /// The node is not a learner.
     NonLearner,
     /// The node can serve a local read.
@@ -57,11 +59,12 @@ pub(super) const READY: &[Check] = &[
 ];
 
 impl Check {
-    /// Returns etcd's name for the check.
+    /// Returns the name of the check, which is etcd's if it has one.
     pub(super) fn name(self) -> &'static str {
         match self {
             Check::DataCorruption => "data_corruption",
             Check::LinearizableRead => "linearizable_read",
+            Check::MayStop => "may_stop",
             Check::NonLearner => "non_learner",
             Check::SerializableRead => "serializable_read",
         }
@@ -84,6 +87,14 @@ impl Check {
                 Err(status::text(ErrorCode::NoQuorum).to_owned())
             }
             Check::LinearizableRead => read(node, Consistency::Linearizable).await,
+            Check::MayStop => {
+                let deadline = Instant::now() + CHECK_TIMEOUT;
+                match node.may_stop(&[node.status().node], deadline).await {
+                    Ok(true) => Ok(()),
+                    Ok(false) => Err("the quorum depends on this node".to_owned()),
+                    Err(error) => Err(error.to_string()),
+                }
+            }
             Check::NonLearner => match node.leader_state().borrow().role {
                 Role::Learner => Err("the node is a learner".to_owned()),
                 Role::Candidate | Role::Follower | Role::Leader | Role::Stopped => Ok(()),

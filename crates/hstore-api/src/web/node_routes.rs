@@ -92,6 +92,7 @@ pub(super) const TABLE: &[Route] = &[
     checks("/readyz", READY),
     checks("/readyz/data_corruption", &[Check::DataCorruption]),
     checks("/readyz/linearizable_read", &[Check::LinearizableRead]),
+    checks("/readyz/may_stop", &[Check::MayStop]),
     checks("/readyz/non_learner", &[Check::NonLearner]),
     checks("/readyz/serializable_read", &[Check::SerializableRead]),
 ];

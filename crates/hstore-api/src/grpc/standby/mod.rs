@@ -15,7 +15,7 @@ use hstore_core::codec::{encode_auth, encode_membership};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{AuthRevision, ClusterId, NodeId};
 use hstore_core::version::ClusterVersion;
-use hstore_node::{LeaderState, Node};
+use hstore_node::{LeaderState, Node, NodeError};
 use hstore_proto::hstore::v1::standby_server::Standby;
 use hstore_proto::hstore::v1::{
     ClusterDescription, EnterStandbyRequest, EnterStandbyResponse, FollowClusterRequest,
@@ -23,17 +23,15 @@ use hstore_proto::hstore::v1::{
 };
 use hstore_proto::status;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{sleep, timeout_at};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::call::{CallContext, RpcResult, connection};
 use super::render::index_or_zero;
-use super::survey::MEMBER_REPORT_TIMEOUT;
 use super::{ApiContext, Lifecycle};
 use crate::errors::{node_error, with_remedy};
 use crate::options::ApiOptions;
-use crate::stats::{Departure, StatsHistory};
 
 /// From this version on, every member serves `FollowCluster`.
 const VERSION: ClusterVersion = ClusterVersion(3);
@@ -50,51 +48,14 @@ pub(super) struct StandbyService {
     node: Node,
     lifecycle: Arc<dyn Lifecycle>,
     options: ApiOptions,
-    stats: Arc<StatsHistory>,
 }
 
 impl StandbyService {
-    pub(super) fn new(
-        context: &ApiContext,
-        options: &ApiOptions,
-        stats: &Arc<StatsHistory>,
-    ) -> StandbyService {
+    pub(super) fn new(context: &ApiContext, options: &ApiOptions) -> StandbyService {
         StandbyService {
             node: context.node.clone(),
             lifecycle: Arc::clone(&context.lifecycle),
             options: options.clone(),
-            stats: Arc::clone(stats),
-        }
-    }
-
-    /// Fails if this voter's stop would cost the quorum. It must have announced the stop, so that of
-    /// two that stop at once, at least one sees the other. The one with the higher ID gives way.
-    async fn check_quorum(&self, own: NodeId, deadline: Instant) -> Result<(), Status> {
-        loop {
-            let mut voters = self
-                .node
-                .cluster(Instant::now() + MEMBER_REPORT_TIMEOUT)
-                .await;
-            voters.retain(|member| member.voter);
-            let majority = voters.len() / 2 + 1;
-            let others = voters.iter().filter(|member| member.node != own);
-            let (departing, staying): (Vec<_>, Vec<_>) = others
-                .filter_map(|member| Some((member.node, &member.answer.as_ref()?.note)))
-                .partition(|(_, note)| Departure::is_announced(note));
-            let has_quorum = self.node.status().standing.quorum
-                || 1 + departing.len() + staying.len() >= majority;
-            if staying.len() >= majority || !has_quorum {
-                return Ok(());
-            }
-            let giving_way = departing.iter().filter(|(node, _)| *node > own).count();
-            if staying.len() + giving_way < majority
-                || Instant::now() + 2 * MEMBER_REPORT_TIMEOUT > deadline
-            {
-                let detail = "without this node, the cluster would have no quorum. Start another \
-                              voter first, or pass --force (over HTTP, force=true)";
-                return Err(refusal(ErrorCode::ClusterUnhealthy, detail));
-            }
-            sleep(POLL).await;
         }
     }
 }
@@ -119,10 +80,18 @@ impl Standby for StandbyService {
         self.node
             .require_cluster_version(VERSION)
             .map_err(node_error)?;
-        let announcement = self.stats.departure.announce(&self.node);
-        if !request.get_ref().force && membership.is_voter(own.node) {
-            self.check_quorum(own.node, call.deadline).await?;
-        }
+        let asking = timeout_at(
+            call.deadline,
+            self.node.prepare_stop(request.get_ref().force),
+        );
+        let leaving = match asking.await.unwrap_or(Err(NodeError::Timeout)) {
+            Err(NodeError::Unhealthy(cause)) => {
+                let remedy = "Start another voter first, or pass --force (over HTTP, force=true)";
+                let detail = format!("{cause}. {remedy}");
+                return Err(refusal(ErrorCode::ClusterUnhealthy, &detail));
+            }
+            result => result.map_err(node_error)?,
+        };
         if !self.lifecycle.standby() {
             return Err(status::failure(
                 ErrorCode::Unsupported,
@@ -130,7 +99,7 @@ impl Standby for StandbyService {
             ));
         }
         // It lasts until the node has stopped.
-        std::mem::forget(announcement);
+        std::mem::forget(leaving);
         Ok(Response::new(EnterStandbyResponse {}))
     }
 

@@ -7,9 +7,10 @@ use hstore_core::id::NodeId;
 use hstore_core::settings::{NodeType, SettingKey};
 use hstore_proto::etcdserverpb::MemberPromoteRequest;
 use hstore_proto::hstore::v1::{
-    ChangeSettingsRequest, EnterStandbyRequest, EnterStandbyResponse, KillRequest, LogsRequest,
-    LogsResponse, PastRequest, PastResponse, PastRow, RemoveMemberRequest, RestartRequest,
-    SettingChange, StartRequest, StopRequest, TransferLeaderRequest,
+    ChangeSettingsRequest, CheckStopRequest, CheckStopResponse, EnterStandbyRequest,
+    EnterStandbyResponse, KillRequest, LogsRequest, LogsResponse, PastRequest, PastResponse,
+    PastRow, RemoveMemberRequest, RestartRequest, SettingChange, StartRequest, StopRequest,
+    TransferLeaderRequest,
 };
 use hstore_proto::status::{self, Origin};
 use serde_json::{Value, json};
@@ -28,6 +29,9 @@ use crate::web::service::{
 
 pub(super) const ENTER_STANDBY: Method<EnterStandbyRequest, EnterStandbyResponse> =
     Method::new("/hstore.v1.Standby/EnterStandby");
+
+pub(super) const CHECK_STOP: Method<CheckStopRequest, CheckStopResponse> =
+    Method::new("/hstore.v1.Quorum/CheckStop");
 
 /// Transfers leadership, drains requests and syncs before stopping.
 const GRACEFUL: StopRequest = StopRequest { graceful: true };
@@ -179,6 +183,14 @@ async fn change_cluster(ctx: &RequestContext, action: Action, node_id: u64) -> R
             service.call(&TRANSFER_LEADER, &request).await.map(|_| ())
         }
     }
+}
+
+/// Handles `GET /cluster/nodes/{id}/quorum`.
+pub(super) async fn check_stop(ctx: RequestContext) -> HttpResult {
+    let node_ids = vec![target_id(&ctx).0];
+    let request = CheckStopRequest { node_ids };
+    let check = ctx.service.call(&CHECK_STOP, &request).await?;
+    Ok(json_response(&json!({"may_stop": !check.ends_quorum})))
 }
 
 /// Handles `GET /cluster/nodes/{id}/logs`.

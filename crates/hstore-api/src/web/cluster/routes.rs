@@ -6,7 +6,7 @@ use super::caller::whoami;
 use super::doctor::doctor;
 use super::events::events;
 use super::load::{GET_LOAD, load};
-use super::members::{Action, ENTER_STANDBY, logs, perform, stats_history};
+use super::members::{Action, CHECK_STOP, ENTER_STANDBY, check_stop, logs, perform, stats_history};
 use super::schema;
 use super::snapshot::{BYTES, snapshot};
 use super::status::{BACKUP_STATUS, backup, health, node, nodes, status};
@@ -57,6 +57,7 @@ const MEMBER: &[Success] = &[ok("The member.", &[JSON], schema::member)];
 const LOG_LINES: &[Success] = &[ok("The log lines.", &[JSON], schema::logs)];
 const SAMPLES: &[Success] = &[ok("Samples, oldest first.", &[JSON], schema::stats_history)];
 const LOAD: &[Success] = &[ok("Rates per second.", &[JSON], schema::load)];
+const STOP_CHECK: &[Success] = &[ok("The result.", &[JSON], schema::stop_check)];
 const DONE: &[Success] = &[ok("The action succeeded.", &[JSON], schema::action_result)];
 const FILE: &[Success] = &[ok("The snapshot file.", &[BYTES], binary)];
 const EVENTS: &[Success] = &[ok(
@@ -181,6 +182,11 @@ pub(in crate::web) const TABLE: &[Route] = &[
         )
         .with_params(&[ID, SPAN])
         .responses(SAMPLES, &[FORWARD_ERRORS]),
+    Route::get("/cluster/nodes/{id}/quorum", handler!(check_stop))
+        .requires(AccessLevel::User, &[CHECK_STOP.path])
+        .description("Check whether a member can stop without ending the quorum.")
+        .with_params(&[ID])
+        .responses(STOP_CHECK, &[]),
     action_route(
         "/cluster/nodes/{id}/stop",
         handler!(perform, Action::Stop),

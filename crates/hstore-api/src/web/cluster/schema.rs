@@ -138,6 +138,10 @@ pub(super) fn action_result() -> Value {
     object(&["node", "done"], &properties)
 }
 
+pub(super) fn stop_check() -> Value {
+    object(&["may_stop"], &json!({"may_stop": {"type": "boolean"}}))
+}
+
 pub(super) fn logs() -> Value {
     let line = object(
         &["number", "time_ms", "level", "target", "text"],

@@ -145,6 +145,7 @@ async fn metrics_listener_serves_only_monitoring_under_any_name() {
         let (method, path) = line.split_once(' ').unwrap();
         let reply = send(address, method, path, &["host: any.example"], b"").await;
         match reply.status {
+            503 => assert_eq!(route.path, "/readyz/may_stop"),
             200 => served.push(route.path.split('/').nth(1).unwrap()),
             _ => reply.assert_problem(404, "no_such_path"),
         }
