@@ -5,18 +5,31 @@ set -eu
 
 fetch() { timeout 7 wget -qO- "http://$NAME-$1.$DOMAIN:2381/$2" 2>/dev/null; }
 
-ready=0 voters=9 ordinal=0 down='' skipped=''
+may_stop() {
+  if fetch "$1" 'readyz/may_stop?exclude=may_stop' >/dev/null; then
+    fetch "$1" readyz/may_stop >/dev/null
+  else
+    # The pod runs a release without this check.
+    [ "$ready" -ne $((voters / 2 + 1)) ]
+  fi
+}
+
+ready=0 voters=9 ordinal=0 last=0 down='' skipped=''
 while [ "$ordinal" -lt "$voters" ]; do
   if fetch "$ordinal" readyz >/dev/null && metrics=$(fetch "$ordinal" metrics); then
     voters=$(echo "$metrics" | sed -n 's/^hstore_voters //p')
-    ready=$((ready + 1)) skipped=$down
+    ready=$((ready + 1)) last=$ordinal skipped=$down
   else
     down=$NAME-$ordinal
   fi
   ordinal=$((ordinal + 1))
 done
 echo "ready pods: $ready"
-if [ -n "$skipped" ] && [ "$ready" -eq $((voters / 2 + 1)) ]; then
-  echo "error: $skipped is not ready, so a restart would stop the cluster; repair it, or accept that with --no-hooks"
+# A restart always interrupts fewer than three voters. Last pods that are down are replaced first.
+if [ -z "$skipped" ] && { [ "$voters" -lt 3 ] || [ -n "$down" ]; }; then
+  exit 0
+fi
+if ! may_stop "$last"; then
+  echo "error: ${skipped:-a member} is not ready, so a restart would stop the cluster; repair it, or accept that with --no-hooks"
   exit 1
 fi
