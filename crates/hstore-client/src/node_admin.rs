@@ -16,6 +16,7 @@ use hstore_proto::etcdserverpb::{AuthenticateRequest, PutRequest, RangeRequest};
 use hstore_proto::hstore::v1;
 use hstore_proto::hstore::v1::cluster_client::ClusterClient;
 use hstore_proto::hstore::v1::node_client::NodeClient;
+use hstore_proto::hstore::v1::quorum_client::QuorumClient;
 use hstore_proto::hstore::v1::settings_client::SettingsClient;
 use hstore_proto::metadata;
 use hstore_proto::status::{Origin, read};
@@ -196,6 +197,14 @@ impl AdminClient {
         let mut settings = SettingsClient::new(self.channel.clone());
         let call = settings.change(self.timed(request, CHANGE_TIMEOUT));
         Ok(self.within(CHANGE_TIMEOUT, call).await?.get_ref().version)
+    }
+
+    /// Returns the effect on the quorum of stopping these members now.
+    #[doc(hidden)]
+    pub async fn check_stop(&self, node_ids: Vec<u64>) -> Result<v1::CheckStopResponse> {
+        let mut client = QuorumClient::new(self.channel.clone());
+        let request = self.timed(v1::CheckStopRequest { node_ids }, self.rpc_timeout);
+        self.call(client.check_stop(request)).await
     }
 
     /// Requests a graceful shutdown.

@@ -44,6 +44,15 @@ pub(crate) struct StoppedNode {
 }
 
 impl Target {
+    /// Returns the client address, unless the node is known to be stopped.
+    pub(crate) fn host(&self) -> Option<&str> {
+        match self {
+            Target::Running(node) => Some(&node.client_address),
+            Target::Stopped(_) => None,
+            Target::Remote { host, .. } => Some(host),
+        }
+    }
+
     pub(crate) fn name(&self) -> &str {
         match self {
             Target::Running(node) => &node.name,

@@ -63,6 +63,9 @@ pub(crate) struct Stop {
     /// Enter standby even if the cluster loses its quorum.
     #[arg(long, requires = "standby")]
     pub(crate) force: bool,
+    /// Do not ask before a stop that ends the quorum.
+    #[arg(long, short)]
+    pub(crate) yes: bool,
 }
 
 /// Arguments of `restart`.

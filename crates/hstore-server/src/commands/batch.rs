@@ -1,5 +1,6 @@
 //! Runs a command on several nodes. The exit code shows whether all, some or none succeeded.
 
+use futures::future::{FutureExt as _, LocalBoxFuture};
 use hstore_term::text::split_list;
 use hstore_term::{CommandError, Exit, output};
 use serde_json::{Value, json};
@@ -17,17 +18,25 @@ pub(super) async fn for_each(
     output: Output,
     action: impl AsyncFn(&Target) -> Result<Outcome, CommandError>,
 ) -> Result<Exit, CommandError> {
+    run(lookups(args, scope).into_iter(), output, action).await
+}
+
+/// Returns a future for each node, which resolves it.
+pub(super) fn lookups(
+    args: &Targets,
+    scope: Scope,
+) -> Vec<LocalBoxFuture<'_, Result<Target, CommandError>>> {
     let (host, cluster) = (args.host.as_deref(), args.cluster.as_deref());
     if args.nodes.is_empty() {
         let hosts = split_list(host.unwrap_or_default());
-        let targets = hosts.map(|host| Box::pin(target::find_host(host, cluster, scope)));
-        return run(targets, output, action).await;
+        return hosts
+            .map(|host| target::find_host(host, cluster, scope).boxed_local())
+            .collect();
     }
-    let targets = args
-        .nodes
-        .iter()
-        .map(|node| Box::pin(target::find(node, host, cluster, scope)));
-    run(targets, output, action).await
+    let nodes = args.nodes.iter();
+    nodes
+        .map(|node| target::find(node, host, cluster, scope).boxed_local())
+        .collect()
 }
 
 /// Acts on each target in turn and prints the results.

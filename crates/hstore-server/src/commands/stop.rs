@@ -3,12 +3,14 @@
 //! A stopped node transfers leadership, drains requests and syncs to disk. A killed node loses no
 //! acknowledged write, but its next start runs recovery.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::{join_all, ready};
 use hstore_client::local::RunningNode;
-use hstore_term::{CommandError, ErrorCode, Exit, command_error, output};
+use hstore_term::{CommandError, ErrorCode, Exit, command_error, output, prompt};
 use rustix::process::{Pid, Signal};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::batch::{self, Outcome};
 use super::restart::start_hint;
@@ -20,6 +22,9 @@ use crate::target::{self, Scope, Target};
 const ALREADY_STOPPED: Outcome = ("is stopped already", None);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Limits each step of the quorum check, which must not keep a hung node from being stopped.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+
 pub(super) async fn run(stop: &Stop, output: Output) -> Result<Exit, CommandError> {
     let action = async |target: &Target| {
         if stop.standby {
@@ -29,15 +34,73 @@ pub(super) async fn run(stop: &Stop, output: Output) -> Result<Exit, CommandErro
         note_remote_exit(target, output);
         Ok(outcome)
     };
-    if !stop.all {
-        return batch::for_each(&stop.targets, Scope::Local, output, action).await;
+    let mut targets = Vec::new();
+    if stop.all {
+        let running = target::running(stop.targets.cluster.as_deref());
+        if running.is_empty() {
+            output::eprint_line("no node is running on this machine");
+        }
+        targets.extend(running.into_iter().map(Target::Running).map(Ok));
+    } else {
+        for lookup in batch::lookups(&stop.targets, Scope::Local) {
+            targets.push(lookup.await);
+        }
     }
-    let running = target::running(stop.targets.cluster.as_deref());
-    if running.is_empty() {
-        output::eprint_line("no node is running on this machine");
+    if !stop.standby {
+        confirm_quorum_loss(targets.iter().flatten(), stop, output).await?;
     }
-    let targets = running.into_iter().map(Target::Running);
-    batch::run(targets.map(futures::future::ok), output, action).await
+    batch::run(targets.into_iter().map(ready), output, action).await
+}
+
+/// Reports each cluster that loses its quorum. On a terminal it also asks, unless the user has
+/// selected the whole cluster.
+async fn confirm_quorum_loss(
+    targets: impl Iterator<Item = &Target>,
+    stop: &Stop,
+    output: Output,
+) -> Result<(), CommandError> {
+    let limit = CHECK_TIMEOUT.min(stop.targets.timeout);
+    let identify = async |target: &Target| {
+        let client = connect(target.host()?).await.ok()?;
+        let status = client.status().await.ok()?;
+        Some((
+            (status.cluster_id, status.cluster_name),
+            (status.member?, client),
+        ))
+    };
+    let found = join_all(targets.map(|target| timeout(limit, identify(target)))).await;
+    let mut clusters = BTreeMap::<_, Vec<_>>::new();
+    for (cluster, node) in found.into_iter().flatten().flatten() {
+        clusters.entry(cluster).or_default().push(node);
+    }
+    for ((_id, cluster), nodes) in clusters {
+        let (ids, names): (Vec<_>, Vec<_>) = nodes
+            .iter()
+            .map(|(it, _)| (it.node_id, it.name.as_str()))
+            .unzip();
+        // Any one of them may be cut off, or run an earlier release.
+        let checks = nodes
+            .iter()
+            .map(|(_, client)| timeout(limit, client.check_stop(ids.clone())));
+        let mut checks = join_all(checks).await.into_iter().flatten().flatten();
+        let Some(check) = checks.find(|check| check.ends_quorum) else {
+            continue;
+        };
+        let effect = format!(
+            "stopping {} leaves cluster {cluster} without a quorum",
+            names.join(", ")
+        );
+        if !check.is_whole_cluster {
+            output::eprint_line(format_args!("warning: {effect}; it will accept no writes"));
+            if !stop.yes && prompt::is_interactive() && !prompt::confirm("Stop anyway?") {
+                let error = command_error!(ClusterUnhealthy, "nothing was stopped");
+                return Err(error.exit(Exit::Failure));
+            }
+        } else if !output.is_json() {
+            output::eprint_line(format_args!("note: {effect}"));
+        }
+    }
+    Ok(())
 }
 
 /// Stops running nodes of this machine, one at a time.
@@ -67,12 +130,7 @@ fn note_remote_exit(target: &Target, output: Output) {
 }
 
 async fn enter_standby(target: &Target, stop: &Stop) -> Result<Outcome, CommandError> {
-    let (Target::Running(RunningNode {
-        client_address: host,
-        ..
-    })
-    | Target::Remote { host, .. }) = target
-    else {
+    let Some(host) = target.host() else {
         return Ok(ALREADY_STOPPED);
     };
     let (name, deadline) = (target.name(), Instant::now() + stop.targets.timeout);
@@ -115,6 +173,7 @@ async fn stop_one(target: &Target, time_limit: Duration) -> Result<Outcome, Comm
     let started_at = Instant::now();
     match target {
         Target::Stopped(_) => return Ok(ALREADY_STOPPED),
+        Target::Running(node) if !node.is_alive() => return Ok(ALREADY_STOPPED),
         Target::Running(node) => {
             request_stop(node).await?;
             wait_for_exit(node, started_at + time_limit).await?;

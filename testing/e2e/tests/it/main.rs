@@ -70,6 +70,7 @@ mod self_repair;
 mod settings;
 mod shell;
 mod standby;
+mod stop;
 mod systemd;
 mod tls_lifecycle;
 mod tls_operations;

@@ -145,12 +145,17 @@ impl World {
     /// Starts `hstore-cli` in a pseudo-terminal, and returns the screen and the keyboard. It needs
     /// the program `script`, whose death also ends the CLI.
     pub(crate) fn terminal(&self, args: &str) -> (Process, PipeWriter) {
+        self.terminal_of(&cli_binary(), args)
+    }
+
+    /// Like [`World::terminal`], for any program.
+    pub(crate) fn terminal_of(&self, program: &Path, args: &str) -> (Process, PipeWriter) {
         let (stdin, keyboard) = std::io::pipe().unwrap();
-        let run = format!("stty rows 30 cols 100; exec \"$CLI\" {args}");
+        let run = format!("stty rows 30 cols 100; exec \"$PROGRAM\" {args}");
         let mut command = self.command("script", "--quiet --return --flush --command");
         command
             .args([&run, "/dev/null"])
-            .env("CLI", cli_binary())
+            .env("PROGRAM", program)
             .env("HSTORE_HISTORY", "")
             .env("SHELL", "/bin/sh")
             .env("TERM", "xterm")
