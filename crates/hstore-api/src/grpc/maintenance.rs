@@ -23,6 +23,9 @@ use super::{catch_up, render, snapshot};
 use crate::auth::authorize::require_root;
 use crate::errors::node_error;
 
+/// The extra time for a defragmentation whose client has set no deadline.
+const DEFRAGMENT_TIMEOUT: std::time::Duration = std::time::Duration::from_hours(1);
+
 /// etcd's `HashKV` of an empty store. It replaces 0, which clients take for a missing field.
 const EMPTY_HASH: u32 = 1_084_519_789;
 
@@ -141,8 +144,12 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<DefragmentRequest>,
     ) -> RpcResult<DefragmentResponse> {
-        CallContext::new(&request, &self.node)?;
-        self.node.defragment();
+        let call = CallContext::new(&request, &self.node)?;
+        let deadline = call
+            .client_deadline
+            .unwrap_or(call.deadline + DEFRAGMENT_TIMEOUT);
+        let result = self.node.defragment_and_wait(deadline).await;
+        result.map_err(node_error)?;
         Ok(Response::new(DefragmentResponse { header: None }))
     }
 

@@ -2,15 +2,17 @@
 
 use std::ops::ControlFlow::{Break, Continue};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use hstore_core::alarm::{Alarm, AlarmChange};
 use hstore_core::auth::Principal;
+use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
 use hstore_core::outcome::Refusal;
 use hstore_core::proposal::Command;
 use hstore_core::reply::Reply;
 use hstore_storage::store::{HashWalk, KeyHash, Store, StoreFault};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Node;
 use crate::error::NodeError;
@@ -18,6 +20,11 @@ use crate::status::Header;
 
 /// The amount of record data hashed per step.
 const HASH_STEP_BYTES: usize = 4 * 1024 * 1024;
+
+const DEFRAGMENT_POLL: Duration = Duration::from_millis(20);
+
+/// A rewrite may lack space just before files are removed, so it gets this many attempts.
+const DEFRAGMENT_ATTEMPTS: u64 = 3;
 
 impl Node {
     /// Raises or clears an alarm, and returns the affected alarms.
@@ -79,6 +86,32 @@ impl Node {
     pub fn defragment(&self) {
         self.shared.store().request_full_reclaim();
         self.shared.wake_compaction.notify_one();
+    }
+
+    /// Like [`Node::defragment`], but waits for the result. The work continues after an error.
+    #[doc(hidden)]
+    pub async fn defragment_and_wait(&self, deadline: Instant) -> Result<(), NodeError> {
+        let shared = &self.shared;
+        let compacted = shared.store().stats().compacted;
+        // Compaction barely pauses while it has a subscriber.
+        let _urgent = shared.reclaimed.subscribe();
+        let mut stalls_before = None;
+        while Instant::now() < deadline {
+            shared.check_alive()?;
+            // The installation of a snapshot discards the request, so it is repeated.
+            self.defragment();
+            let progress = shared.read_long(deadline, |store| Ok(store.full_reclaim_progress()));
+            let (passed, stalls) = progress.await?;
+            if passed >= compacted {
+                return Ok(());
+            }
+            if stalls >= *stalls_before.get_or_insert(stalls) + DEFRAGMENT_ATTEMPTS {
+                let reason = "this node's disk has no room to rewrite a segment; free space on it";
+                return Err(NodeError::refused(ErrorCode::NoSpace, reason.to_owned()));
+            }
+            sleep(DEFRAGMENT_POLL).await;
+        }
+        Err(NodeError::Timeout)
     }
 
     /// Sets whether the quota works as in etcd: new data counts with its uncompressed size, and an

@@ -50,6 +50,10 @@ pub(super) struct Compactor {
     /// The steps that rewrites may take before the next sweep, so that neither starves the other.
     rewrite_credit: u64,
     copied_bytes: u64,
+    /// The compaction revision of the last complete pass.
+    passed: Revision,
+    /// How often a rewrite has lacked disk space that no checkpoint would free.
+    stalls: u64,
 }
 
 impl Store {
@@ -86,6 +90,14 @@ impl Store {
         total.bytes > peak / 5 * 8 + slack
             || shared.sweep_lag_bytes > Some(slack.max(peak / 8))
             || self.has_grown(&shared)
+    }
+
+    /// Returns the compaction revision up to which a pass has removed the dead records, and how
+    /// often a rewrite has lacked disk space. Blocks during a compaction step.
+    #[doc(hidden)]
+    pub fn full_reclaim_progress(&self) -> (Revision, u64) {
+        let compactor = self.lock_compactor();
+        (compactor.passed, compactor.stalls)
     }
 
     /// Makes compaction offset further growth for as long as the result exists.
@@ -195,6 +207,7 @@ impl Store {
             }
             Plan::Done => {
                 let pass = compactor.pass.take();
+                compactor.passed = pass.as_ref().map_or(compactor.passed, |pass| pass.until);
                 self.write().reclaimed = pass.as_ref().map_or(swept, |pass| pass.until);
                 return Ok(pass.map_or(Step::Idle, |_| Step::Worked));
             }
@@ -212,6 +225,7 @@ impl Store {
                 if compactor.copied_bytes >= COPIED_SEGMENTS_MAX * segment_bytes
                     || free.is_ok_and(|free| free < needed)
                 {
+                    compactor.stalls += u64::from(!self.needs_checkpoint());
                     return Ok(Step::Idle);
                 }
                 compactor.copied_bytes += live_bytes;
@@ -259,6 +273,7 @@ impl Store {
             // The store is unchanged, and a damaged segment is now marked for repair.
             Err(error) if error.is_disk_full() || error.is_damage() => {
                 tracing::warn!(%error, "abandoned the rewrite of a segment");
+                compactor.stalls += u64::from(error.is_disk_full());
                 drop(rewrite);
                 while self.segments.remove_unused()? {}
                 Ok(Step::Idle)
