@@ -136,7 +136,7 @@ impl Consensus {
     /// Serves a snapshot connection from a leader.
     pub(crate) async fn serve_snapshot(&self, from: NodeId, duplex: Duplex) {
         if !self.is_fenced() {
-            self.inbox.serve(from, self.raft.clone(), duplex).await;
+            self.inbox.serve(from, self, duplex).await;
         }
     }
 }

@@ -4,6 +4,7 @@
 //! - One partial snapshot outlives its connection, so the leader can resume the transfer. Concurrent
 //!   connections write separate segments.
 //! - openraft sees a snapshot only after all its checksums are verified.
+//! - A snapshot is acknowledged only once this node durably has every entry that it covers.
 //! - The sender gets keepalives during verification and installation, so a timeout always indicates
 //!   a failed peer.
 
@@ -17,9 +18,9 @@ use hstore_storage::store::SnapshotReceiver;
 use super::files::{Meta, Snapshot, SnapshotData, SnapshotFiles, meta};
 use crate::env::Duplex;
 use crate::peer::{encode, read_frame};
+use crate::raft::Consensus;
 use crate::raft::codec::VoteWire;
-use crate::raft::state_machine::OpenRaft;
-use crate::raft::types::Vote;
+use crate::raft::types::{Vote, raft_log_id};
 use crate::raft::wire::{SnapshotAck, SnapshotChunk, decode_snapshot_begin};
 use crate::sync::Mutex;
 
@@ -56,7 +57,7 @@ impl SnapshotInbox {
     }
 
     /// Serves one snapshot connection.
-    pub(crate) async fn serve(&self, from: NodeId, raft: OpenRaft, mut duplex: Duplex) {
+    pub(crate) async fn serve(&self, from: NodeId, consensus: &Consensus, mut duplex: Duplex) {
         let first: Option<SnapshotChunk> = read_frame(&mut duplex.rx).await;
         let Some(begin) = first.and_then(|request| request.begin) else {
             return;
@@ -67,7 +68,7 @@ impl SnapshotInbox {
         let last = meta.last_log_id;
         let index = last.map(|id| id.index);
         tracing::info!(%from, index, ?last, bytes = begin.len, "receiving a snapshot");
-        let receiving = self.receive(vote, meta, begin.len, &raft, &mut duplex);
+        let receiving = self.receive(vote, meta, begin.len, consensus, &mut duplex);
         if let Err(error) = receiving.await {
             tracing::warn!(%from, "failed to receive a snapshot: {error}");
             let message = SnapshotAck {
@@ -84,9 +85,15 @@ impl SnapshotInbox {
         vote: Vote,
         meta: Meta,
         len: u64,
-        raft: &OpenRaft,
+        consensus: &Consensus,
         duplex: &mut Duplex,
     ) -> Result<(), String> {
+        if consensus.applied.borrow().last.map(raft_log_id) >= meta.last_log_id {
+            // The leader missed an acknowledgment. openraft does not read a redundant snapshot.
+            let snapshot = SnapshotData::Empty;
+            let installing = install(consensus, vote, Snapshot { meta, snapshot });
+            return self.acknowledge(installing, len, duplex).await;
+        }
         let mut partial = self.resume(meta, len);
         loop {
             let received = partial.receiver.received_bytes();
@@ -103,7 +110,8 @@ impl SnapshotInbox {
             };
             partial = self.write(partial, request).await?;
         }
-        self.install(vote, partial, raft, duplex).await
+        let installing = async { install(consensus, vote, self.verify(partial).await?).await };
+        self.acknowledge(installing, len, duplex).await
     }
 
     /// Writes a chunk on the snapshot executor. Discards the transfer on failure.
@@ -150,19 +158,13 @@ impl SnapshotInbox {
         })
     }
 
-    async fn install(
+    /// Sends keepalives until `installing` completes, and then its vote.
+    async fn acknowledge(
         &self,
-        vote: Vote,
-        partial: Transfer,
-        raft: &OpenRaft,
-        duplex: &mut Duplex,
+        installing: impl Future<Output = Result<Vote, String>>,
+        received: u64,
+        duplex: &Duplex,
     ) -> Result<(), String> {
-        let received = partial.len;
-        let installing = async {
-            let snapshot = self.verify(partial).await?;
-            let installed = raft.install_full_snapshot(vote, snapshot).await;
-            installed.map_err(|fatal| fatal.to_string())
-        };
         tokio::pin!(installing);
         let mut progress = received;
         loop {
@@ -171,12 +173,34 @@ impl SnapshotInbox {
             tokio::select! {
                 biased;
                 installed = &mut installing => {
-                    return send_ack(duplex, received, Some(VoteWire::new(&installed?.vote))).await;
+                    return send_ack(duplex, received, Some(VoteWire::new(&installed?))).await;
                 }
                 () = tokio::time::sleep(KEEPALIVE_INTERVAL) => send_ack(duplex, received, None).await?,
             }
         }
     }
+}
+
+/// Passes a snapshot to openraft, and returns this node's vote once the result is durable.
+///
+/// openraft responds to a redundant snapshot at once, although the installation or the append that
+/// made it redundant may be unfinished. A lock would not cover an installation that outlives its
+/// connection. See `concurrent_transfers_are_acknowledged_only_once_installed`.
+async fn install(consensus: &Consensus, vote: Vote, snapshot: Snapshot) -> Result<Vote, String> {
+    let last = snapshot.meta.last_log_id;
+    let response = consensus.raft.install_full_snapshot(vote, snapshot).await;
+    let own_vote = response.map_err(|fatal| fatal.to_string())?.vote;
+    if own_vote == vote {
+        let mut applied = consensus.applied();
+        let covered = applied.wait_for(|applied| applied.last.map(raft_log_id) >= last);
+        covered
+            .await
+            .map(drop)
+            .map_err(|closed| closed.to_string())?;
+        let synced = consensus.log.writer().durable().await;
+        synced.map_err(|error| error.to_string())?;
+    }
+    Ok(own_vote)
 }
 
 async fn send_ack(duplex: &Duplex, received: u64, done: Option<VoteWire>) -> Result<(), String> {
