@@ -74,7 +74,7 @@ codes! {
     DamageRepaired = "damage_repaired", "A node's last scrub found and repaired damage.";
     Damaged = "damaged", "A node's last scrub found damage that is not repaired.";
     DiskFull = "disk_full", "A disk is almost full.";
-    DiskUnhealthy = "disk_unhealthy", "A node reports that its disk is hung or too slow.";
+    DiskUnhealthy = "disk_unhealthy", "A node reports that its disk is hung, slow or nearly full.";
     FileLimit = "file_limit", "A node's open file limit is too low.";
     Lag = "lag", "A node is behind.";
     MembershipChanges = "membership_changes", "A membership change is in progress.";

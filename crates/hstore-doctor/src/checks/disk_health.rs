@@ -1,4 +1,4 @@
-//! Reports the nodes that have found their own disk hung or too slow.
+//! Reports the nodes that have found their own disk hung, too slow or short of space.
 
 use crate::Severity::Problem;
 use crate::{Code, Finding, NodeFacts};
@@ -13,8 +13,11 @@ pub(super) fn check(node: &NodeFacts, findings: &mut Vec<Finding>) {
     if let Some(problem) = problem(node) {
         let name = &node.name;
         let message = format!("{name} has an {problem}; it is not ready and avoids leadership");
-        let help = "run `iostat -x 1` and `dmesg | tail` on its host; repair the disk or replace \
-                    the node";
+        let help = if problem.starts_with("unhealthy disk: too little free space") {
+            "free space on its disk or enlarge it, or delete keys and run `hstore-cli compact`"
+        } else {
+            "run `iostat -x 1` and `dmesg | tail` on its host; repair the disk or replace the node"
+        };
         findings.push(Problem.finding(Code::DiskUnhealthy, &[name], message, help));
     }
 }

@@ -13,7 +13,7 @@ const SYNC_NOTE_US: u64 = 10_000;
 /// Fsync latency that is reported as a problem, because it slows the whole cluster.
 const SYNC_SLOW_US: u64 = 50_000;
 
-/// Twice the free space at which a node with a large disk raises the NOSPACE alarm.
+/// Twice the free space at which a node with a large disk is short of space.
 const FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// File descriptors needed for the WAL, the store and peers, on top of client connections and of

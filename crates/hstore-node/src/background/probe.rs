@@ -57,6 +57,9 @@ async fn record(
         result => result.map_err(|error| error.to_string()),
     };
     if let Ok(report) = &result {
+        if report.space.is_some_and(|space| space.is_short) {
+            shared.repair.disk_space_changed.notify_one();
+        }
         let is_adaptive = !report.needs_full_timeout;
         shared
             .consensus

@@ -1,5 +1,6 @@
-//! Enforces the storage quota. A node that exceeds it raises a cluster-wide alarm through the log,
-//! and clears the alarm once space has been freed.
+//! Raises and clears the cluster-wide `NoSpace` alarm through the log. A member has the alarm while
+//! it exceeds its quota, or while it is a voter that is short of disk space and no majority has
+//! room (ADR 0032).
 //!
 //! Usage counts blocks, including compacted data that is not reclaimed yet, and the write buffer.
 //! While the alarm is active, compaction reclaims all garbage regardless of cost.
@@ -7,25 +8,25 @@
 //! A flush can shrink the write buffer by far more than the hysteresis, because blocks are
 //! compressed. Only blocks can therefore raise the alarm.
 //!
-//! A voter whose disk is nearly full counts as over its quota.
-//!
 //! Invariants:
-//! - A node only clears alarms that it raised itself. The leader also clears those of former
-//!   members.
+//! - Each node decides for its own quota, and the leader for the disks.
+//! - The leader clears the automatic alarm of a member that cannot do so itself.
 //! - The threshold for clearing is below the one for raising, so that the alarm does not flap.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hstore_core::alarm::{Alarm, AlarmChange, AlarmKind};
+use hstore_core::id::NodeId;
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::proposal::Command;
 use tokio::time::timeout;
 
 use crate::env::Executor;
+use crate::peer::PeerSpace;
 use crate::shared::Shared;
-use crate::shared::repair::DiskSpace;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -44,6 +45,9 @@ pub(crate) async fn run(shared: Arc<Shared>, flusher: Executor) {
             }
         }
         for change in changes(&shared) {
+            if is_outdated(&shared, change).await {
+                continue;
+            }
             let (verb, kind, node) = match change {
                 AlarmChange::Raise(alarm) => ("raising", alarm.kind, alarm.node),
                 AlarmChange::Clear { kind, node } => ("clearing", kind, node),
@@ -64,111 +68,235 @@ fn is_over_quota_only_with_buffer(shared: &Shared) -> bool {
     })
 }
 
+/// Returns whether this node has an active `NoSpace` alarm.
+pub(super) fn has_own_alarm(shared: &Shared) -> bool {
+    find_alarm(&shared.store().notices().alarms, shared.identity.node).is_some()
+}
+
+fn find_alarm(alarms: &[Alarm], node: NodeId) -> Option<&Alarm> {
+    alarms
+        .iter()
+        .find(|alarm| alarm.kind == AlarmKind::NoSpace && alarm.node == node)
+}
+
+/// A peer may have found room and cleared its alarm since its last report.
+async fn is_outdated(shared: &Shared, change: AlarmChange) -> bool {
+    match change {
+        AlarmChange::Raise(Alarm { node, .. }) if node != shared.identity.node => {
+            let space = shared.probe(node).await.ok().and_then(|it| it.space);
+            !space.is_some_and(|space| space.is_short)
+        }
+        _ => false,
+    }
+}
+
 fn changes(shared: &Shared) -> Vec<AlarmChange> {
-    let me = shared.identity.node;
-    let notices = shared.store().notices();
-    let quota = shared.effective().quota_bytes;
-    // A learner must not stop the writes of the voters.
-    let is_disk_full = shared.repair.disk_space() == DiskSpace::Exhausted
-        && shared.consensus.membership().is_voter(me);
-    let raised = |alarm: &&Alarm| alarm.kind == AlarmKind::NoSpace && alarm.node == me;
-    let own_alarm = notices.alarms.iter().find(raised);
-    let is_suppressed = injected_bugs::is_enabled(Bug::AlarmOnlyLocal);
-    if (quota.is_none() && !is_disk_full && notices.alarms.is_empty()) || is_suppressed {
+    let (me, consensus) = (shared.identity.node, &shared.consensus);
+    let own_space = shared.space_report();
+    // A full node applies nothing, so its view of the alarms and of the data is stale.
+    if own_space.is_full || injected_bugs::is_enabled(Bug::AlarmOnlyLocal) {
         return Vec::new();
     }
-    let stats = shared.store().stats();
-    let bytes = if own_alarm.is_some() {
+    let (notices, membership) = (shared.store().notices(), consensus.membership());
+    let (leader, own_quota) = (consensus.leader(), check_quota(shared));
+    let leads = leader == Some(me);
+    let space = |node| {
+        if node == me {
+            PeerSpace::Reported(own_space)
+        } else {
+            shared.monitor.space(node)
+        }
+    };
+    let disks = if leads {
+        let is_active = |node| consensus.is_responsive(node) || consensus.is_newly_elected();
+        disk_verdict(&membership.voters, |node| {
+            if is_active(node) {
+                space(node)
+            } else {
+                PeerSpace::Unreachable
+            }
+        })
+    } else if leader.map(space) == Some(PeerSpace::Unreported) {
+        // A leader of an earlier release relies on each voter to raise its own alarm.
+        Verdict::Raise
+    } else {
+        Verdict::Keep
+    };
+    let (kind, mut changes) = (AlarmKind::NoSpace, Vec::new());
+    let peers = membership
+        .members
+        .keys()
+        .copied()
+        .filter(|node| leads && *node != me);
+    for node in peers.chain([me]) {
+        let quota = (node == me).then_some(own_quota);
+        let disks = if membership.is_voter(node) {
+            disks
+        } else {
+            Verdict::Clear
+        };
+        match (
+            decide(space(node), quota, disks),
+            find_alarm(&notices.alarms, node),
+        ) {
+            (Verdict::Raise, None) => {
+                let automatic = quota != Some(Verdict::Raise)
+                    || !shared.has_strict_quota.load(Ordering::Relaxed);
+                // Raising comes first, so that no write passes between two alarms.
+                changes.insert(
+                    0,
+                    AlarmChange::Raise(Alarm {
+                        kind,
+                        node,
+                        automatic,
+                    }),
+                );
+            }
+            (Verdict::Clear, Some(alarm))
+                if alarm.automatic && !injected_bugs::is_enabled(Bug::AlarmStays) =>
+            {
+                changes.push(AlarmChange::Clear { kind, node });
+            }
+            _ => {}
+        }
+    }
+    let orphaned = notices.alarms.iter().filter(|alarm| {
+        leads
+            && alarm.automatic
+            && alarm.node != me
+            && !membership.members.contains_key(&alarm.node)
+    });
+    changes.extend(orphaned.map(|&Alarm { kind, node, .. }| AlarmChange::Clear { kind, node }));
+    changes
+}
+
+/// Compares this node's usage with its quota, and has garbage reclaimed if that matters.
+fn check_quota(shared: &Shared) -> Verdict {
+    let (quota, stats) = (shared.effective().quota_bytes, shared.store().stats());
+    let bytes = if has_own_alarm(shared) {
         shared.store().request_full_reclaim();
         stats.used_bytes()
     } else {
         stats.block_bytes
     };
+    let verdict = quota_verdict(quota, bytes);
     // Garbage should not be what takes the node over its quota.
     let garbage = stats.block_bytes - stats.live_bytes;
-    if quota.is_some_and(|it| bytes > it / 10 * CLEAR_BELOW_TENTHS && garbage > it / 10) {
+    if verdict != Verdict::Clear && quota.is_some_and(|it| garbage > it / 10) {
         shared.store().request_full_reclaim();
     }
-    let change = if is_disk_full {
-        own_alarm.is_none().then_some(true)
-    } else {
-        own_change(quota, bytes, own_alarm)
-    };
-    let mut changes = Vec::new();
-    changes.extend(change.map(|raise| {
-        let kind = AlarmKind::NoSpace;
-        let is_strict = shared.has_strict_quota.load(Ordering::Relaxed);
-        let (node, automatic) = (me, is_disk_full || !is_strict);
-        if raise {
-            AlarmChange::Raise(Alarm {
-                kind,
-                node,
-                automatic,
-            })
-        } else {
-            AlarmChange::Clear { kind, node }
-        }
-    }));
-    if shared.consensus.leads_quorum() {
-        let membership = shared.consensus.membership();
-        let orphaned = notices.alarms.iter().filter(|alarm| {
-            alarm.automatic && alarm.node != me && !membership.members.contains_key(&alarm.node)
-        });
-        changes.extend(orphaned.map(|alarm| AlarmChange::Clear {
-            kind: alarm.kind,
-            node: alarm.node,
-        }));
-    }
-    changes
+    verdict
 }
 
-/// Returns `Some(true)` to raise this node's alarm, `Some(false)` to clear it, or `None` to do
-/// nothing.
-fn own_change(quota: Option<u64>, bytes: u64, own_alarm: Option<&Alarm>) -> Option<bool> {
-    match (own_alarm, quota) {
-        (None, Some(quota)) if bytes > quota => Some(true),
-        (Some(_), _) if injected_bugs::is_enabled(Bug::AlarmStays) => None,
-        (Some(alarm), None) if alarm.automatic => Some(false),
-        (Some(alarm), Some(quota))
-            if alarm.automatic && bytes < quota / 10 * CLEAR_BELOW_TENTHS =>
-        {
-            Some(false)
+/// The action on an alarm. Of two causes, the greater verdict applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Verdict {
+    Clear,
+    Keep,
+    Raise,
+}
+
+/// Decides on one member's alarm. `quota` is known only to that member. `disks` applies to it if it
+/// is short of space.
+fn decide(space: PeerSpace, quota: Option<Verdict>, disks: Verdict) -> Verdict {
+    match space {
+        PeerSpace::Unreachable => Verdict::Clear,
+        // An earlier release would raise its alarm again.
+        PeerSpace::Unknown | PeerSpace::Unreported => Verdict::Keep,
+        // Rejecting writes does not help a member that receives none.
+        PeerSpace::Reported(space) if space.is_full => disks.min(Verdict::Keep),
+        PeerSpace::Reported(space) if space.is_short => {
+            let reported = space.is_over_quota.then_some(Verdict::Keep);
+            disks.max(quota.or(reported).unwrap_or(Verdict::Clear))
         }
-        _ => None,
+        PeerSpace::Reported(_) => quota.unwrap_or(Verdict::Keep),
     }
+}
+
+fn quota_verdict(quota: Option<u64>, bytes: u64) -> Verdict {
+    match quota {
+        Some(quota) if bytes > quota => Verdict::Raise,
+        Some(quota) if bytes >= quota / 10 * CLEAR_BELOW_TENTHS => Verdict::Keep,
+        _ => Verdict::Clear,
+    }
+}
+
+/// Returns `Clear` if a majority of each configuration has room, and `Keep` if that is not known.
+fn disk_verdict(configs: &[BTreeSet<NodeId>], space: impl Fn(NodeId) -> PeerSpace) -> Verdict {
+    let of_voter = |voter: &NodeId| match space(*voter) {
+        PeerSpace::Reported(space) if space.is_short || space.is_full => Verdict::Raise,
+        PeerSpace::Unreachable => Verdict::Raise,
+        PeerSpace::Unknown => Verdict::Keep,
+        PeerSpace::Reported(_) | PeerSpace::Unreported => Verdict::Clear,
+    };
+    let of_majority = |voters: &BTreeSet<NodeId>| {
+        let mut verdicts: Vec<Verdict> = voters.iter().map(of_voter).collect();
+        verdicts.sort_unstable();
+        verdicts.get(voters.len() / 2).copied()
+    };
+    configs
+        .iter()
+        .filter_map(of_majority)
+        .max()
+        .unwrap_or(Verdict::Keep)
 }
 
 #[cfg(test)]
 mod tests {
-
-    use hstore_core::id::NodeId;
-
+    use super::Verdict::{Clear, Keep, Raise};
     use super::*;
+    use crate::peer::SpaceReport;
+
+    /// `r` has room, `s` is short, `q` is short and over its quota, `f` is full, `d` is down, and
+    /// `o` runs an old release.
+    fn space(letter: u8) -> PeerSpace {
+        match letter {
+            b'?' => PeerSpace::Unknown,
+            b'd' => PeerSpace::Unreachable,
+            b'o' => PeerSpace::Unreported,
+            _ => PeerSpace::Reported(SpaceReport {
+                is_short: matches!(letter, b's' | b'q'),
+                is_full: letter == b'f',
+                is_over_quota: letter == b'q',
+                data_bytes: 0,
+            }),
+        }
+    }
 
     #[test]
     fn alarm_is_raised_above_quota_and_cleared_with_hysteresis() {
-        let alarm = |automatic| Alarm {
-            kind: AlarmKind::NoSpace,
-            node: NodeId(1),
-            automatic,
-        };
-        let (own, manual) = (alarm(true), alarm(false));
+        let verdicts = [1001, 1000, 900, 899].map(|bytes| quota_verdict(Some(1000), bytes));
+        assert_eq!(verdicts, [Raise, Keep, Keep, Clear]);
+        assert_eq!(quota_verdict(None, 1001), Clear);
+    }
+
+    #[test]
+    fn leader_raises_the_alarm_of_a_short_voter_only_if_no_majority_has_room() {
+        // The verdict is that on the first voter.
         let table = [
-            (None, 1001, None, None),
-            (Some(1000), 1000, None, None),
-            (Some(1000), 1001, None, Some(true)),
-            (Some(1000), 1001, Some(&own), None),
-            (Some(1000), 900, Some(&own), None),
-            (Some(1000), 899, Some(&own), Some(false)),
-            // The quota was removed.
-            (None, 1001, Some(&own), Some(false)),
-            // Manually raised alarms stay.
-            (Some(1000), 0, Some(&manual), None),
-            (None, 0, Some(&manual), None),
+            ("srr", Clear),
+            ("sro", Clear),
+            ("srd", Raise),
+            ("srf", Raise),
+            ("sr?", Keep),
+            ("ssrr", Raise),
+            ("ssrrr", Clear),
+            ("qrr", Keep),
+            ("orr", Keep),
+            ("drr", Clear),
+            ("frr", Clear),
+            ("frd", Keep),
+            ("rss", Keep),
         ];
-        for (quota, bytes, own_alarm, expected) in table {
-            let actual = own_change(quota, bytes, own_alarm);
-            assert_eq!(actual, expected, "{quota:?} {bytes} {own_alarm:?}");
+        for (voters, expected) in table {
+            let space_of = |node: NodeId| space(voters.as_bytes()[node.0 as usize]);
+            let config: BTreeSet<NodeId> = (0..voters.len() as u64).map(NodeId).collect();
+            let disks = disk_verdict(&[config], space_of);
+            assert_eq!(
+                decide(space_of(NodeId(0)), None, disks),
+                expected,
+                "{voters}"
+            );
         }
     }
 }

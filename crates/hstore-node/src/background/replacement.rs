@@ -32,7 +32,7 @@ use crate::status::Recovered;
 const DIR: &str = "replacement";
 
 /// The prefix of the directories that hold the files of former IDs.
-const ASIDE_PREFIX: &str = "replaced-";
+pub(super) const ASIDE_PREFIX: &str = "replaced-";
 
 /// The number of those directories that [`remove_old_files`] keeps.
 const ASIDE_MAX: usize = 2;

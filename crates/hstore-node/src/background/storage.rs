@@ -7,11 +7,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hstore_core::alarm::{Alarm, AlarmKind};
 use hstore_core::id::LogId;
 use hstore_storage::store::Progress;
 use tokio::time::{Instant, sleep};
 
+use super::quota;
 use crate::env::{Executor, ExecutorClosed};
 use crate::shared::Shared;
 use crate::sync::publish_if_changed;
@@ -86,7 +86,7 @@ pub(crate) async fn compact(shared: Arc<Shared>, executor: Executor) {
         if progress == Progress::More {
             // A physical compaction subscribes while it waits.
             let is_urgent = shared.reclaimed.receiver_count() > 0
-                || is_full(&shared)
+                || quota::has_own_alarm(&shared)
                 || shared.repair.is_disk_low()
                 || store.is_compaction_behind();
             sleep(compaction_pause(elapsed, is_urgent)).await;
@@ -110,14 +110,6 @@ pub(crate) async fn compact(shared: Arc<Shared>, executor: Executor) {
 fn compaction_pause(elapsed: Duration, is_urgent: bool) -> Duration {
     let factor = if is_urgent { 0 } else { COMPACT_PAUSE_FACTOR };
     (factor * elapsed).clamp(COMPACT_PAUSE, COMPACT_POLL)
-}
-
-/// Returns whether this node has an active `NoSpace` alarm.
-fn is_full(shared: &Shared) -> bool {
-    let is_own =
-        |alarm: &Alarm| alarm.kind == AlarmKind::NoSpace && alarm.node == shared.identity.node;
-    let notices = shared.store().notices();
-    notices.alarms.iter().any(is_own)
 }
 
 #[cfg(test)]

@@ -54,7 +54,8 @@ impl Node {
         }
     }
 
-    /// Returns a description that starts with "unhealthy disk" while the disk is hung or too slow.
+    /// Returns a description that starts with "unhealthy disk" while the disk is hung, too slow or
+    /// short of space.
     pub fn disk_problem(&self) -> Option<String> {
         self.shared.consensus.disk().problem()
     }

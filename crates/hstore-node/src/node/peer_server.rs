@@ -37,7 +37,7 @@ impl Node {
         shared.directory.admit(hello)?;
         // Each of the leader's attempts would leave another window of entries in memory.
         if matches!(hello.class, Class::Append | Class::Snapshot)
-            && shared.consensus.disk().is_blocked()
+            && shared.consensus.disk().refuses_replication()
         {
             return Err(AcceptError::Unavailable);
         }

@@ -284,6 +284,9 @@ async fn open_directory(
             return Err(StartError::NoCluster);
         }
         let progress = replacement::prepare(&env, dir, &mut identity)?;
+        if progress == Progress::TakingOver {
+            repair::make_room_to_start(disk, &config);
+        }
         let mut history = file::load(disk, &dir.join(History::FILE));
         let storage = recover(&config, &env, &identity, &mut history)?;
         Ok((identity, progress, history, storage))

@@ -17,6 +17,6 @@ pub(crate) use frame::{
     Rejection, RpcRequest, RpcResponse, decode, decode_request, encode, read_frame,
 };
 pub(crate) use inflight_limit::InflightLimit;
-pub(crate) use monitor::{MESH_VOTERS_MAX, Monitor, Report};
+pub(crate) use monitor::{MESH_VOTERS_MAX, Monitor, PeerSpace, Report, SpaceReport};
 pub use round_trips::RoundTrips;
 pub(crate) use rpc::{CallError, RpcClient};

@@ -40,6 +40,36 @@ pub(crate) struct Report {
     /// Whether it has explicit timing or a starved host, and must not be replaced early.
     #[prost(bool, tag = "10")]
     pub(crate) needs_full_timeout: bool,
+    /// Absent before release 0.3.0.
+    #[prost(message, optional, tag = "20")]
+    pub(crate) space: Option<SpaceReport>,
+}
+
+/// A member's use of its disk and its quota.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct SpaceReport {
+    /// Whether only its reserve is left.
+    #[prost(bool, tag = "1")]
+    pub(crate) is_short: bool,
+    /// Whether it refuses replication for lack of space.
+    #[prost(bool, tag = "2")]
+    pub(crate) is_full: bool,
+    #[prost(bool, tag = "3")]
+    pub(crate) is_over_quota: bool,
+    /// The size of its blocks, which approximates that of its snapshot.
+    #[prost(uint64, tag = "4")]
+    pub(crate) data_bytes: u64,
+}
+
+/// This node's knowledge of a member's space.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum PeerSpace {
+    /// The member has not responded yet, or is not probed.
+    Unknown,
+    Unreachable,
+    /// The member runs a release that does not report it.
+    Unreported,
+    Reported(SpaceReport),
 }
 
 /// A series of contacts without a gap as long as the timeout.
@@ -66,6 +96,8 @@ struct Peer {
     inbound: Option<Streak>,
     /// The result of the latest probe if it succeeded, and when that probe was sent.
     report: Option<(Report, Instant)>,
+    /// From the latest probe that succeeded.
+    space: PeerSpace,
 }
 
 impl Peer {
@@ -127,6 +159,7 @@ impl Monitor {
                 outbound: None,
                 inbound: None,
                 report: None,
+                space: PeerSpace::Unknown,
             });
         }
     }
@@ -134,7 +167,10 @@ impl Monitor {
     /// Records the result of a probe that this node sent.
     pub(crate) fn record_outbound(&self, node: NodeId, sent: Instant, report: Option<Report>) {
         if let Some(peer) = self.peers.lock().get_mut(&node) {
-            if report.is_some() {
+            if let Some(report) = &report {
+                peer.space = report
+                    .space
+                    .map_or(PeerSpace::Unreported, PeerSpace::Reported);
                 Streak::extend(&mut peer.outbound, self.timeout);
             }
             peer.report = report.map(|report| (report, sent));
@@ -171,6 +207,14 @@ impl Monitor {
         let peers = self.peers.lock();
         let (report, _sent) = peers.get(&node)?.report.as_ref()?;
         Some(ClusterVersion(report.version))
+    }
+
+    pub(crate) fn space(&self, node: NodeId) -> PeerSpace {
+        match self.peers.lock().get(&node) {
+            Some(peer) if peer.silence() >= self.timeout => PeerSpace::Unreachable,
+            Some(peer) => peer.space,
+            None => PeerSpace::Unknown,
+        }
     }
 
     /// Returns the linked peers.

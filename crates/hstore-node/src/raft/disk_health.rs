@@ -1,4 +1,5 @@
-//! Decides whether this node's disk is hung or too slow for a leader (ADR 0007).
+//! Decides whether this node's disk is hung, too slow (ADR 0007) or too short of space (ADR 0032)
+//! for a leader.
 //!
 //! Invariants:
 //! - Time is counted in samples, so a paused or starved process does not blame its disk.
@@ -10,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::admission::{Admission, Refused};
 use super::consensus::Consensus;
 use crate::sync::Mutex;
 
@@ -81,10 +83,17 @@ struct State {
     trackers: [Tracker; 3],
     /// The samples since the last slow operation, until the disk is fast again.
     calm: Option<u32>,
+    /// Why the disk is hung or slow.
     problem: Option<String>,
+    /// Why it lacks space.
+    shortage: Option<String>,
 }
 
 impl State {
+    fn any_problem(&self) -> Option<&String> {
+        self.problem.as_ref().or(self.shortage.as_ref())
+    }
+
     fn longest_pending(&self) -> u32 {
         let pending = self.trackers.iter().map(|tracker| tracker.current);
         pending.max().unwrap_or(0)
@@ -97,6 +106,9 @@ pub(crate) struct DiskHealth {
     state: Mutex<State>,
     is_unhealthy: AtomicBool,
     is_blocked: AtomicBool,
+    is_hung: AtomicBool,
+    is_short: AtomicBool,
+    pub(crate) admission: Admission,
     /// Notified at every sample while the node is blocked.
     blocked: Notify,
     /// The leadership transfers that the disk has caused.
@@ -110,10 +122,26 @@ impl DiskHealth {
 
     /// Returns why the disk is unhealthy, if it is.
     pub(crate) fn problem(&self) -> Option<String> {
-        self.state.lock().problem.clone()
+        self.state.lock().any_problem().cloned()
     }
 
-    /// Returns whether a hung disk keeps this node, which does not lead, from following the log.
+    /// Sets whether the free space is a reason to avoid this node, as of the next sample.
+    pub(crate) fn set_short(&self, is_short: bool) {
+        self.is_short.store(is_short, Relaxed);
+    }
+
+    /// Returns whether the node is blocked because openraft waits for the disk.
+    pub(super) fn is_hung(&self) -> bool {
+        self.is_hung.load(Relaxed)
+    }
+
+    /// Returns whether the leader's connections for entries and snapshots must be refused.
+    pub(crate) fn refuses_replication(&self) -> bool {
+        self.is_hung() || self.admission.is_backing_off()
+    }
+
+    /// Returns whether a hung or full disk keeps this node, which does not lead, from following the
+    /// log.
     pub(crate) fn is_blocked(&self) -> bool {
         self.is_blocked.load(Relaxed)
     }
@@ -132,10 +160,11 @@ impl DiskHealth {
     /// clearly better than this disk, so that leadership does not circle among slow ones.
     pub(crate) fn successor_grade(&self) -> Option<Grade> {
         let state = self.state.lock();
-        state.problem.as_ref()?;
+        state.any_problem()?;
         match state.longest_pending() {
             BLOCKED.. => Some(Grade::Unhealthy),
             HUNG.. => Some(Grade::Healthy),
+            _ if state.shortage.is_some() => Some(Grade::Healthy),
             SLOW.. => Some(Grade::Fast),
             _ => None,
         }
@@ -185,16 +214,21 @@ impl Consensus {
             }
         }
         state.problem.take_if(|_| state.calm == Some(RECOVERED));
-        let (is_unhealthy, pending) = (state.problem.is_some(), state.longest_pending());
-        let needs_test = is_unhealthy && pending == 0 && state.calm == Some(RECOVERED - SLOW - 1);
+        let (is_slow, pending) = (state.problem.is_some(), state.longest_pending());
+        let needs_test = is_slow && pending == 0 && state.calm == Some(RECOVERED - SLOW - 1);
+        let refused = self.disk.admission.refused();
+        state.shortage = describe_shortage(refused, self.disk.is_short.load(Relaxed));
+        let is_unhealthy = state.any_problem().is_some();
         drop(guard);
         if needs_test {
             // Otherwise a slow disk would recover by being idle.
             drop(self.log.writer().rewrite_vote());
         }
         self.disk.is_unhealthy.store(is_unhealthy, Relaxed);
-        let is_blocked = pending >= BLOCKED && !self.is_leader()
+        let is_hung = pending >= BLOCKED && !self.is_leader()
             || pending >= UNHEALTHY && self.unsaved_leader().is_some();
+        self.disk.is_hung.store(is_hung, Relaxed);
+        let is_blocked = is_hung || refused.is_some() && !self.is_leader();
         self.disk.is_blocked.store(is_blocked, Relaxed);
         if is_blocked {
             self.disk.blocked.notify_waiters();
@@ -210,10 +244,26 @@ impl Consensus {
         self.log.writer().rewrite_vote().await.ok()?.ok()?;
         let is_fast = started_at.elapsed() < 2 * self.disk_sample_interval();
         let state = self.disk.state.lock();
-        Some(match (&state.problem, state.calm) {
+        Some(match (state.any_problem(), state.calm) {
             (Some(_), _) => Grade::Unhealthy,
             (None, None) if is_fast => Grade::Fast,
             (None, _) => Grade::Healthy,
         })
     }
+}
+
+/// `doctor` recognizes the start of the description.
+fn describe_shortage(refused: Option<Refused>, is_short: bool) -> Option<String> {
+    let detail = match refused {
+        Some(Refused::Entries) => " for the leader's entries".to_owned(),
+        Some(Refused::Snapshot { needed_bytes }) => {
+            format!(
+                " for a snapshot that needs {} MiB",
+                needed_bytes.div_ceil(1 << 20)
+            )
+        }
+        None if is_short => String::new(),
+        None => return None,
+    };
+    Some(format!("unhealthy disk: too little free space{detail}"))
 }

@@ -15,6 +15,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendEr
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::codec::encode_payload;
 use super::consensus::Consensus;
 use super::election::NO_SUCCESSOR;
 use super::types::{TypeConfig, core_log_id};
@@ -54,7 +55,7 @@ impl Consensus {
         let mut request = request.ok_or_else(Rejection::malformed)?;
         self.record_contact(&request.vote);
         self.contact.lock().last_heartbeat = Some(Instant::now());
-        if self.disk.is_blocked() {
+        if self.disk.is_hung() {
             // openraft would queue a response for as long as the disk hangs.
             return Err(Rejection::disk_hung());
         }
@@ -69,6 +70,13 @@ impl Consensus {
         let response = self.raft.append_entries(request).await.map_err(stopped)?;
         let result = match response {
             _ if self.is_fenced() => return Err(fenced()),
+            // A full node tracks the leader, but must not count towards its quorum.
+            AppendEntriesResponse::Success if self.disk.is_blocked() => {
+                return Err(Rejection::new(
+                    ErrorCode::DiskFull,
+                    "this member's disk is full",
+                ));
+            }
             AppendEntriesResponse::Success => Ok(prev),
             AppendEntriesResponse::PartialSuccess(matching) => Ok(matching),
             AppendEntriesResponse::Conflict => {
@@ -109,6 +117,17 @@ impl Consensus {
             }
             let (request, is_notice) = append?;
             this.check_leader_log(&request);
+            let admission = &this.disk.admission;
+            if admission.is_limited() && !request.entries.is_empty() {
+                let sizes = request
+                    .entries
+                    .iter()
+                    .map(|it| encode_payload(&it.payload).len() as u64);
+                if !Box::pin(admission.admit_entries(sizes.sum())).await {
+                    this.sync_deferred();
+                    return None;
+                }
+            }
             if this.is_fenced() {
                 return None;
             }

@@ -16,6 +16,12 @@ impl Consensus {
         self.inbox.progress()
     }
 
+    /// Returns whether a snapshot transfer temporarily takes disk space. An interrupted transfer
+    /// is discarded, so call this only if the space is needed.
+    pub(crate) fn release_transfer_space(&self) -> bool {
+        self.inbox.release_space()
+    }
+
     /// Runs `job` between two writes to the WAL. An error stops the node.
     pub(crate) async fn with_wal<T: Send + 'static>(
         &self,

@@ -7,6 +7,7 @@
 //! - An append completes only after it is synced.
 //! - A read is confirmed by a quorum contacted after the read began, never by a lease.
 
+mod admission;
 mod apply_hold;
 mod archive;
 mod codec;
@@ -41,6 +42,7 @@ mod storage_tests;
 mod types;
 pub(crate) mod wire;
 
+pub(crate) use admission::{Refused, Room};
 pub(crate) use apply_hold::ApplyHold;
 pub use archive::CommittedEntry;
 pub(crate) use archive::Hold;

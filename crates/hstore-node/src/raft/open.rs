@@ -78,7 +78,7 @@ impl ConsensusBuilder<'_> {
             node,
             log,
             followers: network.followers,
-            inbox: SnapshotInbox::new(self.identity.cluster, snapshots.clone()),
+            inbox: SnapshotInbox::new(self.identity.cluster, snapshots.clone(), self.config),
             snapshots,
             store,
             applied,

@@ -11,8 +11,9 @@ use hstore_core::version::ClusterVersion;
 use tokio::time::Instant;
 
 use super::Shared;
+use super::repair::DiskSpace;
 use crate::error::{Halt, NodeError};
-use crate::peer::{CallError, Report, decode, encode, kind};
+use crate::peer::{CallError, Report, SpaceReport, decode, encode, kind};
 
 impl Shared {
     /// Probes the process at a member's recorded address.
@@ -55,7 +56,21 @@ impl Shared {
             peer_address: self.config.peer_address.clone(),
             is_fenced: self.consensus.is_fenced(),
             needs_full_timeout: !self.consensus.is_adaptive(),
+            space: Some(self.space_report()),
         })
+    }
+
+    pub(crate) fn space_report(&self) -> SpaceReport {
+        let data_bytes = self.store().stats().block_bytes;
+        SpaceReport {
+            is_short: self.repair.disk_space() == DiskSpace::Exhausted,
+            is_full: self.consensus.disk().admission.refused().is_some(),
+            is_over_quota: self
+                .effective()
+                .quota_bytes
+                .is_some_and(|quota| data_bytes > quota),
+            data_bytes,
+        }
     }
 
     /// Returns a member's name and addresses according to the log.

@@ -164,7 +164,7 @@ impl Shared {
         if let Some(trace) = &trace {
             trace.record(|times, now| times.confirmed = Some(now));
         }
-        let reason = "this node's disk is hung; use another node";
+        let reason = "this node's disk is hung or full; use another node";
         ready.unwrap_or_else(|| Err(NodeError::refused(ErrorCode::NoQuorum, reason.to_owned())))
     }
 

@@ -73,7 +73,7 @@ pub(crate) enum DiskSpace {
     Ample,
     /// The node keeps nothing that only serves speed.
     Low,
-    /// Only the reserve is left, so the data must not grow.
+    /// Only the reserve is left. The node is *short* of space.
     Exhausted,
 }
 

@@ -33,7 +33,7 @@ pub(super) fn write(node: &NodeStatus, stats: &HealthStats, text: &mut TextEncod
     );
     text.gauge(
         "hstore_disk_unhealthy",
-        "Whether the disk is hung or too slow for a leader.",
+        "Whether the disk is hung, too slow or too full for a leader.",
         u8::from(stats.is_disk_unhealthy),
     );
     text.counter(

@@ -1,5 +1,5 @@
-//! Watches the free disk space. A node that runs short first reclaims what it can, and then raises
-//! the `NoSpace` alarm while there is still room to log deletes and compactions.
+//! Watches the free disk space. A node that runs short first reclaims what it can, and then reports
+//! an unhealthy disk while there is still room to log deletes and compactions (ADR 0032).
 //!
 //! Rejected writes are logged too, so a leader that is short of space also paces its log. Clients
 //! then cannot use up the reserve between two measurements, or faster than the log is purged.
@@ -10,8 +10,11 @@ use hstore_core::alarm::AlarmKind;
 use hstore_storage::wal::Wal;
 use tokio::time::sleep;
 
+use super::make_room::RoomMaker;
 use super::{Obstacle, POLL, supersede};
+use crate::background::quota;
 use crate::env::Executor;
+use crate::raft::Room;
 use crate::shared::Shared;
 use crate::shared::repair::DiskSpace;
 
@@ -37,10 +40,14 @@ struct Space {
     /// The room in the existing WAL segments and in as many new ones as fit.
     for_log: u64,
     reserve: u64,
+    /// The free space without the store's segments, beside the smallest WAL.
+    capacity: u64,
+    room: Room,
 }
 
 /// Runs until the node stops.
 pub(super) async fn run(shared: Arc<Shared>, executor: Executor) {
+    let mut room_maker = RoomMaker::default();
     loop {
         let before = shared.repair.disk_space();
         let mut space = Space::measure(&shared, &executor).await;
@@ -50,7 +57,11 @@ pub(super) async fn run(shared: Arc<Shared>, executor: Executor) {
         {
             space = Space::measure(&shared, &executor).await;
         }
-        let now = space.grade(before);
+        let mut now = space.grade(before);
+        if now == DiskSpace::Exhausted && shared.consensus.release_transfer_space() {
+            // The second copy of the data is temporary.
+            now = before.max(DiskSpace::Low);
+        }
         if now != before {
             shared.repair.set_disk_space(now);
             let (free_bytes, reserve_bytes) = (space.free, space.reserve);
@@ -62,6 +73,14 @@ pub(super) async fn run(shared: Arc<Shared>, executor: Executor) {
             shared.store().request_full_reclaim();
             shared.wake_compaction.notify_one();
         }
+        let disk = shared.consensus.disk();
+        // During its alarm the cluster depends on this node, and clients need it to delete keys.
+        disk.set_short(now == DiskSpace::Exhausted && !quota::has_own_alarm(&shared));
+        disk.admission
+            .set_room(space.is_limited().then_some(space.room));
+        room_maker
+            .poll(&shared, &executor, space.capacity, space.reserve)
+            .await;
         let pace = space.pace(&shared);
         shared.consensus.pace_log(pace);
         sleep(if pace.is_some() { POLL } else { 10 * POLL }).await;
@@ -86,13 +105,19 @@ impl Space {
         let (wal, wal_min) = (log.segments * segment, WAL_SEGMENTS_MIN * segment);
         let total = free.saturating_add(wal + store.segment_bytes());
         let flushed = free.saturating_sub(store.stats().recent_bytes);
+        let (capacity, in_wal) = (total.saturating_sub(wal_min), wal.saturating_sub(log.bytes));
         Space {
             segment,
             free,
             for_data: flushed.saturating_sub(wal_min.saturating_sub(wal)),
-            for_log: (flushed - flushed % segment).saturating_add(wal.saturating_sub(log.bytes)),
-            reserve: (total.saturating_sub(wal_min) / RESERVE_DIVISOR)
-                .min(RESERVE_SEGMENTS * segment),
+            for_log: (flushed - flushed % segment).saturating_add(in_wal),
+            reserve: (capacity / RESERVE_DIVISOR).min(RESERVE_SEGMENTS * segment),
+            capacity,
+            room: Room {
+                free: flushed,
+                in_wal,
+                segment,
+            },
         }
     }
 
@@ -109,13 +134,18 @@ impl Space {
         }
     }
 
+    /// Returns whether writes at full speed could reach the reserve between two measurements.
+    fn is_limited(&self) -> bool {
+        self.for_data / 8 <= self.reserve
+    }
+
     /// Returns by how much the log may grow until the next measurement, if there is a limit.
     fn pace(&self, shared: &Shared) -> Option<u64> {
         let alarms = &shared.store().notices().alarms;
         let room = if alarms.iter().any(|it| it.kind == AlarmKind::NoSpace) {
             // The full disk may be a follower's.
             self.for_log.min(WAL_SEGMENTS_MIN * self.segment)
-        } else if self.for_data / 8 <= self.reserve {
+        } else if self.is_limited() {
             self.for_log
         } else {
             return None;

@@ -5,6 +5,7 @@
 
 mod compare;
 mod disk_space;
+mod make_room;
 mod reclaim;
 mod remedy;
 mod segments;
@@ -24,6 +25,7 @@ use crate::shared::repair::ScrubStatus;
 use crate::status::Recovered;
 
 pub(crate) use compare::respond_with_digest;
+pub(crate) use make_room::make_room_to_start;
 pub(crate) use segments::{repair_segments, respond_with_records};
 
 const STATUS_FILE: &str = "last-scrub";

@@ -188,6 +188,11 @@ impl SnapshotFiles {
         self.is_damaged.load(Ordering::Relaxed)
     }
 
+    /// Returns the free disk space, or the maximum if it is unknown. Blocks.
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.disk.free_bytes(&self.dir).unwrap_or(u64::MAX)
+    }
+
     pub(crate) fn executor(&self) -> &Executor {
         &self.executor
     }

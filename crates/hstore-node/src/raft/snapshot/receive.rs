@@ -3,6 +3,7 @@
 //! Invariants:
 //! - One partial snapshot outlives its connection, so the leader can resume the transfer. Concurrent
 //!   connections write separate segments.
+//! - A transfer starts only if its announced size fits, and ends before the disk is full.
 //! - openraft sees a snapshot only after all its checksums are verified.
 //! - A snapshot is acknowledged only once this node durably has every entry that it covers.
 //! - The sender gets keepalives during verification and installation, so a timeout always indicates
@@ -14,17 +15,24 @@ use std::time::Duration;
 
 use hstore_core::id::{ClusterId, NodeId};
 use hstore_storage::store::SnapshotReceiver;
+use tokio::time::Instant;
 
 use super::files::{Meta, Snapshot, SnapshotData, SnapshotFiles, meta};
+use crate::config::NodeConfig;
 use crate::env::Duplex;
 use crate::peer::{encode, read_frame};
-use crate::raft::Consensus;
 use crate::raft::codec::VoteWire;
 use crate::raft::types::{Vote, raft_log_id};
 use crate::raft::wire::{SnapshotAck, SnapshotChunk, decode_snapshot_begin};
+use crate::raft::{Consensus, Refused};
 use crate::sync::Mutex;
 
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Compaction removes the segments that a transfer has made obsolete within this time.
+const CLEANUP_TIME: Duration = Duration::from_secs(3);
+
+const NO_ROOM: &str = "the disk has no room for the snapshot";
 
 struct Transfer {
     meta: Meta,
@@ -38,15 +46,28 @@ pub(crate) struct SnapshotInbox {
     snapshots: SnapshotFiles,
     partial: Arc<Mutex<Option<Transfer>>>,
     progress: Arc<AtomicU64>,
+    /// When a transfer last made progress or was discarded.
+    active_at: Arc<Mutex<Option<Instant>>>,
+    /// The space that a transfer must be expected to leave free. It ends at half of that.
+    margin_bytes: u64,
+    /// The bytes that were outstanding when transfers ran out of space, since the last complete one.
+    shortfall_bytes: Arc<AtomicU64>,
 }
 
 impl SnapshotInbox {
-    pub(crate) fn new(cluster: ClusterId, snapshots: SnapshotFiles) -> SnapshotInbox {
+    pub(crate) fn new(
+        cluster: ClusterId,
+        snapshots: SnapshotFiles,
+        config: &NodeConfig,
+    ) -> SnapshotInbox {
         SnapshotInbox {
             cluster,
             snapshots,
             partial: Arc::default(),
             progress: Arc::default(),
+            active_at: Arc::default(),
+            margin_bytes: u64::from(config.segment_bytes) / 4,
+            shortfall_bytes: Arc::default(),
         }
     }
 
@@ -54,6 +75,24 @@ impl SnapshotInbox {
     /// installation. A transfer that repeatedly fails at the same point does not increase it.
     pub(crate) fn progress(&self) -> u64 {
         self.progress.load(Ordering::Relaxed)
+    }
+
+    fn record_progress(&self, progress: u64) {
+        self.progress.fetch_max(progress, Ordering::Relaxed);
+        *self.active_at.lock() = Some(Instant::now());
+    }
+
+    /// See [`Consensus::release_transfer_space`].
+    pub(crate) fn release_space(&self) -> bool {
+        let is_active = || {
+            self.active_at
+                .lock()
+                .is_some_and(|at| at.elapsed() < CLEANUP_TIME)
+        };
+        if !is_active() && self.partial.lock().take().is_some() {
+            self.record_progress(0);
+        }
+        is_active()
     }
 
     /// Serves one snapshot connection.
@@ -65,12 +104,12 @@ impl SnapshotInbox {
         let Some((vote, meta)) = decode_snapshot_begin(&begin) else {
             return;
         };
-        let last = meta.last_log_id;
-        let index = last.map(|id| id.index);
-        tracing::info!(%from, index, ?last, bytes = begin.len, "receiving a snapshot");
-        let receiving = self.receive(vote, meta, begin.len, consensus, &mut duplex);
+        let receiving = self.receive(from, vote, meta, begin.len, consensus, &mut duplex);
         if let Err(error) = receiving.await {
-            tracing::warn!(%from, "failed to receive a snapshot: {error}");
+            // The leader keeps retrying, and the disk's health already reports a refusal.
+            if consensus.disk.admission.refused().is_none() {
+                tracing::warn!(%from, "failed to receive a snapshot: {error}");
+            }
             let message = SnapshotAck {
                 error,
                 ..SnapshotAck::default()
@@ -82,6 +121,7 @@ impl SnapshotInbox {
 
     async fn receive(
         &self,
+        from: NodeId,
         vote: Vote,
         meta: Meta,
         len: u64,
@@ -95,9 +135,14 @@ impl SnapshotInbox {
             return self.acknowledge(installing, len, duplex).await;
         }
         let mut partial = self.resume(meta, len);
+        self.admit(len, partial.receiver.received_bytes(), consensus)
+            .await?;
+        let last = partial.meta.last_log_id;
+        let index = last.map(|id| id.index);
+        tracing::info!(%from, index, ?last, bytes = len, "receiving a snapshot");
         loop {
             let received = partial.receiver.received_bytes();
-            self.progress.fetch_max(received, Ordering::Relaxed);
+            self.record_progress(received);
             let next = match send_ack(duplex, received, None).await {
                 Ok(()) if received >= partial.len => break,
                 Ok(()) => read_frame(&mut duplex.rx).await,
@@ -110,8 +155,25 @@ impl SnapshotInbox {
             };
             partial = self.write(partial, request).await?;
         }
+        self.shortfall_bytes.store(0, Ordering::Relaxed);
         let installing = async { install(consensus, vote, self.verify(partial).await?).await };
         self.acknowledge(installing, len, duplex).await
+    }
+
+    /// Fails unless the rest of a snapshot fits beside this node's data.
+    async fn admit(&self, len: u64, received: u64, consensus: &Consensus) -> Result<(), String> {
+        let files = self.snapshots.clone();
+        let free = self.snapshots.executor().run(move || files.free_bytes());
+        let free = free.await.map_err(|closed| closed.to_string())?;
+        // Segments also have outlines, whose size is not announced.
+        let outlines = (len / 32).saturating_add(self.shortfall_bytes.load(Ordering::Relaxed));
+        let needed_bytes = len
+            .saturating_add(outlines.min(len))
+            .saturating_add(self.margin_bytes);
+        let fits = needed_bytes.saturating_sub(received) <= free;
+        let refused = (!fits).then_some(Refused::Snapshot { needed_bytes });
+        consensus.disk.admission.record(refused);
+        fits.then_some(()).ok_or_else(|| NO_ROOM.to_owned())
     }
 
     /// Writes a chunk on the snapshot executor. Discards the transfer on failure.
@@ -120,7 +182,15 @@ impl SnapshotInbox {
         mut partial: Transfer,
         request: SnapshotChunk,
     ) -> Result<Transfer, String> {
+        let inbox = self.clone();
         let writing = self.snapshots.executor().run(move || {
+            if inbox.snapshots.free_bytes() < request.bytes.len() as u64 + inbox.margin_bytes / 2 {
+                let outstanding = partial.len.saturating_sub(request.offset);
+                inbox
+                    .shortfall_bytes
+                    .fetch_add(outstanding, Ordering::Relaxed);
+                return Err(NO_ROOM.to_owned());
+            }
             let written = partial.receiver.write_at(request.offset, &request.bytes);
             written.map(|()| partial).map_err(|error| error.to_string())
         });
@@ -169,7 +239,7 @@ impl SnapshotInbox {
         let mut progress = received;
         loop {
             progress += 1;
-            self.progress.fetch_max(progress, Ordering::Relaxed);
+            self.record_progress(progress);
             tokio::select! {
                 biased;
                 installed = &mut installing => {

@@ -74,7 +74,11 @@ pub(crate) async fn send_snapshot(
     let mut received = match recv_ack(&mut duplex, ttl).await? {
         Progress::Received(received) => received,
         Progress::Done(response) => return Ok(response),
-        Progress::Rejected(reason) => return Err(retry_later(&reason)),
+        Progress::Rejected(reason) => {
+            // Neither the log nor the writers wait for a peer that has no room.
+            snapshots.retain_sent(|node, _index| node != to);
+            return Err(retry_later(&reason));
+        }
     };
     let mut sent = received;
     loop {
