@@ -1,7 +1,10 @@
 //! Takes snapshots as the log grows, and purges the entries that they cover.
 //!
-//! Invariant: the log is only purged up to a synced snapshot file.
+//! Invariants:
+//! - The log is only purged up to a synced snapshot file.
+//! - Every purge follows [`retention`].
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +12,7 @@ use hstore_core::id::NodeId;
 use hstore_core::membership::Membership;
 use tokio::time::{Instant, sleep};
 
+use crate::config::NodeConfig;
 use crate::raft::LogRetention;
 use crate::shared::Shared;
 
@@ -32,6 +36,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     // The time of the pending request, and the size of the log then.
     let mut request: Option<(Instant, u64)> = None;
     let mut purge_at = None;
+    let mut was_low = false;
     loop {
         sleep(POLL).await;
         let total_bytes = initial_bytes + consensus.appended_bytes();
@@ -41,8 +46,12 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             baseline = request.take().map_or(total_bytes, |(_, bytes)| bytes);
             purge_at = Some(Instant::now());
         }
+        if was_low != shared.repair.is_disk_low() {
+            was_low = !was_low;
+            purge_at = Some(Instant::now());
+        }
         if purge_at.take_if(|at| *at <= Instant::now()).is_some() {
-            match consensus.purge(retention(&shared)).await {
+            match purge(&shared, Purge::Routine).await {
                 Ok(is_done) => purge_at = (!is_done).then(|| Instant::now() + PURGE_INTERVAL),
                 Err(error) => tracing::warn!("failed to purge the log: {error}"),
             }
@@ -87,17 +96,47 @@ fn threshold(shared: &Shared) -> u64 {
     }
 }
 
-fn retention(shared: &Shared) -> LogRetention {
+/// The reason for a purge, in order of urgency.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Purge {
+    Routine,
+    /// An idle node frees disk space.
+    Idle,
+    LowDisk,
+    /// A damaged file must be removed, even if a follower then needs a snapshot.
+    Damage,
+}
+
+/// Purges the log. Returns false if more can be purged once the followers have caught up.
+pub(super) async fn purge(shared: &Shared, mut reason: Purge) -> io::Result<bool> {
     if shared.repair.is_disk_low() {
-        return LogRetention::default();
+        reason = reason.max(Purge::LowDisk);
     }
-    let (config, live_bytes) = (&shared.config, shared.store().stats().live_bytes);
+    let live_bytes = shared.store().stats().live_bytes;
+    let retention = retention(&shared.config, reason, is_log_needed(shared), live_bytes);
+    shared.consensus.purge(retention).await
+}
+
+/// Returns whether a member has to catch up. This concerns followers too, which may lead by then.
+pub(super) fn is_log_needed(shared: &Shared) -> bool {
+    shared.monitor.has_absent_peer() || shared.consensus.has_lagging_follower()
+}
+
+fn retention(config: &NodeConfig, reason: Purge, is_needed: bool, live_bytes: u64) -> LogRetention {
+    let bytes_max = match (reason, is_needed) {
+        (Purge::Routine, _) | (Purge::Idle, true) => u64::MAX,
+        // This fits in the segments that the WAL needs anyway.
+        (Purge::LowDisk, true) => u64::from(config.segment_bytes) / 4,
+        (Purge::Idle | Purge::LowDisk, false) | (Purge::Damage, _) => {
+            return LogRetention::default();
+        }
+    };
+    let slack = config.snapshot_log_bytes_min.saturating_mul(4).min(1 << 30);
     LogRetention {
         entries: config.log_keep_entries_max,
-        bytes: config.log_keep_bytes_max,
-        lagging_bytes: live_bytes / 4,
-        joining_bytes: 2 * live_bytes
-            + config.snapshot_log_bytes_min.saturating_mul(4).min(1 << 30),
+        bytes: bytes_max.min(config.log_keep_bytes_max),
+        lagging_bytes: bytes_max.min(live_bytes / 4),
+        joining_bytes: bytes_max.min(2 * live_bytes + slack),
     }
 }
 

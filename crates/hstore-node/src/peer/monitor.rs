@@ -209,6 +209,13 @@ impl Monitor {
         Some(ClusterVersion(report.version))
     }
 
+    /// Returns whether a peer is down or full, and will have to catch up.
+    pub(crate) fn has_absent_peer(&self) -> bool {
+        self.peers.lock().values().any(|peer| {
+            peer.report.is_none() || matches!(peer.space, PeerSpace::Reported(it) if it.is_full)
+        })
+    }
+
     pub(crate) fn space(&self, node: NodeId) -> PeerSpace {
         match self.peers.lock().get(&node) {
             Some(peer) if peer.silence() >= self.timeout => PeerSpace::Unreachable,

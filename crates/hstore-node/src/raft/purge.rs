@@ -76,8 +76,12 @@ impl Consensus {
             } else {
                 retention.lagging_bytes
             };
-            if next < keep_from && self.log.keep_from(covered, u64::MAX, limit).await? <= next {
-                keep_from = next;
+            if next < keep_from {
+                let oldest = self.log.keep_from(covered, u64::MAX, limit).await?;
+                // A new leader does not know the position of a follower that is down.
+                if oldest <= next || matched == 0 && sent.is_none() {
+                    keep_from = keep_from.min(next.max(oldest));
+                }
             }
         }
         let purged = self.log.bounds().0.map(|purged| purged.index.0);
@@ -88,6 +92,14 @@ impl Consensus {
             let _stopped = self.raft.trigger().purge_log(upto).await;
         }
         Ok(keep_from == tail)
+    }
+
+    /// Returns whether this node leads a member that lacks entries of the newest snapshot.
+    pub(crate) fn has_lagging_follower(&self) -> bool {
+        let covered = self.snapshots.last_log_id().map_or(0, |id| id.index.0);
+        self.matched_indexes()
+            .iter()
+            .any(|(_, matched)| *matched < covered)
     }
 
     /// Returns the last index that each member is known to have, if this node leads.

@@ -90,7 +90,7 @@ pub(super) async fn run(shared: Arc<Shared>, executor: Executor) {
 async fn remove_spares(shared: &Shared) -> Result<(), Obstacle> {
     let has_spares = |wal: &mut Wal| Ok(wal.stats().segments > wal.segments().count() as u64);
     if shared.consensus.with_wal(has_spares).await? {
-        supersede::purge_before(shared, 0).await?;
+        supersede::remove_spares(shared).await?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Frees the disk space that only serves speed: spare WAL segments, the log that slow followers
 //! might need, and the free space in sled's file, which never shrinks.
 //!
-//! Invariant: the WAL is left alone while clients are writing.
+//! Invariant: the WAL is left alone while clients are writing or a member has to catch up.
 
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use hstore_core::id::Revision;
 use tokio::time::Instant;
 
 use super::{Obstacle, TICK, back_off, supersede};
+use crate::background::checkpoints::{self, Purge};
 use crate::shared::Shared;
 
 /// A node is idle while its log grows more slowly than this.
@@ -60,16 +61,16 @@ impl Reclaimer {
     async fn shrink_wal(&mut self, shared: &Shared, is_idle: bool) -> Result<(), Obstacle> {
         let (consensus, compacted) = (&shared.consensus, shared.store().reclaimed());
         let is_due = is_idle && (compacted > self.settled || shared.repair.is_disk_low());
-        if !is_due {
+        if !is_due || checkpoints::is_log_needed(shared) {
             return Ok(());
         }
         if consensus.log_stats().segments > 1 {
             let segments = consensus.with_wal(|wal| Ok(wal.segments())).await?;
             // The spare files go first, because the snapshot may need their space.
-            supersede::purge_before(shared, *segments.start()).await?;
+            supersede::remove_spares(shared).await?;
             supersede::write_snapshot(shared).await?;
             consensus.snapshot_files().remove_old().await?;
-            supersede::purge_before(shared, *segments.end()).await?;
+            supersede::purge_before(shared, *segments.end(), Purge::Idle).await?;
             tracing::info!("reclaimed disk space from the WAL");
         }
         self.settled = compacted;

@@ -10,7 +10,7 @@ use hstore_storage::wal::Wal;
 use tokio::time::{Instant, sleep};
 
 use super::{Obstacle, POLL};
-use crate::raft::LogRetention;
+use crate::background::checkpoints::{self, Purge};
 use crate::shared::Shared;
 
 /// How long to wait for entries to be applied, or for a purge.
@@ -47,7 +47,7 @@ pub(super) async fn replace_wal(shared: &Shared) -> Result<(), Obstacle> {
         sleep(POLL).await;
     }
     write_snapshot(shared).await?;
-    purge_before(shared, segment).await
+    purge_before(shared, segment, Purge::Damage).await
 }
 
 /// Waits until an undamaged snapshot covers everything that has been applied so far.
@@ -93,21 +93,30 @@ pub(super) async fn check_space_for_copy(shared: &Shared) -> Result<(), Obstacle
 
 /// Purges the log up to the newest snapshot, and removes the spare files and the segments before
 /// `segment`.
-pub(super) async fn purge_before(shared: &Shared, segment: u64) -> Result<(), Obstacle> {
+pub(super) async fn purge_before(
+    shared: &Shared,
+    segment: u64,
+    reason: Purge,
+) -> Result<(), Obstacle> {
     let deadline = Instant::now() + WAIT_MAX;
     loop {
-        let shrink = |wal: &mut Wal| Ok((wal.shrink()?, *wal.segments().start()));
-        let (obsolete, first) = shared.consensus.with_wal(shrink).await?;
-        shared.repair.run(move || obsolete.remove()).await??;
-        if first >= segment {
+        if remove_spares(shared).await? >= segment {
             return Ok(());
         }
         if Instant::now() >= deadline {
             return Err("a follower or the continuous backup still needs the log".into());
         }
-        shared.consensus.purge(LogRetention::default()).await?;
+        checkpoints::purge(shared, reason).await?;
         sleep(3 * POLL).await;
     }
+}
+
+/// Removes the WAL files that hold no entries, and returns the first remaining segment.
+pub(super) async fn remove_spares(shared: &Shared) -> Result<u64, Obstacle> {
+    let shrink = |wal: &mut Wal| Ok((wal.shrink()?, *wal.segments().start()));
+    let (obsolete, first) = shared.consensus.with_wal(shrink).await?;
+    shared.repair.run(move || obsolete.remove()).await??;
+    Ok(first)
 }
 
 fn applied(shared: &Shared) -> LogIndex {
