@@ -1,5 +1,7 @@
 //! etcd's Maintenance service.
 
+use std::time::Duration;
+
 use hstore_core::alarm::{Alarm, AlarmChange, AlarmKind};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{NodeId, Revision};
@@ -23,8 +25,8 @@ use super::{catch_up, render, snapshot};
 use crate::auth::authorize::require_root;
 use crate::errors::node_error;
 
-/// The extra time for a defragmentation whose client has set no deadline.
-const DEFRAGMENT_TIMEOUT: std::time::Duration = std::time::Duration::from_hours(1);
+/// The timeout of a defragmentation whose client has set no deadline.
+const DEFRAGMENT_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// etcd's `HashKV` of an empty store. It replaces 0, which clients take for a missing field.
 const EMPTY_HASH: u32 = 1_084_519_789;
@@ -144,11 +146,8 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<DefragmentRequest>,
     ) -> RpcResult<DefragmentResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let deadline = call
-            .client_deadline
-            .unwrap_or(call.deadline + DEFRAGMENT_TIMEOUT);
-        let result = self.node.defragment_and_wait(deadline).await;
+        let call = CallContext::with_timeout(&request, &self.node, DEFRAGMENT_TIMEOUT)?;
+        let result = self.node.defragment_and_wait(call.deadline).await;
         result.map_err(node_error)?;
         Ok(Response::new(DefragmentResponse { header: None }))
     }

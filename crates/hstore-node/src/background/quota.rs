@@ -1,6 +1,6 @@
 //! Raises and clears the cluster-wide `NoSpace` alarm through the log. A member has the alarm while
 //! it exceeds its quota, or while it is a voter that is short of disk space and no majority has
-//! room (ADR 0032).
+//! room (ADR 0033).
 //!
 //! Usage counts blocks, including compacted data that is not reclaimed yet, and the write buffer.
 //! While the alarm is active, compaction reclaims all garbage regardless of cost.

@@ -1,4 +1,4 @@
-//! Keeps a follower from accepting more than its disk holds (ADR 0032).
+//! Keeps a follower from accepting more than its disk holds (ADR 0033).
 //!
 //! A follower that has refused entries or a snapshot is *full*: it keeps running, but is out of the
 //! quorum until one of the leader's retries fits.

@@ -1,4 +1,4 @@
-//! Decides whether this node's disk is hung, too slow (ADR 0007) or too short of space (ADR 0032)
+//! Decides whether this node's disk is hung, too slow (ADR 0007) or too short of space (ADR 0033)
 //! for a leader.
 //!
 //! Invariants:

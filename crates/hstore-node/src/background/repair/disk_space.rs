@@ -1,5 +1,5 @@
 //! Watches the free disk space. A node that runs short first reclaims what it can, and then reports
-//! an unhealthy disk while there is still room to log deletes and compactions (ADR 0032).
+//! an unhealthy disk while there is still room to log deletes and compactions (ADR 0033).
 //!
 //! Rejected writes are logged too, so a leader that is short of space also paces its log. Clients
 //! then cannot use up the reserve between two measurements, or faster than the log is purged.

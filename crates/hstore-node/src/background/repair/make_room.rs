@@ -1,4 +1,4 @@
-//! Makes room for a full member to catch up, at the cost of its old data (ADR 0032).
+//! Makes room for a full member to catch up, at the cost of its old data (ADR 0033).
 //!
 //! Invariant: only the files of former IDs are deleted. The quorum cannot need them, because a
 //! majority has committed the addition of the successor without them.
