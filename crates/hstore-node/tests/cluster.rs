@@ -61,6 +61,8 @@ struct Network {
     /// The number of snapshot connections opened so far, and the time that each frame takes.
     transfers: AtomicU64,
     transfer_delay: Option<Duration>,
+    /// The frames of the delayed transfers.
+    transfer_frames: Arc<Mutex<Vec<(Hello, Bytes)>>>,
     /// Determines the size of the store's segments too.
     block_bytes: Option<usize>,
     lanes: Lanes,
@@ -83,10 +85,12 @@ impl Transport for Network {
             self.transfers.fetch_add(1, Ordering::Relaxed);
             let (tx, rx) = tokio::sync::mpsc::channel(1);
             let mut sent = std::mem::replace(&mut far.rx, rx);
+            let frames = Arc::clone(&self.transfer_frames);
             #[allow(clippy::disallowed_methods, reason = "the link belongs to no node")]
             tokio::spawn(async move {
                 while let Some(frame) = sent.recv().await {
                     sleep(delay).await;
+                    frames.lock().unwrap().push((hello, frame.clone()));
                     let _closed = tx.send(frame).await;
                 }
             });

@@ -1,10 +1,12 @@
 //! The log and the segments that a leader retains for its followers.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use hstore_node::Node;
+use futures::future::join_all;
+use hstore_node::{Duplex, Node};
 use tokio::time::{sleep, timeout};
 
 use super::repair::{SEGMENT_BYTES, compact, hash, put};
@@ -150,4 +152,62 @@ async fn unreachable_follower_holds_little_log_and_no_segments() {
         until(|| nodes[2].snapshot_progress() > 0).await;
     }
     assert_eq!(hash(&nodes[2]).await, hash(&leader).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_members_keep_the_log_for_one_that_is_down() {
+    // The successor of a stopped leader does not know that member's position.
+    for stopped in [2, 0] {
+        let (hosts, mut nodes) = loaded(3).await;
+        join_all(nodes.iter().map(Node::start_self_repair)).await;
+        nodes[stopped].stop(deadline()).await;
+        update(&nodes[1], 0).await;
+        sleep(Duration::from_secs(15)).await;
+        hosts[stopped].restart(&mut nodes[stopped]).await;
+        assert_eq!(hash(&nodes[stopped]).await, hash(&nodes[1]).await);
+        assert_eq!(hosts[0].network.transfers.load(Ordering::Relaxed), 0);
+        until(|| hosts[1].bytes("wal") == SEGMENT_BYTES).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_transfers_are_acknowledged_only_once_installed() {
+    let (mut hosts, mut nodes) = loaded(3).await;
+    let network = Arc::clone(&hosts[0].network);
+    nodes[2].stop(deadline()).await;
+    let before = Arc::new(hosts[2].disk.synced_copy());
+    for key in 0..KEYS / 2 {
+        put(&nodes[0], key, 2 * VALUE_BYTES).await;
+    }
+    sleep(Duration::from_secs(5)).await;
+    hosts[2].restart(&mut nodes[2]).await;
+    nodes[2].caught_up(deadline()).await.unwrap();
+    nodes.iter().for_each(Node::abort);
+
+    // The follower gets the recorded transfer twice at once, and then again after installing it.
+    (hosts[2].disk, hosts[2].engine) = (before, Arc::default());
+    let node = hosts[2].start("c").await;
+    let revision = || node.status().store.revision;
+    let frames = network.transfer_frames.lock().unwrap().clone();
+    let transfer = async |count: usize| {
+        let (mut near, far) = Duplex::pair();
+        node.accept(&frames[0].0, far).unwrap();
+        for (_hello, frame) in &frames[..count] {
+            near.tx.send(frame.clone()).await.unwrap();
+        }
+        while near.rx.recv().await.is_some() {}
+        revision()
+    };
+    let old = revision();
+    network.lanes.pause("snapshot");
+    let stepping = async {
+        for _ in 0..100 {
+            sleep(Duration::from_millis(10)).await;
+            network.lanes.step("snapshot");
+        }
+    };
+    let (first, second, ()) =
+        tokio::join!(transfer(frames.len()), transfer(frames.len()), stepping);
+    assert!(first > old && second == first, "{old} {first} {second}");
+    timeout(Duration::from_secs(1), transfer(1)).await.unwrap();
 }

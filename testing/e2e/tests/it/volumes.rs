@@ -5,9 +5,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::continuous_backup::await_current;
+use crate::doctor::await_finding;
 use crate::harness::{
-    Disk, Host, Kv, TIMEOUT, World, code_of, concurrently, files_under, noise, probe, require,
-    server_binary, until, wait_for,
+    Disk, Host, Kv, TIMEOUT, World, assert_contains, code_of, concurrently, files_under, http,
+    noise, probe, require, server_binary, until, wait_for,
 };
 
 #[test]
@@ -57,6 +58,31 @@ fn writes_at_full_speed_raise_the_alarm_instead_of_filling_the_volume() {
     kv.compact(deleted["revision"].as_i64().unwrap()).unwrap();
     until("writes resume", || kv.put("after", value.clone()).ok());
     node.stop();
+}
+
+#[test]
+fn member_on_a_full_volume_is_not_ready_while_the_others_accept_writes() {
+    let world = World::new();
+    let mount = require!(Disk::tmpfs(world.dir(), "mount", "size=300m"));
+    let short = world
+        .launch_in("n1", &mount.path().join("data"), "start")
+        .ready();
+    let others = ["n2", "n3"].map(|name| world.join(name, &short, ""));
+    short.await_voters(3);
+    let is_ready = || http(&short.address(), "GET /readyz", "").0 == 200;
+    // The WAL takes 32 MiB.
+    mount.remount("size=40m").unwrap();
+    wait_for("the node hands over", || !is_ready() && !short.is_leader());
+    let (_message, help, _code) = await_finding(&world, &[&others[0]], "disk_unhealthy", "n1");
+    assert_contains(&help, "free space");
+    let value = noise(1, 1 << 20);
+    for n in 0..12 {
+        others[0].put(format!("k{n}"), value.clone());
+    }
+    wait_for("the node drops out", || short.etcd_status().leader == 0);
+    mount.remount("size=300m").unwrap();
+    wait_for("the node returns", is_ready);
+    assert!(short.get("k11") == value);
 }
 
 /// An overlay shares the space of its upper directory under another device number, as a btrfs

@@ -1,8 +1,9 @@
-//! Leadership and requests while a disk is hung or slow.
+//! Leadership and requests while a disk is hung, slow or short of space.
 
 use futures::future::join_all;
 use hstore_core::id::Term;
 use hstore_sim::report::Verdict;
+use hstore_storage::disk::Disk as _;
 
 use crate::progress::{cluster, serves};
 use crate::support::*;
@@ -248,4 +249,31 @@ fn partial_failures_scenario_passes() {
     let plan = (hstore_sim::scenario::find("partial-failures").unwrap().plan)(1);
     let (report, _trace) = hstore_sim::run::run_plan(1, &plan, false);
     assert_eq!(report.verdict, Verdict::Ok, "{:?}", report.reasons);
+}
+
+#[test]
+fn short_disk_rejects_writes_only_while_a_partition_makes_the_quorum_need_it() {
+    for (seed, (short, isolated)) in (0..).zip([(0, 0), (0, 1), (0, 2), (2, 0), (2, 1)]) {
+        run(seed, async |world| {
+            let nodes = world.cluster(3).await;
+            join_all(nodes.iter().map(Node::start_self_repair)).await;
+            let disk = world.disk(short);
+            disk.set_capacity(Some(1 << 30));
+            let used = (1 << 30) - disk.free_bytes(&data_dir()).unwrap();
+            disk.set_capacity(Some(used + 100_000));
+            sleep(2 * HANDOVER_MAX).await;
+            assert!(nodes[short].disk_problem().is_some() && world.leader() != Some(short));
+
+            isolate(&world, isolated);
+            sleep(4 * HANDOVER_MAX).await;
+            let node = &nodes[(isolated + 1) % 3];
+            let refusal = propose(node, put("k", "v", None).command).await.err();
+            assert_eq!(refusal, (short != isolated).then_some(Refusal::NoSpace));
+
+            world.net.heal();
+            wait_for("the alarm is cleared", || node.notices().alarms.is_empty()).await;
+            keep_writing(node, PROMPT, TIMEOUT).await;
+            world.settle().await;
+        });
+    }
 }
