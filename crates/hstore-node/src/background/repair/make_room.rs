@@ -4,6 +4,7 @@
 //! majority has committed the addition of the successor without them.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
@@ -25,17 +26,17 @@ const START_SEGMENTS: u64 = 2;
 
 #[derive(Default)]
 pub(super) struct RoomMaker {
-    /// Since when the node is full, or when it last acted on that.
+    /// Set while the node is full: since when only a replacement would have helped.
     waiting_since: Option<Instant>,
 }
 
 impl RoomMaker {
-    /// `capacity` is the space for data on a disk without this node's present data.
+    /// `gain` ranges from the space beside this node's data to the space without it.
     pub(super) async fn poll(
         &mut self,
         shared: &Shared,
         executor: &Executor,
-        capacity: u64,
+        gain: Range<u64>,
         reserve: u64,
     ) {
         let consensus = &shared.consensus;
@@ -54,10 +55,11 @@ impl RoomMaker {
         };
         let leader = consensus.leader().map(|it| shared.monitor.space(it));
         let has_data = shared.store().stats().block_bytes > 0;
-        if since.elapsed() >= PATIENCE
-            && has_data
-            && needed_bytes(refused, leader, reserve).is_some_and(|it| it <= capacity)
-        {
+        let needed = needed_bytes(refused, leader, reserve);
+        if !has_data || !needed.is_some_and(|it| gain.contains(&it)) {
+            // If space is freed, the leader's next retry must come before a replacement.
+            self.waiting_since = Some(Instant::now());
+        } else if since.elapsed() >= PATIENCE {
             self.waiting_since = None;
             let reason = "the cluster's data fits the disk only without this member's old data";
             shared.request_replacement(reason.to_owned());
