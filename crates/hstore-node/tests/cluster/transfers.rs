@@ -161,7 +161,10 @@ async fn idle_members_keep_the_log_for_one_that_is_down() {
         let (hosts, mut nodes) = loaded(3).await;
         join_all(nodes.iter().map(Node::start_self_repair)).await;
         nodes[stopped].stop(deadline()).await;
-        update(&nodes[1], 0).await;
+        // The missed entries span two WAL segments.
+        for round in 0..KEYS / 6 {
+            update(&nodes[1], round).await;
+        }
         sleep(Duration::from_secs(15)).await;
         hosts[stopped].restart(&mut nodes[stopped]).await;
         assert_eq!(hash(&nodes[stopped]).await, hash(&nodes[1]).await);
@@ -210,4 +213,28 @@ async fn concurrent_transfers_are_acknowledged_only_once_installed() {
         tokio::join!(transfer(frames.len()), transfer(frames.len()), stepping);
     assert!(first > old && second == first, "{old} {first} {second}");
     timeout(Duration::from_secs(1), transfer(1)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn redundant_snapshot_is_acknowledged_only_once_the_log_is_synced() {
+    let (hosts, nodes) = loaded(3).await;
+    let network = &hosts[0].network;
+    nodes[2].stop(deadline()).await;
+    for round in 0..KEYS / 10 {
+        update(&nodes[0], round).await;
+    }
+    // A new member's transfer covers entries that the follower then gets from the log.
+    let _joined = join(network, &nodes[0], 3).await;
+    let (mut hello, announcement) = network.transfer_frames.lock().unwrap()[0].clone();
+    let node = hosts[2].start("c").await;
+    network.lanes.pause("log");
+    until(|| node.status().store.revision == nodes[0].status().store.revision).await;
+    hello.to = node.status().node;
+    let (mut near, far) = Duplex::pair();
+    node.accept(&hello, far).unwrap();
+    near.tx.send(announcement).await.unwrap();
+    let mut end = Box::pin(async { while near.rx.recv().await.is_some() {} });
+    assert!(timeout(Duration::from_secs(1), &mut end).await.is_err());
+    network.lanes.resume("log");
+    timeout(Duration::from_secs(1), end).await.unwrap();
 }

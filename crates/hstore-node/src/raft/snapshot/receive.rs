@@ -50,7 +50,7 @@ pub(crate) struct SnapshotInbox {
     active_at: Arc<Mutex<Option<Instant>>>,
     /// The space that a transfer must be expected to leave free. It ends at half of that.
     margin_bytes: u64,
-    /// The bytes that were outstanding when transfers ran out of space, since the last complete one.
+    /// The bytes outstanding when transfers ran out of space, since the last complete one.
     shortfall_bytes: Arc<AtomicU64>,
 }
 
@@ -255,7 +255,7 @@ impl SnapshotInbox {
 ///
 /// openraft responds to a redundant snapshot at once, although the installation or the append that
 /// made it redundant may be unfinished. A lock would not cover an installation that outlives its
-/// connection. See `concurrent_transfers_are_acknowledged_only_once_installed`.
+/// connection. See `redundant_snapshot_is_acknowledged_only_once_the_log_is_synced`.
 async fn install(consensus: &Consensus, vote: Vote, snapshot: Snapshot) -> Result<Vote, String> {
     let last = snapshot.meta.last_log_id;
     let response = consensus.raft.install_full_snapshot(vote, snapshot).await;
