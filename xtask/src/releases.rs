@@ -19,6 +19,7 @@ pub const RELEASES: &[Release] = &[
         version: "0.1.0",
         cluster_version: 1,
         has_tls: false,
+        promises_hidden_items: true,
     },
     Release {
         name: "cae7361a",
@@ -26,6 +27,15 @@ pub const RELEASES: &[Release] = &[
         version: "0.1.0",
         cluster_version: 2,
         has_tls: true,
+        promises_hidden_items: true,
+    },
+    Release {
+        name: "c0fab928",
+        commit: "c0fab9284eee5a80e9f71527e4abfb8ee3c01944",
+        version: "0.2.0",
+        cluster_version: 3,
+        has_tls: true,
+        promises_hidden_items: true,
     },
 ];
 
@@ -47,6 +57,8 @@ pub struct Release {
     pub cluster_version: u64,
     /// Whether its server supports TLS.
     pub has_tls: bool,
+    /// Whether its `#[doc(hidden)]` items are part of its API. False for releases after 0.2.0.
+    pub(crate) promises_hidden_items: bool,
 }
 
 impl Release {

@@ -4,7 +4,8 @@
 //! library metadata that clippy leaves behind. The compiler therefore decides what is compatible,
 //! through any re-export or alias, and no release has to be built.
 //!
-//! The task also requires new types to be `#[non_exhaustive]`.
+//! The task also requires new types to be `#[non_exhaustive]`. It ignores new items that are
+//! `#[doc(hidden)]`.
 
 mod compile;
 mod exhaustive;
@@ -45,12 +46,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     for release in RELEASES {
         let sources = tempfile::tempdir()?;
         release.export(sources.path())?;
-        let api = read(sources.path())
+        let api = read(sources.path(), release.promises_hidden_items)
             .with_context(|| format!("cannot read the API of release {}", release.name))?;
         released_paths.extend(api.exports.iter().map(|export| export.path.clone()));
         programs.push((release.name, api.exports.len(), program::generate(&api)));
     }
-    let mut problems = exhaustive::check(&read(&shell::root())?, &released_paths);
+    let mut problems = exhaustive::check(&read(&shell::root(), false)?, &released_paths);
     let libraries = Libraries::of_workspace(&options.clippy_arguments)?;
     let mut compiled = BTreeSet::new();
     for (name, paths, mut checks) in programs {
@@ -74,8 +75,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 /// Reads the API of all libraries in the workspace at `root`.
-fn read(root: &Path) -> Result<Api> {
-    let mut source = Source::new(root.join(PROTOBUF_DIR));
+fn read(root: &Path, includes_hidden: bool) -> Result<Api> {
+    let mut source = Source::new(root.join(PROTOBUF_DIR), includes_hidden);
     for package in metadata_of(root)?.packages {
         for target in package.targets.iter().filter(|target| target.is_library()) {
             source.add_crate(&target.name, &target.src_path)?;

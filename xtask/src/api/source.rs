@@ -33,6 +33,8 @@ pub(super) struct Source {
     macros: BTreeMap<String, TokenStream>,
     /// The directory of the files that `include_proto!` refers to.
     protobuf_dir: PathBuf,
+    /// Whether `#[doc(hidden)]` items count as public.
+    includes_hidden: bool,
 }
 
 #[derive(Default)]
@@ -68,9 +70,10 @@ struct Place<'a> {
 }
 
 impl Source {
-    pub(super) fn new(protobuf_dir: PathBuf) -> Source {
+    pub(super) fn new(protobuf_dir: PathBuf, includes_hidden: bool) -> Source {
         Source {
             protobuf_dir,
+            includes_hidden,
             ..Source::default()
         }
     }
@@ -125,18 +128,29 @@ impl Source {
         if !is_compiled(attributes)? {
             return Ok(());
         }
-        let named = named.map(|(visibility, name)| (is_public(visibility), name.to_string()));
+        let is_promised = self.is_promised(attributes);
+        let is_exported = |visibility: &Visibility| is_promised && is_public(visibility);
+        let named = named.map(|(visibility, name)| (is_exported(visibility), name.to_string()));
         match (item, named) {
             (item, Some((is_public, name))) => self.define(place.module, name, is_public, item),
             (Item::Impl(item), _) => self.add_impl(place.module, item)?,
             (Item::Macro(item), _) => self.add_macro(place, item)?,
             (Item::Mod(item), _) => self.add_module(place, item)?,
             (Item::Use(item), _) => {
-                self.add_imports(place.module, &item.tree, &[], is_public(&item.vis));
+                self.add_imports(place.module, &item.tree, &[], is_exported(&item.vis));
             }
             _ => unreachable!("all other items have a name"),
         }
         Ok(())
+    }
+
+    fn is_promised(&self, attributes: &[Attribute]) -> bool {
+        let mut docs = attributes.iter().filter(|it| it.path().is_ident("doc"));
+        self.includes_hidden
+            || !docs.any(|doc| {
+                doc.parse_args::<syn::Ident>()
+                    .is_ok_and(|it| it == "hidden")
+            })
     }
 
     fn define(&mut self, module: usize, name: String, is_public: bool, item: Item) {
@@ -166,7 +180,7 @@ impl Source {
                 ImplItem::Macro(_) if block.trait_.is_some() => continue,
                 _ => bail!("unsupported item `{}`", item.to_token_stream()),
             };
-            if is_compiled(attributes)? {
+            if is_compiled(attributes)? && self.is_promised(attributes) {
                 block.items.push(item);
             }
         }
@@ -180,7 +194,7 @@ impl Source {
         self.modules.push(Module {
             crate_name: parent.crate_name.clone(),
             parent: Some(place.module),
-            is_public: is_public(&item.vis),
+            is_public: is_public(&item.vis) && self.is_promised(&item.attrs),
             is_generated: parent.is_generated,
             ..Module::default()
         });
@@ -204,7 +218,7 @@ impl Source {
         let tokens = item.mac.tokens.clone();
         if let Some(name) = item.ident.as_ref().map(ToString::to_string) {
             self.macros.insert(name.clone(), tokens);
-            if has_attribute(&item.attrs, "macro_export") {
+            if has_attribute(&item.attrs, "macro_export") && self.is_promised(&item.attrs) {
                 let root = self.crates[&self.modules[place.module].crate_name];
                 self.define(root, name, true, Item::Macro(item));
             }

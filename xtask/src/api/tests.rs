@@ -28,7 +28,9 @@ const RELEASED: &str = r#"
         #[non_exhaustive]
         pub enum Open { Only(u8) }
         pub struct Client(u8);
+        #[doc(hidden)] pub fn internal() {}
         impl Client {
+            #[doc(hidden)] pub fn internal() {}
             pub const fn new() -> Self { loop {} }
             pub fn get(&self, key: &str) -> Option<&Pair> { None }
             pub async fn put(&self, key: impl Into<String>) -> u8 { 0 }
@@ -132,6 +134,14 @@ fn each_incompatible_change_is_reported() {
         let is_reported = problems.iter().any(|line| line.starts_with(&prefix));
         assert!(is_reported, "{from} -> {to}: {problems:#?}");
     }
+}
+
+#[test]
+fn hidden_items_may_change_and_be_exhaustive() {
+    let added =
+        "#[doc(hidden)] pub enum A {} #[doc(hidden)] pub mod b { pub enum B {} } pub const LIMIT";
+    let edits = [("fn internal", "fn renamed"), ("pub const LIMIT", added)];
+    assert_eq!(problems(&edits), [""; 0]);
 }
 
 #[test]

@@ -35,7 +35,7 @@ struct Contents {
     is_extended: bool,
 }
 
-const SAMPLES: [Contents; 2] = [
+const SAMPLES: [Contents; 3] = [
     Contents {
         release: "7bff71c",
         user: "root",
@@ -52,6 +52,15 @@ const SAMPLES: [Contents; 2] = [
         versioned_at: 18,
         deleted_key: (2, 20),
         lease: "573f4b01156af06d",
+        is_extended: true,
+    },
+    Contents {
+        release: "c0fab928",
+        user: "ops",
+        revision: 26,
+        versioned_at: 18,
+        deleted_key: (2, 20),
+        lease: "2803df7ebb256fe3",
         is_extended: true,
     },
 ];
