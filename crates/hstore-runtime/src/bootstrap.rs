@@ -34,11 +34,13 @@ const DIVERGED: &str = "nothing";
 /// Subdirectories removed when an unfinished build is restarted.
 const SUBDIRS: [&str; 3] = ["snapshots", "store", "wal"];
 /// Files removed when an unfinished build is restarted.
-const FILES: [&str; 6] = [
+const FILES: [&str; 8] = [
     "identity",
     "identity.tmp",
     "import.tmp",
     "settings.toml",
+    "settings.toml.copy",
+    "settings.toml.copy.tmp",
     "settings.toml.tmp",
     SOURCE,
 ];

@@ -205,7 +205,9 @@ pub(crate) fn for_new_node(
 /// directory in which an hstore node has already run stays usable.
 pub fn check_not_etcd(data: &Path) -> Result<(), CommandError> {
     let has = |path| data.join(path).exists();
-    if !(has("member/snap") || has("member/wal") || has(ETCD_KEPT)) || has(StartRecord::FILE) {
+    if !(has("member/snap") || has("member/wal") || has(ETCD_KEPT))
+        || StartRecord::MIRRORED.exists(data)
+    {
         return Ok(());
     }
     Err(command_error!(
@@ -524,6 +526,7 @@ mod tests {
         let error = fixture.choose(&flags, &StartMode::Start, &[]).unwrap_err();
         assert_eq!(error.code, ErrorCode::Conflict);
         std::fs::write(data.join("settings.toml"), "=").unwrap();
+        std::fs::remove_file(data.join(StartRecord::COPY)).unwrap();
         let flags = format!("data = \"{}\"", data.display());
         let error = fixture.choose(&flags, &StartMode::Start, &[]).unwrap_err();
         assert_eq!(error.code, ErrorCode::DataUnusable);

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use hstore_core::id::{ClusterId, NodeId};
 use hstore_storage::disk::Disk as _;
-use hstore_storage::os::OsDisk;
+use hstore_storage::os::{MirroredFile, OsDisk};
 use hstore_term::{CommandError, IoContext as _, command_error, output};
 
 use crate::data_dir::read_identity;
@@ -28,16 +28,22 @@ const STAGING: &str = "recover.tmp";
 const READY: &str = "recover.ready";
 const IDENTITY: &str = "identity";
 /// Lists the members that this node was before each recovery (docs/formats.md).
-const PREDECESSORS: &str = "predecessors";
+#[doc(hidden)]
+pub const PREDECESSORS: MirroredFile = MirroredFile {
+    name: "predecessors",
+    is_valid: |bytes| decode(&String::from_utf8_lossy(bytes)).is_some(),
+};
 const PREDECESSORS_VERSION: &str = "1";
 /// The state of an unfinished member replacement, which has no meaning in the new cluster.
 const REPLACEMENT: &str = "replacement";
 /// The replaced entries. The identity is first, so that it never describes a mix of files as the
 /// old node.
-const ENTRIES: [&str; 6] = [
+const ENTRIES: [&str; 8] = [
     IDENTITY,
     StartRecord::FILE,
-    PREDECESSORS,
+    StartRecord::COPY,
+    PREDECESSORS.name,
+    "predecessors.copy",
     "wal",
     "snapshots",
     "store",
@@ -75,9 +81,7 @@ impl Staging {
         let mut all = predecessors(&self.data)?;
         all.push(predecessor);
         let commit = || {
-            let file = self.path.join(PREDECESSORS);
-            fs::write(&file, encode(&all))?;
-            sync(&file)?;
+            PREDECESSORS.write(&self.path, encode(&all).as_bytes())?;
             keep_owner(&self.data, &self.path);
             sync(&self.path)?;
             fs::rename(&self.path, self.data.join(READY))?;
@@ -96,7 +100,10 @@ impl Drop for Staging {
 
 /// After `sudo hstore-server recover`, gives `path` to the user who runs the node in `data`.
 pub fn keep_owner(data: &Path, path: &Path) {
-    owner::copy(&data.join(IDENTITY), path);
+    let references = [IDENTITY, "wal/identity"].map(|name| data.join(name));
+    if let Some(reference) = references.iter().find(|it| it.exists()) {
+        owner::copy(reference, path);
+    }
 }
 
 /// Returns whether a recovery was committed but its files are not all in place.
@@ -165,15 +172,16 @@ pub(crate) fn prepare_start(data: &Path) -> Result<(), CommandError> {
 
 /// Returns the members that the node was before each recovery, oldest first.
 pub fn predecessors(data: &Path) -> Result<Vec<Predecessor>, CommandError> {
-    let path = data.join(PREDECESSORS);
-    let bytes = match fs::read(&path) {
+    let path = data.join(PREDECESSORS.name);
+    let bytes = match PREDECESSORS.read(data) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         bytes => bytes.io_context(path.display())?,
     };
     decode(&String::from_utf8_lossy(&bytes)).ok_or_else(|| {
         let path = path.display();
-        command_error!(DataCorrupt, "{path} is damaged or has a newer format")
-            .hint("make sure that no member of the old cluster runs, then delete the file")
+        command_error!(DataCorrupt, "{path} is damaged or has a newer format").hint(
+            "make sure that no member of the old cluster runs, then delete the file and its .copy",
+        )
     })
 }
 

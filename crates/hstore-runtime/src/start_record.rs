@@ -2,11 +2,10 @@
 //!
 //! The record is replaced atomically by rename, and only if its content has changed.
 
-use std::fs;
 use std::io;
 use std::path::Path;
 
-use hstore_storage::os::replace_file;
+use hstore_storage::os::MirroredFile;
 use hstore_term::{CommandError, IoContext as _};
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +23,12 @@ struct Stored {
     record: StartRecord,
     #[serde(default, skip_serializing_if = "toml::Table::is_empty")]
     later_settings: toml::Table,
+}
+
+impl Stored {
+    fn parse(bytes: &[u8]) -> io::Result<Stored> {
+        toml::from_str(str::from_utf8(bytes).map_err(io::Error::other)?).map_err(io::Error::other)
+    }
 }
 
 /// Describes how a node was last started. Stored in its data directory.
@@ -63,11 +68,22 @@ impl StartRecord {
     /// The name of the file in the data directory.
     pub const FILE: &str = "settings.toml";
 
+    /// The name of its second copy.
+    #[doc(hidden)]
+    pub const COPY: &str = "settings.toml.copy";
+
+    /// The file with its second copy.
+    #[doc(hidden)]
+    pub const MIRRORED: MirroredFile = MirroredFile {
+        name: Self::FILE,
+        is_valid: |bytes| Stored::parse(bytes).is_ok(),
+    };
+
     /// Reads the record from a data directory, if it has one.
     pub fn read(data: &Path) -> Result<Option<StartRecord>, CommandError> {
         let path = data.join(Self::FILE);
-        let record = match fs::read_to_string(&path) {
-            Ok(text) => toml::from_str(&text).map(Some).map_err(io::Error::other),
+        let record = match Self::MIRRORED.read(data) {
+            Ok(bytes) => Stored::parse(&bytes).map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         };
@@ -99,11 +115,14 @@ impl StartRecord {
             later_settings,
         })
         .map_err(io::Error::other)?;
+        // With the last line, deleting the last setting does not look like a truncation.
         let text = format!(
             "# Written by hstore-server at each start: how this node was started.\n\
-             # Changes made here last until the next start; use flags or --config instead.\n\n{body}"
+             # Changes made here last until the next start; use flags or --config instead.\n\
+             # Delete settings.toml.copy after a change, which could otherwise be taken for damage.\n\n\
+             {body}\n# End of the settings.\n"
         );
-        replace_file(&data.join(Self::FILE), text.as_bytes())
+        Self::MIRRORED.write(data, text.as_bytes())
     }
 
     /// Returns the name that the node has now.
@@ -126,7 +145,7 @@ fn later_settings_are_hidden_from_the_previous_release() {
         ..StartRecord::default()
     };
     record.write(dir.path()).unwrap();
-    let text = fs::read_to_string(dir.path().join(StartRecord::FILE)).unwrap();
+    let text = std::fs::read_to_string(dir.path().join(StartRecord::FILE)).unwrap();
     let released: StartRecord = toml::from_str(&text).unwrap();
     assert!(released.settings.keys().eq(["name"]), "{text}");
     assert_eq!(StartRecord::read(dir.path()).unwrap(), Some(record));

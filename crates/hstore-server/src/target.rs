@@ -402,7 +402,7 @@ fn is_replaced(node: &RunningNode, all: &[RunningNode]) -> bool {
             };
             identity.cluster.to_string() != node.cluster_id || all.iter().any(is_successor)
         }
-        Ok(None) => !node.data.join(StartRecord::FILE).exists(),
+        Ok(None) => !StartRecord::MIRRORED.exists(&node.data),
         Err(_damaged) => false,
     }
 }

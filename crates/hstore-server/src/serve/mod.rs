@@ -36,7 +36,7 @@ pub(crate) use options::{JoinOptions, ServeOptions, ServeOutcome};
 pub(crate) use plan::old_cluster::{OldCluster, Presence};
 pub(crate) use progress::Progress;
 pub(crate) use run::background::{reexec, restart_args, spawn};
-pub(crate) use security::certificates::restore_erased;
+pub(crate) use security::certificates::restore_trust;
 pub(crate) use security::join_token;
 
 /// Runs a server until it shuts down.

@@ -65,6 +65,7 @@ pub(super) async fn start(
     };
     let (settings, location) = (&plan.settings, &plan.location);
     let data = location.data.clone();
+    repair_mirrored_files(&data)?;
     let identity = read_identity(&data)?;
     let decision = decide(plan.facts(identity.as_ref()));
     let decision = decision.map_err(|refusal| refusal.into_error(&data))?;
@@ -305,6 +306,19 @@ async fn plan_and_lock(
             Err(error) => return Err(lock_error(&error, registry)),
         }
     }
+}
+
+fn repair_mirrored_files(data: &Path) -> Result<(), CommandError> {
+    for file in [
+        StartRecord::MIRRORED,
+        hstore_runtime::recovery::PREDECESSORS,
+        formation::record::FILE,
+        super::security::certificates::TRUST_FILE,
+    ] {
+        let failed = |error| CommandError::from_io(data.join(file.name).display(), &error);
+        file.repair(data).map_err(failed)?;
+    }
+    Ok(())
 }
 
 fn note_stopped_members(cwd: &Path, registry: &Registry, name: &str) {

@@ -289,6 +289,8 @@ fn start_record_stores_only_explicit_settings() {
     assert_eq!(layer.iter().count(), 2);
     assert_eq!(layer.get("seeds").unwrap().value, "a,b");
     fs::write(dir.path().join("settings.toml"), "name = [").unwrap();
+    assert_eq!(StartRecord::read(dir.path()).unwrap(), Some(record));
+    fs::remove_file(dir.path().join(StartRecord::COPY)).unwrap();
     assert!(StartRecord::read(dir.path()).is_err());
 }
 

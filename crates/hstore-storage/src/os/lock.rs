@@ -1,7 +1,8 @@
 //! Restricts a data directory to one process with `flock` on the file `LOCK`.
 //!
 //! The kernel releases the lock however the process exits. The process ID in the file is only used
-//! in error messages.
+//! in error messages. Where the file system allows it, the directory is locked too, in case the file
+//! is deleted.
 
 use std::{
     fs, io,
@@ -38,6 +39,7 @@ pub enum LockError {
 /// An exclusive lock on a data directory, released on drop.
 #[derive(Debug)]
 pub struct DirectoryLock {
+    _dir: fs::File,
     _file: fs::File,
 }
 
@@ -59,8 +61,8 @@ impl DirectoryLock {
             Ok(()) => {}
             Err(rustix::io::Errno::WOULDBLOCK) => {
                 let mut text = String::new();
-                file.read_to_string(&mut text)?;
-                let pid = text.trim().parse().ok();
+                let read = file.read_to_string(&mut text);
+                let pid = read.ok().and_then(|_len| text.trim().parse().ok());
                 return Ok(Err(LockError::DataInUse {
                     dir: dir.into(),
                     pid,
@@ -68,9 +70,19 @@ impl DirectoryLock {
             }
             Err(error) => return Err(error.into()),
         }
+        let handle = fs::File::open(dir)?;
+        let locked = flock(&handle, FlockOperation::NonBlockingLockExclusive);
+        // If the file is not new, the holder is another program, or a process that is exiting.
+        if locked == Err(rustix::io::Errno::WOULDBLOCK) && file.metadata()?.len() == 0 {
+            let dir = dir.into();
+            return Ok(Err(LockError::DataInUse { dir, pid: None }));
+        }
         file.set_len(0)?;
         file.rewind()?;
         writeln!(file, "{}", std::process::id())?;
-        Ok(Ok(DirectoryLock { _file: file }))
+        Ok(Ok(DirectoryLock {
+            _dir: handle,
+            _file: file,
+        }))
     }
 }

@@ -11,6 +11,7 @@
 mod descriptors;
 mod direct;
 mod lock;
+mod mirrored;
 mod replacement;
 
 use std::{
@@ -26,6 +27,8 @@ use rustix::io::{ReadWriteFlags, preadv2};
 
 pub(crate) use self::descriptors::with_descriptor;
 pub use self::lock::{DirectoryLock, LockError};
+#[doc(hidden)]
+pub use self::mirrored::MirroredFile;
 pub use self::replacement::{FileReplacement, replace_file};
 pub use crate::deprecated::in_os::*;
 use crate::disk::{Disk, File, OpenMode, open_evicted};

@@ -97,7 +97,7 @@ fn open_if_unchanged(path: &Path, bytes: &[u8]) -> Option<File> {
     (is_private && contents == bytes).then_some(file)
 }
 
-fn sync_parent(path: &Path) -> io::Result<()> {
+pub(super) fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     with_descriptor(|| File::open(parent.unwrap_or(Path::new("."))))?.sync_all()
 }

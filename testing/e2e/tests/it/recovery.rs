@@ -150,7 +150,9 @@ fn copy_of_a_running_members_directory_is_rejected() {
     nodes[1].stop();
     copy(&world.data("n2"), &world.data("copy"));
     // Without its recorded addresses, the copy gets ports of its own.
-    fs::remove_file(world.data("copy").join("settings.toml")).unwrap();
+    for name in ["settings.toml", "settings.toml.copy"] {
+        fs::remove_file(world.data("copy").join(name)).unwrap();
+    }
     nodes[1] = world.start("n2", "");
     let (code, output) = world.launch("copy", "start").wait_exit();
     assert!(
@@ -197,4 +199,32 @@ fn damage_to_the_last_acknowledged_write_is_not_taken_for_a_torn_write() {
         .find(|path| path.extension().unwrap() == "torn")
         .unwrap();
     assert!(find(&saved, b"LARKER") > 0);
+}
+
+#[test]
+fn directory_stays_locked_without_its_lock_file() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    fs::remove_file(node.data.join("LOCK")).unwrap();
+    world
+        .server("recover --data data-n1 --yes")
+        .stderr_has("data_in_use");
+}
+
+#[test]
+fn node_without_any_trust_document_stays_down_until_it_is_recovered() {
+    let world = World::new();
+    let mut node = world.start("n1", "--tls");
+    node.cli("set k v").ok();
+    node.stop();
+    let mut remove = world.command("rm", "-f trust.json trust.json.copy");
+    world.run(remove.current_dir(node.data.join("tls"))).ok();
+    let (_code, output) = world.launch("n1", "start").wait_exit();
+    assert!(
+        output.contains("trust.json: the file is missing"),
+        "{output}"
+    );
+    world.server("recover --data data-n1 --yes").ok();
+    node.restart();
+    assert_eq!(node.cli("get k").ok(), "v\n");
 }

@@ -170,9 +170,7 @@ fn member_identity(data: &Path) -> Result<Identity, CommandError> {
 
 fn lock(data: &Path) -> Result<DirectoryLock, CommandError> {
     let lock = wait_for_lock(|| OsDisk::new().lock(data))?;
-    if data.join("identity").exists() {
-        recovery::keep_owner(data, &data.join("LOCK"));
-    }
+    recovery::keep_owner(data, &data.join("LOCK"));
     Ok(lock)
 }
 

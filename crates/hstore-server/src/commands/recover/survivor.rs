@@ -130,8 +130,10 @@ impl Survivor {
     /// Writes the new node's files and commits the recovery.
     pub(super) fn commit(self, bump: u64) -> Result<(), CommandError> {
         let (machine, revision) = (self.store().machine(), self.store().revision());
-        crate::serve::restore_erased(&self.data, machine.trust())?;
-        keep_owner(&self.data, &self.data.join("tls/trust.json"));
+        crate::serve::restore_trust(&self.data, machine.trust())?;
+        for name in ["tls/trust.json", "tls/trust.json.copy"] {
+            keep_owner(&self.data, &self.data.join(name));
+        }
         // The node keeps its ID, unless its log ends before the allocation of that ID.
         let is_allocated = self.identity.node <= machine.notices().newest;
         let machine = machine.into_recovered_cluster(bump).ok_or_else(|| {

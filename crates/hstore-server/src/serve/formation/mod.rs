@@ -14,7 +14,7 @@ mod etcd_data;
 mod member;
 pub(super) mod monitor;
 mod probes;
-mod record;
+pub(super) mod record;
 mod state;
 
 use std::path::{Path, PathBuf};

@@ -5,18 +5,22 @@ use std::{fs, io};
 
 use hstore_runtime::StartRecord;
 use hstore_runtime::random::random_nonzero;
-use hstore_storage::os::replace_file;
+use hstore_storage::os::MirroredFile;
 use hstore_term::{CommandError, IoContext as _, command_error};
 use serde::{Deserialize, Serialize};
 
 use super::state::{Candidate, Listed, Source};
 
-const FILE: &str = "formation";
+pub(in crate::serve) const FILE: MirroredFile = MirroredFile {
+    name: "formation",
+    is_valid: |bytes| serde_json::from_slice::<Stored<Record>>(bytes).is_ok(),
+};
 const VERSION: u32 = 1;
 
 /// The entries of a data directory that belong to a node's cluster.
-const NODE_ENTRIES: [&str; 7] = [
+const NODE_ENTRIES: [&str; 8] = [
     "identity",
+    StartRecord::COPY,
     StartRecord::FILE,
     "snapshots",
     "store",
@@ -58,8 +62,8 @@ struct Stored<T> {
 
 impl Record {
     pub(super) fn read(data: &Path) -> Result<Option<Record>, CommandError> {
-        let path = data.join(FILE);
-        let bytes = match fs::read(&path) {
+        let path = data.join(FILE.name);
+        let bytes = match FILE.read(data) {
             Err(error)
                 if matches!(
                     error.kind(),
@@ -80,7 +84,7 @@ impl Record {
                 "{} is damaged or has a newer format",
                 path.display()
             )
-            .hint("if the cluster has already served clients, delete the file")),
+            .hint("if the cluster has already served clients, delete the file and its .copy")),
         }
     }
 
@@ -89,8 +93,9 @@ impl Record {
             version: VERSION,
             record: self,
         });
-        let path = data.join(FILE);
-        replace_file(&path, &json.expect("the record serializes")).io_context(path.display())
+        let path = data.join(FILE.name);
+        FILE.write(data, &json.expect("the record serializes"))
+            .io_context(path.display())
     }
 
     pub(super) fn is_elected(&self) -> bool {
@@ -109,6 +114,8 @@ impl Record {
         let Some(kept) = self.moving_to.take().map(|name| data.join(name)) else {
             return Ok(());
         };
+        // After an interruption, this copy would make the remaining files look like a member.
+        move_entries(&data.join("wal"), &kept, &["identity"])?;
         move_entries(data, &kept, &NODE_ENTRIES)?;
         tracing::info!(dir = %kept.display(), "set the previous files aside; they may be deleted");
         self.write(data)
@@ -148,13 +155,14 @@ mod tests {
             r#""dissolved":null,"moving_to":null}}"#
         );
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(FILE);
+        let path = dir.path().join(FILE.name);
         fs::write(&path, golden).unwrap();
         let record = Record::read(dir.path()).unwrap().unwrap();
         assert!(record.is_elected());
         fs::remove_file(&path).unwrap();
         record.write(dir.path()).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), golden);
+        fs::remove_file(path.with_extension("copy")).unwrap();
         for text in [&golden.replace(":1,", ":2,"), &golden[..40]] {
             fs::write(&path, text).unwrap();
             assert!(Record::read(dir.path()).is_err());

@@ -59,7 +59,7 @@ impl OldCluster {
         // Without the node's certificate files, its peers count as unidentified.
         let security = settings.as_ref().map(security::from_settings);
         let security: Security = security.and_then(Result::ok).unwrap_or_default();
-        let stored = if certificates::is_erased(data) {
+        let stored = if certificates::is_lost(data) {
             Trust::decode(&document.bytes)
                 .ok()
                 .map(|trust| (document.version, trust))

@@ -15,9 +15,10 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use hstore_core::auth::ROOT_USER;
+use hstore_core::error::ErrorCode;
 use hstore_core::trust::TrustDocument;
 use hstore_node::Identity;
-use hstore_storage::os::replace_file;
+use hstore_storage::os::{MirroredFile, replace_file};
 use hstore_term::{CommandError, IoContext as _, command_error};
 use hstore_tls::{NodeNames, Security, Supplied, TlsMode, Trust};
 use serde::{Deserialize, Serialize};
@@ -29,7 +30,10 @@ use super::{security_error, trust_error};
 use crate::serve::run::shutdown::REJOIN_HINT;
 
 const DIR: &str = "tls";
-const TRUST_FILE: &str = "trust.json";
+pub(crate) const TRUST_FILE: MirroredFile = MirroredFile {
+    name: "tls/trust.json",
+    is_valid: |bytes| decode(bytes).is_ok(),
+};
 const ADMIN_FILE: &str = "admin.pem";
 
 /// An empty file that takes the place of a removed member's keys.
@@ -72,57 +76,74 @@ pub(crate) fn load(data: &Path) -> Result<Option<(u64, Trust)>, CommandError> {
         )
         .hint(REJOIN_HINT));
     }
-    let path = data.join(DIR).join(TRUST_FILE);
-    let bytes = match fs::read(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        bytes => bytes.io_context(path.display())?,
+    let path = data.join(TRUST_FILE.name);
+    let decoded = match TRUST_FILE.read(data) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            // A node that had a CA must not start in plaintext.
+            let admin = fs::read_to_string(data.join(DIR).join(ADMIN_FILE));
+            if !admin.is_ok_and(|pem| pem.contains("PRIVATE KEY")) {
+                return Ok(None);
+            }
+            Err(command_error!(DataCorrupt, "the file is missing"))
+        }
+        bytes => decode(&bytes.io_context(path.display())?),
     };
-    let hint = "copy this file from another member";
-    let stored: Stored = serde_json::from_slice(&bytes).map_err(|_invalid| {
-        command_error!(DataCorrupt, "{} is damaged", path.display()).hint(hint)
-    })?;
-    let trust = Trust::decode(stored.trust.to_string().as_bytes()).map_err(|error| {
-        CommandError::new(error.code(), format!("{}: {error}", path.display())).hint(hint)
-    })?;
-    Ok(Some((stored.version, trust)))
+    decoded.map(Some).map_err(|error| {
+        CommandError::new(
+            error.code,
+            format!("{}: {}", path.display(), error.message()),
+        )
+        .hint("copy this file from another member; without one, run hstore-server recover")
+    })
+}
+
+fn decode(bytes: &[u8]) -> Result<(u64, Trust), CommandError> {
+    let stored: Stored = serde_json::from_slice(bytes)
+        .map_err(|_invalid| command_error!(DataCorrupt, "the file is damaged"))?;
+    let trust = Trust::decode(stored.trust.to_string().as_bytes()).map_err(trust_error)?;
+    Ok((stored.version, trust))
 }
 
 /// Deletes the files with the keys of a removed member. Returns whether it had any.
 pub(crate) fn erase(data: &Path) -> io::Result<bool> {
     let dir = data.join(DIR);
-    if !dir.join(TRUST_FILE).exists() {
+    if !TRUST_FILE.exists(data) {
         return Ok(false);
     }
     // Without the marker, the node would start again in plaintext.
     replace_file(&dir.join(REMOVED_FILE), b"")?;
-    for path in [ADMIN_FILE, TRUST_FILE].map(|name| dir.join(name)) {
-        if path.exists() {
-            fs::remove_file(path)?;
-        }
+    if dir.join(ADMIN_FILE).exists() {
+        fs::remove_file(dir.join(ADMIN_FILE))?;
     }
-    File::open(dir)?.sync_all().map(|()| true)
+    TRUST_FILE.remove(data).map(|()| true)
 }
 
 pub(crate) fn is_erased(data: &Path) -> bool {
     data.join(DIR).join(REMOVED_FILE).exists()
 }
 
-/// Undoes `erase` for a recovery, with the document in the node's log.
-pub(crate) fn restore_erased(data: &Path, document: &TrustDocument) -> Result<(), CommandError> {
-    if !is_erased(data) {
+/// Returns whether the trust document was erased, or is damaged together with its copy.
+pub(crate) fn is_lost(data: &Path) -> bool {
+    load(data).is_err_and(|it| matches!(it.code, ErrorCode::NodeRemoved | ErrorCode::DataCorrupt))
+}
+
+/// Replaces a lost trust document for a recovery, with the one in the node's log.
+pub(crate) fn restore_trust(data: &Path, document: &TrustDocument) -> Result<(), CommandError> {
+    if !is_lost(data) {
         return Ok(());
     }
     let (dir, trust) = (
         data.join(DIR),
         Trust::decode(&document.bytes).map_err(trust_error)?,
     );
-    replace_file(
-        &dir.join(TRUST_FILE),
-        encode(document.version, &trust).as_bytes(),
-    )
-    .and_then(|()| fs::remove_file(dir.join(REMOVED_FILE)))
-    .and_then(|()| File::open(&dir)?.sync_all())
-    .io_context(dir.display())
+    let restore = || {
+        TRUST_FILE.write(data, encode(document.version, &trust).as_bytes())?;
+        if is_erased(data) {
+            fs::remove_file(dir.join(REMOVED_FILE))?;
+        }
+        File::open(&dir)?.sync_all()
+    };
+    restore().io_context(dir.display())
 }
 
 fn encode(version: u64, trust: &Trust) -> String {
@@ -177,7 +198,7 @@ impl Certificates {
 
     fn save(&self, version: u64, trust: &Trust) -> Result<(), CommandError> {
         let dir = self.data.join(DIR);
-        let mut files = vec![(TRUST_FILE, encode(version, trust))];
+        let mut files = Vec::new();
         let mut admin_expires_s = 0;
         // Local tools use TLS once these files exist, so all members must accept it by then.
         if trust.mode() >= TlsMode::Prefer {
@@ -189,6 +210,7 @@ impl Certificates {
         }
         let write = || {
             DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+            TRUST_FILE.write(&self.data, encode(version, trust).as_bytes())?;
             for (name, text) in &files {
                 replace_file(&dir.join(name), text.as_bytes())?;
             }
