@@ -17,6 +17,7 @@ use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, LogIndex, Revision};
 use hstore_core::machine::Machine;
 use hstore_core::membership::Membership;
+use hstore_core::proposal::{Command, Proposal};
 use hstore_core::version::ClusterVersion;
 use hstore_storage::disk::Disk;
 use hstore_storage::engine::EngineSource;
@@ -135,6 +136,19 @@ impl Replay {
         Ok(ControlFlow::Continue(()))
     }
 
+    /// Returns the valid commands of an entry.
+    #[doc(hidden)]
+    pub fn commands(entry: &LogEntry) -> Vec<Command> {
+        let Ok(Body::Batch(bytes)) = codec::decode_body(&entry.payload) else {
+            return Vec::new();
+        };
+        let proposals = Batch::decode(bytes).into_iter().flat_map(|it| it.proposals);
+        proposals
+            .flat_map(Proposal::decode)
+            .map(|it| it.command)
+            .collect()
+    }
+
     /// Flushes a full write buffer. Compaction visits every key, so it runs only once the index has
     /// doubled.
     fn bound_memory(&mut self) -> Result<(), StoreFault> {
@@ -223,7 +237,6 @@ impl From<StoreFault> for ReplayError {
 mod tests {
     use hstore_core::command::{GrantLease, Put};
     use hstore_core::id::LeaseTime;
-    use hstore_core::proposal::Command;
     use hstore_storage::disk::memory::MemoryDisk;
     use hstore_storage::engine::memory::MemorySource;
 

@@ -41,7 +41,7 @@ pub(crate) struct Recover {
     /// as behind a proxy.
     #[arg(long)]
     pub(crate) assume_down: bool,
-    /// Delete the keys whose values are damaged on disk, and list them, instead of failing.
+    /// If damaged files have lost data, save the rest and list the losses instead of failing.
     #[arg(long)]
     pub(crate) discard_damaged: bool,
 }

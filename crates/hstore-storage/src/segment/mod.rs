@@ -88,6 +88,40 @@ impl Segment {
         Ok(Outline::new(self.file.clone(), outline.finish().into()))
     }
 
+    /// Lists the blocks of a segment that has no usable outline, with `None` for each damaged part.
+    /// It only follows the lengths, because a search could find a block within a client's value.
+    pub(crate) fn find_blocks(&self) -> Result<Vec<Option<BlockInfo>>, SnapshotError> {
+        let (mut reader, mut found) = (self.blocks(), Vec::new());
+        loop {
+            let (segment, offset) = (self.info.number, reader.offset);
+            match reader.next() {
+                Ok(None) => return Ok(found),
+                Ok(Some(bytes)) => {
+                    let (block, location) =
+                        (reader.decode(&bytes).ok(), Location { segment, offset });
+                    found.push(block.map(|it| BlockInfo::new(&it, bytes.len(), location)));
+                }
+                Err(error) if !error.is_damage() => return Err(error),
+                // If all blocks are valid, the file is another segment.
+                Err(_) if offset == self.info.blocks_end => {
+                    return Ok(if found.contains(&None) {
+                        found
+                    } else {
+                        vec![None]
+                    });
+                }
+                Err(_) => {
+                    found.push(None);
+                    let frame = self.file.read(offset, LENGTH_BYTES).unwrap_or_default();
+                    let len = frame_len(&frame).filter(|len| *len > 0).unwrap_or(u32::MAX);
+                    reader.offset = (offset + LENGTH_BYTES)
+                        .saturating_add(len)
+                        .min(self.info.blocks_end);
+                }
+            }
+        }
+    }
+
     /// Verifies all bytes that are not part of a frame.
     pub(crate) fn verify_metadata(&self) -> Result<(), SnapshotError> {
         if self.file.read(0, MAGIC.len() as u32)? != MAGIC[..] {

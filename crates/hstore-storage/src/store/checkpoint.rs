@@ -50,7 +50,9 @@ impl Checkpoint {
     }
 }
 
-fn read_manifest(reader: SnapshotReader) -> Result<(Bytes, Vec<SegmentInfo>), SnapshotError> {
+pub(super) fn read_manifest(
+    reader: SnapshotReader,
+) -> Result<(Bytes, Vec<SegmentInfo>), SnapshotError> {
     let mut parts = PartReader::new(reader);
     if let Some(Part::State(state)) = parts.next()?
         && let Some(Part::Segments(list)) = parts.next()?

@@ -1,16 +1,23 @@
-//! Saves what is left of a manifest whose segments have unreadable blocks.
+//! Saves what is left of a manifest whose segments are damaged, truncated or missing.
+//!
+//! Invariants:
+//! - Every record is saved, reported by its key, or within a reported range of revisions.
+//! - Memory usage is bounded by the outline of one segment.
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hstore_core::record::Record;
+use hstore_core::id::Revision;
+use hstore_core::record::{Position, Record};
 
 use super::StoreOptions;
-use super::checkpoint::{Checkpoint, open_beside};
+use super::checkpoint::{open_beside, read_manifest};
 use super::snapshot_parts::{self, Part};
-use crate::blocks::Packer;
+use crate::blocks::{BlockInfo, Packer};
 use crate::disk::Disk;
+use crate::segment::Segment;
 use crate::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
 
 /// Writes a full snapshot of `manifest` to `dir`. A record of an unreadable block keeps its key and
@@ -21,14 +28,67 @@ pub fn salvage_manifest(
     manifest: &Path,
     dir: &Path,
 ) -> Result<(PathBuf, Vec<Record>), SnapshotError> {
+    let mut lost = Vec::new();
+    let (writer, gaps) = salvage_segments(disk, manifest, dir, &mut |it| lost.push(it.clone()))?;
+    if !gaps.is_empty() {
+        let reason = "a segment has lost both records and its outline";
+        return Err(SnapshotError::damaged(manifest, 0, reason));
+    }
+    Ok((writer.finish()?, lost))
+}
+
+/// Like [`salvage_manifest`], but passes the emptied records to `on_lost` in order, and leaves out
+/// those that no outline names. Returns the snapshot, ready to finish, and the revisions that
+/// records may be missing from.
+#[doc(hidden)]
+pub fn salvage_segments(
+    disk: Arc<dyn Disk>,
+    manifest: &Path,
+    dir: &Path,
+    on_lost: &mut dyn FnMut(&Record),
+) -> Result<(SnapshotWriter, Vec<RangeInclusive<Revision>>), SnapshotError> {
     let reader = SnapshotReader::open(&*disk, manifest)?;
-    let checkpoint = Checkpoint::read(reader, |info| open_beside(&*disk, manifest, info))?;
-    let mut writer = SnapshotWriter::create_offline(disk, dir, &checkpoint.header)?;
-    snapshot_parts::write(&mut writer, &Part::State(checkpoint.state))?;
-    let (mut packer, mut lost) = (Packer::new(StoreOptions::default().block_bytes), Vec::new());
-    for segment in checkpoint.segments {
+    let header = reader.header().clone();
+    let (state, infos) = read_manifest(reader)?;
+    let open = |info| unless_damaged(open_beside(&*disk, manifest, info));
+    let segments: Vec<_> = infos.into_iter().map(open).collect::<Result<_, _>>()?;
+    let mut output = Output {
+        writer: SnapshotWriter::create_offline(disk, dir, &header)?,
+        last: Position::default(),
+        is_in_gap: false,
+        gaps: Vec::new(),
+    };
+    snapshot_parts::write(&mut output.writer, &Part::State(state))?;
+    for segment in segments {
+        match segment {
+            Some(segment) => output.add_segment(&segment, on_lost)?,
+            None => output.is_in_gap = true,
+        }
+    }
+    output.end_gap(header.revision);
+    Ok((output.writer, output.gaps))
+}
+
+struct Output {
+    writer: SnapshotWriter,
+    /// The position of the last written record.
+    last: Position,
+    /// Whether records after `last` were left out.
+    is_in_gap: bool,
+    gaps: Vec<RangeInclusive<Revision>>,
+}
+
+impl Output {
+    fn add_segment(
+        &mut self,
+        segment: &Segment,
+        on_lost: &mut dyn FnMut(&Record),
+    ) -> Result<(), SnapshotError> {
+        let Some(outline) = unless_damaged(segment.outline())? else {
+            return self.add_without_outline(segment);
+        };
         let mut outlined = Vec::new();
-        let blocks = segment.outline()?.visit(|key, meta| {
+        let blocks = outline.visit(|key, meta| {
             let (key, value, meta) = (Bytes::copy_from_slice(key), Bytes::new(), *meta);
             outlined.push(Record { key, value, meta });
         })?;
@@ -36,18 +96,60 @@ pub fn salvage_manifest(
         for info in blocks {
             let records;
             (records, rest) = rest.split_at(info.records as usize);
-            match segment.file.read_listed_block(&info) {
-                Ok((bytes, _block)) => snapshot_parts::write(&mut writer, &Part::Block(bytes))?,
-                Err(error) if error.is_damage() => {
-                    let full: Vec<_> = records.iter().filter_map(|it| packer.push(it)).collect();
-                    for packed in full.into_iter().chain(packer.finish()) {
-                        snapshot_parts::write(&mut writer, &Part::Block(packed.bytes))?;
-                    }
-                    lost.extend_from_slice(records);
-                }
-                Err(error) => return Err(error),
+            if self.copy_block(segment, &info)? {
+                continue;
+            }
+            let mut packer = Packer::new(StoreOptions::default().block_bytes);
+            let full: Vec<_> = records.iter().filter_map(|it| packer.push(it)).collect();
+            for packed in full.into_iter().chain(packer.finish()) {
+                self.write(packed.bytes, packed.first, packed.last)?;
+            }
+            records.iter().for_each(&mut *on_lost);
+        }
+        Ok(())
+    }
+
+    fn add_without_outline(&mut self, segment: &Segment) -> Result<(), SnapshotError> {
+        for info in segment.find_blocks()? {
+            match info.filter(|info| info.first > self.last) {
+                Some(info) if self.copy_block(segment, &info)? => {}
+                _ => self.is_in_gap = true,
             }
         }
+        Ok(())
     }
-    Ok((writer.finish()?, lost))
+
+    /// Returns false if the block is damaged.
+    fn copy_block(&mut self, segment: &Segment, info: &BlockInfo) -> Result<bool, SnapshotError> {
+        match unless_damaged(segment.file.read_listed_block(info))? {
+            Some((bytes, _block)) => self.write(bytes, info.first, info.last).map(|()| true),
+            None => Ok(false),
+        }
+    }
+
+    fn write(
+        &mut self,
+        block: Bytes,
+        first: Position,
+        last: Position,
+    ) -> Result<(), SnapshotError> {
+        self.end_gap(Revision(first.revision.0 - i64::from(first.sub == 0)));
+        self.last = last;
+        snapshot_parts::write(&mut self.writer, &Part::Block(block))
+    }
+
+    fn end_gap(&mut self, end: Revision) {
+        if std::mem::take(&mut self.is_in_gap) {
+            // The last written revision may have had further records.
+            self.gaps
+                .push(self.last.revision.max(Revision::EMPTY)..=end);
+        }
+    }
+}
+
+fn unless_damaged<T>(result: Result<T, SnapshotError>) -> Result<Option<T>, SnapshotError> {
+    match result {
+        Err(error) if error.is_damage() => Ok(None),
+        result => result.map(Some),
+    }
 }

@@ -91,6 +91,11 @@ impl Salvage {
         (self.knows_vote && self.knows_last).then_some(&self.state)
     }
 
+    /// Returns the last state that intact records show, and whether the log is known to end there.
+    pub fn last_state(&self) -> (&Recovered, bool) {
+        (&self.state, self.knows_last)
+    }
+
     /// Returns the index from which the log is intact up to its end.
     pub fn intact_from(&self) -> LogIndex {
         let (run, end) = (indexes(&self.run), next_index(self.state.last));

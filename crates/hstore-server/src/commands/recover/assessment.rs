@@ -84,7 +84,7 @@ impl<'a> Assessment<'a> {
     /// Returns the risks of recovering this survivor.
     pub(super) fn warnings(&self) -> Vec<String> {
         let (own, membership) = (self.survivor.identity.node, &self.survivor.membership);
-        let mut warnings = Vec::new();
+        let mut warnings = self.survivor.losses.warnings();
         if membership.members.keys().any(|node| *node != own) {
             warnings.push(format!(
                 "writes that the other members acknowledged after revision {} may be lost",
@@ -138,6 +138,7 @@ impl<'a> Assessment<'a> {
             "keys": survivor.store().stats().keys,
             "leases": survivor.store().lease_count(),
             "members": members.collect::<Vec<_>>(),
+            "lost": survivor.losses.json(),
             "refusal": self.check().err().map(|error| error.message().to_owned()),
             "warnings": self.warnings(),
         })

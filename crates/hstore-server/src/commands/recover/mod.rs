@@ -7,8 +7,11 @@
 //! the time it takes to write the snapshot.
 
 mod assessment;
-mod lost_keys;
+mod losses;
+mod rebuild;
+mod sources;
 mod survivor;
+mod writes;
 
 use std::fs::{self, File, TryLockError};
 use std::path::Path;
@@ -106,7 +109,10 @@ async fn recover(
         return recovery::install(data).map(|()| None);
     }
     let survivor = read(data, args)?;
-    if survivor.last.term == Term(0) && survivor.membership.is_voter(survivor.identity.node) {
+    if !survivor.is_damaged
+        && survivor.last.term == Term(0)
+        && survivor.membership.is_voter(survivor.identity.node)
+    {
         // This is a restored or recovered one-node cluster that has never elected a leader.
         return Ok(None);
     }

@@ -1,0 +1,214 @@
+//! Tracks and describes the data that damaged files have lost.
+//!
+//! Invariants:
+//! - A value that is unreadable, but that the log replaces or deletes, is not a loss.
+//! - Memory usage is bounded by the distinct keys in the snapshot and the log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use hstore_core::auth::Principal;
+use hstore_core::codec::Batch;
+use hstore_core::command::Delete;
+use hstore_core::id::{LogId, LogIndex, Revision};
+use hstore_core::key::KeyRange;
+use hstore_core::proposal::{Command, Proposal};
+use hstore_core::range::Range;
+use hstore_core::record::{Meta, Record};
+use hstore_storage::store::{ApplyItem, Store, StoreFault};
+use hstore_term::output;
+use serde_json::{Value, json};
+
+use super::writes::{Effect, Writes};
+
+/// The differences that a recovered state may have from the original one.
+#[derive(Default)]
+pub(super) struct Losses {
+    /// The keys whose current values are unreadable. The store has empty values for them.
+    pub(super) values: BTreeMap<Vec<u8>, Meta>,
+    /// The revisions that have lost records with unknown keys, in order.
+    pub(super) revisions: Vec<RangeInclusive<Revision>>,
+    pub(super) entries: Vec<LostEntries>,
+    /// The keys whose last write may be missing, or may have depended on lost data.
+    suspects: BTreeSet<Vec<u8>>,
+}
+
+/// Consecutive log entries that no file has.
+pub(super) struct LostEntries {
+    pub(super) first: LogIndex,
+    /// `None` if the end of the log is unknown.
+    pub(super) last: Option<LogIndex>,
+    /// The revision before the first entry.
+    pub(super) after: Revision,
+}
+
+impl Losses {
+    pub(super) fn is_empty(&self) -> bool {
+        self.values.is_empty() && self.is_exact()
+    }
+
+    /// Returns whether the keys and their revisions are known to be the original ones.
+    fn is_exact(&self) -> bool {
+        self.revisions.is_empty() && self.entries.is_empty() && self.suspects.is_empty()
+    }
+
+    /// Forgets the lost values that are no longer current.
+    pub(super) fn keep_current(&mut self, store: &Store) -> Result<(), StoreFault> {
+        for (key, meta) in std::mem::take(&mut self.values) {
+            if current(store, &key)?.is_some_and(|record| record.meta == meta) {
+                self.values.insert(key, meta);
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks for the keys of the lost revisions in a command that the snapshot covers.
+    pub(super) fn check_covered(
+        &mut self,
+        store: &Store,
+        command: &Command,
+    ) -> Result<(), StoreFault> {
+        let end = self.revisions.last().map(|lost| *lost.end());
+        for (key, effect) in Writes::of(command).keys {
+            let record = current(store, key)?;
+            let is_newer = record.as_ref().map(|it| it.meta.mod_revision) > end;
+            self.set_suspect(key, !is_newer && !effect.matches(record.as_ref()));
+        }
+        Ok(())
+    }
+
+    /// Accounts for a command of the entry that was just applied.
+    pub(super) fn check_applied(
+        &mut self,
+        store: &Store,
+        command: &Command,
+    ) -> Result<(), StoreFault> {
+        let writes = Writes::of(command);
+        let is_lost = |keys: &&KeyRange| {
+            let mut later = self.values.range(keys.start().to_vec()..);
+            later.next().is_some_and(|(key, _meta)| keys.contains(key))
+        };
+        let is_exact = self.is_exact() && !writes.compared_values.iter().any(is_lost);
+        for (key, effect) in writes.keys {
+            let is_suspect = if is_exact {
+                matches!(effect, Effect::Derive) && self.values.contains_key(key)
+            } else {
+                writes.is_conditional || !effect.matches(current(store, key)?.as_ref())
+            };
+            self.set_suspect(key, is_suspect);
+        }
+        Ok(())
+    }
+
+    fn set_suspect(&mut self, key: &[u8], is_suspect: bool) {
+        if is_suspect {
+            self.suspects.insert(key.to_vec());
+        } else {
+            self.suspects.remove(key);
+        }
+    }
+
+    /// Deletes the keys whose values are lost, and lists all affected keys.
+    pub(super) fn discard(&self, store: &Store) -> Result<(), StoreFault> {
+        for key in self.values.keys() {
+            delete(store, key)?;
+            output::eprint_line(format_args!("lost key: \"{}\"", key.escape_ascii()));
+        }
+        for key in &self.suspects {
+            output::eprint_line(format_args!(
+                "key may be missing or wrong; check it: \"{}\"",
+                key.escape_ascii()
+            ));
+        }
+        Ok(())
+    }
+
+    /// Describes each loss.
+    pub(super) fn describe(&self) -> Vec<String> {
+        let counts = [
+            ("lost keys", self.values.len()),
+            ("keys to check", self.suspects.len()),
+        ];
+        let counts = counts.into_iter().filter(|(_, count)| *count > 0);
+        let mut lines: Vec<_> = counts
+            .map(|(name, count)| format!("{name}: {count}"))
+            .collect();
+        lines.extend(self.revisions.iter().map(|lost| {
+            format!(
+                "writes of revisions {} to {} are lost",
+                lost.start(),
+                lost.end()
+            )
+        }));
+        lines.extend(
+            self.entries
+                .iter()
+                .map(|LostEntries { first, last, after }| match last {
+                    Some(last) => {
+                        format!("log entries {first} to {last} are lost, after revision {after}")
+                    }
+                    None => {
+                        format!("any log entries from {first} on are lost, after revision {after}")
+                    }
+                }),
+        );
+        lines
+    }
+
+    /// Describes each loss, and the consequences of those whose keys are unknown.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let mut lines = self.describe();
+        if !self.revisions.is_empty() || !self.entries.is_empty() {
+            let text = "the keys of the lost writes are missing or have older values, and keys \
+                        that they deleted may be back";
+            lines.push(text.to_owned());
+        }
+        if !self.entries.is_empty() {
+            let text = "the lost entries may have changed users, permissions, leases or settings; \
+                        check those";
+            lines.push(text.to_owned());
+        }
+        lines
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let revisions = self.revisions.iter();
+        let revisions = revisions.map(|it| json!({"first": it.start().0, "last": it.end().0}));
+        let entries = self.entries.iter().map(|it| {
+            let last = it.last.map(|last| last.0);
+            json!({"first": it.first.0, "last": last, "after_revision": it.after.0})
+        });
+        json!({
+            "keys": self.values.len(),
+            "keys_to_check": self.suspects.len(),
+            "revisions": revisions.collect::<Vec<_>>(),
+            "entries": entries.collect::<Vec<_>>(),
+        })
+    }
+}
+
+fn current(store: &Store, key: &[u8]) -> Result<Option<Record>, StoreFault> {
+    let read = store.range(&Range::new(KeyRange::One(key.to_vec().into())))?;
+    Ok(read.result.ok().and_then(|mut it| it.records.pop()))
+}
+
+fn delete(store: &Store, key: &[u8]) -> Result<(), StoreFault> {
+    let keys = KeyRange::One(key.to_vec().into());
+    let command = Command::Delete(Delete {
+        keys,
+        prev_kv: false,
+    });
+    let batch = Batch {
+        time: store.lease_clock().0,
+        proposals: vec![Proposal::new(Principal::Node, command).encode()],
+    };
+    let last = store.stats().applied.unwrap_or_default();
+    let index = LogIndex(last.index.0 + 1);
+    for outcome in store.apply_entry(LogId { index, ..last }, ApplyItem::Batch(batch.encode()))? {
+        if let Err(refusal) = outcome.result {
+            let what = format!("cannot delete a lost key: {refusal}");
+            return Err(StoreFault::Damaged { what });
+        }
+    }
+    Ok(())
+}
