@@ -32,6 +32,10 @@ const OWN_RUNS: [&str; 3] = [
 /// Arguments of `cargo`. The test needs `.ci/install-tools patroni`.
 const PATRONI: &str = "test --package hstore-e2e --test it -- --ignored patroni";
 
+/// Arguments of `cargo`. The tests print their counts and times, so they run one at a time.
+const DAMAGE_MATRIX: &str =
+    "test --package hstore-e2e --test it -- --ignored --nocapture --test-threads=1 damage_matrix";
+
 /// Executes every run, even after a failure, and reports those that failed.
 pub(crate) fn run() -> Result<()> {
     let mut failed = Vec::new();
@@ -40,7 +44,7 @@ pub(crate) fn run() -> Result<()> {
         .chain(RUNS)
         .chain(ADDITIONAL_RUNS.iter().copied());
     let tasks = tasks.map(|run| format!("xtask {run}"));
-    for run in tasks.chain([PATRONI.to_owned()]) {
+    for run in tasks.chain([DAMAGE_MATRIX, PATRONI].map(str::to_owned)) {
         println!("soak: cargo {run}");
         let start = Instant::now();
         let mut command = shell::cargo();

@@ -30,6 +30,7 @@ mod cli;
 mod clock;
 mod continuous_backup;
 mod credentials;
+mod damage_matrix;
 mod demo;
 mod descriptors;
 mod disaster;

@@ -1,15 +1,19 @@
 //! Blocking gRPC and HTTP clients. They bypass `hstore-client` to behave like third-party programs.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hstore_client::Tls;
+use hstore_harness::fleet::NodeConnection;
 use hstore_proto::etcdserverpb::auth_client::AuthClient;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
 use hstore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use hstore_proto::etcdserverpb::{
-    AuthenticateRequest, CompactionRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
-    StatusRequest, StatusResponse, TxnRequest, TxnResponse, request_op,
+    AuthenticateRequest, CompactionRequest, Member, MemberListRequest, PutRequest, RangeRequest,
+    RangeResponse, RequestOp, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
+    cluster_client, request_op,
 };
 use hstore_proto::hstore::v1::cluster_client::ClusterClient;
 use hstore_proto::hstore::v1::node_client::NodeClient;
@@ -30,21 +34,38 @@ const PAGE_KEYS: i64 = 2_000;
 /// A connection to one node.
 pub(crate) struct Kv {
     runtime: Runtime,
+    channel: Channel,
     client: KvClient<Channel>,
 }
 
 impl Kv {
     /// Creates a client that connects on first use.
     pub(crate) fn connect(address: &str) -> Kv {
+        Kv::over(|| endpoint(address).connect_lazy())
+    }
+
+    /// Like `connect`, for a node that may require TLS.
+    pub(crate) fn with_tls(address: SocketAddr, tls: Option<&Tls>) -> Kv {
+        Kv::over(|| NodeConnection::with_tls(address, tls).channel())
+    }
+
+    fn over(connect: impl FnOnce() -> Channel) -> Kv {
         let runtime = runtime();
-        let client = {
-            let _guard = runtime.enter();
-            let channel = endpoint(address).connect_lazy();
-            KvClient::new(channel)
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(MESSAGE_BYTES_MAX)
-        };
-        Kv { runtime, client }
+        let channel = runtime.block_on(async { connect() });
+        let client = KvClient::new(channel.clone())
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        Kv {
+            runtime,
+            channel,
+            client,
+        }
+    }
+
+    pub(crate) fn members(&self) -> Result<Vec<Member>, Status> {
+        let mut client = cluster_client::ClusterClient::new(self.channel.clone());
+        let call = client.member_list(MemberListRequest { linearizable: true });
+        Ok(self.runtime.block_on(within(DEADLINE, call))?.members)
     }
 
     /// Writes a key and returns the revision.

@@ -1,0 +1,69 @@
+//! Classifies and damages the files of a data directory.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::harness::files_under;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Damage {
+    Flipped,
+    Truncated,
+    Missing,
+}
+
+impl Damage {
+    /// Damages the middle of the used bytes. Returns `None` if the file is gone or has none.
+    pub(super) fn inflict(self, path: &Path) -> Option<()> {
+        if self == Damage::Missing {
+            return fs::remove_file(path).ok();
+        }
+        let bytes = fs::read(path).ok()?;
+        let is_used = |chunk: &[u8]| chunk != &[0; 512][..chunk.len()];
+        let chunks = bytes.chunks(512).rposition(is_used)? + 1;
+        let middle = bytes.len().min(chunks * 512) / 2;
+        let file = fs::File::options().write(true).open(path).ok()?;
+        if self == Damage::Flipped {
+            file.write_all_at(&[bytes[middle] ^ 1], middle as u64)
+                .unwrap();
+        } else {
+            file.set_len(middle as u64).unwrap();
+        }
+        Some(())
+    }
+}
+
+/// Returns the oldest file of each kind, and also the newest if there are several. A kind is a path
+/// with `N` for each number.
+pub(super) fn by_kind(data: &Path) -> BTreeMap<String, PathBuf> {
+    let mut kinds = BTreeMap::new();
+    for path in files_under(data) {
+        let mut kind = String::new();
+        for char in path.strip_prefix(data).unwrap().to_str().unwrap().chars() {
+            if !(kind.ends_with('N') && char.is_ascii_hexdigit()) {
+                kind.push(if char.is_ascii_digit() { 'N' } else { char });
+            }
+        }
+        if kinds.contains_key(&kind) {
+            kind += " (newest)";
+        }
+        kinds.insert(kind, path);
+    }
+    kinds
+}
+
+/// Returns the WAL and segment files, with their lengths.
+pub(super) fn with_data(data: &Path) -> Vec<(PathBuf, u64)> {
+    let files = files_under(data).into_iter();
+    let files = files.filter(|path| holds_data(path));
+    files
+        .map(|path| (path.clone(), path.metadata().unwrap().len()))
+        .collect()
+}
+
+pub(super) fn holds_data(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|it| it == "wal" || it == "seg")
+}
