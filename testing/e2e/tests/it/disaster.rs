@@ -6,6 +6,8 @@ use std::net::TcpListener;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+use hstore_proto::etcdserverpb::{Compare, compare};
 use serde_json::Value;
 
 use crate::harness::*;
@@ -30,6 +32,25 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, (u64, i64, i64)> {
         (path.strip_prefix(dir).unwrap().to_owned(), facts)
     };
     files_under(dir).into_iter().map(describe).collect()
+}
+
+/// Writes `key` on the condition that `compared` has `value`, which must hold.
+fn put_if(node: &Node, key: &str, compared: &'static str, value: Bytes) {
+    let mut request = txn(vec![put_op(key.to_owned(), "1")]);
+    request.compare.push(Compare {
+        key: compared.into(),
+        target: compare::CompareTarget::Value.into(),
+        target_union: Some(compare::TargetUnion::Value(value)),
+        ..Compare::default()
+    });
+    assert!(node.kv().txn(request).unwrap().succeeded);
+}
+
+/// Damages the first occurrence of `text` in a file.
+fn damage(path: &Path, text: &[u8]) {
+    let offset = memchr::memmem::find(&fs::read(path).unwrap(), text).unwrap();
+    let file = fs::File::options().write(true).open(path).unwrap();
+    file.write_all_at(&[!text[0]], offset as u64).unwrap();
 }
 
 /// Asserts that an old member stops by itself, and erases it.
@@ -109,7 +130,7 @@ fn crashed_survivor_keeps_its_log_fences_old_members_and_grows_again() {
 }
 
 #[test]
-fn damaged_snapshot_is_replaced_by_the_log_or_named() {
+fn snapshot_log_and_store_replace_each_other() {
     let world = World::new();
     let mut node = world.start("n1", "--snapshot-log-bytes 1MiB");
     let dir = world.data("n1").join("snapshots");
@@ -123,11 +144,15 @@ fn damaged_snapshot_is_replaced_by_the_log_or_named() {
     let without_log = || {
         fs::rename(&wal, &aside).unwrap();
         fs::create_dir(&wal).unwrap();
-        let refused = recover(&world, "n1");
+        let before = files(&node.data);
+        let output = world.server("recover --data data-n1 --dry-run --json");
+        assert_eq!(files(&node.data), before);
         fs::rename(&aside, &wal).unwrap();
-        refused
+        output
     };
-    without_log().stderr_has("data-n1/wal is empty");
+    assert_eq!(without_log().json()["last_revision"], revision.unwrap());
+    fs::remove_dir_all(node.data.join("store")).unwrap();
+    without_log().failed(1, "any log entries from");
     for suffix in [".seg", ".snap"] {
         let paths = files_under(&dir).into_iter();
         for path in paths.filter(|path| path.to_string_lossy().ends_with(suffix)) {
@@ -212,7 +237,8 @@ fn missing_damaged_or_possibly_running_node_is_left_alone() {
     let assuming = world.server(format!("{overflow} --assume-down"));
     assuming.failed(2, "cannot be raised");
     let wal = world.data("n1").join("wal");
-    let segment = wal.join(files(&wal).into_keys().next().unwrap());
+    fs::remove_dir_all(node.data.join("store")).unwrap();
+    let segment = crate::faults::last_segment(&node.data);
     let file = fs::File::options().write(true).open(segment).unwrap();
     file.write_all_at(&[0xff; 8], 200).unwrap();
     let before = files(&wal);
@@ -226,8 +252,8 @@ fn missing_damaged_or_possibly_running_node_is_left_alone() {
 fn only_member_gives_up_its_damaged_keys_on_request() {
     let world = World::new();
     let mut node = world.start("n1", "");
-    let names = ["lost\x1b", "rewritten", "intact"];
-    let values = [1, 2, 3].map(|seed| noise(seed, 600 << 10));
+    let names = ["lost\x1b", "rewritten", "compared", "intact"];
+    let values = [1, 2, 3, 4].map(|seed| noise(seed, 600 << 10));
     for (name, value) in names.into_iter().zip(&values) {
         node.put(name, value.clone());
     }
@@ -240,10 +266,11 @@ fn only_member_gives_up_its_damaged_keys_on_request() {
         file.is_some_and(|it| it.len() < 4096)
     });
     node.put("rewritten", "new");
+    put_if(&node, "dependent", "compared", values[2].clone());
     node.stop();
     let path = files_under(&node.data.join("snapshots/segments")).remove(0);
     let file = fs::File::options().write(true).open(path).unwrap();
-    for offset in [300 << 10, 900 << 10] {
+    for offset in [300 << 10, 900 << 10, 1500 << 10] {
         file.write_all_at(&[0xff; 8], offset).unwrap();
     }
 
@@ -251,9 +278,61 @@ fn only_member_gives_up_its_damaged_keys_on_request() {
     let recovered = world.server("recover --data data-n1 --yes --discard-damaged");
     recovered
         .stderr_has("lost key: \"lost\\x1b\"")
-        .stderr_has("check it: \"rewritten\"");
+        .stderr_has("check it: \"dependent\"");
+    assert!(!recovered.stderr.contains("rewritten"), "{recovered:?}");
     recovered.ok();
     assert_eq!(dry_run(&world, "n1")["keys"], 2);
     node.restart();
-    assert!(node.get("rewritten") == "new" && node.get("intact") == values[2]);
+    assert!(node.get("rewritten") == "new" && node.get("intact") == values[3]);
+}
+
+#[test]
+fn entries_after_a_lost_one_are_saved_and_dependent_writes_are_named() {
+    let world = World::new();
+    let mut node = world.start("n1", "");
+    let revision = node.put("k", "old");
+    node.put("k", "MARKER");
+    put_if(&node, "dependent", "k", "MARKER".into());
+    node.put("later", "1");
+    node.stop();
+    damage(&crate::faults::last_segment(&node.data), b"MARKER");
+    assert_eq!(dry_run(&world, "n1")["last_revision"], revision + 3);
+
+    fs::remove_dir_all(node.data.join("store")).unwrap();
+    recover(&world, "n1").failed(1, "--discard-damaged");
+    let recovered = world.server("recover --data data-n1 --yes --discard-damaged");
+    recovered
+        .stderr_has(&format!("are lost, after revision {revision}"))
+        .stderr_has("older values")
+        .stderr_has("keys to check: 1")
+        .stderr_has("check it: \"dependent\"");
+    node.restart();
+    assert!(node.get("k") == "old" && node.get("later") == "1");
+}
+
+#[test]
+fn segment_without_an_outline_keeps_its_intact_blocks_and_the_log_names_the_rest() {
+    let world = World::new();
+    let mut node = world.start("n1", "--snapshot-log-bytes 1MiB");
+    node.put("first", "MARKER");
+    let value = |n| noise(n, 100 << 10);
+    for n in 0..15 {
+        node.put(format!("k{n}"), value(n));
+    }
+    until("the node has a snapshot", || snapshot_file(&node.data));
+    node.stop();
+    damage(&crate::faults::last_segment(&node.data), b"MARKER");
+    let segment = files_under(&node.data.join("snapshots/segments")).remove(0);
+    damage(&segment, &value(3)[..32]);
+    let file = fs::File::options().write(true).open(segment).unwrap();
+    file.set_len(file.metadata().unwrap().len() - 1).unwrap();
+
+    recover(&world, "n1").failed(1, "revisions 5 to 6 are lost");
+    let recovered = world.server("recover --data data-n1 --yes --discard-damaged --json");
+    recovered.stderr_has("check it: \"k3\"");
+    let report = recovered.json();
+    assert!(
+        report["keys"] == 15 && report["lost"]["keys_to_check"] == 1,
+        "{report}"
+    );
 }

@@ -173,11 +173,12 @@ fn torn_wal_tail_is_truncated_without_data_loss() {
 }
 
 #[test]
-fn bit_flip_inside_the_wal_is_reported_as_corruption() {
+fn bit_flip_in_the_only_copy_of_an_entry_is_reported_as_corruption() {
     let world = World::new();
     let mut node = world.start("n1", "");
     let expected = fill(&node, 100);
     node.stop();
+    fs::remove_dir_all(node.data.join("store")).unwrap();
     let path = last_segment(&node.data);
     let original = fs::read(&path).unwrap();
     let starts = record_offsets(&original);
@@ -293,7 +294,7 @@ fn minority_reports_no_quorum_within_the_deadline_and_recovers() {
 }
 
 #[test]
-fn corrupt_follower_does_not_affect_other_nodes() {
+fn corrupt_follower_heals_without_affecting_other_nodes() {
     let world = World::new();
     let mut nodes = world.cluster(3, "");
     let journal = Journal::default();
@@ -305,10 +306,7 @@ fn corrupt_follower_does_not_affect_other_nodes() {
     let mut bytes = original;
     bytes[starts[starts.len() / 2] + 1] ^= 1;
     fs::write(&path, &bytes).unwrap();
-    let name = nodes[follower].name.clone();
-    world
-        .server(format!("start --name {name} --data data-{name}"))
-        .failed(1, "data_corrupt");
+    let _restarted = world.launch(&nodes[follower].name, "start");
     let others: Vec<_> = (0..3)
         .filter(|n| *n != follower)
         .map(|n| nodes[n].address())
@@ -316,7 +314,8 @@ fn corrupt_follower_does_not_affect_other_nodes() {
     let writers = Writers::start(&journal, &others, 2);
     writers.await_writes(100);
     writers.stop();
-    for address in &others {
-        journal.check(&Kv::connect(address).scan(b"").unwrap(), address);
+    for node in &nodes {
+        let keys = until("the node serves", || node.kv().scan(b"").ok());
+        journal.check(&keys, &node.name);
     }
 }

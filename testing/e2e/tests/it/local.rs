@@ -146,7 +146,9 @@ fn damaged_node_is_reported_and_never_replaced_by_a_new_cluster() {
     let output = script(&world, &format!("--data {}", data.display()), "");
     output.failed(4, "conflict").stderr_has("single node");
 
-    fs::write(data.join("identity"), "damaged").unwrap();
+    for name in ["identity", "wal/identity"] {
+        fs::write(data.join(name), "damaged").unwrap();
+    }
     let output = script(&world, "", "get a\n");
     assert_ne!(output.code, 0, "{output:?}");
     output.stderr_has("local/n1");

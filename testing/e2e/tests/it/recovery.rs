@@ -168,6 +168,8 @@ fn damage_to_the_last_acknowledged_write_is_not_taken_for_a_torn_write() {
     let mut node = world.start("n1", "");
     node.cli("set k MARKER").ok();
     node.kill();
+    // As after a power loss. Otherwise the store might replace the entry.
+    fs::remove_dir_all(node.data.join("store")).unwrap();
     let wal = world.data("n1").join("wal");
     let path = wal.join("00000000000000000001.wal");
     let find = |path: &Path, text: &[u8]| {
@@ -196,7 +198,7 @@ fn damage_to_the_last_acknowledged_write_is_not_taken_for_a_torn_write() {
     );
     let mut files = fs::read_dir(&wal).unwrap().map(|file| file.unwrap().path());
     let saved = files
-        .find(|path| path.extension().unwrap() == "torn")
+        .find(|path| path.extension().is_some_and(|it| it == "torn"))
         .unwrap();
     assert!(find(&saved, b"LARKER") > 0);
 }

@@ -119,7 +119,9 @@ fn links_to_a_deleted_manifest_and_its_segments_still_restore() {
     node.restart();
     node.kv().compact(node.put("key", "new")).unwrap();
     wait_for("the files are deleted", || {
-        !files.iter().any(|it| it.exists())
+        files
+            .iter()
+            .all(|it| it.ends_with("newest.copy") || !it.exists())
     });
     node.stop();
 
@@ -160,7 +162,7 @@ fn scrub_finds_damage_on_the_device_at_the_end_of_the_log() {
         .ready();
     node.put("key", "the last value");
     node.put("key", "");
-    let wal = files_under(&node.data.join("wal")).remove(0);
+    let wal = crate::faults::last_segment(&node.data);
     let mut start = [0; 4096];
     fs::File::open(&wal)
         .unwrap()
