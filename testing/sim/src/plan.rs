@@ -17,6 +17,9 @@ pub(crate) const RENEWALS_SCENARIO: &str = "renewals";
 /// The name of the scenario in which nodes are damaged and repair themselves.
 pub(crate) const REPAIR_SCENARIO: &str = "repair";
 
+/// The name of the scenario in which damaged and full disks overlap with partitions.
+pub(crate) const DISKS_SCENARIO: &str = "disks";
+
 /// The name of the scenario in which many small segments are rewritten and removed.
 pub(crate) const SEGMENTS_SCENARIO: &str = "segments";
 
@@ -184,8 +187,13 @@ impl Plan {
         }
     }
 
-    /// Returns whether the nodes run self-repair and are damaged while they run.
+    /// Returns whether the nodes run self-repair.
     pub(crate) fn has_self_repair(&self) -> bool {
+        self.damages_running_nodes() || self.scenario == DISKS_SCENARIO
+    }
+
+    /// Returns whether [`crate::repair`] damages the nodes.
+    pub(crate) fn damages_running_nodes(&self) -> bool {
         self.scenario == REPAIR_SCENARIO
     }
 

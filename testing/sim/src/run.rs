@@ -142,7 +142,7 @@ impl Run<'_> {
             watchers.spawn(clients.run_watcher(nth, finish_rx.clone()));
         }
         let (stop_tx, stop) = watch::channel(false);
-        let repairs = self.plan.has_self_repair().then(|| {
+        let repairs = self.plan.damages_running_nodes().then(|| {
             tokio::spawn(RepairTest::new(self.world.clone(), self.operator.clone(), stop).run())
         });
         let progress = progress::check(&self.world, self.plan.progress_faults());

@@ -26,7 +26,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         // If the log output is on the hung disk, this blocks the node. The followers then replace
         // it like any silent leader.
         match (was_unhealthy, disk.problem()) {
-            (false, Some(problem)) => tracing::warn!("{problem}; check the device and its load"),
+            (false, Some(problem)) => tracing::warn!("{problem}; check the device"),
             (true, None) => tracing::info!("the disk is healthy again"),
             _ => {}
         }

@@ -13,7 +13,7 @@ impl Shared {
         history.check_replacement(self.identity.node, self.env.clock.since_epoch())
     }
 
-    /// Makes one attempt, in the background, to give up this node's data and rejoin under a new ID.
+    /// Makes one attempt, in the background, to rejoin under a new ID if the disk is still full.
     pub(crate) fn request_replacement(&self, reason: String) {
         self.repair.progress.lock().requested_replacement = Some(reason);
     }

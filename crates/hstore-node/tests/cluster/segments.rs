@@ -142,7 +142,11 @@ async fn entry_that_needs_a_damaged_value_costs_the_id_only_if_no_peer_has_that_
         if is_reclaimed {
             put(&nodes[0], 20, 1).await;
             compact(&nodes[0]).await;
-            sleep(Duration::from_secs(5)).await;
+            let revision = nodes[0].status().store.revision;
+            sleep(Duration::from_secs(1)).await;
+            for peer in &nodes[..2] {
+                peer.reclaimed(revision, deadline()).await.unwrap();
+            }
         }
         hosts[2].heal(&mut nodes[2]).await;
         assert_eq!(hash(&nodes[2]).await, hash(&nodes[0]).await);

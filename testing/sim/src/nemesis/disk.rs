@@ -134,7 +134,10 @@ async fn fill_disk(nemesis: &Nemesis, event: &FaultEvent, host: usize, rng: &mut
         nemesis.clients.burst(host, 10, 4096, rng.random()).await;
         nemesis.wait_ms(200).await;
     }
-    let had_effect = world.generation(host) != generation;
+    let is_short = world
+        .node(host)
+        .is_some_and(|it| it.disk_problem().is_some());
+    let had_effect = is_short || world.generation(host) != generation;
     // The disk stays full for a while, so a restart may fail too.
     nemesis.wait_out(event).await;
     // Fetch the disk again: a crash replaces the handle but keeps the capacity.

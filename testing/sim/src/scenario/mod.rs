@@ -18,6 +18,7 @@ macro_rules! scenarios {
 mod auth_quota;
 mod changes;
 mod deferred_syncs;
+mod disks;
 mod etcd_bugs;
 mod gryadka;
 mod locks;
@@ -57,6 +58,7 @@ pub fn all() -> Vec<Scenario> {
     all.push(changes::scenario());
     all.push(renewals::scenario());
     all.push(repair::scenario());
+    all.push(disks::scenario());
     all.push(segments::scenario());
     all.push(deferred_syncs::scenario());
     all.push(partial_failures::scenario());
@@ -78,7 +80,7 @@ mod tests {
     fn scenarios_have_unique_names_and_deterministic_plans() {
         let names: BTreeSet<&str> = all().iter().map(|scenario| scenario.name).collect();
         assert_eq!(names.len(), all().len());
-        assert_eq!(all().len(), 2 + 12 + 19 + 2 + 9);
+        assert_eq!(all().len(), 2 + 12 + 19 + 2 + 10);
         for scenario in all() {
             let (one, two) = ((scenario.plan)(7), (scenario.plan)(7));
             assert_eq!(one.strikes, two.strikes);

@@ -239,12 +239,10 @@ async fn apply(
     };
     let damage = findings.damage.iter();
     let damage = damage.map(|it| Damage::new(it.component, &it.description, Err(action)));
-    // A node that rejoins keeps its old files, and a rebuild turns the log into new segments.
-    let mut needed = durable_bytes(shared).await;
-    if remedy == Remedy::Replace {
-        needed += shared.store().stats().used_bytes();
+    if remedy == Remedy::Rebuild {
+        // A rebuild turns the log into new segments. A successor can delete the old files instead.
+        supersede::check_free_space(shared, durable_bytes(shared).await).await?;
     }
-    supersede::check_free_space(shared, needed).await?;
     shared.repair.progress.lock().status.damage = damage.collect();
     save_status(shared, shared.repair.status()).await;
     let voters = voters(shared)?;

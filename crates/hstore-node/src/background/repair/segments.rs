@@ -37,7 +37,8 @@ pub(crate) async fn repair_segments(shared: Arc<Shared>, executor: Executor) {
         }
         let requested = shared.repair.progress.lock().requested_replacement.take();
         if let Some(reason) = requested {
-            replace(&shared, reason, async { true }).await;
+            let is_full = async { shared.consensus.disk().admission.refused().is_some() };
+            replace(&shared, reason, is_full).await;
         }
         let Err(Obstacle(reason)) = repair_all(&shared, &executor).await else {
             pause = POLL;
