@@ -11,10 +11,12 @@ use std::path::{Path, PathBuf};
 
 use hstore_core::settings::is_node_name;
 use hstore_net::local::{Registry, RunningNode};
-use hstore_node::Identity;
+use hstore_node::{Identity, IdentityError};
+use hstore_storage::disk::Disk as _;
 use hstore_storage::os::{LockError, OsDisk};
+use hstore_storage::snapshot;
 use hstore_telemetry::logging;
-use hstore_term::{CommandError, IoContext as _, command_error};
+use hstore_term::{CommandError, IoContext as _, command_error, output};
 
 use crate::start_record::StartRecord;
 
@@ -358,8 +360,37 @@ pub fn current_dir() -> Result<PathBuf, CommandError> {
 
 /// Reads the identity in a data directory, if it has one.
 pub fn read_identity(data: &Path) -> Result<Option<Identity>, CommandError> {
-    Identity::read(&OsDisk::new(), data)
-        .map_err(|error| CommandError::new(error.code(), format!("{}: {error}", data.display())))
+    Identity::read(&OsDisk::new(), data).map_err(|cause| {
+        let error = CommandError::new(cause.code(), format!("{}: {cause}", data.display()));
+        match cause {
+            IdentityError::Corrupt => error.hint(damage_hint(data)),
+            _ => error,
+        }
+    })
+}
+
+/// Returns whether `data` has files that only a member writes, so that it must have an identity.
+#[doc(hidden)]
+pub fn has_member_files(data: &Path) -> bool {
+    let has = |dir: &str, matches: fn(&str) -> bool| {
+        let names = OsDisk::new().list(&data.join(dir)).unwrap_or_default();
+        names.iter().any(|name| matches(name))
+    };
+    data.join("repair-history").exists()
+        || has("store", |name| name.starts_with("engine-"))
+        || has("snapshots", |name| snapshot::parse_file_name(name).is_some())
+        // etcd may keep its log here, with two numbers in each name.
+        || has("wal", |name| name.strip_suffix(".wal").is_some_and(|it| !it.contains('-')))
+}
+
+/// Returns the remedies for damage that the node in `data` cannot repair.
+#[doc(hidden)]
+pub fn damage_hint(data: &Path) -> String {
+    format!(
+        "all data files were kept. If the other members are running, join with an empty data \
+         directory; otherwise, see what can be saved with hstore-server recover --data {} --dry-run",
+        output::path(data)
+    )
 }
 
 /// Durably writes the identity to a data directory.

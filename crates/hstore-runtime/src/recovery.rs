@@ -100,7 +100,7 @@ impl Drop for Staging {
 
 /// After `sudo hstore-server recover`, gives `path` to the user who runs the node in `data`.
 pub fn keep_owner(data: &Path, path: &Path) {
-    let references = [IDENTITY, "wal/identity"].map(|name| data.join(name));
+    let references = [IDENTITY, "wal", "snapshots", "store"].map(|name| data.join(name));
     if let Some(reference) = references.iter().find(|it| it.exists()) {
         owner::copy(reference, path);
     }

@@ -67,6 +67,10 @@ pub(super) async fn start(
     let data = location.data.clone();
     repair_mirrored_files(&data)?;
     let identity = read_identity(&data)?;
+    if identity.is_none() && data_dir::has_member_files(&data) {
+        let (dir, hint) = (data.display(), data_dir::damage_hint(&data));
+        return Err(command_error!(DataCorrupt, "{dir} has lost its `identity` file").hint(hint));
+    }
     let decision = decide(plan.facts(identity.as_ref()));
     let decision = decision.map_err(|refusal| refusal.into_error(&data))?;
     let expected = settings.bootstrap_expect.map(|count| count as usize);
@@ -451,11 +455,7 @@ pub(super) fn start_error(error: &StartError, data: &Path) -> CommandError {
     }
     let err = CommandError::new(error.code(), format!("{}: {error}", data.display()));
     match error {
-        StartError::Corrupt(_) => err.hint(format!(
-            "all data files were kept. If the other members are running, join with an empty data \
-             directory; otherwise, see what can be saved with hstore-server recover --data {} --dry-run",
-            output::path(data)
-        )),
+        StartError::Corrupt(_) => err.hint(data_dir::damage_hint(data)),
         StartError::NoCluster | StartError::NoIdentity => err.hint(
             "nothing was changed; if other nodes are running, remove this one and rejoin with an \
              empty data directory",

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 use bytes::Bytes;
 use tracing::{info, warn};
 
-use hstore_core::id::{LogId, LogIndex};
+use hstore_core::id::{ClusterId, LogId, LogIndex};
 use hstore_core::injected_bugs::{self, Bug};
 
 use super::load::{Catalog, CatalogBuilder, EngineContents, EngineLoader};
@@ -94,6 +94,13 @@ impl Store {
         };
         let marker = check_marker(setup, number)?.ok();
         Ok(marker.and_then(|marker| marker.clean?.applied))
+    }
+
+    /// Returns the cluster to which the current engine belongs. It changes no file.
+    #[doc(hidden)]
+    pub fn cluster_of(engines: &dyn EngineSource) -> Option<ClusterId> {
+        let bytes = engines.marker(engines.current().ok()??).ok()??;
+        Some(Marker::decode(&bytes).ok()?.cluster_id)
     }
 
     /// Writes a snapshot of the existing engine, whatever the log contains. Returns `None` if the

@@ -336,3 +336,28 @@ fn segment_without_an_outline_keeps_its_intact_blocks_and_the_log_names_the_rest
         "{report}"
     );
 }
+
+#[test]
+fn node_without_an_identity_never_starts_empty_and_is_recovered() {
+    // The first case has a snapshot, the second only the store, and the third only the log.
+    let world = World::new();
+    for (name, lost) in [("n1", "store"), ("n2", "wal"), ("n3", "store")] {
+        let mut node = world.start(name, "--cluster prod");
+        node.put("k", "v");
+        node.stop();
+        if name == "n1" {
+            recover(&world, name).ok();
+        }
+        for file in ["identity", "wal/identity"] {
+            fs::remove_file(node.data.join(file)).ok();
+        }
+        fs::remove_dir_all(node.data.join(lost)).unwrap();
+        let start = format!("start --data data-{name}");
+        let (_code, output) = world.launch(name, &start).wait_exit();
+        assert_contains(&output, "has lost its `identity` file");
+        assert_eq!(recover(&world, name).json()["cluster"], "prod");
+        node.restart();
+        assert_eq!(node.get("k"), "v");
+        node.stop();
+    }
+}

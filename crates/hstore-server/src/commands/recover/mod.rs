@@ -7,6 +7,7 @@
 //! the time it takes to write the snapshot.
 
 mod assessment;
+mod identity;
 mod losses;
 mod rebuild;
 mod sources;
@@ -19,8 +20,8 @@ use std::time::{Duration, Instant};
 
 use hstore_client::local::Registry;
 use hstore_core::id::Term;
-use hstore_node::{Identity, Stage};
-use hstore_runtime::data_dir::{check_not_etcd, lock_error, read_identity};
+use hstore_node::Stage;
+use hstore_runtime::data_dir::{lock_error, read_identity};
 use hstore_runtime::owner::start_hint;
 use hstore_runtime::recovery::{self, Staging};
 use hstore_runtime::{StartRecord, bootstrap};
@@ -33,6 +34,7 @@ use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
 use self::assessment::Assessment;
+use self::identity::member_identity;
 use self::survivor::Survivor;
 use crate::args::{BUMP_DEFAULT, Output, Recover};
 
@@ -154,24 +156,6 @@ fn read(data: &Path, args: &Recover) -> Result<Survivor, CommandError> {
     bootstrap::check_finished(data)?;
     let (identity, staging) = (member_identity(data)?, Staging::create(data)?);
     block_in_place(|| Survivor::read(data, identity, staging, args.discard_damaged))
-}
-
-fn member_identity(data: &Path) -> Result<Identity, CommandError> {
-    check_not_etcd(data)?;
-    let identity = read_identity(data)?.filter(|identity| identity.stage != Stage::Drawn);
-    identity.ok_or_else(|| {
-        let entries = fs::read_dir(data).into_iter().flatten().flatten();
-        let members = entries
-            .map(|entry| entry.path())
-            .filter(|dir| dir.join("identity").exists());
-        let example = members
-            .min()
-            .map_or_else(String::new, |dir| format!(", such as {}", dir.display()));
-        let data = data.display();
-        command_error!(DataUnusable, "{data} is not the data directory of a member").hint(format!(
-            "pass the directory that contains the files identity, wal and snapshots{example}"
-        ))
-    })
 }
 
 fn lock(data: &Path) -> Result<DirectoryLock, CommandError> {

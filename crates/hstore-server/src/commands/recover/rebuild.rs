@@ -52,7 +52,7 @@ fn load_base(
     for base in &bases {
         match load(target()?, base.snapshot.as_deref()) {
             Err(error) if error.code() == ErrorCode::DataCorrupt => {
-                sources.note(&error.to_string())
+                sources.note(&error.to_string());
             }
             replay => return replay.map_err(|error| damaged(&sources.data, &error)),
         }

@@ -18,6 +18,7 @@ use hstore_storage::store::{NewCluster, Store};
 use hstore_term::progress::Progress;
 use hstore_term::{CommandError, IoContext as _, command_error, output};
 
+use super::identity::UNKNOWN_NODE;
 use super::losses::Losses;
 use super::rebuild::rebuild;
 use super::sources::Sources;
@@ -51,13 +52,16 @@ impl Survivor {
     /// Replays the log of the locked directory `data` in `staging`.
     pub(super) fn read(
         data: &Path,
-        identity: Identity,
+        mut identity: Identity,
         staging: Staging,
         discards_damaged: bool,
     ) -> Result<Survivor, CommandError> {
         let new_cluster = random_cluster_id();
         let scratch = staging.path().join("sources");
         let mut sources = Sources::find(data, &scratch, identity.cluster)?;
+        if identity.node == UNKNOWN_NODE {
+            sources.note("the identity is lost, so the cluster may get a new name");
+        }
         let rebuilt = rebuild(&mut sources, &|| replay_target(staging.path(), new_cluster));
         for damage in &sources.damage {
             output::eprint_line(format_args!("warning: {damage}"));
@@ -88,6 +92,11 @@ impl Survivor {
                 ..StartRecord::default()
             }
         });
+        if identity.node == UNKNOWN_NODE {
+            let mut members = membership.members.iter();
+            let own = members.rfind(|(_id, member)| member.startup_name() == record.name);
+            identity.node = own.map_or(UNKNOWN_NODE, |(id, _member)| *id);
+        }
         Ok(Survivor {
             data: data.to_owned(),
             identity,
@@ -115,7 +124,7 @@ impl Survivor {
             keep_owner(&self.data, &self.data.join(name));
         }
         // The node keeps its ID, unless its log ends before the allocation of that ID.
-        let is_allocated = self.identity.node <= machine.notices().newest;
+        let is_allocated = (NodeId(1)..=machine.notices().newest).contains(&self.identity.node);
         let machine = machine.into_recovered_cluster(bump).ok_or_else(|| {
             command_error!(
                 InvalidArgument,

@@ -33,7 +33,7 @@ const FENCE: &str = "proxy";
 const FENCE_TEXT: &str = "hstore has taken over this directory, and this file keeps etcd from \
     starting in it.\nTo return to etcd, follow hstore's migration guide.\n";
 
-const STAGING: &str = "convert.tmp";
+pub(super) const STAGING: &str = "convert.tmp";
 
 /// A node needs a snapshot and a store of the data, and this much for its log.
 const LOG_BYTES: u64 = 256 << 20;

@@ -26,7 +26,7 @@ use hstore_core::error::ErrorCode;
 use hstore_etcd_snapshot::is_etcd_directory;
 use hstore_node::Stage;
 use hstore_proto::hstore::v1::ProbeResponse;
-use hstore_runtime::data_dir::read_identity;
+use hstore_runtime::data_dir::{has_member_files, read_identity};
 use hstore_runtime::{StartRecord, recovery};
 use hstore_term::{CommandError, command_error};
 use tokio::sync::watch;
@@ -76,13 +76,12 @@ pub(crate) struct EtcdStart {
 /// Returns whether the member in `data` has yet to found or join a cluster.
 pub(super) fn is_pending(data: &Path) -> Result<bool, CommandError> {
     let record = Record::read(data)?;
-    if !has_node(data)?
-        || record
-            .as_ref()
-            .is_some_and(|record| record.moving_to.is_some())
-    {
+    if record.as_ref().is_some_and(|it| it.moving_to.is_some()) {
+        return Ok(true);
+    }
+    if !has_node(data)? {
         // A node that has lost its identity must be reported as damaged.
-        return Ok(record.is_some_and(|it| it.moving_to.is_some()) || !data.join("store").exists());
+        return Ok(!has_member_files(data) || data.join(etcd_data::STAGING).exists());
     }
     if record.is_some() && is_etcd_directory(data) {
         return Err(etcd_data::mixed_directory(data));

@@ -18,7 +18,7 @@ pub(in crate::serve) const FILE: MirroredFile = MirroredFile {
 const VERSION: u32 = 1;
 
 /// The entries of a data directory that belong to a node's cluster.
-const NODE_ENTRIES: [&str; 8] = [
+const NODE_ENTRIES: [&str; 9] = [
     "identity",
     StartRecord::COPY,
     StartRecord::FILE,
@@ -26,6 +26,7 @@ const NODE_ENTRIES: [&str; 8] = [
     "store",
     "wal",
     "last-scrub",
+    "repair-history",
     "replacement",
 ];
 

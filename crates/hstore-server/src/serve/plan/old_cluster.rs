@@ -110,6 +110,8 @@ async fn probe(security: &Security, own: &Identity, address: &str) -> Found {
     let mut found = Found::default();
     for (candidate, result) in credentials.probe(address).await.unwrap_or_default() {
         match result {
+            // The cluster ID was lost, so any node may be a member.
+            Ok(_node) if own.cluster.0 == 0 => found.is_unidentified = true,
             Ok(node) if node.cluster_id == own.cluster.0 => {
                 found.nodes.push(NodeId(node.node_id));
                 let describe = async {

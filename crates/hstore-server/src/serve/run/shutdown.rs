@@ -363,9 +363,8 @@ pub(crate) fn failure(name: &str, reason: &StopReason) -> Option<CommandError> {
             Some(err.hint("no acknowledged write is lost; check the disk, then restart the node"))
         }
         StopReason::DataCorrupt(_) => Some(err.hint(
-            "restart the node, which repairs itself from other members. If that fails, remove it \
-             and rejoin with an empty data directory. The only member must keep its files: \
-             restore a backup, or run hstore-server recover --discard-damaged",
+            "all data files were kept. If the other members are running, join with an empty data \
+             directory; otherwise, restore a backup, or run hstore-server recover --discard-damaged",
         )),
         StopReason::Internal(_) => Some(err),
     }

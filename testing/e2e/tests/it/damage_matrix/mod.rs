@@ -56,7 +56,7 @@ fn every_file() {
 #[ignore = "takes minutes; `cargo xtask soak` runs it"]
 fn large_files() {
     run_selected(&SHAPES[..2], 100, |name| {
-        name.contains("Crashed") && (name.contains(".wal") || name.ends_with(".seg"))
+        name.contains("Crashed") && (name.contains(".wal") || name.contains(".seg"))
     });
 }
 
