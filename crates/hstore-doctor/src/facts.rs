@@ -52,6 +52,8 @@ pub(crate) struct NodeFacts {
     pub(crate) address: String,
     pub(crate) probe: Probe,
     pub(crate) status: Option<NodeStatusResponse>,
+    /// Why the status is missing.
+    pub(crate) status_error: Option<String>,
     /// The node's own view of the cluster.
     pub(crate) view: Option<ClusterDescription>,
     /// Round-trip times of small requests.

@@ -177,6 +177,7 @@ async fn probe_node(
         }
         node.foreign_seeds = identity.foreign_seeds;
     }
+    node.status_error = status.as_ref().err().map(ToString::to_string);
     let (status, _) = status.map_err(|error| classify(&error))?;
     if let Some(member) = &status.member {
         node.id = member.node_id;

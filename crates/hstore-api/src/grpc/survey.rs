@@ -38,11 +38,10 @@ pub(crate) async fn describe(
     let (members, stalled) = survey(|until| node.cluster(until), deadline).await;
     let mut description = render::description(node.status(), members, with_stats);
     for row in &mut description.members {
-        if row
-            .member
-            .as_ref()
-            .is_some_and(|member| stalled.contains(&NodeId(member.node_id)))
-        {
+        let id = NodeId(row.member.as_ref().map_or(0, |member| member.node_id));
+        if row.reachable && node.is_short_of_space(id) {
+            "too little free disk space".clone_into(&mut row.problem);
+        } else if stalled.contains(&id) {
             row.problem = format!("did not apply committed entries within {CATCH_UP:?}");
         }
     }

@@ -74,9 +74,16 @@ fn check_quorum(facts: &Facts, findings: &mut Vec<Finding>) {
     let unhealthy: Vec<&str> = unhealthy.iter().map(String::as_str).collect();
     match nodes::health(cluster) {
         Health::NoQuorum { up, total } => {
+            let responding = facts
+                .nodes
+                .iter()
+                .filter(|it| it.probe == Probe::Responding);
+            let causes: String = responding
+                .filter_map(|it| Some(format!("; {}: {}", it.name, it.status_error.as_ref()?)))
+                .collect();
             let message = format!(
                 "{up} of {total} voters are responding and no leader has a majority: writes are \
-                 unavailable"
+                 unavailable{causes}"
             );
             let help = "start the nodes that are down and check connectivity between the peer \
                         ports; if a majority is lost for good, stop a survivor and run \
@@ -303,7 +310,9 @@ fn check_lag(facts: &Facts, findings: &mut Vec<Finding>) {
         return;
     };
     for row in &cluster.members {
-        if MemberHealth::of(cluster, row) == MemberHealth::Behind {
+        let mut node = facts.nodes.iter().filter(|it| it.name == nodes::name(row));
+        let is_explained = node.any(|node| disk_health::problem(node).is_some());
+        if MemberHealth::of(cluster, row) == MemberHealth::Behind && !is_explained {
             let (name, behind) = (nodes::name(row), row.lag);
             let message = format!(
                 "{name} is {behind} entries behind: its disk, CPU or network is slower than that \

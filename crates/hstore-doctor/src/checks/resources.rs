@@ -88,15 +88,14 @@ fn check_free_space(name: &str, disk: &DiskExamination, store_bytes: u64) -> Opt
     // Garbage and the log for a lagging follower grow with the store.
     let required = FREE_BYTES_MIN.max(store_bytes / 4);
     (disk.free_bytes < required).then(|| {
+        let (free, required) = (text::size(disk.free_bytes), text::size(required));
         let message = format!(
-                "{name}: {} of disk space is free, but {} is needed; the cluster rejects writes \
-                 when a voter's disk is nearly full",
-                text::size(disk.free_bytes),
-                text::size(required)
-            );
-let help = "run `df -h; du -xh DATA | sort -h` on its host; free up space, or limit the store \
-             with --quota-bytes";
-Problem.finding(Code::DiskFull, &[name], message, help)
+            "{name}: {free} of disk space is free, but {required} is needed; the cluster rejects \
+             writes when no majority has room"
+        );
+        let help = "run `df -h; du -xh DATA | sort -h` on its host; free up space, or limit the \
+                    store with --quota-bytes";
+        Problem.finding(Code::DiskFull, &[name], message, help)
     })
 }
 
