@@ -25,7 +25,7 @@ use crate::error::{Halt, StopReason};
 use crate::identity::{Identity, Stage};
 use crate::raft::AppliedState;
 use crate::shared::Shared;
-use crate::status::{LeaderState, Recovered, Role};
+use crate::status::{LeaderState, Role};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -211,13 +211,9 @@ impl Reconciler {
         {
             return;
         }
-        // Until the node has caught up, its settings may be outdated.
-        let config = shared.repair.progress.lock().config;
-        let config = config.filter(|_| shared.has_recovered(Recovered::Everything));
         let saving = shared.update_history(|history| {
             history.incarnation = self.identity.incarnation.0;
             history.has_peers = members.len() > 1;
-            history.limit = config.map(|it| it.replacements_per_day).or(history.limit);
         });
         saving.await;
     }

@@ -21,6 +21,7 @@ use hstore_core::proposal::Command;
 use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValue};
 use tokio::time::{Instant, sleep};
 
+use crate::damage::REPLACEMENTS_PER_DAY;
 use crate::env::Env;
 use crate::error::{Halt, NodeError, StopReason};
 use crate::identity::{Identity, IdentityError, Stage};
@@ -117,11 +118,6 @@ pub(crate) async fn run(shared: Arc<Shared>, progress: Progress, was_fenced_at_s
     shared.recovered.send_replace(Recovered::Nothing);
     shared.hub.close();
     tracing::error!(reason, "this member no longer votes or serves data");
-    if was_fenced_at_start {
-        // Without a leader nothing changes, so the node can resume if its files are put back.
-        let leader = || shared.consensus.leader().ok_or(NodeError::NoQuorum);
-        retry(|_deadline| std::future::ready(leader())).await;
-    }
     let incarnation = match progress {
         Progress::Fenced(incarnation) => incarnation,
         Progress::NotNeeded | Progress::TakingOver => Incarnation(shared.tasks.random() | 1),
@@ -129,14 +125,20 @@ pub(crate) async fn run(shared: Arc<Shared>, progress: Progress, was_fenced_at_s
     let save = |identity: Identity| {
         shared.write_files(move |disk, dir| identity.write(disk, &dir.join(DIR)))
     };
-    if !save(Identity::unassigned(incarnation)).await {
+    // The next start finds unusable files again, and can resume if they have been put back. Any
+    // other cause must be remembered at once.
+    if !was_fenced_at_start && !save(Identity::unassigned(incarnation)).await {
         return;
     }
+    let limit = retry(|_deadline| current_limit(&shared)).await;
     // A leader has made contact, even if this node's old files know no other member.
     shared.update_history(|it| it.has_peers = true).await;
-    if let Err(refusal) = shared.check_replacement() {
+    if let Err(refusal) = shared.check_replacement_within(limit) {
         let reason = StopReason::DataCorrupt(format!("{reason}; {refusal}"));
         return shared.shutdown.trigger(reason);
+    }
+    if !save(Identity::unassigned(incarnation)).await {
+        return;
     }
     tracing::warn!("rejoining under a new ID");
     let successor = retry(|deadline| add_successor(&shared, incarnation, deadline)).await;
@@ -164,6 +166,13 @@ pub(crate) async fn remove_old_files(shared: &Shared) {
     if let Ok(Err(error)) = shared.identity_executor.run(remove).await {
         tracing::warn!(%error, "failed to delete the files of a former member ID");
     }
+}
+
+/// Asks the leader for the limit on replacements, because this node's settings may be lost or stale.
+async fn current_limit(shared: &Shared) -> Result<u32, NodeError> {
+    let leader = shared.consensus.leader().ok_or(NodeError::NoQuorum)?;
+    let report = shared.probe(leader).await.or(Err(NodeError::NoQuorum))?;
+    Ok(report.replacements_per_day.unwrap_or(REPLACEMENTS_PER_DAY))
 }
 
 async fn add_successor(

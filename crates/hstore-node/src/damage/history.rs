@@ -28,9 +28,6 @@ pub(crate) struct History {
     /// Whether its cluster has other members.
     #[prost(bool, tag = "2")]
     pub(crate) has_peers: bool,
-    /// The configured limit on replacements per day.
-    #[prost(uint32, optional, tag = "3")]
-    pub(crate) limit: Option<u32>,
     /// The latest replacements, oldest first.
     #[prost(message, repeated, tag = "4")]
     replacements: Vec<Replacement>,
@@ -77,12 +74,13 @@ impl History {
     pub(crate) fn check_replacement(
         &self,
         node: NodeId,
+        limit: u32,
         now: Duration,
     ) -> Result<(), NoReplacement> {
         let earlier = self
             .recent_replacements(now)
             .filter(|it| it.old_id != node.0);
-        match self.limit.unwrap_or(REPLACEMENTS_PER_DAY) {
+        match limit {
             _ if !self.has_peers => Err(NoReplacement::Alone),
             0 => Err(NoReplacement::Disabled),
             limit if earlier.count() >= limit as usize => Err(NoReplacement::Exhausted(limit)),
@@ -143,13 +141,13 @@ mod tests {
             assert!(history.may_restart(DAY));
             history.record_stop(DAY);
             for _attempt in 0..2 {
-                assert_eq!(history.check_replacement(node, DAY), Ok(()));
+                assert_eq!(history.check_replacement(node, 3, DAY), Ok(()));
                 history.record_replacement(node, "", DAY);
             }
         }
         let exhausted = Err(NoReplacement::Exhausted(3));
-        assert_eq!(history.check_replacement(NodeId(4), DAY), exhausted);
-        assert_eq!(history.check_replacement(NodeId(4), 2 * DAY), Ok(()));
+        assert_eq!(history.check_replacement(NodeId(4), 3, DAY), exhausted);
+        assert_eq!(history.check_replacement(NodeId(4), 3, 2 * DAY), Ok(()));
         assert!(!history.may_restart(DAY) && history.may_restart(DAY + STOP_WINDOW));
     }
 
@@ -158,13 +156,12 @@ mod tests {
         let mut history = History {
             incarnation: 1,
             has_peers: true,
-            limit: Some(0),
             failed_entry: Some(7),
             ..History::default()
         };
         history.record_replacement(NodeId(2), "r", Duration::from_millis(3));
         history.record_stop(Duration::from_millis(6));
-        let golden = b"\x01\x09\x01\0\0\0\0\0\0\0\x10\x01\x18\0\
+        let golden = b"\x01\x09\x01\0\0\0\0\0\0\0\x10\x01\
                        \x22\x07\x08\x03\x10\x02\x1a\x01r\x28\x01\x32\x01\x06\x38\x07";
         assert_eq!(encode(&history), golden[..]);
     }

@@ -52,7 +52,7 @@ pub(crate) enum NoReplacement {
          hstore-server recover"
     )]
     Alone,
-    #[error("self-replacements is off; join again with an empty data directory")]
+    #[error("self-replacements is off; turn it on, or join again with an empty data directory")]
     Disabled,
     #[error(
         "this node has reached its limit of self-replacements, {0} a day; replace its disk, and \

@@ -1,7 +1,7 @@
 //! Assembles a node, starts its tasks and reports when it has recovered.
 
 use std::pin::Pin;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use hstore_core::id::{LogIndex, Revision};
@@ -107,7 +107,7 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
         fence,
         hold: Arc::new(ApplyHold::before(history.failed_entry.map(LogIndex))),
     };
-    let consensus = tasks.seeded(builder.open(storage, rpc.clone())).await?;
+    let consensus = Box::pin(tasks.seeded(builder.open(storage, rpc.clone()))).await?;
     let limits = QueueLimits {
         proposals_max: config.proposals_max,
         bytes_max: config.proposal_bytes_max,
@@ -181,6 +181,11 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
         history: Arc::new(Mutex::new(history)),
     });
     shared.repair.progress.lock().status.damage = repairs;
+    let is_damaged = !shared.store().damaged_segments().is_empty();
+    shared
+        .shutdown
+        .has_damaged_values
+        .store(is_damaged, Ordering::Relaxed);
     tasks.spawn_cleanup(close(shared.clone(), flusher.clone(), closed_tx));
     if identity.stage == Stage::Founding && !shared.consensus.is_fenced() {
         let bootstrap = shared.consensus.bootstrap(shared.member());

@@ -43,6 +43,9 @@ pub(crate) struct Report {
     /// Absent before release 0.3.0.
     #[prost(message, optional, tag = "20")]
     pub(crate) space: Option<SpaceReport>,
+    /// The cluster's limit, for a member that cannot read its own settings. Absent before 0.3.0.
+    #[prost(uint32, optional, tag = "21")]
+    pub(crate) replacements_per_day: Option<u32>,
 }
 
 /// A member's use of its disk and its quota.

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use hstore_core::error::ErrorCode;
-use hstore_core::id::{LogId, LogIndex, Term};
+use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
 use hstore_storage::scrub::keep_copy;
@@ -72,9 +72,12 @@ pub(crate) fn recover(
     let has_voted = history.describes(identity.incarnation);
     if !has_voted {
         let members = recovery.header().map(|it| it.membership.members.len());
-        history.has_peers = identity.stage == Stage::Joining || members > Some(1);
+        let has_joined = identity.node != NodeId(1);
+        history.has_peers =
+            identity.stage == Stage::Joining || members.map_or(has_joined, |count| count > 1);
     }
-    let replacement = history.check_replacement(identity.node, env.clock.since_epoch());
+    // The limit is a cluster setting, which the leader reports later.
+    let replacement = history.check_replacement(identity.node, u32::MAX, env.clock.since_epoch());
     let cause = match recovery.open(has_voted, |condition| decide(condition, replacement)) {
         Err(StartError::Corrupt(cause)) => cause,
         result => return result,

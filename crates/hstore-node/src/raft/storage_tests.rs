@@ -93,7 +93,7 @@ struct Builder {
 
 impl StoreBuilder<TypeConfig, Log, Gapless, ()> for Builder {
     async fn build(&self) -> Result<((), Log, Gapless), StorageError<TypeConfig>> {
-        let (log, machine) = self.open(InlineExecutors).await;
+        let (log, machine) = self.open(InlineExecutors);
         Ok(((), log, machine))
     }
 }
@@ -107,7 +107,7 @@ impl WallClock for FixedClock {
 }
 
 impl Builder {
-    async fn open(&self, executors: impl Executors + 'static) -> (Log, Gapless) {
+    fn open(&self, executors: impl Executors + 'static) -> (Log, Gapless) {
         let dir = format!("/data/{}", self.built.fetch_add(1, Ordering::SeqCst));
         let config = NodeConfig {
             segment_bytes: 64 * 1024,
@@ -147,7 +147,7 @@ fn batch_entry(index: u64, proposal: &Bytes) -> Entry {
 #[tokio::test]
 async fn keep_from_tolerates_concurrent_purge() {
     let executors = ManualExecutors::default();
-    let (mut log, machine) = Builder::default().open(executors.clone()).await;
+    let (mut log, machine) = Builder::default().open(executors.clone());
     let entries = (0..200).map(|index| batch_entry(index, &vec![7; 1000].into()));
     log.blocking_append(entries).await.expect("append entries");
 
@@ -168,7 +168,7 @@ async fn keep_from_tolerates_concurrent_purge() {
 #[tokio::test]
 async fn only_unbounded_commands_are_applied_on_executor() {
     let executors = ManualExecutors::default();
-    let (_log, mut machine) = Builder::default().open(executors.clone()).await;
+    let (_log, mut machine) = Builder::default().open(executors.clone());
     let commands = [(1, put("k", ""), false), (2, delete(KeyRange::all()), true)];
     for (index, command, is_broad) in commands {
         let entry = batch_entry(index, &encode_command(command));
@@ -187,7 +187,7 @@ async fn only_unbounded_commands_are_applied_on_executor() {
 
 #[tokio::test]
 async fn deferred_entry_is_unacknowledged_until_a_store_flush_syncs_it() {
-    let (mut log, mut machine) = Builder::default().open(InlineExecutors).await;
+    let (mut log, mut machine) = Builder::default().open(InlineExecutors);
     let entry = || batch_entry(0, &encode_command(put("k", "v")));
     log.writer().defer_sync(log_id(0)..=log_id(0));
     let (done, mut synced) = TypeConfig::oneshot();
@@ -218,7 +218,7 @@ async fn snapshot_at(machine: &mut Gapless, index: u64) -> PathBuf {
 #[tokio::test]
 async fn snapshot_is_retained_while_being_sent() {
     let replicas = Builder::default();
-    let (_log, mut machine) = replicas.open(InlineExecutors).await;
+    let (_log, mut machine) = replicas.open(InlineExecutors);
     let exists = |path: &PathBuf| SnapshotReader::open(&replicas.disk, path).is_ok();
 
     let path = snapshot_at(&mut machine, 1).await;

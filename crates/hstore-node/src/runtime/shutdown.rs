@@ -22,6 +22,8 @@ pub(crate) struct Shutdown {
     restarts_for_damage: bool,
     /// Set when a read finds damage outside the segments, which record their own.
     pub(crate) needs_scrub: Arc<AtomicBool>,
+    /// Whether a segment is known to be damaged. Every write checks this.
+    pub(crate) has_damaged_values: Arc<AtomicBool>,
 }
 
 impl Shutdown {
@@ -89,7 +91,9 @@ impl Shutdown {
             self.store_failed(store, fault);
             return self.stop_error();
         }
-        if !matches!(fault, StoreFault::Snapshot(_)) {
+        if matches!(fault, StoreFault::Snapshot(_)) {
+            self.has_damaged_values.store(true, Ordering::Relaxed);
+        } else {
             self.needs_scrub.store(true, Ordering::Relaxed);
         }
         let reason = format!("this node cannot read the data until it is repaired: {fault}");

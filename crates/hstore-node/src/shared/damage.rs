@@ -9,8 +9,12 @@ impl Shared {
     }
 
     pub(crate) fn check_replacement(&self) -> Result<(), NoReplacement> {
+        self.check_replacement_within(self.repair.config().replacements_per_day)
+    }
+
+    pub(crate) fn check_replacement_within(&self, limit: u32) -> Result<(), NoReplacement> {
         let history = self.history.lock();
-        history.check_replacement(self.identity.node, self.env.clock.since_epoch())
+        history.check_replacement(self.identity.node, limit, self.env.clock.since_epoch())
     }
 
     /// Makes one attempt, in the background, to rejoin under a new ID if the disk is still full.

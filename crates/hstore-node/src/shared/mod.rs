@@ -6,6 +6,7 @@ pub(crate) mod archive;
 mod damage;
 mod injected_bugs;
 mod membership;
+mod needed_values;
 mod probe;
 mod read;
 mod recovery;

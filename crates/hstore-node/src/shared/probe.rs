@@ -57,6 +57,7 @@ impl Shared {
             is_fenced: self.consensus.is_fenced(),
             needs_full_timeout: !self.consensus.is_adaptive(),
             space: Some(self.space_report()),
+            replacements_per_day: Some(self.repair.config().replacements_per_day),
         })
     }
 

@@ -31,8 +31,8 @@ const INLINE_KEYS_MAX: u64 = 1024;
 const VALUE_KEYS: u64 = 16;
 
 /// A comparison returns to the queue of the read pool after each page.
-const PAGE_KEYS: usize = 1024;
-const PAGE_BYTES: usize = 1024 * 1024;
+pub(super) const PAGE_KEYS: usize = 1024;
+pub(super) const PAGE_BYTES: usize = 1024 * 1024;
 
 /// The size of the keys that the preparation may add to a proposal.
 const ADDED_BYTES_MAX: usize = 256 * 1024;

@@ -1,5 +1,6 @@
 //! Submits commands to the proposal queue and returns their outcomes.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
@@ -38,6 +39,9 @@ impl Shared {
         self.check_serving()?;
         if let Some(outcome) = injected_bugs::reject_by_local_quota(self, &proposal) {
             return Ok((self.header(outcome.revision), outcome));
+        }
+        if self.shutdown.has_damaged_values.load(Ordering::Relaxed) {
+            Box::pin(self.check_needed_values(&proposal, deadline)).await?;
         }
         let mut keys = 0;
         if proposal.command.is_broad() {

@@ -246,11 +246,15 @@ async fn node_without_its_log_neither_votes_nor_changes_files_until_a_majority_r
 async fn self_replacement_is_limited_and_remembered_across_restarts() {
     for (limit, refusal) in [(0, "is off"), (1, "1 a day")] {
         let (mut hosts, mut nodes) = filled(3).await;
-        let (host, node) = (&mut hosts[2], &mut nodes[2]);
-        let mut config = RepairConfig::default();
-        config.replacements_per_day = limit;
-        node.configure_self_repair(config);
-        sleep(Duration::from_secs(1)).await;
+        let (host, (node, peers)) = (&mut hosts[2], nodes.split_last_mut().unwrap());
+        let set_limit = |limit| {
+            let mut config = RepairConfig::default();
+            config.replacements_per_day = limit;
+            for peer in &*peers {
+                peer.configure_self_repair(config);
+            }
+        };
+        set_limit(limit);
         for _ in 0..limit {
             host.stop(node, Stop::Kill).await;
             host.harm("wal", Harm::Remove);
@@ -261,7 +265,11 @@ async fn self_replacement_is_limited_and_remembered_across_restarts() {
         }
         host.stop(node, Stop::Kill).await;
         host.harm("wal", Harm::Remove);
-        assert!(host.refusal().await.contains(refusal));
+        host.restart(node).await;
+        let reason = tokio::time::timeout_at(deadline(), node.failed()).await;
+        assert!(reason.unwrap().to_string().contains(refusal));
+        set_limit(limit + 1);
+        host.start_and_heal(node).await;
     }
 }
 

@@ -155,6 +155,27 @@ async fn entry_that_needs_a_damaged_value_costs_the_id_only_if_no_peer_has_that_
 }
 
 #[tokio::test(start_paused = true)]
+async fn write_that_needs_a_value_known_to_be_damaged_is_refused() {
+    let (hosts, mut nodes) = filled(1).await;
+    let (host, node) = (&hosts[0], &mut nodes[0]);
+    host.restart(node).await;
+    damage(host, 0);
+    assert!(!is_readable(node, 0, Consistency::Linearizable).await);
+    for _start in 0..2 {
+        let proposal = Proposal::new(Principal::Node, touch(node));
+        let error = node.submit(proposal, deadline()).await.unwrap_err();
+        assert!(
+            error.to_string().contains("until it is repaired"),
+            "{error}"
+        );
+        put(node, 20, 1).await;
+        host.restart(node).await;
+    }
+    put(node, 0, 1).await;
+    propose(node, touch(node)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn single_node_that_cannot_apply_an_entry_restarts_once_and_names_the_remedy() {
     let (hosts, mut nodes) = filled(1).await;
     let (host, node) = (&hosts[0], &mut nodes[0]);

@@ -94,15 +94,17 @@ async fn replace(shared: &Shared, reason: String, is_still_needed: impl Future<O
             }
         }
         Err(Obstacle(obstacle)) => {
-            tracing::error!(reason, obstacle, "cannot replace this member yet")
+            tracing::error!(reason, obstacle, "cannot replace this member yet");
         }
     }
 }
 
 /// Tries to repair each damaged segment, and returns the first failure.
 pub(super) async fn repair_all(shared: &Shared, executor: &Executor) -> Result<(), Obstacle> {
-    let mut result = Ok(());
-    for path in shared.store().damaged_segments() {
+    let (mut result, damaged) = (Ok(()), shared.store().damaged_segments());
+    let has_damage = &shared.shutdown.has_damaged_values;
+    has_damage.store(!damaged.is_empty(), Ordering::Relaxed);
+    for path in damaged {
         result = result.and(repair(shared, executor, path).await);
     }
     result
