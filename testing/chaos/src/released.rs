@@ -59,7 +59,7 @@ pub(crate) fn server(release: &Release) -> Result<PathBuf> {
     let lock = |root: &Path| fs::read_to_string(root.join("Cargo.lock"));
     let binary = if format_versions(&lock(&source)?) == format_versions(&lock(&shell::root())?) {
         skip_protobuf_compiler(&source)?;
-        write_workspace(&workspace, &source)?;
+        write_workspace(&workspace)?;
         // Requesting any test adds the features of all dev-dependencies, as in `shell::build`.
         build.args(["build", "--workspace", "--test=features"]);
         build.args(["--config", r#"profile.dev.package."*".incremental=false"#]);
@@ -103,16 +103,16 @@ fn skip_protobuf_compiler(source: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Links this tree's packages into `workspace`, and adds one that runs the server in `source`.
-fn write_workspace(workspace: &Path, source: &Path) -> Result<()> {
+/// Links this tree's packages into `workspace`, and adds one that runs the released server.
+fn write_workspace(workspace: &Path) -> Result<()> {
     let (root, package) = (shell::root(), workspace.join("released-server"));
     for directory in ["src", "tests"] {
         fs::create_dir_all(package.join(directory))?;
     }
     fs::write(package.join("Cargo.toml"), MANIFEST)?;
     fs::write(package.join("tests/features.rs"), "")?;
-    let main = source.join("crates/hstore-server/src/main.rs");
-    fs::copy(main, package.join("src/main.rs"))?;
+    let main = "fn main() -> std::process::ExitCode { hstore_server::main() }";
+    fs::write(package.join("src/main.rs"), main)?;
     for directory in ["crates", "patches", "testing", "xtask"] {
         symlink(root.join(directory), workspace.join(directory))?;
     }

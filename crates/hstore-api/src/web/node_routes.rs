@@ -92,7 +92,8 @@ pub(super) const TABLE: &[Route] = &[
     checks("/readyz", READY),
     checks("/readyz/data_corruption", &[Check::DataCorruption]),
     checks("/readyz/linearizable_read", &[Check::LinearizableRead]),
-    checks("/readyz/may_stop", &[Check::MayStop]),
+    // A healthy single node responds with 503.
+    checks("/readyz/may_stop", &[Check::MayStop]).no_fuzzing(),
     checks("/readyz/non_learner", &[Check::NonLearner]),
     checks("/readyz/serializable_read", &[Check::SerializableRead]),
 ];

@@ -5,6 +5,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use hstore_core::injected_bugs::{self, Bug};
+
 use super::{SnapshotError, SnapshotHeader, SnapshotReader, file_name, newest_unverified};
 use crate::disk::{Disk, read_file, write_file};
 
@@ -38,6 +40,10 @@ pub fn repair_from_copy(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, 
 
 /// Durably copies the valid snapshot at `path`, unless the disk is full.
 pub(crate) fn save_copy(disk: &dyn Disk, path: &Path) -> Result<(), SnapshotError> {
+    if injected_bugs::is_enabled(Bug::SnapshotFolderNotSynced) {
+        // Writing the copy would sync the directory.
+        return Ok(());
+    }
     match duplicate(disk, path, &path.with_file_name(COPY)) {
         Err(error) if error.is_disk_full() => Ok(()),
         result => result,

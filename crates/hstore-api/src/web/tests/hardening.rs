@@ -202,7 +202,8 @@ async fn unknown_host_reaches_only_health_checks_and_version() {
         let reply = HttpReply::parse(&exchange(world.address, text.as_bytes()).await);
         let exempt = ["/health", "/livez", "/readyz", "/version"];
         if exempt.iter().any(|prefix| path.starts_with(prefix)) {
-            assert_eq!(reply.status, 200, "{path}: {reply:?}");
+            let status = if path.ends_with("may_stop") { 503 } else { 200 };
+            assert_eq!(reply.status, status, "{path}: {reply:?}");
         } else {
             reply.assert_problem(421, "unknown_host");
         }
