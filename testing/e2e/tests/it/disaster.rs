@@ -352,8 +352,7 @@ fn node_without_an_identity_never_starts_empty_and_is_recovered() {
             fs::remove_file(node.data.join(file)).ok();
         }
         fs::remove_dir_all(node.data.join(lost)).unwrap();
-        let start = format!("start --data data-{name}");
-        let (_code, output) = world.launch(name, start).wait_exit();
+        let (_code, output) = world.launch(name, "start").wait_exit();
         assert_contains(&output, "has lost its `identity` file");
         assert_eq!(recover(&world, name).json()["cluster"], "prod");
         node.restart();
