@@ -202,6 +202,20 @@ async fn deferred_entry_is_unacknowledged_until_a_store_flush_syncs_it() {
     assert!(is_synced, "the store is ahead of the log");
 }
 
+#[tokio::test]
+async fn log_keeps_entries_that_are_applied_and_not_in_a_snapshot() {
+    let (log, mut machine) = Builder::default().open(InlineExecutors);
+    let mut log = log.checked_against(machine.0.applied.subscribe(), machine.0.snapshots.clone());
+    let entry = || batch_entry(0, &encode_command(put("k", "v")));
+    log.blocking_append([entry()]).await.expect("append entry");
+    let entries = futures::stream::iter([Ok((entry(), None))]);
+    machine.apply(entries).await.expect("apply entry");
+    let truncated = log.truncate_after(None).await.unwrap_err();
+    assert!(truncated.to_string().contains("applied"), "{truncated}");
+    let purged = log.purge(entry().log_id).await.unwrap_err();
+    assert!(purged.to_string().contains("snapshot"), "{purged}");
+}
+
 /// Applies entries up to `index` and builds a snapshot.
 async fn snapshot_at(machine: &mut Gapless, index: u64) -> PathBuf {
     let entry = Entry::new_blank(RaftLogId::new(LeaderId::new(1, 1), index));

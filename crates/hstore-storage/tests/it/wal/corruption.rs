@@ -232,3 +232,19 @@ fn rewrite_survives_a_power_loss_at_any_step() {
         }
     }
 }
+
+#[test]
+fn salvage_does_not_trust_the_vote_before_damaged_bytes() {
+    let disk = MemoryDisk::new();
+    let (mut wal, _) = open_wal(&disk, OPTIONS).unwrap();
+    for (index, vote) in [(0, "old vote"), (1, "new vote")] {
+        wal.save_vote(vote.into()).unwrap();
+        wal.append(vec![entry(index, 1, 10)]).unwrap();
+    }
+    wal.close().unwrap();
+    let path = &files(&disk)[0].0;
+    let bytes = content(&disk, path).unwrap();
+    let offset = bytes.windows(8).position(|it| it == b"new vote").unwrap();
+    assert!(disk.flip(path, offset as u64, 1));
+    assert_eq!(Salvage::read(&disk, Path::new(DIR)).unwrap().state(), None);
+}
