@@ -361,7 +361,7 @@ impl Shared {
     }
 
     /// Makes `address` the current node and starts member discovery if it is due.
-    fn on_success(self: &Arc<Self>, address: &Address) {
+    pub(crate) fn on_success(self: &Arc<Self>, address: &Address) {
         self.pool().prefer(address);
         self.has_succeeded.store(true, Ordering::Relaxed);
         match self.discovery.load(Ordering::Relaxed) {

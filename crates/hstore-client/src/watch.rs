@@ -19,11 +19,13 @@ use hstore_proto::convert::keys;
 use hstore_proto::etcdserverpb::watch_client::WatchClient;
 use hstore_proto::etcdserverpb::watch_create_request::FilterType;
 use hstore_proto::etcdserverpb::watch_request::RequestUnion;
-use hstore_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use hstore_proto::etcdserverpb::{
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
 use hstore_proto::mvccpb::{self, event::EventType};
 use hstore_proto::{metadata, status};
-use tokio::sync::{Notify, oneshot};
-use tokio::time::sleep;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{sleep, timeout};
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
@@ -39,6 +41,9 @@ use crate::retry::{BACKOFF_MAX, BACKOFF_MIN, Kind, Timeouts};
 /// How long a watch looks for its own cluster after finding another one. Only one address may have
 /// been reused, while the other nodes elect a leader.
 const MISMATCH_GRACE: Duration = Duration::from_secs(3);
+
+/// How often a watch that has an end asks the node for its progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A put or deletion of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -218,6 +223,21 @@ impl Watch {
         }
     }
 
+    /// Like [`Watch::next`], but returns `None` once the past revision `last` has been delivered.
+    #[doc(hidden)]
+    pub async fn next_through(&mut self, last: Revision) -> Result<Option<Batch>, Error> {
+        while self.ready().await? <= last {
+            if let Some((_address, stream)) = &self.stream {
+                let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+                let _may_be_pending = stream.requests.try_send(WatchRequest { request_union });
+            }
+            if let Ok(batch) = timeout(PROGRESS_INTERVAL, self.next()).await {
+                return batch.map(Some);
+            }
+        }
+        Ok(None)
+    }
+
     /// Processes a response and returns a batch if it completes one.
     fn handle_response(&mut self, response: WatchResponse) -> Result<Option<Batch>, Error> {
         self.failures = 0;
@@ -282,6 +302,8 @@ impl Watch {
         if self.request.start_revision == 0 {
             self.request.start_revision = created_at.0 + 1;
         }
+        // A watch may be the only call, and must know the other members before this one fails.
+        shared.on_success(&address);
         self.stream = Some((address, opened));
         Ok(())
     }
@@ -292,7 +314,7 @@ struct WatchStream {
     created: WatchResponse,
     stream: Streaming<WatchResponse>,
     /// Ends the request body on drop. An open body would keep the watch alive on the node.
-    _open: oneshot::Sender<WatchRequest>,
+    requests: mpsc::Sender<WatchRequest>,
 }
 
 /// Opens a stream and waits until the watch is created. The call's deadline covers only this step.
@@ -307,8 +329,8 @@ async fn open(
         request_union: Some(RequestUnion::CreateRequest(create)),
     };
     // Keep the request half open, since closing it would end the stream.
-    let (open, closed) = oneshot::channel();
-    let requests = stream::iter([create]).chain(stream::once(closed).flat_map(stream::iter));
+    let (sender, mut later) = mpsc::channel(1);
+    let requests = stream::iter([create]).chain(stream::poll_fn(move |cx| later.poll_recv(cx)));
     let mut request = Request::from_parts(headers, extensions, requests);
     request
         .metadata_mut()
@@ -326,7 +348,7 @@ async fn open(
         Some(created) if created.created => Ok(Response::new(WatchStream {
             created,
             stream,
-            _open: open,
+            requests: sender,
         })),
         Some(_other) => Err(status::failure(
             ErrorCode::Internal,
