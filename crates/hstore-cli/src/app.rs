@@ -146,6 +146,7 @@ impl App {
         Context {
             client,
             flags: line.settings(),
+            connection: line.connection_words(),
             input: Input {
                 base64: self.global.base64,
                 stdin,
@@ -288,6 +289,8 @@ fn interrupted(command: &Command) -> Failure {
             | Command::Expire { .. }
             | Command::Cas(_)
             | Command::Txn(_)
+            | Command::Revert(_)
+            | Command::Import(_)
     );
     let message = if is_write {
         "interrupted; the outcome of the write is unknown and it may still be applied"

@@ -65,7 +65,12 @@ pub(crate) fn needs(input: Input, command: &Command) -> Option<String> {
     let all = &OsString::new();
     match command {
         Command::Get(args) => one(READ, &args.key),
-        Command::History(args) => one(READ, &args.key),
+        Command::History(args) => range(READ, &args.key, args.prefix),
+        Command::Diff(args) => range(READ, &args.key, args.prefix),
+        Command::Revert(args) => range(BOTH, &args.key, args.prefix),
+        Command::Import(args) if args.sync => range(BOTH, args.prefix.as_ref()?, true),
+        Command::Register(args) => one(WRITE, &args.key),
+        Command::Set(args) if args.if_absent || args.keep_ttl => one(BOTH, &args.key),
         Command::Ttl { key } => one(READ, key),
         Command::Mget { key } | Command::Exists { key } => each(READ, key, false),
         Command::Read(args) => range(READ, args.key.as_ref().unwrap_or(all), args.key.is_none()),

@@ -34,7 +34,7 @@ async fn main(arguments: Vec<OsString>) -> ExitCode {
     match cli.command {
         Some(command) => match app.run_once(&command).await {
             Ok(()) => Exit::Ok.into(),
-            // The child process of `lock` has already reported its own error.
+            // The child process has already reported its own error.
             Err(Failure::ChildFailed { exit }) => ExitCode::from(exit),
             Err(failure) => {
                 let exit = app.report(&failure);

@@ -30,10 +30,10 @@ pub(crate) enum Failure {
     Conflict(String),
     #[error("{0}")]
     Timeout(String),
-    /// The child process of `lock` could not be started.
+    /// A child process could not be started.
     #[error("{program}: {}", reason(error))]
     Spawn { program: String, error: io::Error },
-    /// The child process of `lock` exited with a nonzero code.
+    /// A child process exited with a nonzero code.
     #[error("the command exited with code {exit}")]
     ChildFailed { exit: u8 },
     /// `doctor` found problems and has already printed them.
@@ -53,7 +53,7 @@ pub(crate) enum Failure {
     /// Writing to stdout failed.
     #[error("cannot write output: {}", reason(.0))]
     Output(#[from] io::Error),
-    /// An import stored only some of its pairs.
+    /// Only some of the writes were made.
     #[error("{summary}")]
     Partial {
         summary: String,

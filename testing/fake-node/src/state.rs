@@ -147,10 +147,12 @@ impl State {
             request_op::Request::RequestPut(put) => Some(put),
             _ => None,
         };
+        // No key has a lease. Every other comparison fails.
+        let is_lease = |it: &etcd::Compare| it.target() == etcd::compare::CompareTarget::Lease;
         etcd::TxnResponse {
             header: Some(self.write(request.success.into_iter().filter_map(put))),
             responses: vec![etcd::ResponseOp { response }; reads],
-            succeeded: false,
+            succeeded: request.compare.iter().any(is_lease),
         }
     }
 

@@ -12,7 +12,7 @@ use super::{Consistency, duration};
 /// Arguments for `import`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Import {
-    /// Input file, or `-` for standard input
+    /// Input file, a directory with one file per key, or `-` for standard input
     pub(crate) file: PathBuf,
     /// Input format [default: detected from the contents and the file's name]
     #[arg(long, value_enum, ignore_case = true)]
@@ -23,7 +23,7 @@ pub(crate) struct Import {
     /// Put this before every key, such as app/
     #[arg(long)]
     pub(crate) prefix: Option<OsString>,
-    /// Check the input and show its first pairs (all with `--output raw`); needs no cluster
+    /// Check the input and show its first pairs (all with `--output raw`), or the changes of --sync
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Text encoding, such as windows-1251 or shift_jis [default: detected]
@@ -50,6 +50,15 @@ pub(crate) struct Import {
     /// Skip invalid or oversized pairs instead of stopping
     #[arg(long = "skip-failed")]
     pub(crate) skip_failed: bool,
+    /// Keep the TTLs of existing keys, which an import otherwise removes
+    #[arg(long)]
+    pub(crate) keep_ttl: bool,
+    /// Write only the differences, and delete the other keys under --prefix
+    #[arg(long, requires = "prefix", conflicts_with_all = ["from_line", "skip_failed", "keep_ttl", "batch", "in_flight"])]
+    pub(crate) sync: bool,
+    /// Skip the confirmation prompt of --sync
+    #[arg(short, long)]
+    pub(crate) yes: bool,
 }
 
 /// The formats that `import` reads.
@@ -104,6 +113,9 @@ pub(crate) struct Export {
     /// Remove the prefix from the keys; `import --prefix` restores it
     #[arg(long, requires = "prefix")]
     pub(crate) strip_prefix: bool,
+    /// Leave out the keys that have a lease, such as locks and service registrations
+    #[arg(long)]
+    pub(crate) skip_leased: bool,
     #[command(flatten)]
     pub(crate) consistency: Consistency,
 }

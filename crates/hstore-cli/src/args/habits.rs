@@ -32,9 +32,9 @@ const RENAMES: [(&str, &str, &str); 16] = [
 ];
 
 /// The commands whose first argument is a key.
-const KEY_COMMANDS: [&str; 18] = [
-    "append", "cas", "change", "decr", "delete", "exists", "expire", "get", "history", "incr",
-    "mget", "patch", "read", "scan", "set", "ttl", "update", "watch",
+const KEY_COMMANDS: [&str; 21] = [
+    "append", "cas", "change", "decr", "delete", "diff", "edit", "exists", "expire", "get",
+    "history", "incr", "mget", "patch", "read", "revert", "scan", "set", "ttl", "update", "watch",
 ];
 
 /// The options with a value that the command may not define, such as --limit for `get --prefix`.
@@ -92,7 +92,7 @@ impl Line {
         while let Some(word) = words.next() {
             if word == "--" {
                 line.operands
-                    .extend((line.path == ["lock"]).then(|| word.clone()));
+                    .extend(line.runs_command().then(|| word.clone()));
                 line.operands.extend(words.by_ref().cloned());
             } else if is_flag(word) {
                 let mut parts = word.as_bytes().splitn(2, |byte| *byte == b'=');
@@ -132,6 +132,11 @@ impl Line {
 
     fn command(&self) -> &str {
         self.path.first().map_or("", String::as_str)
+    }
+
+    /// Returns whether `--` may introduce a command to run, and must keep its position.
+    fn runs_command(&self) -> bool {
+        matches!(self.command(), "lock" | "register")
     }
 
     fn has(&self, name: &str) -> bool {
@@ -286,6 +291,7 @@ impl Line {
             .iter()
             .filter_map(|flag| flag.name.to_str())
             .collect();
+        let runs_command = self.runs_command();
         let hint = hints::find(self.command(), &flags, &self.operands);
         // `help` accepts no options after it, and `--help` describes the command before it.
         let is_leading =
@@ -295,7 +301,7 @@ impl Line {
             .operands
             .iter()
             .any(|word| word.as_bytes().starts_with(b"-"));
-        let separator = (has_hyphen && self.path != ["lock"]).then(|| "--".into());
+        let separator = (has_hyphen && !runs_command).then(|| "--".into());
         let words = (leading.into_iter().map(Flag::into_word))
             .chain(self.path.into_iter().map(Into::into))
             .chain(own.into_iter().map(Flag::into_word))
@@ -419,7 +425,7 @@ mod tests {
             ("EVAL script 0", "`function add`"),
             ("flushall", "--prefix"),
             ("endpoint health", "`doctor`"),
-            ("set k v NX", "--if-rev 0"),
+            ("set k v NX", "--if-absent"),
             ("set k two words", "quote"),
             ("set k -pretty", "port number"),
             ("put k", "standard input"),

@@ -12,7 +12,7 @@ const COMMANDS: &[(&str, &str)] = &[
         "eval|evalsha|fcall|script",
         "add a WebAssembly function with `function add`, and call it with `change KEY FUNCTION`",
     ),
-    ("setnx", "use `cas KEY --if-rev 0 VALUE`"),
+    ("setnx", "use `set KEY VALUE --if-absent`"),
     ("setex|psetex", "use `set KEY VALUE --ttl TIME`"),
     ("pexpire|expireat|pexpireat|getex", "use `expire KEY TIME`"),
     ("pttl|expiretime", "use `ttl KEY`"),
@@ -97,7 +97,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ),
     ("--prev-kv", "use `history KEY`, or `watch --prev`"),
     ("--ignore-value", "use `expire KEY TIME`"),
-    ("--ignore-lease", "use `set KEY VALUE --lease LEASE`"),
+    ("--ignore-lease", "use --keep-ttl"),
     ("--physical", "use `compact --wait`"),
     (
         "--peer-urls",
@@ -136,7 +136,7 @@ pub(super) fn find(command: &str, flags: &[&str], operands: &[OsString]) -> Opti
     };
     let advice = match (command, operands.len()) {
         _ if !flags.iter().all(is_known) => return None,
-        ("set", _) if is_third("nx") => "for NX, use `cas KEY --if-rev 0 VALUE`",
+        ("set", _) if is_third("nx") => "for NX, use `set KEY VALUE --if-absent`",
         ("set", _) if is_third("xx") => "for XX, use `update KEY VALUE`",
         ("set" | "update" | "append", 3..) => {
             "too many arguments; quote a value with spaces, as in 'a b'"

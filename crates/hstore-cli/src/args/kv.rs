@@ -53,6 +53,12 @@ pub(crate) struct Set {
     /// Attach the key to this lease (hexadecimal ID)
     #[arg(long, value_name = "LEASE", value_parser = lease_id)]
     pub(crate) lease: Option<i64>,
+    /// Keep the key's TTL, which a write otherwise removes
+    #[arg(long, conflicts_with_all = ["ttl", "lease", "if_absent"])]
+    pub(crate) keep_ttl: bool,
+    /// Exit with code 4 instead of replacing an existing key
+    #[arg(long)]
+    pub(crate) if_absent: bool,
 }
 
 /// Arguments for `update`.
@@ -62,6 +68,9 @@ pub(crate) struct Update {
     pub(crate) key: OsString,
     #[command(flatten)]
     pub(crate) source: ValueSource,
+    /// Keep the key's TTL, which a write otherwise removes
+    #[arg(long)]
+    pub(crate) keep_ttl: bool,
 }
 
 /// Subcommands of `lease`.
@@ -161,6 +170,9 @@ pub(crate) struct Cas {
     pub(crate) if_value: Option<OsString>,
     #[command(flatten)]
     pub(crate) source: NewValueSource,
+    /// Keep the key's TTL, which a write otherwise removes
+    #[arg(long)]
+    pub(crate) keep_ttl: bool,
 }
 
 /// The source of the new value for `cas`.
@@ -180,6 +192,9 @@ pub(crate) struct NewValueSource {
 pub(crate) struct History {
     /// Key to look up
     pub(crate) key: OsString,
+    /// Print the changes to all keys that start with KEY
+    #[arg(long)]
+    pub(crate) prefix: bool,
     /// Maximum number of versions to print
     #[arg(long, value_name = "COUNT", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) limit: u64,
@@ -188,8 +203,48 @@ pub(crate) struct History {
     pub(crate) before: Option<i64>,
 }
 
+/// Arguments for `diff`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Diff {
+    /// Key to compare
+    pub(crate) key: OsString,
+    /// Compare all keys that start with KEY
+    #[arg(long)]
+    pub(crate) prefix: bool,
+    /// Revision of the old state
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    pub(crate) from: i64,
+    /// Revision of the new state [default: the current one]
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    pub(crate) to: Option<i64>,
+}
+
+/// Arguments for `revert`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Revert {
+    /// Key to revert
+    pub(crate) key: OsString,
+    /// Revert all keys that start with KEY, and delete those created later
+    #[arg(long)]
+    pub(crate) prefix: bool,
+    /// Revision to return to
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    pub(crate) to: i64,
+    /// List the changes without making them
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Skip the confirmation prompt
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+}
+
+const WATCH_HELP: &str = "COMMAND reads the value from standard input, and receives HSTORE_WATCH_KEY, \
+     HSTORE_WATCH_EVENT (put or delete), HSTORE_WATCH_REVISION and etcdctl's ETCD_WATCH_ variables. \
+     If it fails, the watch ends with its exit code.";
+
 /// Arguments for `watch`.
 #[derive(Args, Clone, Debug)]
+#[command(after_help = WATCH_HELP)]
 pub(crate) struct Watch {
     /// Key to watch
     pub(crate) key: OsString,
@@ -208,6 +263,10 @@ pub(crate) struct Watch {
     /// Exit after COUNT changes [default: run until Ctrl-C]
     #[arg(short = 'n', long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: Option<u64>,
+    /// Command to run for each change, one at a time
+    // `last` would break `watch -- -KEY`, so the parser checks for the separator.
+    #[arg(value_name = "COMMAND")]
+    pub(crate) command: Vec<OsString>,
 }
 
 /// A kind of change.

@@ -1,4 +1,4 @@
-//! Arguments for `lock` and `elect`.
+//! Arguments for `lock`, `register` and `elect`.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::parse_ttl;
 const LOCK_HELP: &str = "COMMAND receives the lock key in HSTORE_LOCK_KEY and the fencing token in \
      HSTORE_LOCK_REVISION. Guard its writes by comparing the token.\n\
      \nExits with COMMAND's exit code, 128+N if signal N killed it, or 126 or 127 if it cannot be \
-     started. If the lock is lost, COMMAND receives SIGTERM, then SIGKILL after 5 s, and the exit \
+     started. If the lock is lost, COMMAND and its children get SIGTERM, then SIGKILL after 5 s, and the exit \
      code is 4. --timeout limits the wait for the lock; by default there is no limit.";
 
 /// Arguments for `lock`.
@@ -22,7 +22,26 @@ pub(crate) struct Lock {
     /// Lease TTL, such as 10s or 1m; the lock is lost if the lease expires
     #[arg(long, value_name = "TIME", value_parser = parse_ttl, default_value = "10s")]
     pub(crate) ttl: Duration,
+    /// If the lock is busy, name its holder and exit with code 4
+    #[arg(long)]
+    pub(crate) no_wait: bool,
     /// Command to run while holding the lock [default: hold it until Ctrl-C]
+    #[arg(last = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<OsString>,
+}
+
+/// Arguments for `register`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Register {
+    /// Key to set; COMMAND receives it in HSTORE_REGISTER_KEY
+    pub(crate) key: OsString,
+    /// Value to store, such as the service's address
+    #[arg(allow_negative_numbers = true)]
+    pub(crate) value: OsString,
+    /// How long the key outlives a failure of this host
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl, default_value = "10s")]
+    pub(crate) ttl: Duration,
+    /// Command to run [default: keep the key until Ctrl-C]
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
 }

@@ -7,6 +7,7 @@ mod auth;
 mod bulk;
 mod change;
 mod context;
+mod groups;
 mod habits;
 mod hints;
 mod kv;
@@ -33,10 +34,10 @@ use change::AFTER_CHANGE_HELP;
 pub(crate) use change::{Append, Bounds, Change, Count, Functions, Patch, QueryKind, QueryOptions};
 pub(crate) use context::Contexts;
 pub(crate) use kv::{
-    Cas, ChangeKind, Consistency, Delete, Get, History, Lease, ListOptions, ReadAll, Scan, Set,
-    Update, Watch,
+    Cas, ChangeKind, Consistency, Delete, Diff, Get, History, Lease, ListOptions, ReadAll, Revert,
+    Scan, Set, Update, Watch,
 };
-pub(crate) use lock::{Elect, Lock};
+pub(crate) use lock::{Elect, Lock, Register};
 pub(crate) use txn::{Clause, CompareOp, Condition, Operation, Txn};
 pub(crate) use usages::{first_paragraph, missing_subcommand, print_help, subcommand_names, usage};
 
@@ -170,6 +171,25 @@ pub(crate) struct Global {
 }
 
 impl Global {
+    /// Returns the options that select the cluster and the user, without any password.
+    pub(crate) fn connection_words(&self) -> Vec<String> {
+        let path = |file: &Option<PathBuf>| Some(file.as_ref()?.display().to_string());
+        let user = self.user.as_ref().and_then(|user| user.split(':').next());
+        let options = [
+            ("-h", (!self.host.is_empty()).then(|| self.host.join(","))),
+            ("--cluster", self.cluster.clone()),
+            ("--context", self.context.clone()),
+            ("--user", user.map(str::to_owned)),
+            ("--cacert", path(&self.cacert)),
+            ("--cert", path(&self.cert)),
+            ("--key", path(&self.key_file)),
+        ];
+        let given = options
+            .into_iter()
+            .filter_map(|(name, it)| it.map(|it| [name.to_owned(), it]));
+        given.flatten().collect()
+    }
+
     /// Returns the options that a context can store.
     pub(crate) fn settings(&self) -> Settings {
         Settings {
@@ -271,8 +291,17 @@ pub(crate) enum Command {
     /// Manage WebAssembly change functions
     #[command(subcommand)]
     Function(Functions),
-    /// Print a key's history, newest first
+    /// Print the history of a key or prefix, newest first
     History(History),
+    /// Show how a key or prefix differs between two revisions
+    Diff(Diff),
+    /// Return a key or prefix to an earlier revision
+    Revert(Revert),
+    /// Change a key's value in $VISUAL or $EDITOR
+    Edit {
+        /// Key to edit or create
+        key: OsString,
+    },
     /// Manage leases, which delete their keys when they expire
     #[command(subcommand)]
     Lease(Lease),
@@ -285,12 +314,14 @@ pub(crate) enum Command {
     /// Enable or disable authentication
     #[command(subcommand)]
     Auth(Auth),
-    /// Stream changes to a key or prefix
+    /// Stream changes to a key or prefix, or run a command for each
     Watch(Watch),
     /// Run an atomic if/then/else transaction
     Txn(Txn),
     /// Hold a lock while a command runs, or until Ctrl-C
     Lock(Lock),
+    /// Keep a key in the store while a command runs
+    Register(Register),
     /// Campaign in an election and lead until Ctrl-C, or observe its leader
     Elect(Elect),
     /// List the cluster's nodes and their health

@@ -1,15 +1,18 @@
 //! Builds the clap parsers with custom usage lines, and formats their errors.
 
+use std::cell::RefCell;
 use std::ffi::OsString;
 
 use clap::error::ErrorKind;
 use clap::{Command, CommandFactory as _, FromArgMatches};
 
+use super::groups::with_groups;
 use super::{Cli, ShellLine, habits};
 
 /// Usage lines for commands with a required argument group, which clap would list first regardless
-/// of its position.
-const USAGES: [&str; 8] = [
+/// of its position, and for `watch`.
+const USAGES: [&str; 9] = [
+    "watch [OPTIONS] <KEY> [-- <COMMAND>...]",
     "set [OPTIONS] <KEY> <VALUE|-|--file FILE>",
     "update [OPTIONS] <KEY> <VALUE|-|--file FILE>",
     "cas [OPTIONS] <KEY> <--if-rev REVISION|--if-value VALUE> <NEW|-|--file FILE>",
@@ -29,7 +32,7 @@ impl Cli {
     /// Parses `arguments`, which starts with the program name.
     pub(crate) fn parse_args(arguments: &[OsString]) -> Result<Cli, clap::Error> {
         let (program, words) = arguments.split_at(arguments.len().min(1));
-        let (mut cli, notes) = parse::<Cli>(Cli::grammar, program, words)?;
+        let (mut cli, notes) = parse::<Cli>(&mut Cli::grammar(), program, words)?;
         cli.global.notes = notes;
         Ok(cli)
     }
@@ -43,7 +46,11 @@ impl ShellLine {
 
     /// Parses the words of a shell line.
     pub(crate) fn parse_args(words: &[OsString]) -> Result<ShellLine, clap::Error> {
-        let (mut line, notes) = parse::<ShellLine>(ShellLine::grammar, &[], words)?;
+        thread_local! {
+            /// Building the grammar costs several times as much as running a command.
+            static GRAMMAR: RefCell<Command> = RefCell::new(ShellLine::grammar());
+        }
+        let (mut line, notes) = GRAMMAR.with_borrow_mut(|it| parse::<ShellLine>(it, &[], words))?;
         line.global.notes = notes;
         Ok(line)
     }
@@ -51,26 +58,38 @@ impl ShellLine {
 
 /// Parses `words` or, if they are invalid, their translation. Also returns the translation's notes.
 fn parse<T: FromArgMatches>(
-    grammar: fn() -> Command,
+    grammar: &mut Command,
     program: &[OsString],
     words: &[OsString],
 ) -> Result<(T, Vec<String>), clap::Error> {
-    let attempt = |words: &[OsString]| {
-        let mut grammar = grammar();
+    let after_separator = words
+        .iter()
+        .skip_while(|word| *word != "--")
+        .skip(1)
+        .count();
+    let attempt = |grammar: &mut Command, words: &[OsString]| {
         let matches = grammar.try_get_matches_from_mut(program.iter().chain(words))?;
-        T::from_arg_matches(&matches).map_err(|error| error.format(&mut grammar))
+        let watch = matches.subcommand_matches("watch");
+        if watch
+            .and_then(|it| it.get_raw("command"))
+            .is_some_and(|it| it.len() > after_separator)
+        {
+            let message =
+                "`watch` takes one key; use --prefix for a range, or put -- before a command";
+            return Err(clap::Error::raw(ErrorKind::TooManyValues, message));
+        }
+        T::from_arg_matches(&matches).map_err(|error| error.format(grammar))
     };
-    let error = match attempt(words) {
+    let error = match attempt(grammar, words) {
         Err(error) if error.use_stderr() => error,
         result => return Ok((result?, Vec::new())),
     };
-    let mut built = grammar();
-    built.build();
+    grammar.build();
     let explain = |hint| clap::Error::raw(ErrorKind::InvalidValue, hint);
-    let translation = habits::translate(&built, words)
+    let translation = habits::translate(grammar, words)
         .map_err(explain)?
         .ok_or(error)?;
-    match (attempt(&translation.words), translation.hint) {
+    match (attempt(grammar, &translation.words), translation.hint) {
         (Err(error), Some(hint)) if error.use_stderr() => Err(explain(hint)),
         (result, _) => Ok((result?, translation.notes)),
     }
@@ -96,7 +115,7 @@ pub(crate) fn subcommand_names(command: &Command) -> Vec<String> {
 }
 
 fn with_usages(grammar: Command, prefix: &str) -> Command {
-    USAGES.iter().fold(grammar, |grammar, usage| {
+    USAGES.iter().fold(with_groups(grammar), |grammar, usage| {
         let path = usage.split(' ').take_while(|word| *word != "[OPTIONS]");
         let path: Vec<&str> = path.collect();
         with_usage(grammar, &path, format!("{prefix}{usage}"))

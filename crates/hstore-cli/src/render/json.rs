@@ -25,6 +25,8 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
         }
         Data::Number(name, number) => json!({*name: number}),
         Data::Written(revision) => json!({"revision": revision}),
+        Data::Unchanged(revision) => json!({"revision": revision, "unchanged": true}),
+        Data::Planned(report) => report.json(),
         Data::WrittenWithLease { revision, lease } => {
             let mut value = self::lease(view, lease);
             value["revision"] = (*revision).into();

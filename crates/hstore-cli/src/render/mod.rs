@@ -3,6 +3,7 @@
 mod auth;
 mod change;
 mod context;
+mod difference;
 mod doctor;
 mod escaping;
 mod json;
@@ -21,6 +22,7 @@ use hstore_client::{Change, KeyValue};
 use hstore_term::Table;
 use hstore_term::output::eprint_line;
 
+pub(crate) use self::difference::{diff, planned};
 pub(crate) use self::escaping::Escaping;
 pub(crate) use self::view::View;
 use crate::args::Format;

@@ -17,7 +17,9 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
             found.try_for_each(|found| pair(out, view, found, false))
         }
         Data::Number(_, number) => writeln!(out, "{number}"),
-        Data::Written(revision) | Data::Compacted { revision } => {
+        Data::Planned(report) if report.is_dry_run => Ok(()),
+        Data::Planned(report) => writeln!(out, "{}", report.changes()),
+        Data::Written(revision) | Data::Unchanged(revision) | Data::Compacted { revision } => {
             writeln!(out, "{revision}")
         }
         Data::WrittenWithLease { lease, .. } | Data::Lease(lease) => {

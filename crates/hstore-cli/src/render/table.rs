@@ -20,6 +20,8 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
         }),
         Data::Number(_, number) => writeln!(out, "{number}"),
         Data::Written(revision) => writeln!(out, "{ok}  rev {revision}"),
+        Data::Unchanged(_) => writeln!(out, "{ok}  no changes"),
+        Data::Planned(report) => writeln!(out, "{ok}  {}", report.summary()),
         Data::WrittenWithLease { revision, lease } => {
             let (id, ttl) = (lease.id, lease.ttl.as_secs());
             writeln!(out, "{ok}  rev {revision}  lease {id:x}  {ttl} s")

@@ -196,6 +196,10 @@ fn spawn_slow_notice(command: &Command, cluster: ClusterMonitor) -> JoinHandle<(
             | Command::Doctor(_)
             | Command::Top(_)
             | Command::Lock(_)
+            | Command::Register(_)
+            | Command::Revert(_)
+            | Command::Diff(_)
+            | Command::Edit { .. }
             | Command::Elect(_)
     );
     let is_slow = is_slow();

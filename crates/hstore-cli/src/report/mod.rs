@@ -3,6 +3,7 @@
 mod bench;
 mod import;
 pub(crate) mod load;
+mod plan;
 mod snapshot;
 pub(crate) mod top;
 
@@ -17,6 +18,7 @@ use hstore_doctor::Diagnosis;
 
 pub(crate) use bench::BenchReport;
 pub(crate) use import::ImportReport;
+pub(crate) use plan::{Action, Difference, PlanReport};
 pub(crate) use snapshot::{BackupContents, BackupReport, SaveReport};
 use top::TopState;
 
@@ -32,6 +34,9 @@ pub(crate) enum Data {
     Number(&'static str, i64),
     /// A write succeeded at this revision.
     Written(i64),
+    /// A key was left at this revision, which is 0 if it does not exist.
+    Unchanged(i64),
+    Planned(PlanReport),
     /// A key was written and attached to a new lease.
     WrittenWithLease {
         revision: i64,

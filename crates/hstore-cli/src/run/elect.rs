@@ -4,7 +4,8 @@ use bytes::Bytes;
 use hstore_client::{Error, Session};
 use tokio::time::timeout;
 
-use super::session::{Signals, close_session, open_session, print_acquired, timeout_error};
+use super::session::{close_session, open_session, print_acquired, timeout_error};
+use super::signals::Signals;
 use crate::args::Elect;
 use crate::failure::Failure;
 use crate::render;

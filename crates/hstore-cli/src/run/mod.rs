@@ -7,11 +7,14 @@ mod admin;
 mod auth;
 mod bench;
 mod change;
+mod child;
 mod config;
 mod context;
 mod doctor;
+mod edit;
 mod elect;
 mod export;
+mod history;
 mod import;
 mod keys;
 mod kv;
@@ -20,13 +23,20 @@ mod lock;
 mod manual;
 mod module;
 mod nodes;
+mod plan;
 mod progress;
+mod react;
+mod register;
 mod scrub;
 mod session;
+mod signals;
 mod snapshot;
 mod top;
+mod ttl;
 mod txn;
+mod undo;
 mod watch;
+mod write;
 
 use std::io::{self, BufWriter, Write};
 use std::time::Duration;
@@ -46,6 +56,8 @@ pub(crate) struct Context {
     pub(crate) client: Client,
     /// The connection options on the command's own line.
     pub(crate) flags: Settings,
+    /// Those options as words, with the cluster and the saved context but no password.
+    pub(crate) connection: Vec<String>,
     pub(crate) input: Input,
     pub(crate) view: View,
     /// The value of `--timeout`, if given.
@@ -59,8 +71,8 @@ pub(crate) struct Context {
 pub(crate) async fn command(context: &Context, command: &Command) -> Result<Data, Failure> {
     match command {
         Command::Get(args) => kv::get(context, &args.key, args.consistency).await,
-        Command::Set(args) => kv::set(context, args).await,
-        Command::Update(args) => kv::update(context, args).await,
+        Command::Set(args) => write::set(context, args).await,
+        Command::Update(args) => write::update(context, args).await,
         Command::Delete(args) => kv::delete(context, args).await,
         Command::Read(args) => match &args.key {
             Some(key) => kv::get(context, key, args.listing.consistency).await,
@@ -72,14 +84,18 @@ pub(crate) async fn command(context: &Context, command: &Command) -> Result<Data
         Command::Exists { key } => keys::exists(context, key).await,
         Command::Ttl { key } => keys::ttl(context, key).await,
         Command::Expire { key, ttl } => keys::expire(context, key, *ttl).await,
-        Command::Cas(args) => kv::cas(context, args).await,
+        Command::Cas(args) => write::cas(context, args).await,
         Command::Incr(args) => change::count(context, "increment", args).await,
         Command::Decr(args) => change::count(context, "decrement", args).await,
         Command::Append(args) => change::append(context, args).await,
         Command::Patch(args) => change::patch(context, args).await,
         Command::Change(args) => change::change(context, args).await,
         Command::Function(command) => change::functions(context, command).await,
-        Command::History(args) => kv::history(context, args).await,
+        Command::History(args) => history::history(context, args).await,
+        Command::Diff(args) => history::diff(context, args).await,
+        Command::Revert(args) => undo::revert(context, args).await,
+        Command::Edit { key } => edit::run(context, key).await,
+        Command::Register(args) => register::run(context, args).await,
         Command::Lease(command) => lease::run(context, command).await,
         Command::User(command) => auth::user(context, command).await,
         Command::Role(command) => auth::role(context, command).await,
@@ -114,7 +130,11 @@ pub(crate) fn needs_cluster(command: &Command) -> bool {
         command,
         Command::Completion { .. }
             | Command::Context(_)
-            | Command::Import(crate::args::Import { dry_run: true, .. })
+            | Command::Import(crate::args::Import {
+                dry_run: true,
+                sync: false,
+                ..
+            })
             | Command::Man { .. }
             | Command::Snapshot(Snapshot::Status { .. })
     )
@@ -124,7 +144,9 @@ pub(crate) fn needs_cluster(command: &Command) -> bool {
 pub(crate) fn handles_interrupts(command: &Command) -> bool {
     matches!(
         command,
-        Command::Import(_)
+        Command::Import(crate::args::Import { sync: false, .. })
+            | Command::Edit { .. }
+            | Command::Register(_)
             | Command::Bench(_)
             | Command::Watch(_)
             | Command::Lock(_)

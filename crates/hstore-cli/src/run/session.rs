@@ -1,45 +1,15 @@
-//! Session and signal handling shared by `lock` and `elect`.
+//! The sessions of `lock`, `elect` and `register`.
 
 use std::time::Duration;
 
 use hstore_client::{Fence, Session};
 use hstore_term::output::eprint_line;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use super::signals::Signals;
 use crate::failure::Failure;
 use crate::render;
 use crate::report::Data;
 use crate::run::Context;
-
-/// Receives SIGINT and SIGTERM from the moment it is created.
-pub(super) struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StopSignal {
-    Interrupt,
-    Terminate,
-}
-
-impl Signals {
-    pub(super) fn listen() -> Result<Signals, Failure> {
-        let failure = |error| Failure::io("signal handler", error);
-        Ok(Signals {
-            interrupt: signal(SignalKind::interrupt()).map_err(failure)?,
-            terminate: signal(SignalKind::terminate()).map_err(failure)?,
-        })
-    }
-
-    /// Waits for the next signal. Cancel safe.
-    pub(super) async fn next(&mut self) -> StopSignal {
-        tokio::select! {
-            Some(()) = self.interrupt.recv() => StopSignal::Interrupt,
-            Some(()) = self.terminate.recv() => StopSignal::Terminate,
-        }
-    }
-}
 
 /// Opens a session, unless a signal arrives first.
 pub(super) async fn open_session(
@@ -47,10 +17,8 @@ pub(super) async fn open_session(
     ttl: Duration,
     stop: &mut Signals,
 ) -> Result<Session, Failure> {
-    tokio::select! {
-        session = context.client.session(ttl) => Ok(session?),
-        _ = stop.next() => Err(Failure::interrupted("interrupted")),
-    }
+    stop.interrupt("interrupted", context.client.session(ttl))
+        .await
 }
 
 /// Closes the session, releasing its lock or leadership. An error does not fail the command,

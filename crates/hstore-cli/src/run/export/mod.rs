@@ -44,10 +44,13 @@ pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failur
         pages = pages.counted();
     }
     let mut progress = None;
-    let (mut pairs, mut revision) = (0, 0);
+    let (mut pairs, mut leased, mut revision) = (0, 0, 0);
     let mut encoder = Encoder::new(args.format.unwrap_or(ExportFormat::Jsonl));
-    while let Some(page) = pages.next().await? {
+    while let Some(mut page) = pages.next().await? {
+        page.pairs
+            .retain(|pair| pair.lease == 0 || !args.skip_leased);
         for pair in &page.pairs {
+            leased += u64::from(pair.lease != 0);
             let key = pair.key.get(stripped..).unwrap_or_default();
             encoder.push(key, &pair.value).map_err(|reason| {
                 let key = text::excerpt(&context.view.text(&pair.key), 100);
@@ -63,6 +66,14 @@ pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failur
             .set_position(pairs);
     }
     write(file.as_mut(), &encoder.finish())?;
+    if leased > 0 {
+        let note = format!(
+            "the export has {} with a lease; once imported, such a key never expires, and a lock's \
+             key blocks that lock. --skip-leased leaves them out",
+            text::count(leased, "key")
+        );
+        render::note(context.view.format, &note);
+    }
     let Some(file) = file else {
         return Ok(Data::Nothing);
     };

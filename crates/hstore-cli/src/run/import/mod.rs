@@ -1,4 +1,4 @@
-//! `import`: stores key-value pairs from a file in concurrent batches.
+//! `import`: stores key-value pairs from a file or a directory in concurrent batches.
 //!
 //! Invariants:
 //! - Pairs with the same key are stored in input order. They never share a batch and are never in
@@ -9,6 +9,7 @@
 //! Storing a pair again changes only its revision, so an incomplete import is safe to rerun.
 
 mod csv;
+mod directory;
 mod env;
 mod fields;
 mod ini;
@@ -19,6 +20,8 @@ mod properties;
 mod reader;
 mod sink;
 mod source;
+mod store;
+mod sync;
 #[cfg(test)]
 mod tests;
 mod toml;
@@ -39,13 +42,14 @@ use hstore_term::output::eprint_line;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use self::sink::{Batch, Item, Pair};
+use self::sink::{Batch, Item};
+use self::store::{BatchOutcome, store};
 use crate::args::{Format, Import};
 use crate::failure::Failure;
 use crate::report::{Data, ImportReport};
 use crate::run::Context;
 use crate::run::progress::Progress;
-use crate::{denied, text};
+use crate::text;
 
 pub(super) use self::json::looks_encoded;
 pub(super) use self::reader::{CSV_HEADER, ENV_HEADER, YAML_HEADER, extension};
@@ -62,7 +66,7 @@ const READER_STACK_BYTES: usize = 32 * 1024 * 1024;
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) async fn run(context: &Context, args: &Import) -> Result<Data, Failure> {
-    let (source, size) = open(context, &args.file)?;
+    let (source, size) = open(context, args)?;
     let client = context
         .client
         .clone()
@@ -71,19 +75,26 @@ pub(super) async fn run(context: &Context, args: &Import) -> Result<Data, Failur
     let prefix = context
         .input
         .bytes(args.prefix.as_deref().unwrap_or_default())?;
-    let reader_args = args.clone();
+    let (reader_args, reader_prefix) = (args.clone(), prefix.clone());
     let (sender, items) = mpsc::channel(READ_AHEAD);
-    std::thread::Builder::new()
+    let reader = std::thread::Builder::new()
         .name("import-reader".to_owned())
         .stack_size(READER_STACK_BYTES)
         .spawn(move || {
             let mut emit = |item| sender.blocking_send(item).is_ok();
-            reader::read(source, &reader_args, &prefix, &mut emit);
+            match source {
+                Some(source) => reader::read(source, &reader_args, &reader_prefix, &mut emit),
+                None => directory::read(&reader_args, &reader_prefix, &mut emit),
+            }
         })
         .map_err(|error| Failure::io("reader thread", error))?;
+    if args.sync {
+        return sync::run(context, args, &prefix, items, reader).await;
+    }
     let mut importer = Importer {
         client,
         in_flight_max: args.in_flight.into(),
+        keeps_ttl: args.keep_ttl,
         skip_failed: args.skip_failed,
         preview: args.dry_run.then_some(context.view.format),
         report: ImportReport {
@@ -115,23 +126,38 @@ pub(super) async fn run(context: &Context, args: &Import) -> Result<Data, Failur
     }
 }
 
-fn open(context: &Context, path: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Failure> {
+type Stream = Box<dyn Read + Send>;
+
+/// Returns the input, unless it is a directory, and its size if that is known.
+fn open(context: &Context, args: &Import) -> Result<(Option<Stream>, Option<u64>), Failure> {
+    let path = &args.file;
     if path == Path::new("-") {
         context.input.require_stdin("specify a file")?;
-        return Ok((Box::new(io::stdin()), None));
+        return Ok((Some(Box::new(io::stdin())), None));
     }
     let failure = |error| Failure::file(path, error);
     let file = File::open(path).map_err(failure)?;
     let metadata = file.metadata().map_err(failure)?;
     if metadata.is_dir() {
-        return Err(failure(io::ErrorKind::IsADirectory.into()));
+        if args.prefix.is_none() || args.format.is_some() || args.flatten || args.encoding.is_some()
+        {
+            return Err(failure(io::Error::other(
+                "is a directory; to store each file unchanged as one key, pass --prefix and no \
+                 format options",
+            )));
+        }
+        return Ok((None, None));
     }
-    Ok((Box::new(file), metadata.is_file().then_some(metadata.len())))
+    Ok((
+        Some(Box::new(file)),
+        metadata.is_file().then_some(metadata.len()),
+    ))
 }
 
 struct Importer {
     client: Client,
     in_flight_max: usize,
+    keeps_ttl: bool,
     skip_failed: bool,
     /// The output format of a dry run.
     preview: Option<Format>,
@@ -160,7 +186,7 @@ impl Importer {
                     .extend(batch.pairs.iter().map(|pair| pair.key.clone()));
                 self.in_flight_bytes += batch.bytes;
                 self.next_line = batch.next_line;
-                in_flight.push(store(self.client.clone(), batch));
+                in_flight.push(store(self.client.clone(), batch, self.keeps_ttl));
                 continue;
             }
             tokio::select! {
@@ -245,6 +271,10 @@ impl Importer {
         }
         self.in_flight_bytes -= outcome.bytes;
         self.report.stored += outcome.count;
+        let warning = "some keys had a TTL and no longer expire; --keep-ttl keeps it".to_owned();
+        if outcome.has_removed_ttl && !self.report.warnings.contains(&warning) {
+            self.report.warnings.push(warning);
+        }
         self.report.advance_to(outcome.last_line);
         for (line, error) in outcome.rejected {
             self.report
@@ -311,72 +341,4 @@ fn next_batch(items: &mut mpsc::Receiver<Item>) -> Option<Batch> {
         }
     }
     None
-}
-
-struct BatchOutcome {
-    keys: Vec<Bytes>,
-    bytes: usize,
-    count: u64,
-    last_line: u64,
-    position: u64,
-    /// Permanently rejected lines, by line number.
-    rejected: Vec<(u64, Error)>,
-    /// The number of unacknowledged pairs, the first of their line numbers, and the error.
-    unacked: Option<(u64, u64, Failure)>,
-}
-
-/// Stores a batch, bisecting it if the server rejects it as too large or invalid.
-async fn store(client: Client, batch: Batch) -> BatchOutcome {
-    let mut outcome = BatchOutcome {
-        keys: batch.pairs.iter().map(|pair| pair.key.clone()).collect(),
-        bytes: batch.bytes,
-        count: 0,
-        last_line: batch.pairs.last().map_or(0, |pair| pair.line),
-        position: batch.position,
-        rejected: Vec::new(),
-        unacked: None,
-    };
-    let mut parts = vec![batch.pairs];
-    while let Some(mut part) = parts.pop() {
-        let Some(first) = part.first() else { continue };
-        let result = match part.as_slice() {
-            [only] => client.put(only.key.clone(), only.value.clone()).await,
-            _ => client.put_all(part.iter().map(Pair::bytes)).await,
-        };
-        match result {
-            Ok(_) => outcome.count += part.len() as u64,
-            Err(error) if should_split(&error) && part.len() > 1 => {
-                let tail = part.split_off(part.len() / 2);
-                parts.push(tail);
-                parts.push(part);
-            }
-            Err(error) if should_split(&error) => outcome.rejected.push((first.line, error)),
-            Err(error) => {
-                let remaining: usize = part.len() + parts.iter().map(Vec::len).sum::<usize>();
-                let error = denied::explain(error.into(), || {
-                    let last = part.last().unwrap_or(first).line;
-                    let needs = denied::permission("write", &first.key, false);
-                    Some(format!(
-                        "{needs} and on any other key in lines {} to {last}",
-                        first.line
-                    ))
-                });
-                outcome.unacked = Some((remaining as u64, first.line, error));
-                break;
-            }
-        }
-    }
-    outcome
-}
-
-/// Returns whether part of the batch might succeed despite this error.
-fn should_split(error: &Error) -> bool {
-    matches!(
-        error.code(),
-        ErrorCode::RequestTooLarge
-            | ErrorCode::TooManyOperations
-            | ErrorCode::KeyTooLarge
-            | ErrorCode::EmptyKey
-            | ErrorCode::InvalidArgument
-    )
 }

@@ -50,10 +50,23 @@ pub(super) async fn run(context: &Context, args: &Txn) -> Result<Data, Failure> 
             "a comparison failed; no changes were made".to_owned(),
         ));
     }
+    let revision = response.header.as_ref().map_or(0, |header| header.revision);
+    for op in if response.succeeded {
+        request.success
+    } else {
+        request.failure
+    } {
+        if let Some(Request::RequestPut(put)) = op.request
+            && put.lease == 0
+            && !put.ignore_lease
+        {
+            super::ttl::warn_if_removed(context, &put.key, hstore_client::Revision(revision)).await;
+        }
+    }
     let results = response.responses.into_iter().filter_map(op_result);
     Ok(Data::Txn(TxnReport {
         succeeded: response.succeeded,
-        revision: response.header.map_or(0, |header| header.revision),
+        revision,
         results: results.collect(),
     }))
 }

@@ -1,0 +1,65 @@
+//! Lists the commands by task in the help, which clap cannot do by itself.
+
+use std::fmt::Write as _;
+
+use clap::Command;
+
+/// Each heading with its commands.
+const GROUPS: [(&str, &str); 9] = [
+    ("Read keys", "get mget read scan keys exists watch"),
+    (
+        "Write keys",
+        "set update edit delete cas txn incr decr append patch change function",
+    ),
+    ("Review and undo", "history diff revert"),
+    (
+        "Locks and expiring keys",
+        "lock elect register ttl expire lease",
+    ),
+    ("Copy data", "import export snapshot"),
+    (
+        "Inspect the cluster",
+        "status nodes list doctor top hash bench",
+    ),
+    (
+        "Manage the cluster",
+        "member leader config alarm compact scrub",
+    ),
+    ("Control access", "auth user role"),
+    ("Other commands", "context completion man clear exit"),
+];
+
+pub(super) fn with_groups(grammar: Command) -> Command {
+    let (header, literal) = (
+        grammar.get_styles().get_header(),
+        grammar.get_styles().get_literal(),
+    );
+    let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    for (heading, names) in GROUPS {
+        let _infallible = writeln!(text, "\n{header}{heading}:{header:#}");
+        for command in names
+            .split(' ')
+            .filter_map(|name| grammar.find_subcommand(name))
+        {
+            let (name, about) = (command.get_name(), command.get_about().unwrap_or_default());
+            let aliases = match command.get_visible_aliases().collect::<Vec<_>>().join(", ") {
+                aliases if aliases.is_empty() => aliases,
+                aliases => format!(" [aliases: {aliases}]"),
+            };
+            let _infallible = writeln!(text, "  {literal}{name:<12}{literal:#}{about}{aliases}");
+        }
+    }
+    let template = format!("{text}\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    grammar.help_template(template)
+}
+
+#[test]
+fn help_lists_every_command_once() {
+    for mut grammar in [super::Cli::grammar(), super::ShellLine::grammar()] {
+        let names = super::subcommand_names(&grammar);
+        let help = grammar.render_help().to_string();
+        for name in names {
+            assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "{name}");
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! The differences between two states, and the summary of a plan that removes them.
+
+use bytes::Bytes;
+use hstore_client::KeyValue;
+use serde_json::{Value, json};
+
+/// One key in two states. It exists in at least one.
+pub(crate) struct Difference {
+    pub(crate) key: Bytes,
+    pub(crate) old: Option<KeyValue>,
+    pub(crate) new: Option<KeyValue>,
+}
+
+impl Difference {
+    /// Returns how the value has changed.
+    pub(crate) fn change(&self) -> Action {
+        match (&self.old, &self.new) {
+            (None, _) => Action::Create,
+            (_, None) => Action::Delete,
+            _ => Action::Update,
+        }
+    }
+
+    /// Returns what a plan does with the key.
+    pub(crate) fn action(&self) -> Action {
+        let is_leased = self.old.iter().chain(&self.new).any(|it| it.lease != 0);
+        if is_leased {
+            Action::Skip
+        } else {
+            self.change()
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    Create,
+    Update,
+    Delete,
+    Skip,
+}
+
+impl Action {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Action::Create => "create",
+            Action::Update => "update",
+            Action::Delete => "delete",
+            Action::Skip => "skip",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PlanReport {
+    pub(crate) created: u64,
+    pub(crate) updated: u64,
+    pub(crate) deleted: u64,
+    pub(crate) skipped: u64,
+    pub(crate) is_atomic: bool,
+    pub(crate) is_dry_run: bool,
+    /// The revision of the last write, or of the preview if there was none.
+    pub(crate) revision: i64,
+}
+
+impl PlanReport {
+    pub(crate) fn count(&mut self, action: Action) {
+        match action {
+            Action::Create => self.created += 1,
+            Action::Update => self.updated += 1,
+            Action::Delete => self.deleted += 1,
+            Action::Skip => self.skipped += 1,
+        }
+    }
+
+    pub(crate) fn changes(&self) -> u64 {
+        self.created + self.updated + self.deleted
+    }
+
+    pub(crate) fn counts(&self, is_done: bool) -> String {
+        let rows = [
+            (self.created, "to create", "created"),
+            (self.updated, "to update", "updated"),
+            (self.deleted, "to delete", "deleted"),
+            (self.skipped, "with a lease to skip", "with a lease skipped"),
+        ];
+        let parts = rows.into_iter().filter(|row| row.0 > 0);
+        let parts: Vec<_> = parts
+            .map(|(count, planned, done)| {
+                format!("{count} {}", if is_done { done } else { planned })
+            })
+            .collect();
+        if parts.is_empty() {
+            "no changes".to_owned()
+        } else {
+            parts.join(", ")
+        }
+    }
+
+    pub(crate) fn summary(&self) -> String {
+        let mode = if self.is_dry_run { "dry run: " } else { "" };
+        format!(
+            "{mode}{}  rev {}",
+            self.counts(!self.is_dry_run),
+            self.revision
+        )
+    }
+
+    pub(crate) fn json(&self) -> Value {
+        json!({
+            "created": self.created,
+            "updated": self.updated,
+            "deleted": self.deleted,
+            "skipped": self.skipped,
+            "atomic": self.is_atomic,
+            "dry_run": self.is_dry_run,
+            "revision": self.revision,
+        })
+    }
+}

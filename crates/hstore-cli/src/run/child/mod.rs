@@ -1,0 +1,145 @@
+//! Supervises the commands of `lock`, `register` and `watch`.
+//!
+//! Invariant: a command runs in its own process group, which ends before [`supervise`] returns, or
+//! at once if this process is killed.
+
+mod terminal;
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::process::ExitStatusExt as _;
+use std::pin::pin;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use bytes::Bytes;
+use rustix::process::{
+    Pid, Signal, WaitOptions, kill_process_group, test_kill_process_group, waitpgid,
+};
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::{Child, Command};
+use tokio::time::{sleep, timeout};
+
+use self::terminal::Terminal;
+use super::signals::Signals;
+use crate::failure::Failure;
+
+/// The delay between SIGTERM and SIGKILL.
+const GRACE: Duration = Duration::from_secs(5);
+/// The wait after SIGKILL. A dead process stays in its group if nothing reaps it.
+const KILL_WAIT: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_millis(10);
+
+/// A command to run.
+pub(super) struct Job<'a> {
+    /// The program and its arguments. Without a program, the job only waits for a signal.
+    pub(super) words: &'a [OsString],
+    pub(super) env: Vec<(&'static str, OsString)>,
+    /// The standard input. By default, it is inherited.
+    pub(super) input: Option<Bytes>,
+}
+
+/// Runs `job` and passes `signals` on to it. Ends it early if `abort` completes.
+pub(super) async fn supervise(
+    job: Job<'_>,
+    signals: &mut Signals,
+    abort: impl Future<Output = Failure>,
+) -> Result<(), Failure> {
+    let Some((program, arguments)) = job.words.split_first() else {
+        return tokio::select! {
+            _ = signals.next() => Ok(()),
+            failure = abort => Err(failure),
+        };
+    };
+    let mut group = Group::spawn(program, arguments, &job)?;
+    let terminal = Terminal::share(group.id, job.input.is_none());
+    if let Some((mut pipe, input)) = group.child.stdin.take().zip(job.input) {
+        // The command need not read it.
+        tokio::spawn(async move { pipe.write_all(&input).await });
+    }
+    let mut abort = pin!(abort);
+    let result = loop {
+        tokio::select! {
+            // The command's exit takes precedence over a simultaneous abort.
+            biased;
+            status = group.child.wait() => break match status.map_or(1, exit_code) {
+                0 => Ok(()),
+                exit => Err(Failure::ChildFailed { exit }),
+            },
+            failure = &mut abort => break Err(failure),
+            signal = signals.next() => group.signal(signal),
+            () = terminal.resume_stopped() => {}
+        }
+    };
+    group.end().await;
+    result
+}
+
+struct Group {
+    id: Pid,
+    child: Child,
+    /// Kills the group if its input is closed, which happens however this process ends.
+    watchdog: Option<Child>,
+}
+
+impl Group {
+    fn spawn(program: &OsStr, arguments: &[OsString], job: &Job<'_>) -> Result<Group, Failure> {
+        let mut command = Command::new(program);
+        command.args(arguments).envs(job.env.clone());
+        if job.input.is_some() {
+            command.stdin(Stdio::piped());
+        }
+        let child = command.process_group(0).spawn();
+        let child = child.map_err(|error| Failure::Spawn {
+            program: program.to_string_lossy().into_owned(),
+            error,
+        })?;
+        let id = child.id().expect("the child has not been awaited");
+        let watchdog = Command::new("/bin/sh")
+            .args(["-c", &format!("read _; kill -KILL -{id}")])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .process_group(0)
+            .spawn();
+        Ok(Group {
+            id: Pid::from_raw(id.cast_signed()).expect("a process ID is positive"),
+            child,
+            // A minimal container has no shell.
+            watchdog: watchdog.ok(),
+        })
+    }
+
+    fn signal(&self, signal: Signal) {
+        // A stopped process would not handle it.
+        for signal in [signal, Signal::CONT] {
+            let _may_be_empty = kill_process_group(self.id, signal);
+        }
+    }
+
+    async fn end(mut self) {
+        for (signal, wait) in [(Signal::TERM, GRACE), (Signal::KILL, KILL_WAIT)] {
+            self.signal(signal);
+            if timeout(wait, self.wait_until_empty()).await.is_ok() {
+                break;
+            }
+        }
+        if let Some(watchdog) = &mut self.watchdog {
+            let _may_have_exited = watchdog.kill().await;
+        }
+    }
+
+    async fn wait_until_empty(&mut self) {
+        let _status = self.child.wait().await;
+        while test_kill_process_group(self.id) != Err(rustix::io::Errno::SRCH) {
+            // The first process of a container inherits the orphans.
+            let _reaped = waitpgid(self.id, WaitOptions::NOHANG);
+            sleep(POLL).await;
+        }
+    }
+}
+
+/// Returns the exit code as shells report it: 128 + N for signal N.
+fn exit_code(status: ExitStatus) -> u8 {
+    let number = status.code().or(status.signal().map(|signal| 128 + signal));
+    u8::try_from(number.unwrap_or(1)).unwrap_or(u8::MAX)
+}

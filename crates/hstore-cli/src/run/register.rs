@@ -1,0 +1,110 @@
+//! `register`: keeps a key on a lease while a command runs, and restores it after an outage.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hstore_client::{Error, ErrorCode, KeyRange, Revision, Session};
+use tokio::time::sleep;
+
+use super::child::{Job, supervise};
+use super::session::{close_session, open_session};
+use super::signals::Signals;
+use crate::args::Register;
+use crate::failure::Failure;
+use crate::render;
+use crate::report::Data;
+use crate::run::Context;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+pub(super) async fn run(context: &Context, args: &Register) -> Result<Data, Failure> {
+    let (key, value) = (
+        context.input.key(&args.key)?,
+        context.input.bytes(&args.value)?,
+    );
+    let mut stop = Signals::listen()?;
+    let session = open_session(context, args.ttl, &mut stop).await?;
+    let mut registration = Registration {
+        context,
+        key,
+        value,
+        session,
+    };
+    let result = async {
+        let revision = stop.interrupt("interrupted", registration.write()).await?;
+        if args.command.is_empty() {
+            render::print(context.view, &Data::Written(revision.0))?;
+        }
+        let key = OsStr::from_bytes(&registration.key);
+        let job = Job {
+            words: &args.command,
+            env: vec![("HSTORE_REGISTER_KEY", key.into())],
+            input: None,
+        };
+        supervise(job, &mut stop, registration.maintain(revision)).await
+    };
+    let result = result.await;
+    close_session(registration.session).await;
+    result.map(|()| Data::Nothing)
+}
+
+struct Registration<'a> {
+    context: &'a Context,
+    key: Bytes,
+    value: Bytes,
+    session: Session,
+}
+
+impl Registration<'_> {
+    async fn write(&mut self) -> Result<Revision, Error> {
+        let client = &self.context.client;
+        let put = |lease| client.put_with_lease(self.key.clone(), self.value.clone(), lease);
+        if !self.session.is_lost() {
+            match put(self.session.lease()).await {
+                Err(error) if error.code() == ErrorCode::LeaseNotFound => {}
+                result => return result,
+            }
+        }
+        self.session = client.session(self.session.ttl()).await?;
+        put(self.session.lease()).await
+    }
+
+    /// Writes the key again whenever it may be gone. Returns only if no retry can succeed.
+    async fn maintain(&mut self, mut written: Revision) -> Failure {
+        let context = self.context;
+        let note = |text: &str| render::note(context.view.format, text);
+        loop {
+            let watch = context.client.watch(KeyRange::One(self.key.clone()));
+            let watch = watch.from(written.next()).without_writes().begin();
+            let mut deletions = watch.with_reconnect_timeout(self.session.ttl());
+            let deleted = async {
+                let result = deletions.next().await;
+                if result.is_err_and(|error| error.code() == ErrorCode::PermissionDenied) {
+                    std::future::pending::<()>().await;
+                }
+            };
+            tokio::select! {
+                () = self.session.lost() => {}
+                () = deleted => {}
+            }
+            let mut has_failed = false;
+            written = loop {
+                sleep(RETRY_PAUSE).await;
+                match self.write().await {
+                    Ok(revision) => break revision,
+                    Err(error) if error.code() == ErrorCode::ClusterMismatch => {
+                        return error.into();
+                    }
+                    Err(_) if has_failed => {}
+                    Err(error) => note(&format!(
+                        "the registration may have expired; retrying: {error}"
+                    )),
+                }
+                has_failed = true;
+            };
+            note(&format!("registered again at rev {written}"));
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Keeps a key's TTL across a write, or warns that the write has removed it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use hstore_client::etcdserverpb::{Compare, PutRequest, TxnRequest};
+use hstore_client::txn::{self, Relation, Target};
+use hstore_client::{Client, Error, Read, Revision};
+
+use super::Context;
+use crate::render;
+
+/// The warning must not hold up a write that has succeeded.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Writes a key with `lease` if all of `compare` hold, and returns the revision.
+pub(super) async fn put_if(
+    client: &Client,
+    compare: Vec<Compare>,
+    (key, value): (Bytes, Bytes),
+    lease: i64,
+) -> Result<Option<Revision>, Error> {
+    let success = vec![txn::write(PutRequest {
+        key,
+        value,
+        lease,
+        ..PutRequest::default()
+    })];
+    let response = client
+        .txn(TxnRequest {
+            compare,
+            success,
+            failure: Vec::new(),
+        })
+        .await?;
+    let header = response.header.filter(|_| response.succeeded);
+    Ok(header.map(|header| Revision(header.revision)))
+}
+
+/// Writes a key with the lease that it has. Returns `None` only if `condition` does not hold.
+pub(super) async fn put_keeping(
+    client: &Client,
+    condition: Option<Compare>,
+    pair: (Bytes, Bytes),
+) -> Result<Option<Revision>, Error> {
+    let mut tried = None;
+    loop {
+        let lease = lease_at(client, &pair.0, Revision(0)).await?;
+        if tried.replace(lease) == Some(lease) && condition.is_some() {
+            return Ok(None);
+        }
+        let compare = [has_lease(&pair.0, lease)]
+            .into_iter()
+            .chain(condition.clone());
+        if let Some(revision) = put_if(client, compare.collect(), pair.clone(), lease).await? {
+            return Ok(Some(revision));
+        }
+    }
+}
+
+pub(super) fn has_lease(key: &Bytes, lease: i64) -> Compare {
+    txn::compare(key.clone(), Relation::Equal, Target::Lease(lease))
+}
+
+/// Warns if the key had a lease before the write at `revision`, which attached none. This is a
+/// separate request, because a write must succeed without the permission to read.
+pub(super) async fn warn_if_removed(context: &Context, key: &Bytes, revision: Revision) {
+    let client = context.client.clone().with_timeout(WARNING_TIMEOUT);
+    if lease_at(&client, key, Revision(revision.0 - 1))
+        .await
+        .is_ok_and(|lease| lease != 0)
+    {
+        let key = context.view.text(key);
+        let note = format!(
+            "{key} had a TTL and no longer expires; `expire` sets a new one, and --keep-ttl keeps \
+             it in set, update and cas"
+        );
+        render::note(context.view.format, &note);
+    }
+}
+
+async fn lease_at(client: &Client, key: &Bytes, revision: Revision) -> Result<i64, Error> {
+    let read = Read {
+        revision,
+        keys_only: true,
+        serializable: false,
+    };
+    Ok(client
+        .get(key.clone(), read)
+        .await?
+        .value
+        .map_or(0, |pair| pair.lease))
+}
