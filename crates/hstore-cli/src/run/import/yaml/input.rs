@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use super::relax::Relaxer;
 use crate::run::import::lines::Lines;
 use crate::run::import::sink::Sink;
 use crate::run::import::source::{RECORD_BYTES_MAX, Source, Stop, too_long};
@@ -13,8 +14,8 @@ use crate::run::import::source::{RECORD_BYTES_MAX, Source, Stop, too_long};
 /// in brackets, which takes up to 400 bytes for each indicator.
 pub(in crate::run) const INDICATORS_MAX: usize = 250_000;
 
-/// More lines with a tab than fit in the parser's lookahead.
-const TAB_LINES_MAX: usize = 16;
+/// More lines than fit in the parser's lookahead.
+const RECENT_LINES_MAX: usize = 16;
 
 /// Returns whether a character can separate the tokens of a collection in brackets.
 pub(in crate::run) fn is_indicator(c: char) -> bool {
@@ -34,6 +35,9 @@ pub(super) struct Input<'r, 'a, 'b> {
     pub(super) entry_start: usize,
     /// The newest lines that are indented with a tab.
     tab_lines: VecDeque<u64>,
+    relaxer: Relaxer,
+    /// The newest lines that the relaxer indented, with the number of added spaces.
+    padded_lines: VecDeque<(u64, usize)>,
     indicators: usize,
     /// The current line, of which `text[offset..]` is unread.
     text: String,
@@ -51,6 +55,8 @@ impl<'r, 'a, 'b> Input<'r, 'a, 'b> {
             position: 0,
             entry_start: 0,
             tab_lines: VecDeque::new(),
+            relaxer: Relaxer::default(),
+            padded_lines: VecDeque::new(),
             indicators: 0,
             text: String::new(),
             offset: 0,
@@ -80,14 +86,25 @@ impl<'r, 'a, 'b> Input<'r, 'a, 'b> {
         self.tab_lines.iter().copied().rfind(|tab| *tab > line)
     }
 
+    /// Converts the parser's offset in a line to a column of the file.
+    pub(super) fn column(&self, line: u64, offset: usize) -> usize {
+        let padded = self.padded_lines.iter().find(|padded| padded.0 == line);
+        offset.saturating_sub(padded.map_or(0, |padded| padded.1)) + 1
+    }
+
     fn read(&mut self) -> Result<Option<char>, Stop> {
         if self.offset == self.text.len() && !self.is_finished {
             let line = self.lines.next(self.source, self.sink)?;
             self.is_finished = line.is_none();
             // Without a final comment, the parser reads an empty block scalar there as a newline.
-            (self.text, self.offset) = (line.unwrap_or_else(|| "#".to_owned()) + "\n", 0);
+            let mut line = line.unwrap_or_else(|| "#".to_owned());
+            if let spaces @ 1.. = self.relaxer.relax(&mut line) {
+                self.padded_lines.truncate(RECENT_LINES_MAX - 1);
+                self.padded_lines.push_front((self.lines.number, spaces));
+            }
+            (self.text, self.offset) = (line + "\n", 0);
             if self.text.trim_start_matches(' ').starts_with('\t') && !self.text.trim().is_empty() {
-                self.tab_lines.truncate(TAB_LINES_MAX - 1);
+                self.tab_lines.truncate(RECENT_LINES_MAX - 1);
                 self.tab_lines.push_front(self.lines.number);
             }
         }

@@ -3,6 +3,7 @@
 
 mod compose;
 mod input;
+mod relax;
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -76,7 +77,7 @@ impl Events for Stream<'_, '_, '_, '_> {
             let place = if line > last {
                 "the end".to_owned()
             } else {
-                format!("column {}", error.marker().col() + 1)
+                format!("column {}", input.column(line, error.marker().col()))
             };
             Stop::at(
                 line.min(last),
