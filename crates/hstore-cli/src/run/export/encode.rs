@@ -7,13 +7,14 @@
 use std::fmt::Write as _;
 
 use hstore_term::escape::is_unprintable;
+use hstore_term::output::eprint_line;
 
 use crate::args::ExportFormat;
 use crate::jsonl;
 use crate::run::import::{
     self, CSV_HEADER, ENV_HEADER, INDICATORS_MAX, RECORD_BYTES_MAX, YAML_HEADER,
 };
-use crate::text::to_base64;
+use crate::text::{self, to_base64};
 
 /// Leaves room for the lookahead of the readers.
 const ENCODED_BYTES_MAX: usize = RECORD_BYTES_MAX - 512 * 1024;
@@ -26,6 +27,8 @@ const EVALUATED_NAMES: &str = "BASH_ALIASES BASH_CMDS BASH_ENV BASHPID HISTCMD L
 pub(in crate::run) struct Encoder {
     format: ExportFormat,
     is_empty: bool,
+    /// The first variable that dotenv libraries read differently from a shell, and their number.
+    unportable: Option<(String, u64)>,
     /// The output that the caller has not taken yet.
     pub(in crate::run) buffer: Vec<u8>,
 }
@@ -42,6 +45,7 @@ impl Encoder {
         Encoder {
             format,
             is_empty: true,
+            unportable: None,
             buffer: start.into(),
         }
     }
@@ -59,7 +63,14 @@ impl Encoder {
             ExportFormat::Json => json(key, value, self.is_empty),
             ExportFormat::Yaml => yaml(key, value).into(),
             ExportFormat::Csv => csv(key, value).into(),
-            ExportFormat::Env => env(key, value)?.into(),
+            ExportFormat::Env => {
+                let (line, is_portable) = env(key, value)?;
+                if !is_portable {
+                    let first = || (String::from_utf8_lossy(key).into_owned(), 0);
+                    self.unportable.get_or_insert_with(first).1 += 1;
+                }
+                line.into()
+            }
         };
         if record.len() > ENCODED_BYTES_MAX {
             return Err("it is too large to be imported from this format; use --format jsonl");
@@ -69,8 +80,21 @@ impl Encoder {
         Ok(())
     }
 
-    /// Returns the rest of the output.
+    /// Returns a warning if other programs may misread the output.
+    pub(in crate::run) fn warning(&self) -> Option<String> {
+        let (name, count) = self.unportable.as_ref()?;
+        Some(format!(
+            "dotenv libraries may misread {}, starting with that of {name}; load the file with a \
+             shell, or use --format json",
+            text::count(*count, "value")
+        ))
+    }
+
+    /// Prints the warning, if any, and returns the rest of the output.
     pub(in crate::run) fn finish(mut self) -> Vec<u8> {
+        if let Some(warning) = self.warning() {
+            eprint_line(format_args!("warning: {warning}"));
+        }
         match self.format {
             ExportFormat::Json => self.buffer.extend(b"\n]\n"),
             ExportFormat::Yaml if self.is_empty => self.buffer.extend(b"{}\n"),
@@ -148,7 +172,8 @@ fn is_safe_cell(text: &str) -> bool {
     !(has_formula || is_blank || text.contains(|c| is_unprintable(c) && c != '\n' && c != '\t'))
 }
 
-fn env(key: &[u8], value: &[u8]) -> Result<String, &'static str> {
+/// Returns a line for a shell, and whether the dotenv libraries of Python and Node read the same value.
+fn env(key: &[u8], value: &[u8]) -> Result<(String, bool), &'static str> {
     // A shell would run `a/b='c'` as a command.
     if key[0].is_ascii_digit()
         || !key
@@ -171,13 +196,19 @@ fn env(key: &[u8], value: &[u8]) -> Result<String, &'static str> {
     {
         return Err("a shell could run the value of this variable; use another format");
     }
-    if !text.contains('\'') {
-        return Ok(format!("{name}='{text}'\n"));
+    let quote = if text.contains('\'') { '"' } else { '\'' };
+    let mut escaped = String::new();
+    for (index, c) in text.char_indices() {
+        let is_special = matches!(c, '"' | '\\' | '`')
+            || (c == '$' && !matches!(value.get(index + 1), None | Some(b' ')));
+        escaped.extend((is_special && quote == '"').then_some('\\'));
+        escaped.push(c);
     }
-    let mut line = format!("{name}=\"");
-    for c in text.chars() {
-        line.extend(matches!(c, '"' | '\\' | '$' | '`').then_some('\\'));
-        line.push(c);
+    let line = format!("{name}={quote}{escaped}{quote}");
+    if text.ends_with('\\') {
+        // python-dotenv reads on to the next quote. With one in a comment, it rejects only this entry.
+        return Ok((format!("{line} # ends with {quote}\\{quote}.\n"), false));
     }
-    Ok(line + "\"\n")
+    let is_portable = escaped == text && !text.contains("\\\\") && !text.contains("${");
+    Ok((line + "\n", is_portable))
 }

@@ -17,7 +17,7 @@ type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 #[rustfmt::skip]
 const PIECES: &[&str] = &[
     " ", "\t", "\n", "\"", "'", "\\", ",", ";", ": ", " #", "=", "-", "+1", "$(echo x)", "`echo x`",
-    "$HOME", "<<", "~", "null", "key", "value", "é", "\u{85}", "\u{a0}", "\u{feff}", "\u{ffff}", "\x1a",
+    "$", "$HOME", "<<", "~", "null", "key", "value", "é", "\u{85}", "\u{a0}", "\u{feff}", "\u{ffff}", "\x1a",
     "```", "\n---\n", "\n[a]\n", ",key,value,", "\n[null,null,null,null]\n", "Y2l0eQ==",
 ];
 
@@ -138,5 +138,27 @@ fn a_shell_reads_values_as_they_are() {
         let script = export(Env, &one("A", &*value)).unwrap() + "printf %s \"$A\"";
         let output = Command::new("sh").args(["-c", &script]).output().unwrap();
         assert_eq!(String::from_utf8(output.stdout).unwrap(), value);
+    }
+}
+
+#[test]
+fn values_that_dotenv_libraries_misread_are_reported() {
+    for (value, written, is_reported) in [
+        (r"$a\b", r"'$a\b'", false),
+        ("it's 5$ or 6$", r#""it's 5$ or 6$""#, false),
+        ("it's $a", r#""it's \$a""#, true),
+        ("${a}", "'${a}'", true),
+        (r"\\host", r"'\\host'", true),
+        (r"C:\", r"'C:\' # ends with '\'.", true),
+    ] {
+        let mut encoder = Encoder::new(Env);
+        encoder.push(b"A", value.as_bytes()).unwrap();
+        assert_eq!(encoder.warning().is_some(), is_reported, "{value}");
+        assert!(
+            encoder
+                .buffer
+                .ends_with(format!("A={written}\n").as_bytes()),
+            "{value}"
+        );
     }
 }
