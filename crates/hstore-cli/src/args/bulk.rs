@@ -17,7 +17,10 @@ pub(crate) struct Import {
     /// Input format [default: detected from the contents and the file's name]
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) format: Option<ImportFormat>,
-    /// Store each nested field of JSON, YAML or TOML under its own key, such as database/host
+    /// Read INI as this program does [default: detected from the file's name]
+    #[arg(long, value_enum, ignore_case = true)]
+    pub(crate) dialect: Option<IniDialect>,
+    /// Store each nested field or list element under its own key, such as database/host
     #[arg(long)]
     pub(crate) flatten: bool,
     /// Put this before every key, such as app/
@@ -92,6 +95,21 @@ pub(crate) enum ImportFormat {
     Ini,
     /// A Java .properties file
     Properties,
+}
+
+/// The programs whose INI files `import` reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum IniDialect {
+    Generic,
+    Git,
+    #[value(alias = "mariadb")]
+    Mysql,
+    Npm,
+    Openssl,
+    Php,
+    Python,
+    Supervisor,
+    Systemd,
 }
 
 fn encoding(label: &str) -> Result<&'static Encoding, &'static str> {

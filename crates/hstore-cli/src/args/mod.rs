@@ -29,7 +29,7 @@ pub(crate) use admin::{
     Alarm, Compact, Config, Doctor, Hash, Leader, Member, Snapshot, SnapshotFormat, Top,
 };
 pub(crate) use auth::{AccessArg, Auth, RangeArgs, Role, User};
-pub(crate) use bulk::{Bench, Export, ExportFormat, Import, ImportFormat};
+pub(crate) use bulk::{Bench, Export, ExportFormat, Import, ImportFormat, IniDialect};
 use change::AFTER_CHANGE_HELP;
 pub(crate) use change::{Append, Bounds, Change, Count, Functions, Patch, QueryKind, QueryOptions};
 pub(crate) use context::Contexts;

@@ -3,8 +3,10 @@
 
 use bytes::Bytes;
 
+use super::reader::extension;
 use super::sink::{Sink, excerpt};
 use super::source::{RECORD_BYTES_MAX, Source, Stop, is_comment, too_long, trim};
+use crate::args::{Import, ImportFormat};
 
 pub(super) fn read(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), Stop> {
     sink.format(".env");
@@ -21,6 +23,9 @@ pub(super) fn read(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), S
         if !is_comment(trim(entry)) {
             let pair = pair(sink, line, entry);
             sink.record(line, pair)?;
+        } else if entry.starts_with(b"//") && entry.contains(&b'=') {
+            let message = "`//` is read as a comment; for an .npmrc file, pass --dialect npm";
+            sink.warn(line, message);
         }
     }
     Ok(())
@@ -36,6 +41,21 @@ pub(super) fn assignment(line: &[u8]) -> Option<(&[u8], &[u8])> {
     let is_allowed =
         |byte: &u8| !byte.is_ascii() || byte.is_ascii_alphanumeric() || b"_-./:".contains(byte);
     (!is_comment(name) && name.iter().all(is_allowed)).then(|| (name, &line[equals + 1..]))
+}
+
+/// Splits `NAME: value`, which Compose and Node's dotenv accept.
+pub(super) fn colon_assignment(line: &[u8]) -> Option<(&[u8], &[u8])> {
+    let is_other = |byte: &u8| !byte.is_ascii_alphanumeric() && !b"_-.".contains(byte);
+    let (name, rest) = line.split_at(line.iter().position(is_other)?);
+    rest.starts_with(b": ").then(|| (name, &rest[1..]))
+}
+
+/// Returns whether the user named the format. Otherwise, `NAME: value` may be an error in a pipe.
+pub(super) fn is_declared(args: &Import) -> bool {
+    let name = args.file.file_name().unwrap_or_default().as_encoded_bytes();
+    args.format == Some(ImportFormat::Env)
+        || extension(&args.file) == "env"
+        || name.starts_with(b".env.")
 }
 
 /// Splits a sample into lines, keeping each quoted value whole.
@@ -54,13 +74,32 @@ fn entry_length(bytes: &[u8], is_complete: bool) -> Option<usize> {
         end.or(is_complete.then_some(bytes.len()))
     };
     let end = line_end(0)?;
-    match assignment(&bytes[..end]).map(|(_, value)| value.trim_ascii_start()) {
+    let parts = assignment(&bytes[..end]).or_else(|| colon_assignment(&bytes[..end]));
+    match parts.map(|(_, value)| value.trim_ascii_start()) {
         Some(value @ [b'"' | b'\'', ..]) => {
             let start = end - value.len();
             line_end(start + closing_quote(&bytes[start..])?)
         }
+        Some(value @ [b'`', ..]) => {
+            let start = end - value.len();
+            let Some(closing) = closing_quote(&bytes[start..]) else {
+                return is_complete.then_some(end);
+            };
+            let last = line_end(start + closing)?;
+            Some(if is_in_backticks(&bytes[start..last]) {
+                last
+            } else {
+                end
+            })
+        }
         _ => Some(end),
     }
+}
+
+/// Returns whether backticks enclose the whole value. Any other backtick is text.
+fn is_in_backticks(value: &[u8]) -> bool {
+    let is_last = |end: usize| matches!(value[end + 1..].trim_ascii(), [] | [b'#', ..]);
+    value.starts_with(b"`") && closing_quote(value).is_some_and(is_last)
 }
 
 /// Returns the index of the quote that closes the one at index 0.
@@ -77,11 +116,20 @@ fn closing_quote(value: &[u8]) -> Option<usize> {
 
 fn pair(sink: &mut Sink<'_>, line: u64, entry: &[u8]) -> Result<(Bytes, Bytes), String> {
     let (name, rest) = assignment(entry)
+        .or_else(|| colon_assignment(entry).filter(|_| is_declared(sink.args)))
         .ok_or_else(|| format!("expected NAME=value, but found {}", excerpt(entry)))?;
+    if assignment(entry).is_none() {
+        let message = "`NAME: value` is read as NAME=value; for YAML, pass --format yaml";
+        sink.warn(line, message);
+    }
     let name = sink.text(line, name)?.into_owned();
     let rest = sink.text(line, rest)?;
     let written = rest.trim_ascii();
-    let value = if written.starts_with(['"', '\'']) {
+    let is_quoted = written.starts_with(['"', '\'']) || is_in_backticks(written.as_bytes());
+    if is_quoted && written.starts_with('`') {
+        sink.warn(line, "backticks are read as quotes; no command is run");
+    }
+    let value = if is_quoted {
         let end = closing_quote(written.as_bytes()).expect("the entry includes the closing quote");
         let tail = written[end + 1..].trim_ascii_start();
         if !tail.is_empty() && !tail.starts_with('#') {
@@ -109,7 +157,11 @@ fn pair(sink: &mut Sink<'_>, line: u64, entry: &[u8]) -> Result<(Bytes, Bytes), 
     } else {
         written.to_owned()
     };
-    if !written.starts_with(['"', '\'']) && value.contains('\\') {
+    if !is_quoted && value.contains(['#', ';']) {
+        let message = "`#` or `;` is part of the value; quote it, or for INI, pass --dialect";
+        sink.warn(line, message);
+    }
+    if !is_quoted && value.contains('\\') {
         sink.warn(
             line,
             "backslashes are stored as written; for a Java file, pass --format properties",

@@ -74,6 +74,9 @@ pub(super) fn read(
 
 fn parse(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), Stop> {
     let args = sink.args;
+    if args.dialect.is_some() && !matches!(args.format, None | Some(ImportFormat::Ini)) {
+        return Err(source.malformed("--dialect applies only to INI; omit it or --format"));
+    }
     // A slow pipe of JSON Lines need not fill the whole sample.
     source.look(SAMPLE_BYTES, |bytes, _| {
         let first = &bytes[..memchr::memchr(b'\n', bytes)?];
@@ -216,17 +219,20 @@ fn declared(sample: &[u8], is_complete: bool, args: &Import) -> Option<ImportFor
     let body = trim(&sample[comments..]);
     let is_json = json::starts_document(body) && !env::entries(body).take(1).any(is_section);
     Some(match (header, &*extension(&args.file)) {
+        _ if args.dialect.is_some() => ImportFormat::Ini,
         (CSV_HEADER, _) => ImportFormat::Csv,
         (ENV_HEADER, _) => ImportFormat::Env,
         (YAML_HEADER, _) => ImportFormat::Yaml,
         // `export --file` writes JSON Lines under any name.
         _ if args.no_header || is_json => return None,
+        _ if ini::Dialect::of(args).is_some() => ImportFormat::Ini,
         (_, "properties") => ImportFormat::Properties,
         (_, "toml") => ImportFormat::Toml,
         _ if is_env(sample, is_complete) => return None,
         (_, "yaml" | "yml") => ImportFormat::Yaml,
         (_, "ini") => ImportFormat::Ini,
         (_, "cfg" | "cnf") if env::entries(sample).any(is_section) => ImportFormat::Ini,
+        _ if env::is_declared(args) && env::colon_assignment(body).is_some() => ImportFormat::Env,
         _ => return None,
     })
 }

@@ -1,6 +1,7 @@
 //! Tests the reader with whole inputs, as tools and people write them.
 
 mod config;
+mod dialects;
 mod exported;
 
 use std::io::{self, Read};
