@@ -95,6 +95,20 @@ impl AttemptError {
         }
     }
 
+    /// Returns the error for a write of which this or another attempt may have been applied.
+    pub(crate) fn into_unknown_outcome(self) -> Error {
+        // A node's rejection says that nothing was executed, which is true only of that attempt.
+        let last = if self.from_node && !self.may_be_applied {
+            format!(
+                "one attempt has no known result, and another failed with {}",
+                self.code
+            )
+        } else {
+            self.message
+        };
+        Error::OutcomeUnknown { last }
+    }
+
     /// Returns whether the same request may succeed later or on another node.
     pub(crate) fn is_retryable(&self) -> bool {
         self.code.is_retryable()

@@ -133,9 +133,7 @@ impl RetryState {
     pub(super) fn permanent_error(&self, failure: AttemptError) -> Error {
         let unknown = self.kind == Kind::Write && self.may_be_applied;
         if unknown && !failure.applies_to_all_attempts() {
-            return Error::OutcomeUnknown {
-                last: failure.message,
-            };
+            return failure.into_unknown_outcome();
         }
         if failure.code == ErrorCode::Unreachable && !failure.from_node {
             return Error::Unreachable {
@@ -150,7 +148,10 @@ impl RetryState {
         let last = self.last.as_ref();
         let description = String::from(last.map_or("nothing was sent", |last| &last.message));
         if self.kind == Kind::Write && self.may_be_applied {
-            return Error::OutcomeUnknown { last: description };
+            return last.cloned().map_or(
+                Error::OutcomeUnknown { last: description },
+                AttemptError::into_unknown_outcome,
+            );
         }
         match last {
             Some(failure) if failure.from_node && failure.code != ErrorCode::Timeout => {

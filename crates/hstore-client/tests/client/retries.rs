@@ -75,6 +75,21 @@ async fn write_stops_at_permanent_error() {
 }
 
 #[tokio::test]
+async fn unknown_outcome_does_not_quote_the_rejection_of_a_retry() {
+    for code in [ErrorCode::NoQuorum, ErrorCode::SessionExpired] {
+        let mut steps = [Reject(code); 100];
+        steps[0] = Reset;
+        let node = FakeNode::start(&steps);
+        let client = client(&[&node], Duration::from_secs(2));
+        let text = client.put("k", "v").await.unwrap_err().to_string();
+        assert!(
+            text.ends_with(&format!("another failed with {code})")),
+            "{text}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn writes_share_session_with_distinct_sequence_numbers() {
     let node = FakeNode::start(&[]);
     let client = client(&[&node], LONG);
