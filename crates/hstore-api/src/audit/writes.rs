@@ -112,7 +112,7 @@ impl PendingWrite {
             .into_iter()
             .flat_map(|prefixes| prefixes.split(','));
         let prefixes: Vec<&[u8]> = prefixes
-            .map(|prefix| if prefix == "*" { "" } else { prefix }.as_bytes())
+            .map(|prefix| prefix.trim_end_matches('*').as_bytes())
             .collect();
         let mut found = Vec::new();
         writes.collect(&prefixes, reply, &mut found);
