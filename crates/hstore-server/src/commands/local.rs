@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use hstore_client::CLIENT_PORT;
 use hstore_client::local::{Registry, RunningNode};
 use hstore_runtime::{Signals, StartRecord, data_dir};
 use hstore_term::{CommandError, ErrorCode, Exit, IoContext as _, command_error, output};
@@ -23,7 +22,7 @@ use tokio::task::{block_in_place, spawn_blocking};
 use super::{batch, list, stop};
 use crate::args::{List, Local, Output};
 use crate::serve::{self, Progress};
-use crate::{discover, target};
+use crate::{discover, ports, target};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -217,19 +216,8 @@ impl LocalCluster {
             "\n  data       {}\n  dashboard  {scheme}://{host}/\n  try        set foo bar\n\n",
             output::path(&self.dir)
         );
-        let is_default = |host: &String| host.ends_with(&format!(":{CLIENT_PORT}"));
-        if !hosts.iter().any(is_default) {
-            text = format!(
-                "{text}No node has port {CLIENT_PORT}; point etcdctl and curl to {host}.\n"
-            );
-            let known = target::registered_nodes(&Registry::for_current_user());
-            if let Some(owner) = known.iter().find(|node| is_default(&node.client_address)) {
-                let data = output::path(&owner.data);
-                text = format!(
-                    "{text}The node in {data} reserves that port until its directory is deleted.\n"
-                );
-            }
-        }
+        let known = target::registered_nodes(&Registry::for_current_user());
+        text.extend(ports::default_port_note(hosts, &known).map(|note| note + "\n"));
         text + on_exit
     }
 }

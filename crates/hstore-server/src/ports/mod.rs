@@ -13,7 +13,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs as _};
 use hstore_client::CLIENT_PORT;
 use hstore_client::local::RunningNode;
 use hstore_core::error::ErrorCode;
-use hstore_term::{CommandError, Exit, command_error};
+use hstore_term::{CommandError, Exit, command_error, output};
 use hstore_tls::Security;
 
 pub(crate) use self::socket::listen;
@@ -355,6 +355,22 @@ fn local_addr(listener: &TcpListener) -> Result<SocketAddr, CommandError> {
     listener
         .local_addr()
         .map_err(|error| command_error!(Internal, "cannot get the socket's local address: {error}"))
+}
+
+/// Explains why etcdctl and curl need an address, unless one of `hosts` has the default port.
+pub(crate) fn default_port_note(hosts: &[String], local_nodes: &[RunningNode]) -> Option<String> {
+    let is_default = |host: &String| host.ends_with(&format!(":{CLIENT_PORT}"));
+    let host = hosts.first().filter(|_| !hosts.iter().any(is_default))?;
+    let owner = local_nodes
+        .iter()
+        .find(|node| is_default(&node.client_address));
+    let cause = owner.map_or_else(String::new, |owner| {
+        let data = output::path(&owner.data);
+        format!("\nThe node in {data} reserves that port until its directory is deleted.")
+    });
+    Some(format!(
+        "This cluster does not use port {CLIENT_PORT}; point etcdctl and curl to {host}.{cause}"
+    ))
 }
 
 /// Returns the last ports of stopped local nodes, which reuse them on restart.

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::server::RunningServer;
 use crate::connect::connect;
+use crate::ports::default_port_note;
 use crate::render::{Banner, StartKind};
 use crate::serve::admission::enroll::connect_peer;
 use crate::serve::admission::founding;
@@ -88,6 +89,18 @@ pub(super) async fn become_ready(
         beginning = %banner.start_kind,
         "ready"
     );
+    let has_port = server
+        .settings
+        .listen
+        .as_ref()
+        .is_some_and(|it| it.port.is_some());
+    if banner.start_kind == StartKind::New
+        && !has_port
+        && let Some(note) =
+            default_port_note(std::slice::from_ref(&banner.client), &registry.known())
+    {
+        note.lines().for_each(|line| options.progress.report(line));
+    }
     options.progress.ready(&banner);
     Ok(running)
 }
