@@ -309,7 +309,7 @@ fn holds_cluster(data: &Path, cluster: Option<&str>) -> bool {
 }
 
 /// Returns the stopped local nodes of `cluster`, except those that a running cluster has removed. A
-/// reboot clears the registry, so the default data directories count too.
+/// reboot can clear the registry, so the default data directories count too.
 pub(crate) async fn stopped(cluster: Option<&str>) -> Result<Vec<StoppedNode>, CommandError> {
     let (registry, cwd) = (Registry::for_current_user(), data_dir::current_dir()?);
     let known = registered_nodes(&registry);

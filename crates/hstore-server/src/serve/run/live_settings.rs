@@ -1,5 +1,5 @@
 //! Applies the cluster settings that affect the process: the log level, the kind of quota and the
-//! locally registered node name.
+//! node name. Keeps the name and the peers in the local registry current.
 //!
 //! The original name stays in the `StartRecord`, so the original command line still starts the
 //! node.
@@ -10,7 +10,7 @@ use hstore_telemetry::logging;
 
 use super::server::RunningServer;
 
-/// Applies each settings change. Never returns.
+/// Applies each change of the settings or the membership. Never returns.
 pub(super) async fn apply_changes(
     server: &RunningServer,
     registry: &Registry,
@@ -18,6 +18,7 @@ pub(super) async fn apply_changes(
 ) {
     let mut settings = server.node.subscribe_settings();
     let mut record = server.record.clone();
+    let (mut state, mut registered_peers) = (server.node.leader_state(), None);
     loop {
         settings.borrow_and_update();
         let effective = server.node.effective();
@@ -35,13 +36,23 @@ pub(super) async fn apply_changes(
                 tracing::warn!(%error, "failed to record the new node name");
             }
         }
-        if running.name != name {
-            running.name = name;
-            if let Err(error) = registry.publish(&running) {
-                tracing::warn!(%error, "failed to update the node name in the local registry");
+        let members = state.borrow().membership.members.clone();
+        let others = members
+            .iter()
+            .filter(|(id, _)| **id != server.identity.node);
+        let peers: Vec<String> = others.map(|(_, it)| it.client_address.clone()).collect();
+        if running.name != name || registered_peers.as_ref() != Some(&peers) {
+            (running.name, registered_peers) = (name, Some(peers.clone()));
+            if let Err(error) = registry.publish_with_peers(&running, peers) {
+                tracing::debug!(%error, "failed to update the local registry");
             }
         }
-        if settings.changed().await.is_err() {
+        // Both branches are cancel safe, and either one leads to the same update.
+        let has_stopped = tokio::select! {
+            result = settings.changed() => result.is_err(),
+            result = state.wait_for(|it| it.membership.members != members) => result.is_err(),
+        };
+        if has_stopped {
             std::future::pending::<()>().await;
         }
     }
