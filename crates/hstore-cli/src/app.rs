@@ -49,7 +49,11 @@ impl App {
 
     pub(crate) async fn run_once(&self, command: &Command) -> Result<(), Failure> {
         // Offline commands skip host discovery, which fails if several clusters run locally.
-        let (client, saved) = if run::needs_cluster(command) {
+        let (client, saved) = if let Command::Doctor(_) = command
+            && let Some(client) = run::doctor::local_cluster(&self.global).await?
+        {
+            (client, None)
+        } else if run::needs_cluster(command) {
             self.connect().await?
         } else {
             (Client::connect(&["127.0.0.1"])?, None)

@@ -13,17 +13,23 @@ use crate::failure::Failure;
 use crate::target::Target;
 
 /// How long a remote host has to accept the credentials of a local cluster.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the user's registry, or that of the system service if the user is root and has no nodes.
 pub(crate) fn registry() -> Registry {
     let own = Registry::for_current_user();
     let is_default = std::env::var_os("HSTORE_RUNTIME_DIR").is_none();
     // A command that is meant for a stopped node must not go to the service instead.
-    let is_gone = |node: &RunningNode| !node.is_alive() && !node.data.exists();
     Registry::for_system_service()
-        .filter(|_| is_default && own.known().iter().all(is_gone))
+        .filter(|_| is_default && existing(&own).is_empty())
         .unwrap_or(own)
+}
+
+/// Returns the local nodes that are running or still have their data.
+pub(crate) fn existing(registry: &Registry) -> Vec<RunningNode> {
+    let mut nodes = registry.known();
+    nodes.retain(|node| node.is_alive() || node.data.exists());
+    nodes
 }
 
 /// Returns a client for `target`, without a user.
@@ -34,8 +40,24 @@ pub(crate) async fn client(target: &Target, registry: &Registry) -> Result<Clien
         return Ok(Client::from_addresses(addresses)?);
     }
     let local = (addresses.iter()).find_map(|host| registry.find(&host.to_string()));
-    let local_tls = local.as_ref().and_then(RunningNode::tls);
-    let tls = match (&local, local_tls) {
+    if local.is_none()
+        && !settings.hosts.is_empty()
+        && !settings.has_tls_files()
+        && !target.requires_tls
+    {
+        return remote_client(addresses, registry, settings.user.is_some()).await;
+    }
+    member_client(target, addresses, local.as_ref())
+}
+
+/// Returns a client with the TLS settings of `target`, or else with the credentials of `local`.
+pub(crate) fn member_client(
+    target: &Target,
+    addresses: Vec<Address>,
+    local: Option<&RunningNode>,
+) -> Result<Client, Failure> {
+    let settings = &target.settings;
+    let tls = match (local, local.and_then(RunningNode::tls)) {
         (Some(node), Some(_)) if settings.has_tls_files() && settings.cacert.is_none() => {
             let mut settings = settings.clone();
             settings.cacert = Some(node.data.join("tls/ca.pem"));
@@ -43,9 +65,6 @@ pub(crate) async fn client(target: &Target, registry: &Registry) -> Result<Clien
         }
         _ if settings.has_tls_files() || target.requires_tls => settings.tls()?,
         (_, Some(tls)) => tls,
-        (None, None) if !settings.hosts.is_empty() => {
-            return remote_client(addresses, registry, settings.user.is_some()).await;
-        }
         (_, None) => return Ok(Client::from_addresses(addresses)?),
     };
     Ok(Client::with_tls(addresses, tls)?)

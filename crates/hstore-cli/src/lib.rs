@@ -12,6 +12,8 @@
 mod app;
 mod args;
 mod atomic_file;
+#[doc(hidden)]
+pub mod completion;
 mod contexts;
 mod denied;
 mod entry;

@@ -24,6 +24,16 @@ pub(crate) struct Target {
 }
 
 pub(crate) fn resolve(global: &Global, registry: &Registry) -> Result<Target, Failure> {
+    let local = select_cluster(registry.running(), global.cluster.as_deref())?;
+    resolve_among(global, registry, &local)
+}
+
+/// Like [`resolve`], where node names and `--cluster` refer to the nodes in `local`.
+pub(crate) fn resolve_among(
+    global: &Global,
+    registry: &Registry,
+    local: &[RunningNode],
+) -> Result<Target, Failure> {
     let (store, mut given) = (Store::for_current_user(), global.settings());
     if global.context.is_none() {
         given = given.or(environment());
@@ -33,14 +43,14 @@ pub(crate) fn resolve(global: &Global, registry: &Registry) -> Result<Target, Fa
         .clone()
         .or_else(|| variable("HSTORE_CONTEXT"));
     let named = named.filter(|_| global.cluster.is_none());
-    let local = local_nodes(registry, global.cluster.as_deref())?;
-    if global.cluster.is_some() && global.host.is_empty() {
+    let is_local_cluster = global.cluster.is_some() && global.host.is_empty();
+    if is_local_cluster {
         given.hosts = local
             .iter()
             .map(|node| node.client_address.clone())
             .collect();
     } else if named.as_deref().is_none_or(|name| name == LOCAL) {
-        given.hosts = names::replace_local(&given.hosts, &local)?;
+        given.hosts = names::replace_local(&given.hosts, local)?;
     }
     let hosts = Address::parse_list(&given.hosts.join(","))?;
     let is_plaintext = !hosts.is_empty() && hosts.iter().all(|host| host.uses_tls() == Some(false));
@@ -59,7 +69,7 @@ pub(crate) fn resolve(global: &Global, registry: &Registry) -> Result<Target, Fa
     let is_local =
         |host: &Address| host.is_loopback() || registry.find(&host.to_string()).is_some();
     let is_unrelated = !hosts.iter().any(|host| listed.contains(host))
-        && (is_plaintext || hosts.iter().any(is_local));
+        && (is_plaintext || is_local_cluster || hosts.iter().any(is_local));
     if named.is_none() && is_unrelated {
         (name, context) = (LOCAL.to_owned(), Settings::default());
     }
@@ -71,9 +81,11 @@ pub(crate) fn resolve(global: &Global, registry: &Registry) -> Result<Target, Fa
     })
 }
 
-/// Returns the running local nodes, or only those of `cluster`.
-fn local_nodes(registry: &Registry, cluster: Option<&str>) -> Result<Vec<RunningNode>, Failure> {
-    let mut nodes = registry.running();
+/// Returns all `nodes`, or only those of `cluster`.
+pub(crate) fn select_cluster(
+    mut nodes: Vec<RunningNode>,
+    cluster: Option<&str>,
+) -> Result<Vec<RunningNode>, Failure> {
     let Some(cluster) = cluster else {
         return Ok(nodes);
     };

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use crate::completion::SETTINGS;
+
 /// Subcommands of `snapshot`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Snapshot {
@@ -152,10 +154,7 @@ pub(crate) enum Config {
     },
     /// Change a setting for the cluster or for one node
     Set {
-        /// Setting name: auto-compaction, backup, backup-retention, cache-bytes, heartbeat,
-        /// log-level, name, quota-bytes, replace-voter-after, scrub-interval, scrub-rate,
-        /// self-replacements, type, user-leases, user-request-rate or user-watches
-        #[arg(value_name = "SETTING")]
+        #[arg(value_name = "SETTING", help = format!("Setting name: {}", SETTINGS.join(", ")))]
         key: String,
         /// New value, in the format of the hstore-server flag of the same name
         #[arg(value_name = "VALUE", allow_hyphen_values = true)]
@@ -183,7 +182,7 @@ pub(crate) enum Config {
 
 pub(crate) const AFTER_DOCTOR_HELP: &str = "Exits with 0 if there are no problems, 1 if there are, and 5 if the cluster is unavailable. \
      Findings are described in docs/guide/doctor.md. If authentication is enabled, the clock and \
-     disk checks require --user root.";
+     disk checks require the root role.";
 
 /// Diagnostic options.
 #[derive(Args, Clone, Debug)]

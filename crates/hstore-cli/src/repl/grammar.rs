@@ -3,6 +3,7 @@
 use clap::{Arg, ArgAction, Command};
 
 use crate::args::{ShellLine, subcommand_names};
+use crate::completion::{SETTINGS, value_name};
 
 /// The kind of argument expected at the cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,7 +14,9 @@ pub(crate) enum Completion {
     Key,
     /// A change function.
     Function { with_built_ins: bool },
-    /// A node address.
+    /// The name of a member.
+    Node,
+    /// The name or the address of a member.
     Host,
     /// A file path.
     File,
@@ -132,6 +135,10 @@ fn complete_value(argument: &Arg) -> Completion {
         return Completion::OneOf(values.iter().map(|value| value.get_name().into()).collect());
     }
     match argument.get_id().as_str() {
+        _ if value_name(argument) == Some("SETTING") => {
+            Completion::OneOf(SETTINGS.iter().map(|name| (*name).to_owned()).collect())
+        }
+        "node" => Completion::Node,
         "key" | "prefix" if argument.is_positional() => Completion::Key,
         // `change` takes a function after its key, and `function remove` takes one first.
         "function" => Completion::Function {

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use hstore_client::change::BUILT_IN_NAMES;
+use hstore_client::v1::Member;
 use rustyline::Context;
 use rustyline::completion::{Completer, FilenameCompleter, Pair};
 use rustyline::error::ReadlineError;
@@ -44,7 +45,12 @@ impl Helper {
                 }
                 names.into_iter().map(String::into_bytes).collect()
             }
-            Completion::Host => self.hosts(),
+            Completion::Node => self.members().map(|it| it.name.into_bytes()).collect(),
+            Completion::Host => self
+                .members()
+                .flat_map(|it| [it.name, it.client_address])
+                .map(String::into_bytes)
+                .collect(),
             Completion::Key | Completion::File | Completion::Free => Vec::new(),
         };
         all.into_iter()
@@ -52,13 +58,9 @@ impl Helper {
             .collect()
     }
 
-    fn hosts(&self) -> Vec<Vec<u8>> {
+    fn members(&self) -> impl Iterator<Item = Member> {
         let members = self.cluster.description().unwrap_or_default().members;
-        members
-            .into_iter()
-            .filter_map(|status| status.member)
-            .map(|member| member.client_address.into_bytes())
-            .collect()
+        members.into_iter().filter_map(|status| status.member)
     }
 }
 

@@ -9,10 +9,8 @@ use crate::args::Cli;
 use crate::failure::Failure;
 use crate::report::Data;
 
-pub(super) fn completion(shell: Shell) -> Data {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::grammar(), "hstore-cli", &mut script);
-    Data::Text(String::from_utf8_lossy(&script).into_owned())
+pub(super) async fn completion(shell: Shell) -> Data {
+    Data::Text(crate::completion::output(shell, Cli::grammar(), false).await)
 }
 
 pub(super) fn man(dir: Option<&Path>) -> Result<Data, Failure> {

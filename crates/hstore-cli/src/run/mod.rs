@@ -10,7 +10,7 @@ mod change;
 mod child;
 mod config;
 mod context;
-mod doctor;
+pub(crate) mod doctor;
 mod edit;
 mod elect;
 mod export;
@@ -120,7 +120,7 @@ pub(crate) async fn command(context: &Context, command: &Command) -> Result<Data
         Command::Doctor(args) => doctor::run(context, args).await,
         Command::Top(args) => top::run(context, *args).await,
         Command::Context(command) => context::run(&context.flags, command),
-        Command::Completion { shell } => Ok(manual::completion(*shell)),
+        Command::Completion { shell } => Ok(manual::completion(*shell).await),
         Command::Man { dir } => manual::man(dir.as_deref()),
     }
 }

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use super::ClusterSelector;
 use super::flags::Flags;
 
-pub(super) const AFTER_HELP: &str = "\
+const EXAMPLES: &str = "\
 Cluster settings apply immediately and override flags, environment and settings file:
   hstore-server config set log-level debug
   hstore-server config set quota-bytes 8GiB
@@ -16,10 +16,14 @@ Cluster settings apply immediately and override flags, environment and settings 
   hstore-server config set backup s3://bucket/prefix
   hstore-server config get
   hstore-server config print --origin --node alpha
-Settings that can be changed at runtime: auto-compaction, backup, backup-retention,
-cache-bytes, heartbeat, log-level, name, quota-bytes, replace-voter-after,
-scrub-interval, scrub-rate, self-replacements, type (voter or learner),
-user-leases, user-request-rate, user-watches.";
+Settings that can be changed at runtime:";
+
+pub(super) fn after_help() -> String {
+    format!(
+        "{EXAMPLES} {}.",
+        hstore_cli::completion::SETTINGS.join(", ")
+    )
+}
 
 /// Arguments of `config`.
 #[derive(Clone, Debug, Args)]
@@ -69,7 +73,7 @@ pub(crate) struct ConfigSet {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ConfigTarget {
     /// Setting name, such as log-level.
-    #[arg(id = "setting", value_name = "KEY")]
+    #[arg(id = "setting", value_name = "SETTING")]
     pub(crate) key: String,
     /// Apply only to this node: a name, a node ID or HOST:PORT.
     #[arg(long, value_name = "NODE")]
@@ -85,7 +89,7 @@ pub(crate) struct ConfigTarget {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ConfigGet {
     /// Setting to print. If omitted, lists all settings changed at runtime.
-    #[arg(id = "setting", value_name = "KEY")]
+    #[arg(id = "setting", value_name = "SETTING")]
     pub(crate) key: Option<String>,
     /// Show the values in effect on this node: a name, a node ID or HOST:PORT.
     #[arg(long, value_name = "NODE")]

@@ -203,7 +203,7 @@ pub(crate) enum CliCommand {
     #[command(name = "demo-warden")]
     DemoReaper(demo::DemoReaper),
     /// View or change cluster settings, or validate and print startup settings.
-    #[command(after_help = config::AFTER_HELP)]
+    #[command(after_help = config::after_help())]
     Config(Config),
     /// Print a shell completion script.
     Completion {

@@ -6,9 +6,22 @@ use hstore_term::{Exit, output};
 use crate::args::Cli;
 
 /// Writes the script to stdout.
-pub(super) fn run(shell: clap_complete::Shell) -> Exit {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "hstore-server", &mut script);
-    output::print_raw(&script);
+pub(super) async fn run(shell: clap_complete::Shell) -> Exit {
+    let text = hstore_cli::completion::output(shell, Cli::command(), true).await;
+    output::print_raw(text.as_bytes());
     Exit::Ok
+}
+
+#[cfg(test)]
+mod tests {
+    use hstore_core::settings::SettingKey;
+    use hstore_runtime::dynamic_settings::options::OPTIONS;
+
+    #[test]
+    fn every_runtime_setting_is_completed() {
+        let mut names = SettingKey::ALL.map(SettingKey::as_str).to_vec();
+        names.extend(OPTIONS.iter().map(|option| option.name));
+        names.sort_unstable();
+        assert_eq!(names, hstore_cli::completion::SETTINGS);
+    }
 }

@@ -72,7 +72,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, CommandError> {
         #[cfg(feature = "demo")]
         CliCommand::DemoReaper(reaper) => demo::run_reaper(&reaper),
         CliCommand::Config(config) => config::run(config.command, output).await,
-        CliCommand::Completion { shell } => Ok(completion::run(shell)),
+        CliCommand::Completion { shell } => Ok(completion::run(shell).await),
         CliCommand::Man { dir } => man::run(dir.as_deref()),
     }
 }

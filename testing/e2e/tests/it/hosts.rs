@@ -5,7 +5,7 @@ use std::fs;
 use crate::bootstrap::await_voters;
 use crate::harness::{Host, Network, Process, assert_contains, require, until};
 
-const START: &str = "start --listen 0.0.0.0";
+pub(crate) const START: &str = "start --listen 0.0.0.0";
 const KEY: &str = "confidential-key";
 const VALUE: &str = "private-value";
 
@@ -13,7 +13,7 @@ const VALUE: &str = "private-value";
 const PLAINTEXT: [&str; 4] = [KEY, VALUE, "PRI * HTTP/2.0", "hstpeer"];
 
 /// Returns the join token in a node's banner.
-fn token_of(node: &mut Process) -> String {
+pub(crate) fn token_of(node: &mut Process) -> String {
     node.await_output("hstore-server join --token ");
     let output = node.output();
     let (_, rest) = output.split_once("join --token ").unwrap();

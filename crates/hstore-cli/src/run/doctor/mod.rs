@@ -1,10 +1,12 @@
 //! `doctor`: probes every node, reports problems with their causes, and suggests fixes.
 
 mod disk;
+mod peers;
 
 use hstore_doctor::{Diagnosis, REQUEST_TIMEOUT, Severity, gather, is_caller_error};
 use hstore_term::Exit;
 
+pub(crate) use self::peers::local_cluster;
 use crate::args::Doctor;
 use crate::failure::Failure;
 use crate::hosts;
