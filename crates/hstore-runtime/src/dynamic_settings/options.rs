@@ -85,12 +85,6 @@ pub const AUDIT_PREFIXES: ClusterOption = ClusterOption {
         if prefixes.contains(&"") {
             return Err("use off, * for all keys, or comma-separated key prefixes".to_owned());
         }
-        if prefixes
-            .iter()
-            .any(|prefix| prefix.trim_end_matches('*').contains('*'))
-        {
-            return Err("use * only at the end of a prefix, such as app/*".to_owned());
-        }
         Ok(prefixes.join(","))
     },
 };

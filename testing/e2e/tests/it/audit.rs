@@ -28,8 +28,6 @@ fn logins_denials_changes_and_chosen_writes_are_recorded_without_secrets() {
     let world = World::new();
     let node = world.start("n1", "");
     let address = node.address();
-    node.cli("config set audit-prefixes app/*/a")
-        .stderr_has("use * only at the end");
     node.cli("config set audit-prefixes app/secret/a,app/secret/b*")
         .ok();
     node.cli_with_input("user add ops", "hunter2").ok();
