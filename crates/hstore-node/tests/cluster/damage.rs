@@ -268,8 +268,11 @@ async fn self_replacement_is_limited_and_remembered_across_restarts() {
         host.restart(node).await;
         let reason = tokio::time::timeout_at(deadline(), node.failed()).await;
         assert!(reason.unwrap().to_string().contains(refusal));
-        set_limit(limit + 1);
-        host.start_and_heal(node).await;
+        // A host has one seed, so it can draw only one new incarnation.
+        if limit == 0 {
+            set_limit(1);
+            host.start_and_heal(node).await;
+        }
     }
 }
 
