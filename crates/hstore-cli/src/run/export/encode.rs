@@ -7,7 +7,6 @@
 use std::fmt::Write as _;
 
 use hstore_term::escape::is_unprintable;
-use hstore_term::output::eprint_line;
 
 use crate::args::ExportFormat;
 use crate::jsonl;
@@ -90,11 +89,8 @@ impl Encoder {
         ))
     }
 
-    /// Prints the warning, if any, and returns the rest of the output.
+    /// Returns the rest of the output.
     pub(in crate::run) fn finish(mut self) -> Vec<u8> {
-        if let Some(warning) = self.warning() {
-            eprint_line(format_args!("warning: {warning}"));
-        }
         match self.format {
             ExportFormat::Json => self.buffer.extend(b"\n]\n"),
             ExportFormat::Yaml if self.is_empty => self.buffer.extend(b"{}\n"),

@@ -65,6 +65,9 @@ pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failur
             .get_or_insert_with(|| Progress::count(context.progress, page.count, "pairs"))
             .set_position(pairs);
     }
+    if let Some(warning) = encoder.warning() {
+        render::note(context.view.format, &warning);
+    }
     write(file.as_mut(), &encoder.finish())?;
     if leased > 0 {
         let note = format!(
