@@ -18,11 +18,12 @@ use crate::grpc::framing::{PREFIX_BYTES, declared_len};
 use crate::grpc::{BodySource, Dispatcher};
 
 /// Request headers that are forwarded as gRPC metadata.
-const FORWARDED_HEADERS: [&str; 7] = [
+const FORWARDED_HEADERS: [&str; 8] = [
     "authorization",
     "grpc-timeout",
     metadata::HAS_LEADER,
     metadata::REQUEST,
+    metadata::SNAPSHOT_ENCRYPTION,
     metadata::SNAPSHOT_FORMAT,
     "token",
     TRACEPARENT,

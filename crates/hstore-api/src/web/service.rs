@@ -173,8 +173,10 @@ impl LocalService {
             request.extensions_mut().insert(options);
         }
         let response = local_call::send(&self.dispatcher, request).await?;
+        let (head, body) = response.into_parts();
         Ok(Responses {
-            messages: MessageReader::new(response.into_body()),
+            metadata: head.headers,
+            messages: MessageReader::new(body),
             kind: PhantomData,
         })
     }
@@ -187,6 +189,7 @@ fn malformed(error: &prost::DecodeError) -> Problem {
 
 /// The decoded responses of a call.
 pub(super) struct Responses<A> {
+    pub(super) metadata: HeaderMap,
     messages: MessageReader,
     kind: PhantomData<fn() -> A>,
 }

@@ -29,6 +29,12 @@ const FORCE: &[Param] = &[Param::query(
     "Proceed even if the cluster loses its quorum.",
 )];
 
+const ENCRYPTION: &[Param] = &[Param::query(
+    "encryption",
+    Kind::Choice(&["off", "auto"]),
+    "With `auto`, the file is encrypted if `backup-recipients` is set. The default is `off`.",
+)];
+
 const LOG_PARAMS: &[Param] = &[
     Param::query(
         "after",
@@ -124,7 +130,7 @@ const fn snapshot_route(route: Route) -> Route {
     route
         .requires(AccessLevel::Backup, &[SNAPSHOT.path])
         .description("Download a snapshot of the responding node.")
-        .with_params(&[TIMEOUT])
+        .with_params(&[ENCRYPTION, TIMEOUT])
         .responses(FILE, &[])
         .no_fuzzing()
 }
