@@ -120,6 +120,8 @@ impl Walk {
             key,
             range_end,
             keys_only: true,
+            // One extra key shows whether more exist.
+            limit: i64::try_from(self.remaining).unwrap_or(NAMES_MAX) + 1,
             ..self.base.clone()
         };
         // The stream is lazy, so dropping it avoids reading the rest of the range.
