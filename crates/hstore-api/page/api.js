@@ -80,7 +80,8 @@ export async function post(path, body, options = {}) {
 /** Signs in; the refusal of a wrong password is thrown. */
 export async function signIn(name, password) {
   signOut();
-  const told = await post("/v3/auth/authenticate", { name, password });
+  // With `hasleader`, a node without a quorum fails at once instead of at the deadline.
+  const told = await post("/v3/auth/authenticate", { name, password }, { headers: { hasleader: "true" } });
   sessionStorage.setItem(TOKEN, told.token);
 }
 
@@ -93,8 +94,8 @@ const pause = (ms, signal) =>
     });
   });
 
-/** Parts of a text that comes piece by piece, ended by an empty line. */
-async function* blocks(body) {
+/** Parts of a text that comes piece by piece, each ended by the separator. */
+export async function* blocks(body, separator = "\n\n") {
   const reader = body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   for (;;) {
@@ -102,9 +103,9 @@ async function* blocks(body) {
     if (done) return;
     rest += value;
     let end;
-    while ((end = rest.indexOf("\n\n")) >= 0) {
+    while ((end = rest.indexOf(separator)) >= 0) {
       yield rest.slice(0, end);
-      rest = rest.slice(end + 2);
+      rest = rest.slice(end + separator.length);
     }
   }
 }
@@ -120,7 +121,7 @@ function event(block) {
 }
 
 /** Returns whether a watch failed because the events since its last one are unavailable. */
-export const isGap = (refused) => refused.code === "compacted" || refused.code === "cluster_mismatch";
+const isGap = (refused) => refused.code === "compacted" || refused.code === "cluster_mismatch";
 
 /**
  * Listens to a stream of events until the signal says to stop, and comes back when it breaks.

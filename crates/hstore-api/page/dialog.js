@@ -44,7 +44,8 @@ function shown(...content) {
     dialog.showModal();
     const first = form.querySelector("input") || form.querySelector("select") || submitButton();
     first.focus();
-    first.select?.();
+    // A prefix is there to be continued.
+    if (!first.value.endsWith("/")) first.select?.();
   }));
   queue = turn.catch(() => {});
   return turn;
@@ -72,7 +73,7 @@ export async function answered({ title, text, fields, buttons, error = "" }) {
   const inputs = fields.map(({ name, label, options, value, type = "text", required }) => {
     const input = options
       ? h("select", { required }, options.map(([of, word]) => h("option", { value: of }, word)))
-      : h("input", { type, required, autocomplete: type === "password" ? "new-password" : "off", spellcheck: "false" });
+      : h("input", { type, required, autocomplete: type === "password" ? "new-password" : "off", autocapitalize: "off", spellcheck: "false" });
     if (value !== undefined) input.value = value;
     return { name, input, row: h("label", {}, label, " ", input) };
   });

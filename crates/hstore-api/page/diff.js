@@ -1,46 +1,66 @@
-// What changed between two texts, line by line.
+// Compares two lists of lines with Myers' algorithm. The result always has every change.
 
-/** More lines than this are not compared: the work grows with their product. */
-const LINES_MAX = 2000;
+/** @typedef {{ kind: "same" | "old" | "new" | "gap", text: string }} Line */
 
-const split = (text) => text.split("\n");
+const CONTEXT_LINES = 3;
 
-/**
- * The lines of both: [{ kind: "same" | "old" | "new", text }]; null when they are too many.
- */
-export function diff(before, after) {
-  let [a, b] = [split(before), split(after)];
-  const all = [];
-  const behind = [];
-  while (a.length && b.length && a[0] === b[0]) {
-    all.push({ kind: "same", text: a.shift() });
-    b.shift();
+/** Beyond these limits on memory and time, the remaining lines count as replaced. */
+const EDITS_MAX = 2000;
+const STEPS_MAX = 20_000_000;
+
+/** @type {(kind: Line["kind"], texts: string[]) => Line[]} */
+const lines = (kind, texts) => texts.map((text) => ({ kind, text }));
+
+/** Returns the changed lines with their context, and a gap for each omitted run. @type {(a: string[], b: string[]) => Line[]} */
+export function diff(a, b) {
+  let tail = 0;
+  while (tail < Math.min(a.length, b.length) && a.at(-1 - tail) === b.at(-1 - tail)) tail += 1;
+  const all = align(a.slice(0, a.length - tail), b.slice(0, b.length - tail)).concat(lines("same", a.slice(a.length - tail)));
+  const isShown = new Uint8Array(all.length);
+  all.forEach(({ kind }, at) => kind === "same" || isShown.fill(1, Math.max(0, at - CONTEXT_LINES), at + CONTEXT_LINES + 1));
+  /** @type {Line[]} */
+  const result = [];
+  for (let at = 0; at < all.length; at += 1) {
+    const first = at;
+    while (!isShown[at] && isShown[at + 1] === 0) at += 1;
+    result.push(at === first ? all[at] : { kind: "gap", text: `${(at + 1 - first).toLocaleString("en-US")} unchanged lines` });
   }
-  while (a.length && b.length && a[a.length - 1] === b[b.length - 1]) {
-    behind.unshift({ kind: "same", text: a.pop() });
-    b.pop();
+  return result;
+}
+
+/** @type {(a: string[], b: string[]) => Line[]} */
+function align(a, b) {
+  /** `reach[edits][removed]` is the furthest position in `a` after that many edits and removals, or -1. @type {Int32Array[]} */
+  const reach = [];
+  /** Returns the position directly after the last edit. @type {(edits: number, removed: number) => number} */
+  const origin = (edits, removed) => {
+    if (!edits) return 0;
+    const [byAdding, byRemoving] = [reach[edits - 1][removed] ?? -1, reach[edits - 1][removed - 1] ?? -1];
+    return Math.max(byAdding + edits - 2 * removed <= b.length ? byAdding : -1, byRemoving >= 0 && byRemoving < a.length ? byRemoving + 1 : -1);
+  };
+  let best = { edits: 0, removed: 0, x: 0, y: 0 };
+  for (let edits = 0, steps = 0; edits <= EDITS_MAX && steps < STEPS_MAX; edits += 1) {
+    reach.push(new Int32Array(edits + 1).fill(-1));
+    for (let removed = 0; removed <= edits; removed += 1) {
+      let x = origin(edits, removed);
+      if (x < 0) continue;
+      let y = x + edits - 2 * removed;
+      for (; x < a.length && a[x] === b[y]; x += 1, y += 1) steps += 1;
+      reach[edits][removed] = x;
+      if (x + y > best.x + best.y) best = { edits, removed, x, y };
+    }
+    if (best.x === a.length && best.y === b.length) break;
   }
-  if (a.length > LINES_MAX || b.length > LINES_MAX || a.length * b.length > LINES_MAX * 500) return null;
-  // longest[i][j]: how many lines of a from i on and b from j on are in both, in order.
-  const longest = Array.from({ length: a.length + 1 }, () => new Uint16Array(b.length + 1));
-  for (let i = a.length - 1; i >= 0; i -= 1) {
-    for (let j = b.length - 1; j >= 0; j -= 1) {
-      longest[i][j] = a[i] === b[j] ? longest[i + 1][j + 1] + 1 : Math.max(longest[i + 1][j], longest[i][j + 1]);
+  const reversed = [lines("new", b.slice(best.y)), lines("old", a.slice(best.x))];
+  for (let { edits, removed } = best; edits >= 0; edits -= 1) {
+    const x = origin(edits, removed);
+    reversed.push(lines("same", a.slice(x, reach[edits][removed])));
+    if (!edits) break;
+    if (x === reach[edits - 1][removed]) reversed.push(lines("new", [b[x + edits - 2 * removed - 1]]));
+    else {
+      reversed.push(lines("old", [a[x - 1]]));
+      removed -= 1;
     }
   }
-  let [i, j] = [0, 0];
-  while (i < a.length || j < b.length) {
-    if (i < a.length && j < b.length && a[i] === b[j]) {
-      all.push({ kind: "same", text: a[i] });
-      i += 1;
-      j += 1;
-    } else if (j === b.length || (i < a.length && longest[i + 1][j] >= longest[i][j + 1])) {
-      all.push({ kind: "old", text: a[i] });
-      i += 1;
-    } else {
-      all.push({ kind: "new", text: b[j] });
-      j += 1;
-    }
-  }
-  return [...all, ...behind];
+  return reversed.reverse().flat();
 }

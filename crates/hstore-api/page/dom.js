@@ -1,6 +1,6 @@
 // Making and filling elements. Nothing here ever reads text as markup: text goes in as text.
 
-export const $ = (id) => document.getElementById(id);
+export const $ = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -35,10 +35,22 @@ export function put(element, ...children) {
   element.replaceChildren(...children.flat(2).filter((child) => child || child === 0));
 }
 
+/** Saves a blob as a file. */
+export function download(blob, name) {
+  const link = h("a", { href: URL.createObjectURL(blob), download: name });
+  link.click();
+  setTimeout(() => URL.revokeObjectURL(link.href), 60000);
+}
+
 /** Makes one child of `parent` for each item, keeps those that are there, by key and in order. */
 export function each(parent, items, keyOf, make, update) {
   const known = new Map();
-  for (const child of [...parent.children]) known.set(child.dataset.key, child);
+  const wanted = new Set(items.map((item) => String(keyOf(item))));
+  // Removing first spares the others a move, which would take the focus from them.
+  for (const child of [...parent.children]) {
+    if (wanted.has(child.dataset.key)) known.set(child.dataset.key, child);
+    else child.remove();
+  }
   let at = null;
   for (const item of items) {
     const key = String(keyOf(item));
@@ -53,5 +65,4 @@ export function each(parent, items, keyOf, make, update) {
     update(child, item);
     at = child;
   }
-  for (const gone of known.values()) gone.remove();
 }

@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { cluster } from "./cluster.js";
 import { $, h, put, say } from "./dom.js";
-import { told } from "./store.js";
+import { bytesField } from "./store.js";
 import { rate, show, size, toBase64 } from "./text.js";
 
 const KINDS = { users: "User", clients: "Client", prefixes: "Prefix" };
@@ -16,7 +16,7 @@ let open = null;
 function merge(sources) {
   const byName = new Map();
   for (const source of sources) {
-    const name = told(source, "name");
+    const name = bytesField(source, "name");
     const sum = byName.get(toBase64(name)) || { name };
     for (const field of ["cost", "requests", "bytes", "keys", "refused"]) sum[field] = (sum[field] || 0) + source[field];
     byName.set(toBase64(name), sum);

@@ -28,6 +28,9 @@ const VIEWS = {
   leases, functions, users, backups, doctor,
 };
 
+const NO_QUORUM = "This node cannot reach a quorum, which it needs to check a password. Try again, open another member's dashboard, " +
+  "use a client certificate, or run hstore-cli doctor on a member's host.";
+
 let view = null;
 let drawing = false;
 
@@ -79,7 +82,7 @@ async function whoIsThere(refused) {
       await signIn(given.name, given.password);
       break;
     } catch (wrong) {
-      why = { text: wrong.message, bad: true };
+      why = { text: wrong.code === "no_quorum" ? NO_QUORUM : wrong.message, bad: true };
     }
   }
   cluster.signedOut = $("sign-out").hidden = $("main").hidden = !isSignedIn();

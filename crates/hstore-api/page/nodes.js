@@ -4,7 +4,7 @@
 import { ask, get, post } from "./api.js";
 import { byName, cluster, member, sinceContact, vitals } from "./cluster.js";
 import { confirmed, inform, menuButton, notice } from "./dialog.js";
-import { $, each, h, put, say } from "./dom.js";
+import { $, download, each, h, put, say } from "./dom.js";
 import { count, duration, micros, plain, rate, size } from "./text.js";
 
 /** Narrow windows hide the columns of a class; the details of a node show them all. */
@@ -118,7 +118,7 @@ async function act(action, row) {
   const title = `${action.label} ${row.name}?`;
   const check = STOPS.includes(action.verb) ? await get(NODE(row, "quorum")).catch(() => null) : {};
   const endsQuorum = check?.may_stop === false;
-  const text = action.says(row) + (endsQuorum ? NO_QUORUM : "") + (check ? "" : " The effect on the quorum is unknown.");
+  const text = [action.says(row), endsQuorum && h("strong", { class: "bad" }, NO_QUORUM), !check && " The effect on the quorum is unknown."];
   // Only a dialog that announced the loss of the quorum may override the node's own check.
   const query = action.verb === "standby" && endsQuorum ? "?force=true" : "";
   if (!(await confirmed({ title, text, yes: action.label, danger: action.danger, typed: action.typed ? row.name : null }))) return;
@@ -196,16 +196,22 @@ export function drawNodes() {
 
 /** Saves a snapshot of the node that serves this page as a file. */
 export async function snapshot() {
-  const sure = await confirmed({ title: "Save a snapshot?", text: "This downloads a full copy of this node's store. Use hstore-server restore to create a new cluster from the file.", yes: "Save" });
-  if (!sure) return;
-  notice("Creating snapshot…");
   try {
-    const response = await ask("/cluster/snapshot", { method: "POST" });
+    const { effective } = await get("/cluster/config?consistency=serializable");
+    const expectsEncryption = effective.settings["backup-recipients"].value !== "off";
+    const encryption = expectsEncryption ? "It is encrypted to the keys in backup-recipients." : "It is not encrypted, because backup-recipients is off.";
+    const text = `This downloads a full copy of this node's store. ${encryption} Use hstore-server restore to create a new cluster from the file.`;
+    if (!(await confirmed({ title: "Save a snapshot?", text, yes: "Save" }))) return;
+    notice("Creating snapshot…");
+    const response = await ask("/cluster/snapshot?encryption=auto", { method: "POST" });
+    const isEncrypted = response.headers.has("hstore-snapshot-encryption");
+    if (expectsEncryption && !isEncrypted) {
+      await response.body.cancel();
+      throw new Error("backup-recipients was turned off in the meantime. Save again for an unencrypted file.");
+    }
     const blob = await response.blob();
-    const link = h("a", { href: URL.createObjectURL(blob), download: `${cluster.state?.cluster.name || "hstore"}-${cluster.state?.revision || 0}.snapshot` });
-    link.click();
-    setTimeout(() => URL.revokeObjectURL(link.href), 60000);
-    notice(`Snapshot saved: ${size(blob.size)}`);
+    download(blob, `${cluster.state?.cluster.name || "hstore"}-${cluster.state?.revision || 0}.snapshot${isEncrypted ? ".age" : ""}`);
+    notice(`Snapshot saved: ${size(blob.size)}, ${isEncrypted ? "encrypted" : "not encrypted"}`);
   } catch (refused) {
     notice(`Snapshot failed: ${refused.message}`, true);
   }

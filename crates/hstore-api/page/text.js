@@ -174,6 +174,8 @@ export function size(bytes) {
 
 export const count = (number) => Number(number || 0).toLocaleString("en-US");
 
+export const keyCount = (number) => `${count(number)} ${number === 1 ? "key" : "keys"}`;
+
 /** Microseconds. */
 export function micros(number) {
   if (!number) return "–";

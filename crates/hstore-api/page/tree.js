@@ -1,112 +1,212 @@
-// Keys as a tree: a slash begins a branch. A branch is read when it is opened, a page at a time, so
-// that a hundred thousand keys cost no more than what is looked at.
+// The list of keys: a tree split at slashes, or the matches of a search.
+//
+// Only open branches are read. Rows are updated in place, which keeps the focus and scroll position.
 
 import { notice } from "./dialog.js";
-import { $, h, put } from "./dom.js";
-import { children, told, watch } from "./store.js";
-import { bytesOf, count, show, textOf } from "./text.js";
+import { $, each, h, put, say } from "./dom.js";
+import { poller } from "./poll.js";
+import { decode, showRange } from "./ranges.js";
+import { advance, newSearch, REQUEST_KEYS } from "./search.js";
+import { prefixOf, readableSpans, toRange } from "./spans.js";
+import { bytesField, children, range } from "./store.js";
+import { count, keyCount, show, textOf, toBase64 } from "./text.js";
+import { button, messageOf } from "./view.js";
 
-const PAGE = 100;
-const LIVE_MAX = 100;
+/**
+ * A row is a key, or a branch if it has `load`. Its `id` is base64.
+ * @typedef {{ id: string, label: () => unknown, total?: number, load?: Loader }} Row
+ * @typedef {(limit: number, signal?: AbortSignal) => Promise<{ rows: Row[], more: boolean }>} Loader
+ * @typedef {import("./store.js").Bytes} Bytes
+ */
 
-let prefix = new Uint8Array();
+const PAGE_ROWS = 100;
+const REQUEST_ROWS_MAX = 1000;
+const LABEL_BYTES_MAX = 200;
+const REVEALED_DEPTH_MAX = 16;
+
+/** A change of permissions does not advance the revision, so they are read this often. */
+const PERMISSIONS_AGE_MS_MAX = 10000;
+
+/** The open branches, with the number of rows that each shows. The root's ID is empty. */
+const expanded = new Map([["", PAGE_ROWS]]);
+/** The latest read of each list. @type {WeakMap<Element, unknown>} */
+const reads = new WeakMap();
+
+/** @type {import("./spans.js").Span[]} */
+let spans = [];
+let spansReadAt = -Infinity;
+/** The revision and permissions that the list reflects. */
+let drawn = "";
+let query = { text: "", steps: 1 };
+/** The result of each step so far. @type {import("./search.js").Search[]} */
+let results = [];
+let selected = "";
+/** @type {(key: Bytes) => void} */
 let choose = () => {};
-let looking = null;
-let live = null;
+/** The branch that was used last. */
+export let currentPrefix = "";
 
-/** What stands for a branch or a key below `base`. */
-const rest = (key, base) => key.subarray(base.length);
+const polling = poller($("tree-warning"), update);
+export const refreshTree = polling.refresh;
+export const openTree = polling.restart;
 
-function leaf(entry, base) {
-  const key = told(entry, "key");
-  const label = base.length ? rest(key, base) : key;
-  return h("li", {}, h("button", { type: "button", class: "leaf", onclick: () => choose(key) }, show(label.length ? label : key, 200)));
-}
-
-function branch(entry, base) {
-  const key = told(entry, "key");
-  const inside = h("ul", { hidden: true });
-  const button = h("button", { type: "button", class: "branch", "aria-expanded": "false" },
-    h("span", { class: "twist", "aria-hidden": "true" }, "▸"), show(rest(key, base), 200), h("span", { class: "count" }, ` ${count(entry.count)} ${entry.count === 1 ? "key" : "keys"}`));
-  button.addEventListener("click", async () => {
-    const open = button.getAttribute("aria-expanded") === "true";
-    button.setAttribute("aria-expanded", String(!open));
-    inside.hidden = open;
-    if (!open && !inside.children.length) await fill(inside, key);
-  });
-  return h("li", {}, button, inside);
-}
-
-async function fill(list, base, after = null) {
-  const waiting = h("li", { class: "quiet" }, "Loading…");
-  list.append(waiting);
+/** @param {AbortSignal} signal */
+async function update(signal) {
+  if (performance.now() - spansReadAt > PERMISSIONS_AGE_MS_MAX) [spans, spansReadAt] = [await readableSpans(signal), performance.now()];
   try {
-    const page = await children(base, after, PAGE, looking?.signal);
-    waiting.remove();
-    for (const name of page.names) list.append(name.is_prefix ? branch(name, base) : leaf(name, base));
-    if (page.more) {
-      const from = told(page.names[page.names.length - 1], "key");
-      const more = h("li", {}, h("button", { type: "button", class: "more" }, "Load more"));
-      more.firstChild.addEventListener("click", () => {
-        more.remove();
-        fill(list, base, from);
-      });
-      list.append(more);
-    }
-    if (!list.children.length) list.append(h("li", { class: "quiet" }, "No keys found."));
-  } catch (refused) {
-    waiting.remove();
-    if (!looking?.signal.aborted) list.append(h("li", { class: "bad" }, refused.message));
+    const revision = spans.length && (await range({ key: btoa(spans[0].start), count_only: true }, signal)).revision;
+    const state = JSON.stringify([revision, spans]);
+    if (query.text) return await updateSearch(state, signal);
+    if (state === drawn) return;
+    await fill($("tree"), "", loadRoots, signal);
+    drawn = state;
+    setStatus($("tree").firstChild ? "" : spans.length ? "No keys found." : "Your roles do not permit reading any keys.");
+  } catch (error) {
+    spansReadAt = -Infinity;
+    throw error;
   }
 }
 
-function follow() {
-  live?.abort();
-  live = null;
-  if (!$("live-box").open || $("view-keys").hidden) return;
-  live = new AbortController();
-  const list = $("live");
-  put(list);
-  watch(prefix, true, live.signal, {
-    event(name, data) {
-      if (name !== "put" && name !== "delete") return;
-      const key = told(data, "key");
-      const line = h("li", { class: name }, h("span", { class: "quiet" }, `rev ${count(data.revision)} ${name === "put" ? "set" : "deleted"} `),
-        h("button", { type: "button", class: "leaf", onclick: () => choose(key) }, show(key, 200)));
-      list.prepend(line);
-      while (list.children.length > LIVE_MAX) list.lastChild.remove();
-    },
-    lost: (refused) => refused.status && notice(`Live changes: ${refused.message}`, true),
+/** @type {(state: string, signal: AbortSignal) => Promise<void>} */
+async function updateSearch(state, signal) {
+  // A long scan is repeated only on request.
+  if (state !== drawn && (results.at(-1)?.scanned ?? 0) <= REQUEST_KEYS) [results, drawn] = [[], state];
+  while (results.length < query.steps) results.push(await advance(results.at(-1) ?? newSearch(query.text, spans), signal));
+  const { matches, scanned, rest } = results[results.length - 1];
+  drawRows($("tree"), matches.map(keyRow));
+  const further = () => {
+    query.steps = results.length + 1;
+    refreshTree();
+  };
+  setStatus(`${count(matches.length)} found in ${rest.length ? "the first " : ""}${keyCount(scanned)}. `,
+    rest.length > 0 && button("Search further", further),
+    state !== drawn && h("p", {}, "The store has changed since. ", button("Search again", () => find(query.text))));
+}
+
+/** @param {...unknown} content */
+function setStatus(...content) {
+  const status = h("div", {}, content);
+  if (status.textContent !== $("tree-status").textContent) put($("tree-status"), status);
+}
+
+/** @type {(id: string) => Row} */
+const keyRow = (id) => ({ id, label: () => show(decode(id), LABEL_BYTES_MAX) });
+
+/** Loads the top level, which for a restricted user has a row per readable span. @type {Loader} */
+async function loadRoots(limit, signal) {
+  const rows = [];
+  for (const span of spans.slice(0, limit)) {
+    const [prefix, keys] = [prefixOf(span), toRange(span)];
+    if (prefix?.length === 0) return prefixLoader(prefix)(limit, signal);
+    const { total } = await range({ ...keys, count_only: true }, signal);
+    if (prefix) rows.push({ ...keyRow(keys.key), total, load: prefixLoader(prefix) });
+    else if (keys.range_end) rows.push({ id: keys.key, label: () => h("span", {}, showRange(keys)), total, load: rangeLoader(keys) });
+    else if (total) rows.push(keyRow(keys.key));
+  }
+  return { rows, more: spans.length > limit };
+}
+
+/** @type {(prefix: Bytes) => Loader} */
+const prefixLoader = (prefix) => async (limit, signal) => {
+  /** @type {Row[]} */
+  const rows = [];
+  const parentLength = prefix.lastIndexOf(0x2f) + 1;
+  for (let after; ;) {
+    const { names, more } = await children(prefix, after, Math.min(limit - rows.length, REQUEST_ROWS_MAX), signal);
+    for (const name of names) {
+      const key = bytesField(name, "key");
+      const label = () => show(key.length > parentLength ? key.subarray(parentLength) : key, LABEL_BYTES_MAX);
+      rows.push({ id: toBase64(key), label, total: name.count, load: name.is_prefix ? prefixLoader(key) : undefined });
+      after = key;
+    }
+    if (!more || rows.length >= limit) return { rows, more };
+  }
+};
+
+/** @type {(keys: object) => Loader} */
+const rangeLoader = (keys) => async (limit, signal) => {
+  const { kvs, more } = await range({ ...keys, keys_only: true, limit }, signal);
+  return { rows: kvs.map(({ key }) => keyRow(key)), more };
+};
+
+/** Reads a branch and the open branches in it. @type {(list: Element, id: string, load: Loader, signal?: AbortSignal) => Promise<void>} */
+async function fill(list, id, load, signal) {
+  const limit = expanded.get(id);
+  list.previousElementSibling?.closest(".branch")?.setAttribute("aria-expanded", String(Boolean(limit)));
+  const reading = limit ? load(limit, signal) : { rows: [], more: false };
+  reads.set(list, reading);
+  const { rows, more } = await reading;
+  if (reads.get(list) !== reading) return;
+  drawRows(list, rows, more ? () => resize(list, id, load, (expanded.get(id) ?? 0) + PAGE_ROWS) : undefined);
+  const lists = [...list.children].map((item) => item.children[1]);
+  for (const [at, row] of rows.entries()) if (row.load) await fill(lists[at], row.id, row.load, signal);
+}
+
+/** Shows `limit` rows of a branch; 0 closes it. @type {(list: Element, id: string, load: Loader, limit: number) => void} */
+function resize(list, id, load, limit) {
+  if (limit) expanded.set(id, limit);
+  else expanded.delete(id);
+  currentPrefix = textOf(decode(id)) ?? "";
+  fill(list, id, load).catch((error) => {
+    drawn = "";
+    notice(`Cannot list the keys: ${messageOf(error)}`, true);
   });
 }
 
-/** Reads the tree anew. */
-export function drawTree() {
-  looking?.abort();
-  looking = new AbortController();
+/** @type {(list: Element, rows: Row[], loadMore?: () => void) => void} */
+function drawRows(list, rows, loadMore) {
+  each(list, loadMore ? [...rows, null] : rows,
+    (/** @type {Row?} */ row) => (row ? `${row.load ? "branch" : "key"} ${row.id}` : "more"),
+    (/** @type {Row?} */ row) => (row ? makeRow(row) : h("li", {}, h("button", { type: "button", class: "more", onclick: loadMore }, "Load more"))),
+    (/** @type {Element} */ item, /** @type {Row?} */ row) => row?.load && say(item.querySelector(".count"), ` ${keyCount(row.total)}`));
+}
+
+/** @param {Row} row */
+function makeRow({ id, label, load }) {
+  if (!load) return h("li", {}, h("button", { type: "button", class: "leaf", "aria-current": id === selected && "true", onclick: () => choose(decode(id)) }, label()));
+  const list = h("ul", {});
+  const onclick = () => resize(list, id, load, expanded.has(id) ? 0 : PAGE_ROWS);
+  return h("li", {}, h("button", { type: "button", class: "branch", "aria-expanded": "false", onclick },
+    h("span", { class: "twist", "aria-hidden": "true" }, "▸"), label(), h("span", { class: "count" })), list);
+}
+
+/** Marks a key as selected, and opens the branches that lead to it. @param {Bytes} key */
+export function reveal(key) {
+  selected = toBase64(key);
+  $("tree").querySelector("[aria-current]")?.removeAttribute("aria-current");
+  $("tree").querySelector(`[data-key="key ${selected}"] > button`)?.setAttribute("aria-current", "true");
+  const parents = [...key.keys()].filter((at) => key[at] === 0x2f).map((at) => key.subarray(0, at + 1));
+  currentPrefix = textOf(parents.at(-1)) ?? "";
+  const closed = parents.slice(0, REVEALED_DEPTH_MAX).map(toBase64).filter((id) => !expanded.has(id));
+  for (const id of closed) expanded.set(id, PAGE_ROWS);
+  if (query.text || !closed.length) return;
+  drawn = "";
+  refreshTree();
+}
+
+/** Shows the keys that contain `text`, or the tree if it is empty. @param {string} text */
+function find(text) {
+  [query, results, drawn] = [{ text, steps: 1 }, [], ""];
+  reads.delete($("tree"));
   put($("tree"));
-  fill($("tree"), prefix);
-  follow();
+  setStatus("Loading…");
+  refreshTree();
 }
 
-export const openTree = drawTree;
-
+/** Removes the rows too, because the next user may not be allowed to see them. */
 export function closeTree() {
-  live?.abort();
-  live = null;
+  polling.stop();
+  spansReadAt = -Infinity;
+  find(query.text);
 }
 
-export function beginTree(chosen) {
-  choose = chosen;
+/** @param {typeof choose} onChoose */
+export function beginTree(onChoose) {
+  choose = onChoose;
+  const input = /** @type {HTMLInputElement} */ ($("find-text"));
+  input.addEventListener("input", () => !input.value && query.text && find(""));
   $("find").addEventListener("submit", (event) => {
     event.preventDefault();
-    const text = $("find-text").value;
-    prefix = bytesOf(text);
-    drawTree();
+    find(input.value);
   });
-  $("live-box").addEventListener("toggle", follow);
 }
-
-/** Where a new key most likely belongs. */
-export const here = () => textOf(prefix) || "";
-

@@ -82,3 +82,21 @@ export async function checkAccess(helpers) {
     same("the remaining rows", await admin.locator("#view-users tr", { hasText: /app|img/ }).count(), 0);
   });
 }
+
+/** Leaves the TLS cluster without a quorum. */
+export async function checkSignInWithoutQuorum(helpers) {
+  const { browser, open, waitHealth } = helpers;
+  const page = await open(browser, `https://${TLS_NODE}/`, { expected: ["status of 401", "/v3/auth/authenticate"] });
+  await submit(page, "admin", TLS_PASSWORD);
+  await choose(page, "n2", "Stop");
+  await submit(page);
+  await waitHealth(page, "tolerates no failure");
+  await choose(page, "n3", "Stop");
+  await shows(page, "#dialog", "the cluster has no quorum");
+  await capture(helpers, page, "stop-quorum");
+  await submit(page);
+  await waitHealth(page, "no quorum");
+  await page.locator("#sign-out").click();
+  await submit(page, "admin", TLS_PASSWORD);
+  await shows(page, "#dialog .bad", "which it needs to check a password");
+}

@@ -5,13 +5,13 @@
 // name. Ends with a line `page: N passed, N failed`. What takes long for good reasons is waited for
 // with a deadline; no time is judged but those that the page promises.
 
-import fs from "node:fs";
 import path from "node:path";
 import { createRequire } from "node:module";
-import { checkAccess } from "./access.mjs";
+import { checkAccess, checkSignInWithoutQuorum } from "./access.mjs";
 import { checkIncident } from "./incident.mjs";
+import { checkKeys, checkLargeSearch } from "./keys.mjs";
 import { checkLoad } from "./load.mjs";
-import { checkViews } from "./views.mjs";
+import { checkSnapshot, checkViews } from "./views.mjs";
 
 const { NODES, DEMO, TLS_NODE, TLS_PASSWORD, OUT, MODULES, BROWSER, ONLY } = process.env;
 const { chromium } = createRequire(path.join(MODULES, "x.js"))("playwright-core");
@@ -301,8 +301,7 @@ await check("a change of somebody else is seen as it happens", async () => {
   await page.getByRole("button", { name: /^▸?page\// }).click();
   await page.getByRole("button", { name: "live", exact: true }).click();
   await until(page, () => document.querySelector("#key-card pre")?.textContent === "before");
-  await page.locator("#live-box summary").click();
-  await page.waitForTimeout(300);
+  await Promise.all([page.waitForResponse("**/watch/**"), page.locator("#live-box summary").click()]);
   await putKey("page/live", "after");
   await until(page, () => document.querySelector("#key-card pre")?.textContent === "after");
   await until(page, () => document.getElementById("live").textContent.includes("page/live"));
@@ -311,8 +310,7 @@ await check("a change of somebody else is seen as it happens", async () => {
 await check("two pages that edit one key: the second hears of the conflict, and chooses", async () => {
   await putKey("page/both", "0");
   const hash = hashOf("page/both");
-  const expected = ["/write/"];
-  const [one, two] = [await open(browser, `${nodes[0]}/${hash}`, { expected }), await open(browser, `${nodes[1]}/${hash}`, { expected })];
+  const [one, two] = [await open(browser, `${nodes[0]}/${hash}`), await open(browser, `${nodes[1]}/${hash}`)];
   for (const page of [one, two]) {
     await page.getByRole("button", { name: "Edit" }).click();
     await page.getByLabel("New value").fill(page === one ? "of one" : "of two");
@@ -366,7 +364,7 @@ await check("hostile keys and values are text, and show what they are", async ()
 
 const helpers = { browser, nodes, check, open, ask, json, inPath, eventually, same, truth, fits, onFirstScreen, waitHealth, LAPTOP, PHONE, OUT };
 await check("the load view names sources as text", () => checkLoad(helpers));
-for (const checks of [checkViews, checkAccess, checkIncident]) await checks(helpers);
+for (const checks of [checkViews, checkAccess, checkKeys, checkIncident]) await checks(helpers);
 
 await check("a hundred thousand keys are a tree that opens at once", async () => {
   const base64 = (text) => Buffer.from(text).toString("base64");
@@ -393,9 +391,7 @@ await check("a hundred thousand keys are a tree that opens at once", async () =>
   await page.locator("#tree ul ul .more").click();
   await until(page, () => document.querySelectorAll("#tree ul ul .leaf").length === 200);
   await page.screenshot({ path: `${OUT}/tree.png` });
-  await page.getByLabel("Key prefix").fill("many/0420");
-  await page.getByRole("button", { name: "Find" }).click();
-  await until(page, () => document.getElementById("tree").children.length > 0);
+  await checkLargeSearch(helpers, page);
 });
 
 await check("fifty nodes are a picture and a table", async () => {
@@ -436,21 +432,13 @@ await check("the log of each node is there, and is filtered", async () => {
   await page.screenshot({ path: `${OUT}/logs.png` });
 });
 
-await check("a snapshot is saved as a file", async () => {
-  const page = await open(browser, `${nodes[0]}/`);
-  await waitHealth(page, "healthy");
-  await page.getByRole("button", { name: "Save snapshot" }).click();
-  const download = page.waitForEvent("download");
-  await page.locator("#dialog").getByRole("button", { name: "Save", exact: true }).click();
-  const file = await (await download).path();
-  truth("the file is small", fs.statSync(file).size > 10000);
-});
+await check("a snapshot is saved as a file, encrypted if that is set", () => checkSnapshot(helpers));
 
 await check("pictures in light and dark", async () => {
   for (const scheme of ["light", "dark"]) {
     const page = await open(browser, `${nodes[0]}/`, { scheme });
     await waitHealth(page, "healthy");
-    await page.waitForTimeout(3500);
+    await page.locator(".plot .time-label").first().waitFor();
     await page.screenshot({ path: `${OUT}/cluster-${scheme}.png`, fullPage: true });
     await page.goto(`${nodes[0]}/#keys/${encodeURIComponent(Buffer.from("page/one").toString("base64"))}`);
     await until(page, () => document.querySelector("#key-card pre"));
@@ -674,6 +662,8 @@ await check("over HTTPS, a user with a password manages other members", async ()
   await until(page, () => new Set([...document.querySelectorAll("#log .who")].map((who) => who.textContent)).size === 3);
   same("plaintext URLs", (await page.locator("body").textContent()).match(/http:\/\/\S+/g), null);
 });
+
+await check("a stop that ends the quorum warns, and a sign-in then explains its failure", () => checkSignInWithoutQuorum(helpers));
 
 await check("a demo shows its diagram and its controls on the first screen", async () => {
   for (const viewport of [LAPTOP, { ...LAPTOP, height: 650 }, PHONE]) {

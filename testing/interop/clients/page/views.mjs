@@ -1,5 +1,6 @@
 // Checks forms, and the views of leases, locks, functions and backups.
 
+import { execFileSync } from "node:child_process";
 import { createHash } from "node:crypto";
 import fs from "node:fs";
 import { activate, base64, capture, choose, loaded, MARKUP, shows, submit } from "./keyboard.mjs";
@@ -27,7 +28,7 @@ export async function checkViews(helpers) {
     await page.keyboard.press("Control+Enter");
     await shows(page, "#notice", "Saved");
     same("the value", (await json(`${nodes[0]}/read/typed`)).value, "a\nb");
-    await page.getByRole("button", { name: "Delete" }).focus();
+    await page.getByRole("button", { name: "Delete", exact: true }).focus();
     for (let repeat = 0; repeat < 2; repeat += 1) await page.keyboard.down("Enter");
     await page.keyboard.up("Enter");
     truth("a held Enter key confirmed the dialog", await page.locator("#dialog").isVisible());
@@ -118,4 +119,19 @@ export async function checkViews(helpers) {
     await submit(page, "off");
     await shows(page, "#view-backups dl", "Stateoff");
   });
+}
+
+export async function checkSnapshot({ browser, nodes, open, json, same, truth }) {
+  const identity = execFileSync("age-keygen", { encoding: "utf8", stdio: "pipe" });
+  const page = await open(browser, `${nodes[0]}/#backups`);
+  for (const recipient of [/age1\w+/.exec(identity)[0], null]) {
+    await json(`${nodes[0]}/cluster/config`, { method: "PATCH", body: JSON.stringify({ cluster: { "backup-recipients": recipient } }) });
+    await activate(page, "Save snapshot");
+    await shows(page, "#dialog", recipient ? "It is encrypted" : "It is not encrypted");
+    const [download] = await Promise.all([page.waitForEvent("download"), submit(page)]);
+    same("the extension", download.suggestedFilename().split(".").at(-1), recipient ? "age" : "snapshot");
+    const file = await download.path();
+    const data = recipient ? execFileSync("age", ["--decrypt", "-i", "-", file], { input: identity, maxBuffer: 1 << 28 }) : fs.readFileSync(file);
+    truth("the checksum is wrong", createHash("sha256").update(data.subarray(0, -32)).digest().equals(data.subarray(-32)));
+  }
 }
