@@ -21,7 +21,6 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
@@ -99,8 +98,9 @@ struct Record {
     /// The client addresses of the other members.
     #[serde(default)]
     peers: Vec<String>,
+    /// The file's time, in seconds and nanoseconds.
     #[serde(skip)]
-    modified: Option<SystemTime>,
+    modified: (i64, i64),
 }
 
 /// One user's node records.
@@ -178,7 +178,7 @@ impl Registry {
             node: node.clone(),
             boot_id: host::boot_id(),
             peers,
-            modified: None,
+            modified: (0, 0),
         };
         // The home directory of a service's user can be the data directory.
         let mut durable = self
@@ -365,7 +365,7 @@ fn read(path: &Path) -> Option<Record> {
         return None;
     }
     let mut record: Record = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
-    record.modified = metadata.modified().ok();
+    record.modified = (metadata.mtime(), metadata.mtime_nsec());
     let boot_id = host::boot_id();
     if !record.boot_id.is_empty() && !boot_id.is_empty() && record.boot_id != boot_id {
         // PIDs and start times repeat after a reboot, but no process has this start time.
