@@ -13,6 +13,7 @@ mod apiserver;
 mod backup_cost;
 mod change;
 mod chart;
+mod cli;
 mod cluster;
 mod compare;
 mod connections;
@@ -63,6 +64,8 @@ enum Task {
     BenchBackup(backup_cost::Options),
     /// Compare increments of one key with puts and with etcd's compare-and-swap loop.
     BenchChange(change::Options),
+    /// Measure scripts, one-shot commands, import and export, beside etcdctl.
+    BenchCli(cli::Options),
     /// Measure a light client beside floods, and update docs/benchmarks.md.
     BenchIsolation(isolation::Options),
     /// Find the largest number of simulated Kubernetes nodes, and update docs/benchmarks.md.
@@ -94,6 +97,7 @@ fn main() -> ExitCode {
         Task::BenchApiserver(options) => apiserver::run(&options),
         Task::BenchBackup(options) => backup_cost::run(&options),
         Task::BenchChange(options) => change::run(&options),
+        Task::BenchCli(options) => cli::run(&options),
         Task::BenchIsolation(options) => isolation::run(&options),
         Task::BenchNodes(options) => nodes::run(&options),
         Task::BenchRestore(options) => restore::run(&options),
