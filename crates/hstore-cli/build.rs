@@ -1,4 +1,5 @@
-//! Sets `HSTORE_VERSION` to the package version and the commit that is being built.
+//! Sets `HSTORE_VERSION` to the package version and the commit that is being built, and
+//! `HSTORE_OPT_LEVEL` to the optimization level.
 //!
 //! The commit comes from `HSTORE_COMMIT`, from `git archive`, or from the checkout. If none of them
 //! has it, the version stands alone.
@@ -15,6 +16,8 @@ const COMMIT_CHARS: usize = 8;
 const WORKSPACE_ROOT: &str = "../..";
 
 fn main() {
+    let level = env::var("OPT_LEVEL").unwrap_or_default();
+    println!("cargo::rustc-env=HSTORE_OPT_LEVEL={level}");
     println!("cargo::rerun-if-env-changed=HSTORE_COMMIT");
     let commit = env::var("HSTORE_COMMIT")
         .ok()

@@ -39,6 +39,7 @@ const TOOLS: &[(&str, &str, &str)] = &[
     ),
     ("bench-backup", "hstore-bench", "Measure the cost of backup"),
     ("bench-change", "hstore-bench", "Benchmark change functions"),
+    ("bench-cli", "hstore-bench", "Benchmark the command line"),
     (
         "bench-isolation",
         "hstore-bench",
@@ -62,6 +63,7 @@ const TOOLS: &[(&str, &str, &str)] = &[
         "hstore-chaos",
         "Run kube-apiserver under faults",
     ),
+    ("local", "hstore-server", "Start three nodes and the shell"),
     ("page-check", "hstore-interop", "Test the dashboard"),
     ("rest-check", "hstore-interop", "Fuzz the REST API"),
     (

@@ -116,8 +116,8 @@ impl Api {
 
     /// [`Api::serve_clients`] for TCP.
     ///
-    /// A generic future is compiled in the crate that polls it, with that crate's optimization
-    /// level. This function keeps the request path in this crate, which `--release` optimizes.
+    /// A generic future is compiled in the crate that polls it. This function compiles the request
+    /// path once, in this crate.
     pub fn serve_tcp_clients(
         &self,
         listener: ThreadedListener,

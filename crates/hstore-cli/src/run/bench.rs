@@ -39,6 +39,11 @@ pub(super) async fn run(context: &Context, args: &Bench) -> Result<Data, Failure
     if !args.keep {
         ensure_prefix_unused(context, &prefix).await?;
     }
+    if env!("HSTORE_OPT_LEVEL") == "0" {
+        let note =
+            "this build is not optimized, and far slower than that of `cargo build --release`";
+        crate::render::note(context.view.format, note);
+    }
     let connections = args
         .connections
         .unwrap_or(args.clients.div_ceil(CLIENTS_PER_CONNECTION));
