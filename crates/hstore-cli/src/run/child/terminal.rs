@@ -42,7 +42,7 @@ impl Terminal {
                 self.lend();
             }
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     /// Does nothing while this process is a background job.

@@ -47,7 +47,7 @@ impl Dialect {
                     _ if self.id == Openssl
                         && (quote.is_some() || !self.escapes.contains(next)) =>
                     {
-                        value.push(next)
+                        value.push(next);
                     }
                     _ if !self.escapes.contains(next) => value.extend([c, next]),
                     'b' => value.push('\x08'),
@@ -63,7 +63,7 @@ impl Dialect {
                 // PHP drops the spaces on both sides of a double-quoted part.
                 match (self.id, c, quote) {
                     (Php, '"', None) => {
-                        value.truncate(quoted_len + value[quoted_len..].trim_end().len())
+                        value.truncate(quoted_len + value[quoted_len..].trim_end().len());
                     }
                     (Php, '"', _) => while chars.next_if(|(_, c)| c.is_whitespace()).is_some() {},
                     _ => {}
