@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
-use hstore_client::{Client, ErrorCode};
+use hstore_client::{Client, ErrorCode, TIMEOUT};
 use hstore_term::Exit;
 use hstore_term::output::{eprint_line, eprint_styled, eprint_text};
 
@@ -233,6 +233,12 @@ fn with_user(client: Client, user: Option<&str>) -> Result<Client, Failure> {
 
 /// Runs a command until it completes or is interrupted, and prints its result.
 async fn run_one(context: &Context, command: &Command) -> Result<(), Failure> {
+    let mut context = std::borrow::Cow::Borrowed(context);
+    // Here, a short timeout limits only the wait in the queue.
+    if matches!(command, Command::Lock(_) | Command::Elect(_)) && context.timeout < Some(TIMEOUT) {
+        context.to_mut().client = context.client.clone().with_timeout(TIMEOUT);
+    }
+    let context = &*context;
     let data = if run::handles_interrupts(command) {
         run::command(context, command).await
     } else {
@@ -293,11 +299,11 @@ fn interrupted(command: &Command) -> Failure {
             | Command::Expire { .. }
             | Command::Cas(_)
             | Command::Txn(_)
-            | Command::Revert(_)
-            | Command::Import(_)
     );
     let message = if is_write {
         "interrupted; the outcome of the write is unknown and it may still be applied"
+    } else if matches!(command, Command::Revert(_) | Command::Import(_)) {
+        "interrupted; --dry-run lists the changes that have not been made"
     } else {
         "interrupted"
     };

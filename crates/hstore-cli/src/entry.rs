@@ -7,11 +7,14 @@ use clap::error::ErrorKind;
 use futures::future::LocalBoxFuture;
 use hstore_term::Exit;
 use hstore_term::output::eprint_line;
+use rustix::process::Signal;
+use signal_hook::low_level::emulate_default_handler;
 
 use crate::app::App;
 use crate::args::{Cli, first_paragraph, missing_subcommand, print_help, usage};
 use crate::failure::Failure;
 use crate::repl;
+use crate::run::signals;
 
 /// Parses and runs `arguments`, which starts with the program name.
 ///
@@ -35,7 +38,13 @@ async fn main(arguments: Vec<OsString>) -> ExitCode {
         Some(command) => match app.run_once(&command).await {
             Ok(()) => Exit::Ok.into(),
             // The child process has already reported its own error.
-            Err(Failure::ChildFailed { exit }) => ExitCode::from(exit),
+            Err(Failure::ChildFailed { exit }) => {
+                if signals::take_pending() == Some(Signal::INT) {
+                    // bash continues a script after Ctrl-C, unless the command has died of it.
+                    let _best_effort = emulate_default_handler(Signal::INT.as_raw());
+                }
+                ExitCode::from(exit)
+            }
             Err(failure) => {
                 let exit = app.report(&failure);
                 failure.child_exit_code().unwrap_or(exit as u8).into()

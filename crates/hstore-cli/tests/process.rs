@@ -210,7 +210,9 @@ async fn import_stops_at_invalid_line_after_storing_earlier_lines() {
 
 #[tokio::test]
 async fn import_reports_line_of_rejected_pair() {
-    let cli = Cli::new(&[Succeed, Reject(ErrorCode::RequestTooLarge)]);
+    // A pair is tried with and without the comparison of its lease.
+    let too_large = Reject(ErrorCode::RequestTooLarge);
+    let cli = Cli::new(&[Succeed, too_large, too_large]);
     let import = "import - --batch 1 --in-flight 1";
     let stderr = cli.pipe(&lines("a,b,c"), import, 8).await.stderr;
     let summary = "error[partial]: 1 pair stored, 1 failed in ";

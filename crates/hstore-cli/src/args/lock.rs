@@ -10,7 +10,7 @@ use super::parse_ttl;
 const LOCK_HELP: &str = "COMMAND receives the lock key in HSTORE_LOCK_KEY and the fencing token in \
      HSTORE_LOCK_REVISION. Guard its writes by comparing the token.\n\
      \nExits with COMMAND's exit code, 128+N if signal N killed it, or 126 or 127 if it cannot be \
-     started. If the lock is lost, COMMAND and its children get SIGTERM, then SIGKILL after 5 s, and the exit \
+     started. If the lock is lost, COMMAND and its children get SIGTERM, then SIGKILL within 5 s, and the exit \
      code is 4. --timeout limits the wait for the lock; by default there is no limit.";
 
 /// Arguments for `lock`.

@@ -1,6 +1,6 @@
 //! Builds the clap parsers with custom usage lines, and formats their errors.
 
-use std::cell::RefCell;
+use std::cell::{LazyCell, RefCell};
 use std::ffi::OsString;
 
 use clap::error::ErrorKind;
@@ -32,7 +32,7 @@ impl Cli {
     /// Parses `arguments`, which starts with the program name.
     pub(crate) fn parse_args(arguments: &[OsString]) -> Result<Cli, clap::Error> {
         let (program, words) = arguments.split_at(arguments.len().min(1));
-        let (mut cli, notes) = parse::<Cli>(&mut Cli::grammar(), program, words)?;
+        let (mut cli, notes) = parse::<Cli>(&mut Grammars::new(Cli::grammar), program, words)?;
         cli.global.notes = notes;
         Ok(cli)
     }
@@ -48,7 +48,7 @@ impl ShellLine {
     pub(crate) fn parse_args(words: &[OsString]) -> Result<ShellLine, clap::Error> {
         thread_local! {
             /// Building the grammar costs several times as much as running a command.
-            static GRAMMAR: RefCell<Command> = RefCell::new(ShellLine::grammar());
+            static GRAMMAR: RefCell<Grammars> = RefCell::new(Grammars::new(ShellLine::grammar));
         }
         let (mut line, notes) = GRAMMAR.with_borrow_mut(|it| parse::<ShellLine>(it, &[], words))?;
         line.global.notes = notes;
@@ -56,9 +56,29 @@ impl ShellLine {
     }
 }
 
+/// The grammar that parses, and a fully built one that only a translation needs.
+struct Grammars {
+    grammar: Command,
+    built: LazyCell<Command, Box<dyn FnOnce() -> Command>>,
+}
+
+impl Grammars {
+    fn new(define: fn() -> Command) -> Grammars {
+        let build = move || {
+            let mut grammar = define();
+            grammar.build();
+            grammar
+        };
+        Grammars {
+            grammar: define(),
+            built: LazyCell::new(Box::new(build)),
+        }
+    }
+}
+
 /// Parses `words` or, if they are invalid, their translation. Also returns the translation's notes.
 fn parse<T: FromArgMatches>(
-    grammar: &mut Command,
+    Grammars { grammar, built }: &mut Grammars,
     program: &[OsString],
     words: &[OsString],
 ) -> Result<(T, Vec<String>), clap::Error> {
@@ -84,9 +104,8 @@ fn parse<T: FromArgMatches>(
         Err(error) if error.use_stderr() => error,
         result => return Ok((result?, Vec::new())),
     };
-    grammar.build();
     let explain = |hint| clap::Error::raw(ErrorKind::InvalidValue, hint);
-    let translation = habits::translate(grammar, words)
+    let translation = habits::translate(built, words)
         .map_err(explain)?
         .ok_or(error)?;
     match (attempt(grammar, &translation.words), translation.hint) {

@@ -20,6 +20,7 @@ use clap::error::ErrorKind;
 use hstore_client::Client;
 use hstore_term::Exit;
 use hstore_term::output::eprint_line;
+use rustix::process::Signal;
 use rustyline::error::ReadlineError;
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, JoinSet};
@@ -36,6 +37,7 @@ use crate::args::{
 };
 use crate::failure::Failure;
 use crate::input::PROMPTS;
+use crate::run::signals;
 use crate::words;
 
 /// Delay before a slow command triggers a note about the cluster's health.
@@ -147,6 +149,9 @@ async fn interactive(app: &App, client: Client) -> Exit {
                     waiting.abort();
                     if let Err(failure) = result {
                         was_interrupted = line_app.report(&failure) == Exit::Interrupted;
+                    }
+                    if signals::take_pending().is_some_and(|signal| signal != Signal::INT) {
+                        return Exit::Interrupted;
                     }
                 }
                 Err(failure) => {

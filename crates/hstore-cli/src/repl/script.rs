@@ -34,13 +34,15 @@ pub(super) async fn run(app: &App, client: Client, keep_going: bool) -> Exit {
             Err(failure @ Failure::Io { .. }) => return app.report_at_line(&failure, number),
             Err(failure) => Err(failure),
         };
+        let is_stopped = crate::run::signals::take_pending().is_some();
         match result {
+            Ok(true) if is_stopped => return Exit::Interrupted,
             Ok(true) => {}
             Ok(false) => break,
             Err(failure) if failure.is_broken_pipe() => break,
             Err(failure) => {
                 let exit = app.report_at_line(&failure, number);
-                if !keep_going || exit == Exit::Interrupted {
+                if !keep_going || is_stopped || exit == Exit::Interrupted {
                     return exit;
                 }
                 if first_failure == Exit::Ok {

@@ -6,6 +6,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::process::Stdio;
 
 use bytes::Bytes;
 use hstore_client::txn::{self, Relation, Target};
@@ -48,7 +49,11 @@ pub(super) async fn run(context: &Context, key: &OsStr) -> Result<Data, Failure>
     match edit(context, &editor, &path, &old).await {
         Err(failure) if !read(&path, &old.value).is_ok_and(|new| new == old.value) => {
             dir.disable_cleanup(true);
-            let message = format!("{failure}; your text is in {}", path.display());
+            let message = format!(
+                "{}; your text is in {}",
+                failure.to_string().trim_end_matches('.'),
+                path.display()
+            );
             Err(Failure::with_code(failure.code(), message))
         }
         result => result,
@@ -67,6 +72,12 @@ async fn edit(
     let status = tokio::process::Command::new("/bin/sh")
         .args(["-c", &format!("trap : INT; {editor} \"$0\"")])
         .arg(path)
+        // Standard output may be a pipe that expects the result.
+        .stdout(if context.view.is_terminal {
+            Stdio::inherit()
+        } else {
+            std::io::stderr().into()
+        })
         .status();
     let status = status
         .await

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use hstore_client::{Change, Error, KeyRange, Read, Revision};
 
 use super::kv::not_found;
-use super::plan::{Differences, stored};
+use super::plan::{Differences, stored, suggest_prefix};
 use super::{Context, output};
 use crate::args::{Diff, History};
 use crate::failure::Failure;
@@ -23,6 +23,7 @@ pub(super) async fn diff(context: &Context, args: &Diff) -> Result<Data, Failure
         &context.client,
         context.input.range(&args.key, args.prefix)?,
     );
+    suggest_prefix(context, &keys);
     let to = match args.to {
         Some(revision) => Revision(revision),
         None => {
@@ -81,12 +82,25 @@ async fn of_prefix(context: &Context, args: &History) -> Result<Data, Failure> {
             render::change(&mut out, context.view, change)?;
         }
         out.flush()?;
-        if let Some(before) = omitted.map(Revision::next) {
-            let note = format!("there are more changes; raise --limit, or pass --before {before}");
+        if let Some(omitted) = omitted {
+            let note = if changes
+                .front()
+                .is_some_and(|it| it.pair.mod_revision == omitted)
+            {
+                format!(
+                    "rev {omitted} has more changes; raise --limit, or skip them with --before {omitted}"
+                )
+            } else {
+                format!("there are older changes; pass --before {}", omitted.next())
+            };
             render::note(context.view.format, &note);
-            break;
+            return Ok(Data::Nothing);
         }
         (remaining, last) = (remaining - changes.len() as u64, first - 1);
+    }
+    if oldest > 1 {
+        let note = format!("the history before rev {oldest} has been compacted");
+        render::note(context.view.format, &note);
     }
     Ok(Data::Nothing)
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hstore_client::{Error, HeldLock, KeyValue, Session};
 use hstore_core::concurrency;
 
-use super::child::{Job, supervise};
+use super::child::{GRACE, Job, supervise};
 use super::session::{close_session, open_session, print_acquired, timeout_error};
 use super::signals::Signals;
 use crate::args::Lock;
@@ -17,6 +17,8 @@ use crate::report::Data;
 use crate::run::Context;
 use crate::{render, text};
 
+/// How long before the end of an unrenewed lease the command gets SIGKILL.
+const KILL_MARGIN: Duration = Duration::from_millis(100);
 /// The maximum number of characters shown of a holder's value, which any client may have written.
 const HOLDER_LEN_MAX: usize = 120;
 
@@ -43,16 +45,25 @@ async fn hold(
     if args.command.is_empty() {
         print_acquired(context, lock.fence(), session)?;
     }
+    let (key, token) = (OsStr::from_bytes(lock.key()), lock.token().to_string());
+    let grace = GRACE.min(session.ttl() / 5);
     let job = Job {
         words: &args.command,
         env: vec![
-            ("HSTORE_LOCK_KEY", OsStr::from_bytes(lock.key()).into()),
-            ("HSTORE_LOCK_REVISION", lock.token().to_string().into()),
+            ("ETCD_LOCK_KEY", key.into()),
+            ("ETCD_LOCK_REV", token.clone().into()),
+            ("HSTORE_LOCK_KEY", key.into()),
+            ("HSTORE_LOCK_REVISION", token.into()),
         ],
         input: None,
+        grace,
     };
     let lost = async {
-        lock.lost().await;
+        tokio::select! {
+            () = lock.lost() => {}
+            // The command must have ended when the next holder can start.
+            () = session.expires_within(grace + KILL_MARGIN), if !args.command.is_empty() => {}
+        }
         Error::LockLost.into()
     };
     supervise(job, stop, lost).await

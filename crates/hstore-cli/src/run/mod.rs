@@ -29,7 +29,7 @@ mod react;
 mod register;
 mod scrub;
 mod session;
-mod signals;
+pub(crate) mod signals;
 mod snapshot;
 mod top;
 mod ttl;

@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use hstore_client::Change;
 use hstore_term::escape::is_unprintable;
 
-use super::child::{Job, supervise};
+use super::child::{GRACE, Job, supervise};
 use super::signals::Signals;
 use crate::failure::Failure;
 use crate::render;
@@ -45,7 +45,17 @@ pub(super) async fn run(
         ));
     }
     let input = Some(pair.value.clone());
-    let result = supervise(Job { words, env, input }, signals, std::future::pending()).await;
+    let result = supervise(
+        Job {
+            words,
+            env,
+            input,
+            grace: GRACE,
+        },
+        signals,
+        std::future::pending(),
+    )
+    .await;
     if matches!(result, Err(Failure::ChildFailed { .. })) {
         note(format!(
             "the command failed; to continue with this change, pass --rev {revision}"

@@ -5,10 +5,10 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hstore_client::{Error, ErrorCode, KeyRange, Revision, Session};
+use hstore_client::{Error, ErrorCode, KeyRange, Read, Revision, Session};
 use tokio::time::sleep;
 
-use super::child::{Job, supervise};
+use super::child::{GRACE, Job, supervise};
 use super::session::{close_session, open_session};
 use super::signals::Signals;
 use crate::args::Register;
@@ -33,6 +33,8 @@ pub(super) async fn run(context: &Context, args: &Register) -> Result<Data, Fail
         session,
     };
     let result = async {
+        stop.interrupt("interrupted", registration.check_unused())
+            .await?;
         let revision = stop.interrupt("interrupted", registration.write()).await?;
         if args.command.is_empty() {
             render::print(context.view, &Data::Written(revision.0))?;
@@ -42,6 +44,7 @@ pub(super) async fn run(context: &Context, args: &Register) -> Result<Data, Fail
             words: &args.command,
             env: vec![("HSTORE_REGISTER_KEY", key.into())],
             input: None,
+            grace: GRACE,
         };
         supervise(job, &mut stop, registration.maintain(revision)).await
     };
@@ -58,6 +61,21 @@ struct Registration<'a> {
 }
 
 impl Registration<'_> {
+    /// A key with a lease may be replaced, because an earlier run can have left it.
+    async fn check_unused(&self) -> Result<(), Failure> {
+        let Context { client, view, .. } = self.context;
+        match client.get(self.key.clone(), Read::default()).await {
+            Ok(found) if found.value.as_ref().is_some_and(|pair| pair.lease == 0) => {
+                Err(Failure::Conflict(format!(
+                    "{} is a permanent key, which the registration would remove; delete it first",
+                    view.text(&self.key)
+                )))
+            }
+            Err(error) if error.code() != ErrorCode::PermissionDenied => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
     async fn write(&mut self) -> Result<Revision, Error> {
         let client = &self.context.client;
         let put = |lease| client.put_with_lease(self.key.clone(), self.value.clone(), lease);

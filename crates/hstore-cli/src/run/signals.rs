@@ -1,10 +1,32 @@
 //! Receives the signals that would otherwise end the process before it has cleaned up.
+//!
+//! Invariant: between commands, every signal but SIGINT has its usual effect.
+
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use futures::future::select_all;
-use rustix::process::Signal;
+use rustix::process::{Signal, kill_current_process_group};
 use tokio::signal::unix::{self, SignalKind};
 
 use crate::failure::Failure;
+
+/// Whether no command handles signals. A handler cannot be removed, so it emulates the default then.
+static IS_IDLE: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(true.into()));
+
+/// The signal that was meant for more than the last command, or 0.
+static PENDING: AtomicI32 = AtomicI32::new(0);
+
+/// Returns a signal that the last command has handled, and that should end its caller too.
+pub(crate) fn take_pending() -> Option<Signal> {
+    Signal::from_named_raw(PENDING.swap(0, Ordering::Relaxed))
+}
+
+/// Passes on a Ctrl-C that reached only the process group of a command.
+pub(super) fn interrupt_callers() {
+    PENDING.store(Signal::INT.as_raw(), Ordering::Relaxed);
+    let _best_effort = kill_current_process_group(Signal::INT);
+}
 
 /// Receives signals from the moment it is created.
 pub(super) struct Signals {
@@ -15,51 +37,65 @@ pub(super) struct Signals {
 
 impl Signals {
     pub(super) fn listen() -> Result<Signals, Failure> {
-        let ignored = ignored_mask().unwrap_or(0);
-        let others = [
+        let mut signals = Signals::ctrl_c()?;
+        IS_IDLE.store(false, Ordering::SeqCst);
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        for signal in [
+            Signal::TERM,
             Signal::HUP,
             Signal::QUIT,
             Signal::USR1,
             Signal::USR2,
             Signal::ALARM,
-        ];
-        // A handler would undo `nohup`.
-        let is_fatal = |signal: &Signal| ignored & (1 << (signal.as_raw() - 1)) == 0;
-        Signals::of(
-            others
-                .into_iter()
-                .filter(is_fatal)
-                .chain([Signal::INT, Signal::TERM]),
-        )
+            Signal::TSTP,
+        ] {
+            // A handler would undo `nohup`.
+            if is_in_mask(&status, "SigIgn:", signal) {
+                continue;
+            }
+            signals.add(signal)?;
+            // A server that embeds the shell has its own handlers.
+            if !is_in_mask(&status, "SigCgt:", signal) {
+                signal_hook::flag::register_conditional_default(signal.as_raw(), IS_IDLE.clone())
+                    .map_err(handler_error)?;
+            }
+        }
+        Ok(signals)
     }
 
     pub(super) fn ctrl_c() -> Result<Signals, Failure> {
-        Signals::of([Signal::INT])
+        let mut signals = Signals {
+            streams: Vec::new(),
+            has_received: false,
+        };
+        signals.add(Signal::INT).map(|()| signals)
     }
 
-    fn of(signals: impl IntoIterator<Item = Signal>) -> Result<Signals, Failure> {
-        let mut streams = Vec::new();
-        for signal in signals {
-            let stream = unix::signal(SignalKind::from_raw(signal.as_raw()));
-            streams.push((
-                signal,
-                stream.map_err(|it| Failure::io("signal handler", it))?,
-            ));
-        }
-        Ok(Signals {
-            streams,
-            has_received: false,
-        })
+    fn add(&mut self, signal: Signal) -> Result<(), Failure> {
+        let stream = unix::signal(SignalKind::from_raw(signal.as_raw()));
+        self.streams.push((signal, stream.map_err(handler_error)?));
+        Ok(())
     }
 
     /// Waits for the next signal. Cancel safe.
     pub(super) async fn next(&mut self) -> Signal {
-        let streams = self.streams.iter_mut();
-        let index = select_all(streams.map(|(_, stream)| Box::pin(stream.recv())))
-            .await
-            .1;
-        self.has_received = true;
-        self.streams[index].0
+        loop {
+            let streams = self.streams.iter_mut();
+            let index = select_all(streams.map(|(_, stream)| Box::pin(stream.recv())))
+                .await
+                .1;
+            let signal = self.streams[index].0;
+            if signal == Signal::TSTP {
+                // The lease of a suspended process would expire. This resumes the rest of a pipeline.
+                let _best_effort = kill_current_process_group(Signal::CONT);
+                continue;
+            }
+            if [Signal::TERM, Signal::HUP].contains(&signal) {
+                PENDING.store(signal.as_raw(), Ordering::Relaxed);
+            }
+            self.has_received = true;
+            return signal;
+        }
     }
 
     /// Runs `work`, unless a signal interrupts it.
@@ -77,10 +113,18 @@ impl Signals {
     }
 }
 
-fn ignored_mask() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let mask = status
-        .lines()
-        .find_map(|line| line.strip_prefix("SigIgn:"))?;
-    u64::from_str_radix(mask.trim(), 16).ok()
+impl Drop for Signals {
+    fn drop(&mut self) {
+        IS_IDLE.store(true, Ordering::SeqCst);
+    }
+}
+
+fn is_in_mask(status: &str, field: &str, signal: Signal) -> bool {
+    let mask = status.lines().find_map(|line| line.strip_prefix(field));
+    let mask = mask.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
+}
+
+fn handler_error(error: std::io::Error) -> Failure {
+    Failure::io("signal handler", error)
 }

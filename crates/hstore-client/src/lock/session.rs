@@ -42,7 +42,8 @@ pub struct Session {
     client: Client,
     lease: i64,
     ttl: Duration,
-    lost: watch::Receiver<bool>,
+    /// The earliest time at which the lease can expire, or `None` once it is lost.
+    expiry: watch::Receiver<Option<Instant>>,
     /// Stops the renewals when the last clone is dropped.
     _keepalive: Arc<AbortOnDrop>,
 }
@@ -60,13 +61,13 @@ impl Client {
     pub async fn session(&self, ttl: Duration) -> Result<Session, Error> {
         let sent_at = Instant::now();
         let lease = self.grant_lease(ttl, None).await?;
-        let (lost_sender, lost) = watch::channel(false);
-        let task = keep_alive(self.clone(), lease.id, lease.ttl, sent_at, lost_sender);
+        let (sender, expiry) = watch::channel(Some(sent_at + lease.ttl));
+        let task = keep_alive(self.clone(), lease.id, lease.ttl, sent_at, sender);
         Ok(Session {
             client: self.clone(),
             lease: lease.id,
             ttl: lease.ttl,
-            lost,
+            expiry,
             _keepalive: Arc::new(AbortOnDrop(tokio::spawn(task))),
         })
     }
@@ -90,14 +91,23 @@ impl Session {
 
     /// Returns whether the lease must be considered expired.
     pub fn is_lost(&self) -> bool {
-        *self.lost.borrow()
+        self.expiry.borrow().is_none()
     }
 
     /// Waits until the lease must be considered expired.
     pub async fn lost(&self) {
-        let mut lost = self.lost.clone();
+        let mut expiry = self.expiry.clone();
         // The session is also lost if the keepalive task has exited.
-        let _lost_or_ended = lost.wait_for(|lost| *lost).await;
+        let _lost_or_ended = expiry.wait_for(Option::is_none).await;
+    }
+
+    /// Like [`Session::lost`], but returns as soon as only `margin` of the TTL is left.
+    #[doc(hidden)]
+    pub async fn expires_within(&self, margin: Duration) {
+        let left = || (*self.expiry.borrow())?.checked_duration_since(Instant::now() + margin);
+        while let Some(left) = left().filter(|left| !left.is_zero()) {
+            let _elapsed = tokio::time::timeout(left, self.lost()).await;
+        }
     }
 
     /// Revokes the lease, which releases the session's locks and leaderships.
@@ -117,10 +127,11 @@ async fn keep_alive(
     lease: i64,
     ttl: Duration,
     granted_at: Instant,
-    lost_sender: watch::Sender<bool>,
+    expiry: watch::Sender<Option<Instant>>,
 ) {
     let mut expires_at = granted_at + ttl;
     loop {
+        expiry.send_replace(Some(expires_at));
         sleep_until(expires_at.min(Instant::now() + ttl / RENEWALS_PER_TTL)).await;
         let sent_at = Instant::now();
         let renewer = client
@@ -141,7 +152,7 @@ async fn keep_alive(
         }
     }
     // Unlike `send`, this succeeds without receivers.
-    lost_sender.send_replace(true);
+    expiry.send_replace(None);
 }
 
 #[cfg(test)]

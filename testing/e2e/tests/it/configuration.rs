@@ -169,7 +169,10 @@ fn edit_keeps_the_lease_and_the_text_of_a_conflict() {
         let mut command = node.cli_command("edit k");
         world.run(command.env("VISUAL", editor).env("TMPDIR", world.dir()))
     };
-    assert_eq!(edit("stat -c %a").ok(), "600\nOK  no changes\n");
+    assert_eq!(
+        edit("stat -c %a").stderr_has("600").stdout,
+        "OK  no changes\n"
+    );
     edit("echo new >").ok();
     assert!(node.get("k") == "new" && has_ttl(&node, "k"));
     let other = format!("{} set k theirs", cli_binary().display());

@@ -32,7 +32,7 @@ fn whole_job_ends_before_the_next_holder_runs() {
         ("lost", JOB, None),
     ];
     concurrently(&cases, |&(name, job, signal)| {
-        let args = ["lock", name, "--ttl", "6", "--", "sh", "-c", job];
+        let args = ["lock", name, "--ttl", "8", "--", "sh", "-c", job];
         let mut holder = world.spawn(name, &mut node.cli_command(&args));
         let check = has_ended(&await_pid(&mut holder));
         let busy = node.cli(format!("lock {name} --no-wait -- true"));
@@ -49,6 +49,55 @@ fn whole_job_ends_before_the_next_holder_runs() {
     node.put("term/imported", "");
     node.cli("lock term --no-wait")
         .failed(4, "term/imported, which has no lease");
+}
+
+#[test]
+fn job_of_a_holder_that_is_cut_off_ends_before_its_lease() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    let address = node.address();
+    let job = format!("trap '' TERM; {JOB}");
+    // The holder can no longer renew its lease once its user is gone.
+    node.cli_with_input("user add worker", "secret").ok();
+    node.enable_auth();
+    node.cli_as("root", "user grant worker root").ok();
+    let args = [
+        "-h",
+        &address,
+        "--user=worker:secret",
+        "lock",
+        "l",
+        "--ttl=4",
+        "--",
+        "sh",
+        "-c",
+        &job,
+    ];
+    let mut holder = world.spawn("holder", &mut world.command(cli_binary(), &args));
+    let check = has_ended(&await_pid(&mut holder));
+    node.cli_as("root", "user delete worker").ok();
+    node.cli_as("root", &["lock", "l", "--", "sh", "-c", &check])
+        .ok();
+    assert_eq!(holder.await_exit(), 4);
+}
+
+#[test]
+fn sigterm_ends_a_script_during_and_after_a_job() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    node.put("ready", "");
+    for (name, lines) in [
+        ("during", "lock l -- sh -c 'echo ready; sleep 600'"),
+        ("after", "lock l -- true\nwatch ready --rev 1"),
+    ] {
+        world.file(name, format!("{lines}\nset late 1\n").as_bytes());
+        let line = format!("exec {} --keep-going < {name}", cli_binary().display());
+        let mut script = world.spawn(name, &mut world.command("sh", &["-c", &line]));
+        script.await_output("ready");
+        script.signal(Signal::TERM).unwrap();
+        wait_for("the script ends", || script.has_exited());
+        node.cli("get late").failed(3, "not found");
+    }
 }
 
 #[test]
@@ -93,6 +142,9 @@ fn registration_returns_after_a_delete_and_an_outage_and_ends_with_the_command()
     service.signal(Signal::TERM).unwrap();
     assert_eq!(service.await_exit(), 143);
     assert!(!is_registered(&node));
+    node.put("svc/a", "permanent");
+    node.cli("register svc/a v -- true")
+        .failed(4, "permanent key");
 }
 
 #[test]

@@ -20,11 +20,11 @@ use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
 use self::terminal::Terminal;
-use super::signals::Signals;
+use super::signals::{self, Signals};
 use crate::failure::Failure;
 
-/// The delay between SIGTERM and SIGKILL.
-const GRACE: Duration = Duration::from_secs(5);
+/// The longest [`Job::grace`].
+pub(super) const GRACE: Duration = Duration::from_secs(5);
 /// The wait after SIGKILL. A dead process stays in its group if nothing reaps it.
 const KILL_WAIT: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(10);
@@ -36,6 +36,8 @@ pub(super) struct Job<'a> {
     pub(super) env: Vec<(&'static str, OsString)>,
     /// The standard input. By default, it is inherited.
     pub(super) input: Option<Bytes>,
+    /// The delay between SIGTERM and SIGKILL.
+    pub(super) grace: Duration,
 }
 
 /// Runs `job` and passes `signals` on to it. Ends it early if `abort` completes.
@@ -70,7 +72,10 @@ pub(super) async fn supervise(
             () = terminal.resume_stopped() => {}
         }
     };
-    group.end().await;
+    group.end(job.grace).await;
+    if result.as_ref().is_err_and(Failure::is_interrupted_child) && terminal.is_lent() {
+        signals::interrupt_callers();
+    }
     result
 }
 
@@ -116,8 +121,8 @@ impl Group {
         }
     }
 
-    async fn end(mut self) {
-        for (signal, wait) in [(Signal::TERM, GRACE), (Signal::KILL, KILL_WAIT)] {
+    async fn end(mut self, grace: Duration) {
+        for (signal, wait) in [(Signal::TERM, grace), (Signal::KILL, KILL_WAIT)] {
             self.signal(signal);
             if timeout(wait, self.wait_until_empty()).await.is_ok() {
                 break;

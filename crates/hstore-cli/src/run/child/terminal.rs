@@ -1,6 +1,6 @@
 //! Lends the terminal to a command's process group, as a system shell does.
 //!
-//! Invariant: Ctrl-Z suspends neither side, because the lease would expire under the command.
+//! Invariant: Ctrl-Z does not suspend the command, which no shell could resume.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _};
@@ -9,7 +9,6 @@ use std::time::Duration;
 use nix::sys::signal::{SIGTTOU, SigSet};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpgrp, kill_process_group, waitid};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
-use tokio::signal::unix::{SignalKind, signal};
 
 const POLL: Duration = Duration::from_millis(50);
 
@@ -22,7 +21,6 @@ pub(super) struct Terminal {
 impl Terminal {
     /// In a pipeline, the group gets the terminal only on demand, because a pager may need it.
     pub(super) fn share(group: Pid, inherits_stdin: bool) -> Terminal {
-        let _ignores_suspension = signal(SignalKind::from_raw(Signal::TSTP.as_raw()));
         let device = File::open("/dev/tty").ok();
         let terminal = Terminal { device, group };
         if inherits_stdin && io::stdin().is_terminal() && io::stdout().is_terminal() {
@@ -43,6 +41,13 @@ impl Terminal {
             }
         }
         std::future::pending::<()>().await;
+    }
+
+    /// Returns whether the group alone receives Ctrl-C.
+    pub(super) fn is_lent(&self) -> bool {
+        self.device
+            .as_ref()
+            .is_some_and(|it| tcgetpgrp(it) == Ok(self.group))
     }
 
     /// Does nothing while this process is a background job.

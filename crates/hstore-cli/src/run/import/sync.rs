@@ -65,6 +65,16 @@ pub(super) async fn run(
             "the input has no pairs; to remove every key, use `delete PREFIX --prefix`",
         ));
     }
+    if input
+        .index
+        .keys()
+        .all(|key| key[prefix.len()..].starts_with(prefix))
+    {
+        warnings.push(
+            "every key will have the prefix twice; for an export, pass --strip-prefix to it"
+                .to_owned(),
+        );
+    }
     for warning in warnings {
         render::note(context.view.format, &warning);
     }

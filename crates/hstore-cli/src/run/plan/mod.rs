@@ -33,6 +33,7 @@ pub(super) struct Plan<'a> {
 impl Plan<'_> {
     pub(super) async fn run(&self, context: &Context) -> Result<Data, Failure> {
         let client = &context.client;
+        suggest_prefix(context, &self.keys);
         let base = client
             .get(self.keys.start().clone(), Read::default())
             .await?
@@ -96,5 +97,15 @@ impl Plan<'_> {
             render::note(view.format, apply::NOT_ATOMIC);
         }
         Ok(report)
+    }
+}
+
+/// Without the flag, a prefix would seem to have no differences.
+pub(super) fn suggest_prefix(context: &Context, keys: &KeyRange) {
+    if keys.is_one() && keys.start().ends_with(b"/") {
+        render::note(
+            context.view.format,
+            "this is one key; for the keys under it, pass --prefix",
+        );
     }
 }
