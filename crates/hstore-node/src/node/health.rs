@@ -10,7 +10,7 @@ use hstore_core::id::NodeId;
 use tokio::time::{Instant, timeout_at};
 
 use super::Node;
-use crate::peer::{PeerSpace, kind};
+use crate::peer::kind;
 
 /// A node's connectivity, and its failures since it started.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,10 +63,7 @@ impl Node {
     /// Returns whether `member` is known to have only its reserve of disk space left.
     #[doc(hidden)]
     pub fn is_short_of_space(&self, member: NodeId) -> bool {
-        if member == self.shared.identity.node {
-            return self.shared.space_report().is_short;
-        }
-        matches!(self.shared.monitor.space(member), PeerSpace::Reported(it) if it.is_short)
+        self.shared.is_short_of_space(member)
     }
 
     /// Sets whether a silent leader may be replaced before the election timeout, after a time

@@ -1,9 +1,13 @@
 //! Keeps a write out of the log if this node could not apply it, because a value is damaged.
 
+use std::sync::atomic::Ordering;
+
+use hstore_core::auth::Principal;
 use hstore_core::command::{Delete, Operation, Put, Txn};
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::{Command, Proposal};
+use hstore_core::proposal::Command;
+use hstore_core::range::Range;
 use hstore_storage::store::{PageRequest, Store};
 use tokio::time::Instant;
 
@@ -12,23 +16,42 @@ use super::scans::{PAGE_BYTES, PAGE_KEYS};
 use crate::error::NodeError;
 
 impl Shared {
-    /// Reads every value that `proposal` may need, in any branch, and fails like such a read.
-    pub(super) async fn check_needed_values(
-        &self,
-        proposal: &Proposal,
-        deadline: Instant,
-    ) -> Result<(), NodeError> {
+    /// Returns the values that `command` may need in any branch, if this node knows of damage. A node
+    /// without peers could not repair the value later, so it always checks uncached single keys.
+    pub(super) fn values_to_check(&self, command: &Command) -> Option<Needed> {
         let mut needed = Needed::default();
-        match proposal.command.without_options() {
+        match command.without_options() {
             Command::Change(command) => needed.add(KeyRange::One(command.change.key.clone())),
             Command::Delete(delete) => needed.add_delete(delete),
             Command::Put(put) => needed.add_put(put),
             Command::Txn(txn) => needed.add_txn(txn),
             _ => {}
         }
+        if !needed.0.is_empty() && !self.shutdown.has_damaged_values.load(Ordering::Relaxed) {
+            let is_alone = !self.history.lock().has_peers;
+            needed.0.retain(|&(ref keys, revision)| {
+                let range = || Range {
+                    revision,
+                    ..Range::new(keys.clone())
+                };
+                is_alone
+                    && keys.is_one()
+                    && !matches!(self.store().try_range(&range()), Ok(Some(_)))
+            });
+        }
+        (!needed.0.is_empty()).then_some(needed)
+    }
+
+    /// Reads the values, and fails like such a read.
+    pub(super) async fn check_values(
+        &self,
+        principal: &Principal,
+        mut needed: Needed,
+        deadline: Instant,
+    ) -> Result<(), NodeError> {
         while let Some((keys, revision)) = needed.0.pop() {
             let request = PageRequest {
-                author: proposal.principal.clone(),
+                author: principal.clone(),
                 keys: keys.clone(),
                 revision,
                 keys_max: PAGE_KEYS,
@@ -36,8 +59,13 @@ impl Shared {
                 keys_only: false,
             };
             let read = move |store: &Store| store.page(&request);
+            let (_, page) = if keys.is_one() {
+                self.read_short(deadline, read).await?
+            } else {
+                self.read_long(deadline, read).await?
+            };
             // A refusal is left to the state machine.
-            if let Ok(page) = self.read_long(deadline, read).await?.1
+            if let Ok(page) = page
                 && let Some(last) = page.records.last().filter(|_| page.more)
             {
                 let rest = keys.starting_at([&last.key[..], &[0]].concat().into());
@@ -49,7 +77,7 @@ impl Shared {
 }
 
 #[derive(Default)]
-struct Needed(Vec<(KeyRange, Revision)>);
+pub(super) struct Needed(Vec<(KeyRange, Revision)>);
 
 impl Needed {
     fn add(&mut self, keys: KeyRange) {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::Shared;
 use super::repair::DiskSpace;
 use crate::error::{Halt, NodeError};
-use crate::peer::{CallError, Report, SpaceReport, decode, encode, kind};
+use crate::peer::{CallError, PeerSpace, Report, SpaceReport, decode, encode, kind};
 
 impl Shared {
     /// Probes the process at a member's recorded address.
@@ -59,6 +59,13 @@ impl Shared {
             space: Some(self.space_report()),
             replacements_per_day: Some(self.repair.config().replacements_per_day),
         })
+    }
+
+    pub(crate) fn is_short_of_space(&self, member: NodeId) -> bool {
+        if member == self.identity.node {
+            return self.space_report().is_short;
+        }
+        matches!(self.monitor.space(member), PeerSpace::Reported(it) if it.is_short)
     }
 
     pub(crate) fn space_report(&self) -> SpaceReport {

@@ -1,6 +1,5 @@
 //! Submits commands to the proposal queue and returns their outcomes.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
@@ -40,8 +39,8 @@ impl Shared {
         if let Some(outcome) = injected_bugs::reject_by_local_quota(self, &proposal) {
             return Ok((self.header(outcome.revision), outcome));
         }
-        if self.shutdown.has_damaged_values.load(Ordering::Relaxed) {
-            Box::pin(self.check_needed_values(&proposal, deadline)).await?;
+        if let Some(needed) = self.values_to_check(&proposal.command) {
+            Box::pin(self.check_values(&proposal.principal, needed, deadline)).await?;
         }
         let mut keys = 0;
         if proposal.command.is_broad() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use hstore_core::auth::Principal;
-use hstore_core::command::Put;
+use hstore_core::command::{Delete, Put};
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_core::proposal::{Command, Proposal};
@@ -114,6 +114,11 @@ async fn watch_of_a_damaged_value_waits_without_holding_up_others() {
     assert_eq!(next_key().await, "0");
 }
 
+fn take_all() -> Command {
+    let (keys, prev_kv) = (KeyRange::all(), true);
+    Command::Delete(Delete { keys, prev_kv })
+}
+
 /// Returns a write that needs the value of key 0.
 fn touch(node: &Node) -> Command {
     Command::Put(Put {
@@ -155,14 +160,14 @@ async fn entry_that_needs_a_damaged_value_costs_the_id_only_if_no_peer_has_that_
 }
 
 #[tokio::test(start_paused = true)]
-async fn write_that_needs_a_value_known_to_be_damaged_is_refused() {
+async fn single_node_refuses_a_write_that_needs_a_damaged_value() {
     let (hosts, mut nodes) = filled(1).await;
     let (host, node) = (&hosts[0], &mut nodes[0]);
     host.restart(node).await;
     damage(host, 0);
-    assert!(!is_readable(node, 0, Consistency::Linearizable).await);
-    for _start in 0..2 {
-        let proposal = Proposal::new(Principal::Node, touch(node));
+    // A range is checked only once the damage is known.
+    for command in [touch(node), take_all()] {
+        let proposal = Proposal::new(Principal::Node, command);
         let error = node.submit(proposal, deadline()).await.unwrap_err();
         assert!(
             error.to_string().contains("until it is repaired"),
@@ -181,7 +186,7 @@ async fn single_node_that_cannot_apply_an_entry_restarts_once_and_names_the_reme
     let (host, node) = (&hosts[0], &mut nodes[0]);
     host.restart(node).await;
     damage(host, 0);
-    let proposal = Proposal::new(Principal::Node, touch(node));
+    let proposal = Proposal::new(Principal::Node, take_all());
     assert!(node.submit(proposal, deadline()).await.is_err());
     assert_eq!(node.halted(), Some(Halt::Rebuilding));
     host.restart(node).await;

@@ -11,7 +11,8 @@ use hstore_core::error::ErrorCode;
 use hstore_core::key::KeyRange;
 use hstore_core::proposal::{Command, Proposal};
 use hstore_core::reply::Refusal;
-use hstore_node::{Consistency, Node};
+use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValue};
+use hstore_node::{Consistency, Node, RepairConfig};
 use hstore_storage::disk::Disk as _;
 use tokio::time::sleep;
 
@@ -273,4 +274,38 @@ async fn defragmentation_reports_its_result() {
     node.defragment_and_wait(deadline()).await.unwrap();
     let store = node.status().store;
     assert!(store.room_bytes < 1_700_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn spare_with_room_replaces_a_dead_voter_before_an_older_one_without() {
+    let (hosts, nodes) = with_small_disk(5, 1000).await;
+    let (leader, [short, roomy]) = (&nodes[0], [3, 4].map(|n| nodes[n].status().node));
+    let is_voter = |node| leader.status().standing.membership.is_voter(node);
+    for node in [short, roomy] {
+        let changes = vec![SettingChange::set(
+            Some(node),
+            SettingValue::Type(NodeType::Learner),
+        )];
+        let command = ChangeSettings {
+            expected: None,
+            changes,
+        };
+        leader
+            .change_settings(&Principal::Node, command, deadline())
+            .await
+            .unwrap();
+        until(|| !is_voter(node)).await;
+    }
+    for bytes in (0..3 * SEGMENT_BYTES).rev().step_by(16 << 10) {
+        if !leader.is_short_of_space(short) {
+            hosts[3].disk.set_capacity(Some(bytes));
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+    let mut config = RepairConfig::default();
+    config.replace_voter_after = Some(Duration::from_secs(1));
+    leader.configure_self_repair(config);
+    nodes[2].abort();
+    until(|| is_voter(short) || is_voter(roomy)).await;
+    assert!(is_voter(roomy));
 }

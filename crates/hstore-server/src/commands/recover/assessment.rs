@@ -52,7 +52,8 @@ impl<'a> Assessment<'a> {
                 "cluster {cluster} still has a quorum, so nothing was changed; running: {}",
                 self.names(Presence::Running)
             )
-            .hint("start this node to rejoin it, and replace lost nodes with remove and join"));
+            .hint("start this node to rejoin it, and replace lost nodes with remove and join; if it is \
+                 damaged and the others have no quorum, stop them and recover the one with the newest data"));
         }
         if is_quorum(membership, |node| self.may_run(node)) {
             return Err(command_error!(

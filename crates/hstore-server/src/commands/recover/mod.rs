@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use hstore_client::local::Registry;
 use hstore_core::id::Term;
 use hstore_node::Stage;
-use hstore_runtime::data_dir::{lock_error, read_identity};
+use hstore_runtime::data_dir::{has_member_files, lock_error, read_identity};
 use hstore_runtime::owner::start_hint;
 use hstore_runtime::recovery::{self, Staging};
 use hstore_runtime::{StartRecord, bootstrap};
@@ -71,7 +71,10 @@ pub(crate) async fn force_new_cluster(data: &Path, is_set: bool) -> Result<(), C
         return Ok(());
     }
     let _lock = lock(data)?;
-    if is_set && read_identity(data)?.is_some_and(|identity| identity.stage != Stage::Drawn) {
+    if is_set
+        && (has_member_files(data)
+            || read_identity(data)?.is_some_and(|identity| identity.stage != Stage::Drawn))
+    {
         let args = Recover {
             data: data.to_owned(),
             dry_run: false,

@@ -436,9 +436,13 @@ fn check_token(
     if trust.is_some_and(|(_, trust)| trust.issued(token)) {
         return Ok(());
     }
+    let cause = match security.trust() {
+        Some(_) => "the token to another one",
+        None => "has no tls/trust.json: either it is lost, or the token belongs to another one",
+    };
     Err(command_error!(
         ClusterMismatch,
-        "the data directory {} belongs to cluster {} ({}), and the token to another one",
+        "the data directory {} belongs to cluster {} ({}), and {cause}",
         data.display(),
         identity.cluster_name,
         identity.cluster
