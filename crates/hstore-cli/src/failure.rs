@@ -113,7 +113,9 @@ impl Failure {
             Failure::Io { .. } | Failure::Spawn { .. } | Failure::Output(_) => {
                 ErrorCode::FileUnusable
             }
-            Failure::ChildFailed { .. } if self.is_interrupted_child() => ErrorCode::Interrupted,
+            Failure::ChildFailed { exit } if *exit == Exit::Interrupted as u8 => {
+                ErrorCode::Interrupted
+            }
             Failure::ChildFailed { .. } | Failure::Partial { .. } => ErrorCode::Partial,
             Failure::Interrupted(_) => ErrorCode::Interrupted,
         }
@@ -139,11 +141,6 @@ impl Failure {
             Failure::Spawn { .. } => Some(126),
             _ => None,
         }
-    }
-
-    /// Returns whether Ctrl-C has ended a child process.
-    pub(crate) fn is_interrupted_child(&self) -> bool {
-        self.child_exit_code() == Some(Exit::Interrupted as u8)
     }
 
     /// Returns whether TLS failed. A rejected certificate has the same code as a wrong password.

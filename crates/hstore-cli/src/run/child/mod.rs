@@ -72,8 +72,14 @@ pub(super) async fn supervise(
             () = terminal.resume_stopped() => {}
         }
     };
+    let cause = group
+        .child
+        .try_wait()
+        .ok()
+        .flatten()
+        .and_then(|it| it.signal());
     group.end(job.grace).await;
-    if result.as_ref().is_err_and(Failure::is_interrupted_child) && terminal.is_lent() {
+    if cause == Some(Signal::INT.as_raw()) && terminal.is_lent() {
         signals::interrupt_callers();
     }
     result
