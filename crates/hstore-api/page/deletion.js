@@ -63,7 +63,7 @@ const confirmDelete = (prefix, { kvs, total }) => confirmed({
       kvs.map(({ key, lease }) => h("li", {}, showEncoded(key), lease && h("span", { class: "quiet" }, " leased"))),
       total > kvs.length && h("li", { class: "quiet" }, `and ${count(total - kvs.length)} more`)),
     total > UNDO_KEYS_MAX ? `Undoing more than ${keyCount(UNDO_KEYS_MAX)} needs hstore-cli revert, which skips leased keys.`
-      : "You can undo this until the history is compacted, except for locks and keys whose lease has ended.",
+      : "You can undo this until the history is compacted, except for locks and keys whose lease has ended or is not yours to use.",
   ],
   yes: "Delete",
   danger: true,

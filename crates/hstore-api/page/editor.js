@@ -44,7 +44,7 @@ export function editor({ key, base, draft, onClose }) {
   const seconds = h("input", { type: "number", min: 1, value: 60, required: true, disabled: true, "aria-label": "TTL in seconds" });
   const expiry = h("select", { onchange: () => (seconds.disabled = expiry.value !== "ttl") },
     h("option", { value: "keep" }, base || draft.lease ? "unchanged" : "never"),
-    draft.lease && h("option", { value: "never" }, "never"), h("option", { value: "ttl" }, "after seconds:"));
+    (base || draft.lease) && h("option", { value: "never" }, "never"), h("option", { value: "ttl" }, "after seconds:"));
   let seen = base?.revision;
   let isSaving = false;
 
@@ -71,7 +71,7 @@ export function editor({ key, base, draft, onClose }) {
   function showConflict(current) {
     seen = current?.revision;
     conflict.hidden = false;
-    put(conflict, h("h4", {}, "✕ Conflict: this key was modified by another client"),
+    put(conflict, h("h4", {}, `✕ Conflict: this key ${current ? "was modified by another client" : "no longer exists"}`),
       current ? [h("p", {}, `Current value (revision ${count(seen)}):`), h("pre", { class: "value" }, show(current.value))] : h("p", {}, "The key was deleted or has expired."),
       h("div", { class: "row wrap" }, button("Discard my changes", onClose), h("button", { type: "button", class: "danger", onclick: () => save(current) }, "Overwrite")));
   }

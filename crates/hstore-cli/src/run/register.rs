@@ -89,16 +89,32 @@ impl Registration<'_> {
         put(self.session.lease()).await
     }
 
+    /// Leaves a replaced key alone, because two registrations would otherwise take turns forever.
+    async fn wait_until_deleted(&self, written: Revision) -> Result<(), Error> {
+        let watch = self.context.client.watch(KeyRange::One(self.key.clone()));
+        let mut watch = watch
+            .from(written.next())
+            .begin()
+            .with_reconnect_timeout(self.session.ttl());
+        loop {
+            for change in watch.next().await?.changes {
+                if change.deleted {
+                    return Ok(());
+                } else if change.pair.lease != self.session.lease() {
+                    let note = "another client has taken over the key; it is restored once that deletes it";
+                    render::note(self.context.view.format, note);
+                }
+            }
+        }
+    }
+
     /// Writes the key again whenever it may be gone. Returns only if no retry can succeed.
     async fn maintain(&mut self, mut written: Revision) -> Failure {
         let context = self.context;
         let note = |text: &str| render::note(context.view.format, text);
         loop {
-            let watch = context.client.watch(KeyRange::One(self.key.clone()));
-            let watch = watch.from(written.next()).without_writes().begin();
-            let mut deletions = watch.with_reconnect_timeout(self.session.ttl());
             let deleted = async {
-                let result = deletions.next().await;
+                let result = self.wait_until_deleted(written).await;
                 if result.is_err_and(|error| error.code() == ErrorCode::PermissionDenied) {
                     std::future::pending::<()>().await;
                 }

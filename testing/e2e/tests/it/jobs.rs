@@ -125,11 +125,13 @@ fn registration_returns_after_a_delete_and_an_outage_and_ends_with_the_command()
     let world = World::new();
     let mut node = world.start("n1", "");
     let args = [
-        "register", "svc/a", "host:80", "--ttl", "2", "--", "sh", "-c", JOB,
+        "register", "svc/a", "host:80", "--ttl", "4", "--", "sh", "-c", JOB,
     ];
     let mut service = world.spawn("service", &mut node.cli_command(&args));
     await_pid(&mut service);
     let is_registered = |node: &Node| node.cli("get svc/a").stdout == "host:80\n";
+    node.put("svc/a", "other");
+    service.await_output("taken over");
     node.cli("delete svc/a").ok();
     wait_for("the key is back", || is_registered(&node));
     let lease = node.cli("lease list").ok();
