@@ -178,7 +178,7 @@ mod tests {
         let client = Client::with_dialer(hosts, Arc::new(RefusingDialer), 7).unwrap();
         // The renewal fails with less than `RETRY_DELAY` left.
         let (ttl, granted_at) = (RETRY_DELAY, Instant::now());
-        let (sender, lost) = watch::channel(false);
+        let (sender, lost) = watch::channel(None);
         keep_alive(client, 7, ttl, granted_at, sender).await;
         assert_eq!((*lost.borrow(), granted_at.elapsed()), (true, ttl));
     }
