@@ -38,6 +38,8 @@ pub use grpc::{
     ApiContext, Lifecycle, StartSetting, StartSettings, TLS_MIGRATION, enable_authentication,
 };
 pub use host_probe::HostProbe;
+#[doc(hidden)]
+pub use hstore_doctor::{Takeover, TakeoverPhase};
 pub use listener::{
     Api, Listen, StandbyApi, ThreadedListener, WaitingApi, serve_clients, serve_peers,
     serve_waiting,

@@ -14,6 +14,7 @@ mod finding;
 mod gather;
 pub mod nodes;
 mod report;
+mod takeover;
 
 use hstore_term::phrase as text;
 
@@ -21,6 +22,8 @@ pub use facts::Facts;
 use facts::{ClockOffset, DiskFacts, Endpoint, Examination, NodeFacts, Probe, Process, median};
 pub use finding::{Code, Finding, Severity};
 pub use gather::{REQUEST_TIMEOUT, gather, is_caller_error, is_tls_error};
+#[doc(hidden)]
+pub use takeover::{Takeover, TakeoverPhase};
 
 /// The collected facts and the findings derived from them.
 #[derive(Clone, Debug)]

@@ -4,6 +4,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, NodeId};
+use hstore_doctor::Takeover;
 use hstore_proto::hstore::v1::StartResponse;
 use hstore_proto::metadata::FORMATION;
 use hstore_proto::status;
@@ -59,6 +60,13 @@ pub trait Lifecycle: Send + Sync {
 
     /// Reports a Raft request from the etcd member with `peer_urls` to a node without a cluster.
     fn etcd_request(&self, _peer_urls: &str) {}
+
+    /// Returns the state of a takeover from etcd that is unfinished or has left a problem. Requests
+    /// call this, so it must not block.
+    #[doc(hidden)]
+    fn takeover(&self) -> Option<Takeover> {
+        None
+    }
 }
 
 /// Returns the metadata of the response to a probe with the metadata `request`.
