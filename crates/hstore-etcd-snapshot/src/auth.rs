@@ -4,12 +4,14 @@
 //! - A conversion never disables authentication or widens a permission.
 //! - A password hash is kept even if the other system cannot verify it, so it works again after a
 //!   conversion back.
+//! - The auth revision never decreases, because JSON Web Tokens outlive a conversion.
 
 use std::collections::BTreeMap;
 
 use hstore_core::auth::{
     Access, Auth, AuthCommand, AuthRefusal, PasswordHash, ROOT_ROLE, TokenKey,
 };
+use hstore_core::id::AuthRevision;
 use hstore_core::machine::Machine;
 use hstore_proto::authpb::UserAddOptions;
 use hstore_proto::convert::permission;
@@ -25,6 +27,8 @@ const INVALID_HASH: &str = "!";
 #[derive(Clone, Default)]
 pub(crate) struct Accounts {
     pub(crate) is_enabled: bool,
+    /// A request that was authenticated at an older auth revision may not access keys.
+    pub(crate) revision: u64,
     pub(crate) users: Vec<User>,
     pub(crate) roles: Vec<Role>,
 }
@@ -51,6 +55,7 @@ impl Accounts {
         });
         Accounts {
             is_enabled: auth.is_enabled(),
+            revision: auth.revision().0,
             users: users.collect(),
             roles: roles.collect(),
         }
@@ -80,6 +85,7 @@ impl Accounts {
         if self.is_enabled {
             machine.import_auth(AuthCommand::Enable { key })?;
         }
+        machine.import_auth_revision(AuthRevision(self.revision));
         if let Some(users) = self.users_with_unusable_hash(hstore_verifies) {
             warnings.push(format!(
                 "these users need a new password, because their hash is invalid or has a bcrypt \

@@ -94,6 +94,14 @@ pub(crate) struct Stored {
     pub(crate) value: Extent,
 }
 
+/// A record as the database stores it.
+pub(crate) struct Pair<'a> {
+    pub(crate) key: &'a Bytes,
+    pub(crate) value: &'a Bytes,
+    /// The location of `value`.
+    pub(crate) extent: Extent,
+}
+
 impl EtcdSnapshot {
     /// Opens a file and verifies its checksum, its structure and every record.
     pub fn open(
@@ -102,7 +110,7 @@ impl EtcdSnapshot {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<EtcdSnapshot, Error> {
         let database = Database::open(Source::open(disk, path)?)?;
-        let mut snapshot = EtcdSnapshot::verify(database, progress, &mut |_record, _value| ())?;
+        let mut snapshot = EtcdSnapshot::verify(database, progress, &mut |_record, _pair| ())?;
         if snapshot.contents.sha256.is_none() {
             snapshot.warnings.push(
                 "the file has no checksum, so damaged values cannot be detected; unless etcd was \
@@ -113,11 +121,11 @@ impl EtcdSnapshot {
         Ok(snapshot)
     }
 
-    /// Verifies a database, and visits each record with the location of its value.
+    /// Verifies a database, and visits each record.
     pub(crate) fn verify(
         database: Database,
         progress: &mut dyn FnMut(Progress),
-        visit: &mut dyn FnMut(&Record, Extent),
+        visit: &mut dyn FnMut(&Record, Pair<'_>),
     ) -> Result<EtcdSnapshot, Error> {
         let sha256 = verify_trailer(&database.source, progress)?;
         let compacted = read_compacted(&database)?;
@@ -127,10 +135,10 @@ impl EtcdSnapshot {
             compacted,
             "verifying the records",
             progress,
-            |record, value| {
+            |record, pair| {
                 revision = revision.max(record.meta.mod_revision);
                 records += u64::from(!record.key.is_empty());
-                visit(record, value);
+                visit(record, pair);
                 Ok(())
             },
         )?;
@@ -196,14 +204,26 @@ impl EtcdSnapshot {
         machine: &Machine,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<PathBuf, Error> {
-        let mut writer = InitialSnapshotWriter::create(disk, dir, cluster, machine)?;
+        self.write(
+            InitialSnapshotWriter::create(disk, dir, cluster, machine)?,
+            progress,
+        )
+    }
+
+    /// Like [`EtcdSnapshot::restore`], with any writer.
+    #[doc(hidden)]
+    pub fn write(
+        &self,
+        mut writer: InitialSnapshotWriter,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<PathBuf, Error> {
         let compacted = self.contents.compacted;
         for_each_record(
             &self.database,
             compacted,
             "converting",
             progress,
-            |record, _value| {
+            |record, _pair| {
                 if !record.key.is_empty() {
                     writer.push(record)?;
                 }
@@ -275,7 +295,7 @@ fn for_each_record(
     compacted: Revision,
     step: &'static str,
     progress: &mut dyn FnMut(Progress),
-    mut visit: impl FnMut(&Record, Extent) -> Result<(), Error>,
+    mut visit: impl FnMut(&Record, Pair<'_>) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let source = &database.source;
     let (mut last, mut advance) = (None, reporter(step, source.len, progress));
@@ -287,7 +307,14 @@ fn for_each_record(
             return Err(source.damaged(format!("invalid record after revision {revision}")));
         };
         last = Some(record.meta.position());
-        visit(&record, extent.locate(&value, &record.value))
+        visit(
+            &record,
+            Pair {
+                key: &key,
+                value: &value,
+                extent,
+            },
+        )
     })?;
     exists.then_some(()).ok_or_else(|| not_etcd(source))
 }
@@ -359,11 +386,14 @@ fn read_accounts(database: &Database) -> Result<Accounts, Error> {
     let source = &database.source;
     // Any doubt is an error, because the default would open the cluster to everyone.
     let invalid = || source.damaged("invalid authentication state");
-    let mut is_enabled = false;
+    let (mut is_enabled, mut revision) = (false, 1);
     let exists = database.for_each(schema::AUTH, |key, value| {
         match (str::from_utf8(&key), &value[..]) {
             (Ok(schema::AUTH_ENABLED), [flag @ (0 | 1)]) => is_enabled = *flag == 1,
-            (Ok(schema::AUTH_REVISION), _) => {}
+            // The highest values are reserved, and no cluster reaches them.
+            (Ok(schema::AUTH_REVISION), bytes @ [0, ..]) => {
+                revision = u64::from_be_bytes(bytes.try_into().map_err(|_| invalid())?).max(1);
+            }
             _ => return Err(invalid()),
         }
         Ok(())
@@ -373,6 +403,7 @@ fn read_accounts(database: &Database) -> Result<Accounts, Error> {
     }
     Ok(Accounts {
         is_enabled,
+        revision,
         users: read_named(database, schema::USERS, |user: &schema::User| &user.name)?,
         roles: read_named(database, schema::ROLES, |role: &schema::Role| &role.name)?,
     })

@@ -16,6 +16,8 @@ mod schema;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use directory::{Checksums, Fingerprint};
 pub use directory::{EtcdDirectory, Member, PendingChange, Summary, is_etcd_directory};
 pub use error::Error;
 pub use export::{EtcdStream, Export};

@@ -94,6 +94,11 @@ pub(crate) fn decode_position(mut bytes: &[u8]) -> Option<Position> {
     is_valid.then_some(Position { revision, sub })
 }
 
+/// Returns whether a key in [`KEYS`] is that of a deletion.
+pub(crate) fn is_tombstone(position: &[u8]) -> bool {
+    position.len() > POSITION_BYTES
+}
+
 /// Returns the key and the value of a record in [`KEYS`].
 pub(crate) fn encode_record(Record { key, value, meta }: Record) -> (Vec<u8>, Vec<u8>) {
     let mut position = encode_position(meta.position());

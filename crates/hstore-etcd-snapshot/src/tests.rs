@@ -90,7 +90,7 @@ impl Buckets {
         self.with(schema::ROLES, name, role.encode_to_vec())
     }
 
-    fn with_auth(self, root_hash: Option<&str>) -> Buckets {
+    pub(crate) fn with_auth(self, root_hash: Option<&str>) -> Buckets {
         self.with_user("root", root_hash, &["root"]).with(
             schema::AUTH,
             schema::AUTH_ENABLED,
@@ -272,6 +272,30 @@ fn revision_without_a_record_is_preserved() {
     for file in [file, raised.encode()] {
         let (machine, records) = contents(&restore(&file, 0));
         assert_eq!((machine.revision(), records), (Revision(1003), puts(2, 1)));
+    }
+}
+
+#[test]
+fn auth_revision_continues_and_older_tokens_stay_ended() {
+    use hstore_core::auth::{Identity, Principal};
+    let buckets = sample().with(
+        schema::AUTH,
+        schema::AUTH_REVISION,
+        40_u64.to_be_bytes().into(),
+    );
+    for file in [buckets.encode(), save(export(&buckets))] {
+        let machine = contents(&restore(&file, 0)).0;
+        let accepts = |revision| {
+            let (name, revision) = ("root".into(), hstore_core::id::AuthRevision(revision));
+            machine
+                .auth()
+                .check_user(&Principal::User(Identity { name, revision }))
+                .is_ok()
+        };
+        assert_eq!(
+            (machine.auth().revision().0, accepts(39), accepts(40)),
+            (40, false, true)
+        );
     }
 }
 

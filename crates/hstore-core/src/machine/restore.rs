@@ -15,7 +15,7 @@ use super::hash::StateHash;
 use super::lease::{LEASES_MAX, Lease};
 use super::node_ids::NodeIds;
 use crate::auth::{AuthCommand, AuthRefusal, TokenKey};
-use crate::id::{LeaseTime, NodeId, Revision};
+use crate::id::{AuthRevision, LeaseTime, NodeId, Revision};
 use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
 use crate::trust::TrustDocument;
@@ -59,6 +59,16 @@ impl Machine {
     /// Applies an auth command to an imported state, outside the log and without authorization.
     pub fn import_auth(&mut self, command: AuthCommand) -> Result<(), AuthRefusal> {
         Arc::make_mut(&mut self.auth).apply(command, self.cluster_version)
+    }
+
+    /// Continues from the auth revision of the imported cluster, and ends all older tokens.
+    #[doc(hidden)]
+    pub fn import_auth_revision(&mut self, revision: AuthRevision) {
+        let auth = Arc::make_mut(&mut self.auth);
+        auth.revision = auth.revision.max(revision);
+        if auth.enabled {
+            auth.enabled_since = auth.revision;
+        }
     }
 
     /// Like [`Machine::into_new_cluster`], for the successor of a cluster that lost its quorum. It

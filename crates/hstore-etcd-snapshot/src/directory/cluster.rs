@@ -75,6 +75,7 @@ pub(super) fn summarize(
         cluster.apply(entry)?;
     }
     summary.members = cluster.members.values().cloned().collect();
+    summary.is_removed = cluster.removed.contains(&summary.member_id);
     for entry in pending {
         if let Some(member_id) = cluster.apply(entry)? {
             summary.pending_changes.push(PendingChange {

@@ -5,9 +5,10 @@
 //!
 //! Invariants:
 //! - Files are only read, under a shared lock on the database, which excludes etcd.
-//! - Memory usage depends on the keys and the number of log entries, but not on the values.
+//! - Memory usage depends on the keys and the number of records and log entries, but not on the values.
 
 mod accounts;
+mod checksums;
 mod cluster;
 mod keys;
 mod replay;
@@ -23,6 +24,7 @@ use hstore_storage::disk::Disk as _;
 use hstore_storage::os::OsDisk;
 use prost::Message as _;
 
+pub use self::checksums::{Checksums, Fingerprint};
 use self::cluster::Cluster;
 pub use self::cluster::{Member, PendingChange};
 use self::wal::{Log, Wal};
@@ -47,6 +49,9 @@ pub struct Summary {
     pub cluster_id: u64,
     /// This member's ID. It is not in `members` if it was removed or has not caught up yet.
     pub member_id: u64,
+    /// Whether the committed log removes this member.
+    #[doc(hidden)]
+    pub is_removed: bool,
     /// The major and minor cluster version, unless the cluster has not chosen one yet.
     pub cluster_version: Option<(u32, u32)>,
     /// The members at `commit_index`, sorted by ID.
@@ -100,7 +105,24 @@ impl EtcdDirectory {
         salt: u128,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<EtcdSnapshot, Error> {
-        replay::run(self, salt, progress).map_err(in_directory)
+        Ok(self.replay_with_checksums(salt, progress)?.0)
+    }
+
+    /// Like [`EtcdDirectory::replay`], with the means to compare the result with other members.
+    #[doc(hidden)]
+    pub fn replay_with_checksums(
+        self,
+        salt: u128,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<(EtcdSnapshot, Checksums), Error> {
+        let replay = replay::run(self, salt, progress).map_err(in_directory)?;
+        match replay.ambiguous_index {
+            None => Ok((replay.state, replay.checksums)),
+            Some(index) => Err(replay.state.database.source.unsupported(format!(
+                "it lacks entry {index}, a transaction that some patch releases of etcd apply and \
+                 others reject; start etcd, write any key, and stop it with SIGTERM"
+            ))),
+        }
     }
 
     fn read(

@@ -2,14 +2,15 @@
 //!
 //! The log also holds the requests that etcd rejected, so each must be decided exactly as in etcd.
 //! hstore's state machine has its own limits and authorization, and is therefore not used. The
-//! directory records only the minor version, so permissions follow its latest patch release.
+//! directory records only the minor version, so an entry whose result depends on the patch release
+//! is reported.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use hstore_core::id::Revision;
 use hstore_core::limits::LEASE_TTL_MAX_S;
-use hstore_core::record::Meta;
+use hstore_core::record::{Meta, Record};
 use hstore_proto::authpb::permission::Type;
 use hstore_proto::etcdserverpb::alarm_request::AlarmAction;
 use hstore_proto::etcdserverpb::request_op::Request as Op;
@@ -20,7 +21,7 @@ use super::accounts::Hasher;
 use super::keys::Keys;
 use super::wal::{Entry, Kind};
 use super::wire::{Caller, Operation, Request};
-use super::{EtcdDirectory, read_u64};
+use super::{Checksums, EtcdDirectory};
 use crate::bbolt::Extent;
 use crate::import::{Stored, reporter};
 use crate::{Error, EtcdSnapshot, Progress, schema};
@@ -29,7 +30,7 @@ pub(super) fn run(
     directory: EtcdDirectory,
     salt: u128,
     progress: &mut dyn FnMut(Progress),
-) -> Result<EtcdSnapshot, Error> {
+) -> Result<Replay, Error> {
     let EtcdDirectory {
         lock,
         database,
@@ -46,30 +47,44 @@ pub(super) fn run(
         alarms.insert((alarm.alarm(), alarm.member_id));
         Ok(())
     })?;
+    let mut checksums = Checksums::default();
+    let state = EtcdSnapshot::verify(database, progress, &mut |record, pair| {
+        checksums.push(record, pair.key, pair.value);
+        // A clean shutdown usually leaves nothing to replay, and then no index is needed.
+        if total_bytes > 0 {
+            let (meta, value) = (record.meta, pair.extent.locate(pair.value, &record.value));
+            keys.insert(&record.key, Stored { meta, value });
+        }
+    })?;
+    checksums.compacted = state.contents.compacted.0;
+    (checksums.commit_index, checksums.committed) =
+        (summary.commit_index, state.contents.revision.0);
     let mut replay = Replay {
-        auth_revision: read_u64(&database, schema::AUTH, schema::AUTH_REVISION)?.max(1),
-        state: EtcdSnapshot::verify(database, progress, &mut |record, value| {
-            // A clean shutdown usually leaves nothing to replay, and then no index is needed.
-            if total_bytes > 0 {
-                let meta = record.meta;
-                keys.insert(&record.key, Stored { meta, value });
-            }
-        })?,
+        state,
+        checksums,
         keys,
         enforced: most_severe(&alarms),
         alarms,
         skips_auth: false,
-        denied_txns: 0,
+        ambiguous_index: None,
         version: summary.cluster_version.unwrap_or_default(),
         salt,
     };
     let mut advance = reporter("replaying the WAL", total_bytes, progress);
     for entry in entries {
         replay.apply(entry)?;
+        if entry.id.index <= summary.commit_index {
+            replay.checksums.committed = replay.state.contents.revision.0;
+        }
         advance(entry.data.len);
     }
-    let mut state = replay.state;
-    if most_severe(&replay.alarms) == AlarmType::Corrupt {
+    let Replay {
+        state,
+        checksums,
+        alarms,
+        ..
+    } = &mut replay;
+    if most_severe(alarms) == AlarmType::Corrupt {
         return Err(state.database.source.unsupported(
             "etcd has raised a CORRUPT alarm; replace the member that etcdctl alarm list names, \
              and run etcdctl alarm disarm",
@@ -81,29 +96,33 @@ pub(super) fn run(
             "the WAL ends in an incomplete record after entry {index}, which was ignored"
         ));
     }
-    if let count @ 1.. = replay.denied_txns {
-        state.warnings.push(format!(
-            "transactions in the WAL that were rejected for permissions or an alarm: {count}; \
-             older patch releases of etcd check less, and may have applied some of them"
-        ));
+    for (key, stored) in &state.replayed {
+        let record = Record {
+            key: key.clone(),
+            value: stored.value.read()?,
+            meta: stored.meta,
+        };
+        let (position, value) = schema::encode_record(record.clone());
+        checksums.push(&record, &position, &value);
     }
+    (checksums.last, checksums.live) = (state.contents.revision.0, HashMap::new());
     state.lock = Some(lock);
     state.summarize();
-    Ok(state)
+    Ok(replay)
 }
 
-struct Replay {
+pub(super) struct Replay {
     /// Its revision advances only at the end of an entry.
-    state: EtcdSnapshot,
+    pub(super) state: EtcdSnapshot,
+    pub(super) checksums: Checksums,
+    /// An entry that another patch release of etcd would have decided differently.
+    pub(super) ambiguous_index: Option<u64>,
     keys: Keys,
-    /// A request that was authenticated at an older auth revision may not access keys.
-    auth_revision: u64,
     /// The active alarms with their member IDs.
     alarms: BTreeSet<(AlarmType, u64)>,
     /// The alarm that restricts requests.
     enforced: AlarmType,
     skips_auth: bool,
-    denied_txns: u64,
     version: (u32, u32),
     salt: u128,
 }
@@ -176,7 +195,7 @@ impl Replay {
                 };
                 if self.is_admin(&caller) && self.state.accounts.apply(operation, hasher).is_some()
                 {
-                    self.auth_revision = self.auth_revision.saturating_add(1);
+                    self.state.accounts.revision += 1;
                 }
             }
         }
@@ -195,17 +214,26 @@ impl Replay {
         entry: &Entry,
         data: &Bytes,
     ) -> Result<(), Error> {
-        // etcd 3.4 and most releases of 3.5 overlook the puts of nested transactions.
-        let depth = if self.version < (3, 6) { 1 } else { u32::MAX };
-        let lacks_space = self.enforced == AlarmType::Nospace && has_put(op, depth);
-        if lacks_space || self.enforced == AlarmType::Corrupt || !self.admits(caller, op) {
-            self.denied_txns += u64::from(matches!(op, Op::RequestTxn(_)));
+        let is_full = self.enforced == AlarmType::Nospace;
+        if is_full && has_put(op, 1)
+            || self.enforced == AlarmType::Corrupt
+            || !self.admits(caller, op, self.version >= (3, 7))
+        {
             return Ok(());
         }
         let mut selected = Vec::new();
         self.select(op, &mut selected)?;
-        if !selected.iter().all(|op| self.can_succeed(op)) {
+        let only_reads = selected.iter().all(|op| matches!(op, Op::RequestRange(_)));
+        if only_reads || !selected.iter().all(|op| self.can_succeed(op)) {
             return Ok(());
+        }
+        if !self.admits(caller, op, true) {
+            self.ambiguous_index = Some(entry.id.index);
+            return Ok(());
+        }
+        // Only the later patch releases since etcd 3.5 notice the puts of nested transactions.
+        if is_full && self.version >= (3, 5) && has_put(op, u32::MAX) {
+            self.ambiguous_index = Some(entry.id.index);
         }
         for op in selected {
             match op {
@@ -223,8 +251,9 @@ impl Replay {
         Ok(())
     }
 
-    /// Checks the permissions, in both branches of a transaction.
-    fn admits(&self, caller: &Caller, op: &Op) -> bool {
+    /// Checks the permissions, in both branches of a transaction. Before 3.4.44, 3.5.30 and 3.6.11,
+    /// etcd is not strict: it skips nested transactions, and checks only the key of a put in one.
+    fn admits(&self, caller: &Caller, op: &Op, is_strict: bool) -> bool {
         let may_read = |key, end| self.permits(caller, Type::Read, key, end);
         let may_write = |key, end, reads: bool| {
             self.permits(caller, Type::Write, key, end) && (!reads || may_read(key, end))
@@ -240,7 +269,11 @@ impl Replay {
             Op::RequestTxn(txn) => {
                 let mut ops = branch(txn, true).chain(branch(txn, false));
                 txn.compare.iter().all(|c| may_read(&c.key, &c.range_end))
-                    && ops.all(|op| self.admits(caller, op))
+                    && ops.all(|op| match op {
+                        Op::RequestTxn(_) if !is_strict => true,
+                        Op::RequestPut(put) if !is_strict => may_write(&put.key, &NO_END, false),
+                        _ => self.admits(caller, op, is_strict),
+                    })
             }
         }
     }
@@ -348,7 +381,7 @@ impl Replay {
     }
 
     fn permits(&self, caller: &Caller, access: Type, key: &Bytes, end: &Bytes) -> bool {
-        let is_current = caller.auth_revision >= self.auth_revision;
+        let is_current = caller.auth_revision >= self.state.accounts.revision;
         !self.checks_auth()
             || (is_current && self.state.accounts.permits(&caller.user, access, key, end))
     }

@@ -34,6 +34,23 @@ pub(super) struct Checkpoint {
 }
 
 impl Checkpoint {
+    /// Durably writes the manifest to `dir`, which holds `files`.
+    pub(super) fn write(
+        &self,
+        files: &SegmentFiles,
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+    ) -> Result<PathBuf, SnapshotError> {
+        files.list_in_manifest(&self.segments, || {
+            let mut writer = SnapshotWriter::create_manifest(disk.clone(), dir, &self.header)?;
+            let list = encode_segments(self.segments.iter());
+            snapshot_parts::write(&mut writer, &Part::State(self.state.clone()))?;
+            snapshot_parts::write(&mut writer, &Part::Segments(list))?;
+            let path = writer.finish()?;
+            snapshot::save_copy(&**disk, &path).map(|()| path)
+        })
+    }
+
     /// Reads a manifest. `open` provides its segments.
     pub(super) fn read(
         reader: SnapshotReader,
@@ -183,19 +200,6 @@ impl Store {
 
     /// The caller holds the `checkpointing` lock.
     pub(super) fn write_manifest(&self, checkpoint: &Checkpoint) -> Result<PathBuf, SnapshotError> {
-        let Checkpoint {
-            header,
-            state,
-            segments,
-        } = checkpoint;
-        self.segments.list_in_manifest(segments, || {
-            let (disk, dir) = (self.setup.disk.clone(), &self.setup.snapshots);
-            let mut writer = SnapshotWriter::create_manifest(disk, dir, header)?;
-            let list = encode_segments(segments.iter());
-            snapshot_parts::write(&mut writer, &Part::State(state.clone()))?;
-            snapshot_parts::write(&mut writer, &Part::Segments(list))?;
-            let path = writer.finish()?;
-            snapshot::save_copy(&*self.setup.disk, &path).map(|()| path)
-        })
+        checkpoint.write(&self.segments, &self.setup.disk, &self.setup.snapshots)
     }
 }

@@ -27,7 +27,7 @@ use crate::snapshot::{
 };
 
 /// Large, because a node that unpacks a snapshot does not append to its WAL.
-const SYNC_BYTES: usize = 8 << 20;
+pub(super) const SYNC_BYTES: usize = 8 << 20;
 
 /// A verified snapshot whose records are in the store's segment directory.
 #[non_exhaustive]

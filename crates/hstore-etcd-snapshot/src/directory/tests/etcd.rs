@@ -177,8 +177,8 @@ fn describe(mut snapshot: EtcdSnapshot) -> Vec<String> {
     } = snapshot;
     (contents.len_bytes, contents.records) = (0, 0);
     lines.push(format!(
-        "{contents:?} {leases:?} {:?} {:?}",
-        accounts.users, accounts.roles
+        "{contents:?} {leases:?} {} {:?} {:?}",
+        accounts.revision, accounts.users, accounts.roles
     ));
     lines
 }
@@ -206,7 +206,9 @@ async fn replay_matches_etcd() {
         // The second round starts from a database with users, roles and an auth revision.
         for _ in 0..2 {
             append(&dir, &workload.requests(2000));
-            let replayed = dir.replay().unwrap();
+            // The workload has entries that other patch releases decide differently.
+            let replay = crate::directory::replay::run(dir.open().unwrap(), 0, &mut |_| ());
+            let replayed = replay.unwrap().state;
             assert!(replayed.replayed.len() > 100);
             let replayed = describe(replayed);
             drop(Etcd::start(&tool, &dir, "--backend-batch-limit=1").await);
@@ -214,6 +216,41 @@ async fn replay_matches_etcd() {
             for (ours, theirs) in replayed.iter().zip(&describe(recovered.unwrap())) {
                 assert_eq!(ours, theirs, "{}", tool.display());
             }
+        }
+    }
+}
+
+#[tokio::test]
+async fn checksums_reproduce_the_hashes_of_etcd() {
+    for tool in installations() {
+        let (dir, is_old) = (Dir(TempDir::new().unwrap()), tool.ends_with("etcdctl"));
+        let (etcd, channel) = Etcd::start(&tool, &dir, "--backend-batch-interval=1h").await;
+        let mut kv = KvClient::new(channel.clone());
+        send(&channel, &mut Workload { seed: 2, is_old }, 200).await;
+        let mut hashes = Vec::new();
+        for key in ["a", "b", "a"] {
+            kv.put(put(key, &"v".repeat(5000))).await.unwrap();
+            let mut client = pb::maintenance_client::MaintenanceClient::new(channel.clone());
+            hashes.push(
+                client
+                    .hash_kv(pb::HashKvRequest::default())
+                    .await
+                    .unwrap()
+                    .into_inner(),
+            );
+        }
+        // etcd stores its commit index with the next entry.
+        kv.put(put("last", "")).await.unwrap();
+        drop(etcd);
+        let checksums = dir.checksums();
+        for response in hashes {
+            let revision = response.header.unwrap().revision;
+            let matches = |hash| checksums.matches_etcd(response.compact_revision, revision, hash);
+            assert!(response.compact_revision > 0);
+            assert_eq!(
+                [response.hash, !response.hash].map(matches),
+                [Some(true), Some(false)]
+            );
         }
     }
 }

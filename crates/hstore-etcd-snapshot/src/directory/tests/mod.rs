@@ -176,6 +176,14 @@ impl Dir {
         self.open()?.replay(0, &mut |_| ())
     }
 
+    fn checksums(&self) -> crate::Checksums {
+        self.open()
+            .unwrap()
+            .replay_with_checksums(0, &mut |_| ())
+            .unwrap()
+            .1
+    }
+
     fn keys(&self) -> String {
         keys(&self.replay().unwrap())
     }
@@ -442,13 +450,63 @@ fn rules_follow_the_cluster_version() {
     let segment = Segment::new(1)
         .request(Operation::Txn(txn([future, write("a")])))
         .request(alarm(AlarmType::Nospace, true))
-        .request(Operation::Txn(txn([Op::RequestTxn(txn([write("b")]))])))
         .request(alarm(AlarmType::Corrupt, true))
         .request(alarm(AlarmType::Corrupt, false))
         .put("c");
-    for (version, keys) in [("3.5.0", "abc"), ("3.6.0", "a"), ("3.7.0", "")] {
+    for (version, keys) in [("3.5.0", "ac"), ("3.6.0", "a"), ("3.7.0", "")] {
         assert_eq!(Dir::new(&segment).db(&database(version, 1, 1)).keys(), keys);
     }
+}
+
+#[test]
+fn entry_that_depends_on_the_patch_release_is_refused() {
+    let nested = Operation::Txn(txn([Op::RequestTxn(txn([Op::RequestPut(put("a", "v"))]))]));
+    let full = Segment::new(1)
+        .request(alarm(AlarmType::Nospace, true))
+        .request(nested.clone());
+    Dir::new(&full).assert_refused("entry 3, a transaction that some patch releases");
+    assert_eq!(Dir::new(&full).db(&database("3.4.0", 1, 1)).keys(), "a");
+
+    let secured =
+        |segment, version| Dir::new(&segment).db(&database(version, 1, 1).with_auth(None));
+    let denied = Segment::new(1).request(nested);
+    secured(denied.clone(), "3.6.0").assert_refused("some patch releases");
+    assert_eq!(secured(denied, "3.7.0").keys(), "");
+    let flat = Operation::Txn(txn([Op::RequestPut(put("a", "v"))]));
+    assert_eq!(secured(Segment::new(1).request(flat), "3.5.0").keys(), "");
+}
+
+#[test]
+fn members_are_compared_at_a_committed_revision_that_both_have() {
+    let member = |keys: &str, commit| {
+        let write = |log: Segment, key| match key {
+            '-' => log.entry(wire::ENTRY_NORMAL, &()),
+            key => log.put(&key.to_string()),
+        };
+        Dir::new(&keys.chars().fold(Segment::new(1), write).commit(commit)).checksums()
+    };
+    let own = member("abac", 5);
+    for (keys, commit, is_same) in [
+        ("ab", 3, true),
+        ("abx", 3, true),
+        ("abx", 4, false),
+        ("aba-", 5, false),
+        ("abacd", 6, true),
+        ("xbacd", 6, false),
+    ] {
+        assert_eq!(
+            own.matches(&member(keys, commit).fingerprint()),
+            Some(is_same),
+            "{keys}"
+        );
+    }
+    let mut compacted = member("abac", 5);
+    compacted.compacted = 4;
+    assert_eq!(
+        compacted.matches(&member("aba", 4).fingerprint()),
+        Some(true)
+    );
+    assert_eq!(compacted.matches(&member("ab", 3).fingerprint()), None);
 }
 
 #[test]
