@@ -12,8 +12,11 @@ time, keep its flags and its directory, and wait for it to be healthy.";
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Migrate {
     /// Only read the data, and report whether it can be converted.
-    #[arg(long, required = true)]
+    #[arg(long, required_unless_present = "abort")]
     check: bool,
+    /// Return the data directory of a stopped member to etcd, if no hstore cluster depends on it.
+    #[arg(long, conflicts_with = "check")]
+    pub(crate) abort: bool,
     /// Data directory of a stopped member, or a snapshot of a running cluster.
     #[arg(value_name = "SOURCE")]
     pub(crate) source: PathBuf,

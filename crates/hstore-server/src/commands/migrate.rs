@@ -16,6 +16,9 @@ const SOURCE_HINT: &str =
 
 pub(super) fn run(args: &Migrate, output: Output) -> Result<Exit, CommandError> {
     let source = &args.source;
+    if args.abort {
+        return abort(source, output);
+    }
     if let Err(error) = std::fs::metadata(source) {
         return Err(
             command_error!(FileUnusable, "cannot read {}: {error}", source.display())
@@ -54,6 +57,20 @@ pub(super) fn run(args: &Migrate, output: Output) -> Result<Exit, CommandError> 
             "is neither a snapshot nor a directory with a readable member/"
         };
         return Err(command_error!(FileUnusable, "{} {cause}", source.display()).hint(SOURCE_HINT));
+    }
+    Ok(Exit::Ok)
+}
+
+fn abort(data: &std::path::Path, output: Output) -> Result<Exit, CommandError> {
+    let (result, text) = if crate::serve::abort_takeover(data)? {
+        ("aborted", "removed the fence")
+    } else {
+        ("not_fenced", "the directory is not fenced")
+    };
+    if output.is_json() {
+        output::print_line(json!({ "result": result }));
+    } else {
+        output::print_line(format_args!("{text}; put etcd's binary back and start it"));
     }
     Ok(Exit::Ok)
 }

@@ -2,8 +2,9 @@
 //! join, serve requests, and shut down.
 //!
 //! - `plan` chooses the data directory, the settings and the cluster, and modifies nothing.
-//! - `formation` first elects a founder, if the node has etcd's command line and no cluster.
-//! - `decision` is a pure function from the resulting facts to resume, found, join or wait.
+//! - `directory` classifies the data directory.
+//! - `decision` is a pure function from the resulting facts to resume, found, join, wait or form.
+//! - `formation` elects a founder, if the node has etcd's command line and no cluster.
 //! - `admission` gives the node its identity, and makes it a member.
 //! - `run` serves the started node until it stops.
 //! - `security` provides the TLS configuration of these phases, and `start` orders them.
@@ -16,6 +17,7 @@
 
 mod admission;
 mod decision;
+mod directory;
 mod formation;
 mod options;
 mod plan;
@@ -31,7 +33,9 @@ use hstore_term::CommandError;
 use self::run::control::ShutdownHandle;
 use self::run::shutdown;
 use self::run::supervisor::Supervisor;
-pub(crate) use formation::{EtcdData, EtcdStart, Listed, has_state};
+pub(crate) use directory::has_state;
+pub(crate) use formation::fence::abort as abort_takeover;
+pub(crate) use formation::{EtcdData, EtcdStart, Listed};
 pub(crate) use options::{JoinOptions, ServeOptions, ServeOutcome};
 pub(crate) use plan::old_cluster::{OldCluster, Presence};
 pub(crate) use progress::Progress;

@@ -19,9 +19,10 @@ use hstore_tls::Security;
 use tokio::time::Instant;
 
 use super::admission::{Admission, Admitted};
-use super::decision::decide;
+use super::decision::{Decision, Refusal, decide};
+use super::directory::Directory;
+use super::formation;
 use super::formation::monitor::Monitor;
-use super::formation::{self, EtcdStart, Formation};
 use super::options::ServeOptions;
 use super::plan::preflight::Preflight;
 use super::plan::{Planner, StartPlan, open_files};
@@ -31,6 +32,7 @@ use super::run::control::ShutdownHandle;
 use super::run::gate::Cause;
 use super::run::listeners::Listeners;
 use super::run::server::{RunningServer, register_resumed};
+use super::run::split::SplitDetector;
 use super::run::supervisor::Supervisor;
 use crate::commands;
 use crate::ports::{self, Ports};
@@ -52,32 +54,19 @@ pub(super) async fn start(
     if options.background {
         detach_terminal()?;
     }
-    let formed = match &options.etcd {
-        Some(start) => {
-            Box::pin(form_cluster(options, start, registry, &control, supervisor)).await?
-        }
-        None => None,
-    };
-    let is_formed = formed.is_some();
-    let (plan, preflight, lock, ports) = match formed {
-        Some(prepared) => prepared,
-        None => prepare(options, registry).await?,
-    };
+    if let Some(start) = &options.etcd {
+        Box::pin(apply_force(options, registry, start.forces_new_cluster)).await?;
+    }
+    let (plan, preflight, lock) = plan_and_lock(options, registry, OsDisk::new()).await?;
     let (settings, location) = (&plan.settings, &plan.location);
     let data = location.data.clone();
+    bootstrap::check_finished(&data)?;
+    configure_process(options, settings, &data)?;
+    let mut ports = bind(&plan, &preflight, registry)?;
     repair_mirrored_files(&data)?;
-    let identity = read_identity(&data)?;
-    if identity.is_none() && data_dir::has_member_files(&data) {
-        let (dir, hint) = (data.display(), data_dir::damage_hint(&data));
-        return Err(command_error!(DataCorrupt, "{dir} has lost its `identity` file").hint(hint));
-    }
-    let decision = decide(plan.facts(identity.as_ref()));
+    let directory = Directory::read(&data)?;
+    let decision = decide(plan.facts(&directory, options.etcd.is_some()));
     let decision = decision.map_err(|refusal| refusal.into_error(&data))?;
-    let expected = settings.bootstrap_expect.map(|count| count as usize);
-    let has_members = options.etcd.is_some() || options.recorded;
-    let initial_voters = formation::initial_majority(&data)?
-        .filter(|_| has_members)
-        .or(expected);
 
     let mut record = location.record.clone().unwrap_or_default();
     record.name.clone_from(&location.name);
@@ -86,15 +75,16 @@ pub(super) async fn start(
     record.detached = options.background;
     plan.layer.save(&mut record);
     let name_is_generated = options.sources.settings()?.name.is_none();
-    let admission = Admission {
+    let mut admission = Admission {
         options,
         settings,
         preflight: &preflight,
-        ports: &ports,
+        ports: &mut ports,
         security: &plan.security,
         data: &data,
         name_is_generated,
-        initial_voters,
+        control: &control,
+        supervisor,
     };
     let Admitted {
         identity,
@@ -102,6 +92,7 @@ pub(super) async fn start(
         mut certificates,
         is_new,
     } = Box::pin(admission.run(decision, &mut record)).await?;
+    let initial_voters = admission.initial_voters()?;
 
     let (settings, security) = (plan.settings, plan.security);
     let mut member = Member {
@@ -113,12 +104,14 @@ pub(super) async fn start(
     };
     let threads = ThreadExecutors::start().map_err(resource_error)?;
     let node = start_node(options, &settings, &data, &member, &security, &threads).await?;
-    for (cluster, _node) in hstore_runtime::recovery::predecessors(&data)? {
-        node.fence_cluster(cluster);
+    let predecessors = hstore_runtime::recovery::predecessors(&data)?.into_iter();
+    let predecessors = predecessors.map(|(cluster, _node)| cluster).collect();
+    let split = Arc::new(SplitDetector::new(Arc::clone(&control.gate), predecessors));
+    for cluster in &split.predecessors {
+        node.fence_cluster(*cluster);
     }
-    let gate = Arc::clone(&control.gate);
     if record.forming {
-        gate.set(Cause::Forming, true);
+        control.gate.set(Cause::Forming, true);
         node.pause_leases(true);
     }
     let monitor = Monitor::new(
@@ -126,7 +119,7 @@ pub(super) async fn start(
         &data,
         &record.name,
         options.etcd.is_some(),
-        &gate,
+        &split,
         control.clone(),
     )?;
     // Starting completes a pending replacement, which changes the node ID.
@@ -154,11 +147,10 @@ pub(super) async fn start(
     };
     // Before the listeners, so that a client never sees a repair as finished during its restart.
     super::run::self_repair::start(node.clone()).await;
-    let is_new = is_new || is_formed;
     if !is_new && join.is_none() {
         register_resumed(registry, &member, &identity, &data);
     }
-    let mut listeners = Listeners::start(context, ports, &settings, &certificates, gate)?;
+    let mut listeners = Listeners::start(context, ports, &settings, &certificates, &split)?;
     if let Some(monitor) = monitor {
         listeners.spawn(monitor.run(security.clone(), member.peer_address.clone()));
     }
@@ -184,59 +176,36 @@ pub(super) async fn start(
     })
 }
 
-/// A plan whose directory is locked, and whose ports are bound.
-type Prepared = (StartPlan, Preflight, DirectoryLock, Ports);
-
-async fn prepare(options: &ServeOptions, registry: &Registry) -> Result<Prepared, CommandError> {
-    let (plan, preflight, lock) = plan_and_lock(options, registry, OsDisk::new()).await?;
-    bootstrap::check_finished(&plan.location.data)?;
-    configure_process(options, &plan.settings, &plan.location.data)?;
-    let ports = bind(&plan, &preflight, registry)?;
-    Ok((plan, preflight, lock, ports))
-}
-
-/// Handles `--force-new-cluster`, and a member that has no cluster yet. Returns `None` if it has one.
-async fn form_cluster(
-    options: &ServeOptions,
-    start: &EtcdStart,
-    registry: &Registry,
-    control: &ShutdownHandle,
-    supervisor: &Supervisor,
-) -> Result<Option<Prepared>, CommandError> {
-    let mut plan = StartPlan::for_etcd(&options.sources)?;
-    let (data, is_forced) = (plan.location.data.clone(), start.forces_new_cluster);
-    if !formation::is_pending(&data)? {
-        if is_forced {
-            // A recovery cannot be undone, so the start that follows it must not fail.
-            let (plan, preflight, _lock) = plan_and_lock(options, registry, OsDisk::new()).await?;
-            bind(&plan, &preflight, registry)?;
-        }
-        return commands::force_new_cluster(&data, is_forced)
-            .await
-            .map(|()| None);
-    }
-    let preflight = Preflight::check(&plan)?;
-    let lock = OsDisk::new()
-        .lock(&data)
-        .map_err(|error| lock_error(&error, registry))?;
-    bootstrap::check_finished(&data)?;
-    if !formation::is_pending(&data)? {
-        // Another process has used the directory before it was locked.
+/// Returns the plan of a member with etcd's command line that has no cluster yet.
+fn formation_plan(options: &ServeOptions) -> Result<Option<StartPlan>, CommandError> {
+    if options.etcd.is_none() {
         return Ok(None);
     }
-    configure_process(options, &plan.settings, &data)?;
-    let mut ports = bind(&plan, &preflight, registry)?;
-    commands::record_forced(&data, is_forced)?;
-    let formation = Formation {
-        options,
-        start,
-        plan: &mut plan,
-        ports: &mut ports,
-        control,
-        supervisor,
+    let plan = StartPlan::for_etcd(&options.sources)?;
+    let data = &plan.location.data;
+    let forms = match decide(plan.facts(&Directory::read(data)?, true)) {
+        Err(Refusal::Mixed) => return Err(Refusal::Mixed.into_error(data)),
+        decision => matches!(decision, Ok(Decision::Form(_))),
     };
-    formation.run().await?;
-    Ok(Some((plan, preflight, lock, ports)))
+    Ok(forms.then_some(plan))
+}
+
+/// Handles `--force-new-cluster` for a member that has a cluster.
+async fn apply_force(
+    options: &ServeOptions,
+    registry: &Registry,
+    is_forced: bool,
+) -> Result<(), CommandError> {
+    if formation_plan(options)?.is_some() {
+        return Ok(());
+    }
+    if is_forced {
+        // A recovery cannot be undone, so the start that follows it must not fail.
+        let (plan, preflight, _lock) = plan_and_lock(options, registry, OsDisk::new()).await?;
+        bind(&plan, &preflight, registry)?;
+    }
+    let data = StartPlan::for_etcd(&options.sources)?.location.data;
+    commands::force_new_cluster(&data, is_forced).await
 }
 
 fn bind(
@@ -282,12 +251,22 @@ async fn plan_and_lock(
             may_prompt: !options.background && options.progress == Progress::Terminal,
             progress: options.progress,
         };
-        let plan = planner.plan().await?;
+        let (plan, forms) = match formation_plan(options)? {
+            Some(plan) => (plan, true),
+            None => (planner.plan().await?, false),
+        };
+        let is_unchanged = || {
+            if forms {
+                formation_plan(options).is_ok_and(|plan| plan.is_some())
+            } else {
+                StartRecord::read(&plan.location.data).ok().flatten() == plan.location.record
+            }
+        };
         let preflight = Preflight::check(&plan)?;
         let is_explicit = plan.settings.name.is_some() || plan.settings.data.is_some();
         match disk.lock(&plan.location.data) {
             // Another process may have used the directory between planning and locking.
-            Ok(lock) if StartRecord::read(&plan.location.data).ok().flatten() == plan.location.record => {
+            Ok(lock) if is_unchanged() => {
                 if options.progress == Progress::Terminal && matches!(options.mode, StartMode::Join { .. }) {
                     note_stopped_members(&cwd, registry, &plan.location.name);
                 }

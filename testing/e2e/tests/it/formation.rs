@@ -1,28 +1,28 @@
-//! Forms clusters from empty, restored and etcd's own directories, with etcd's command line.
+//! Forms clusters from empty and restored directories, with etcd's command line.
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use hstore_harness::tools;
 
-use crate::etcd_mode::{as_user, await_value, certificates, client, enable_auth, etcd, peer_flags};
+use crate::etcd_mode::{await_value, client, etcd};
 use crate::harness::*;
 
-const NAMES: [&str; 3] = ["a", "b", "c"];
+pub(crate) const NAMES: [&str; 3] = ["a", "b", "c"];
 
 /// The command lines of three members.
-struct Members<'a> {
-    world: &'a World,
-    scheme: &'a str,
-    flags: String,
+pub(crate) struct Members<'a> {
+    pub(crate) world: &'a World,
+    pub(crate) scheme: &'a str,
+    pub(crate) flags: String,
     /// Whether each member lists only itself and the earlier ones.
-    is_kubeadm: bool,
+    pub(crate) is_kubeadm: bool,
 }
 
 impl Members<'_> {
-    fn new(world: &World) -> Members<'_> {
+    pub(crate) fn new(world: &World) -> Members<'_> {
         Members {
             world,
             scheme: "http",
@@ -31,7 +31,7 @@ impl Members<'_> {
         }
     }
 
-    fn of_kubeadm(world: &World) -> Members<'_> {
+    pub(crate) fn of_kubeadm(world: &World) -> Members<'_> {
         Members {
             is_kubeadm: true,
             ..Members::new(world)
@@ -52,7 +52,7 @@ impl Members<'_> {
         )
     }
 
-    fn command(&self, name: &str) -> Command {
+    pub(crate) fn command(&self, name: &str) -> Command {
         let state = if self.is_kubeadm && name != "a" {
             "existing"
         } else {
@@ -66,17 +66,17 @@ impl Members<'_> {
         etcd(self.world, name, self.scheme, &flags)
     }
 
-    fn start(&self, name: &str) -> Process {
+    pub(crate) fn start(&self, name: &str) -> Process {
         self.world.spawn(name, &mut self.command(name))
     }
 
-    fn etcd_command(&self, program: &Path, name: &str) -> Command {
+    pub(crate) fn etcd_command(&self, program: &Path, name: &str) -> Command {
         let mut command = self.world.command(program, "");
         command.args(self.command(name).get_args());
         command
     }
 
-    fn start_etcd(&self, program: &Path, name: &str) -> Process {
+    pub(crate) fn start_etcd(&self, program: &Path, name: &str) -> Process {
         self.world.spawn(
             &format!("etcd-{name}"),
             &mut self.etcd_command(program, name),
@@ -92,12 +92,12 @@ impl Members<'_> {
             .ok();
     }
 
-    fn url(&self, name: &str) -> String {
+    pub(crate) fn url(&self, name: &str) -> String {
         format!("{}://{}", self.scheme, client(self.world, name))
     }
 
     /// Runs etcdctl until it succeeds.
-    fn etcdctl(&self, name: &str, line: &str) -> String {
+    pub(crate) fn etcdctl(&self, name: &str, line: &str) -> String {
         let run = || self.world.etcdctl(&self.url(name), line);
         until(line, || Some(run()).filter(|output| output.code == 0)).stdout
     }
@@ -110,18 +110,12 @@ fn save_snapshot(world: &World) {
     node.cli("snapshot save saved.db --format etcd").ok();
 }
 
-fn put(world: &World, name: &str, key: &'static str) {
+pub(crate) fn put(world: &World, name: &str, key: &'static str) {
     let mut kv = Kv::connect(&client(world, name));
     until("a write succeeds", || kv.put(key, "v").ok());
 }
 
-/// Waits until the log of etcd's member `a` has all client URLs, which forwarding needs. A member
-/// serves a write only after it has published its own.
-fn await_published(write: impl Fn(&str)) {
-    ["b", "c", "a"].into_iter().for_each(write);
-}
-
-fn assert_one_cluster_with(world: &World, key: &str) {
+pub(crate) fn assert_one_cluster_with(world: &World, key: &str) {
     for name in NAMES {
         await_value(world, name, key);
     }
@@ -133,22 +127,12 @@ fn assert_one_cluster_with(world: &World, key: &str) {
     });
 }
 
-fn assert_refuses_clients(world: &World, name: &str) {
+pub(crate) fn assert_refuses_clients(world: &World, name: &str) {
     let error = Kv::connect(&client(world, name))
         .put("refused", "v")
         .unwrap_err();
     assert_eq!(code_of(&error).1, "no_quorum");
     assert_eq!(http(&client(world, name), "GET /health", "").0, 503);
-}
-
-/// Returns the length and modification time of each file.
-fn listing(dir: &Path) -> Vec<(u64, std::time::SystemTime)> {
-    let files = files_under(dir)
-        .into_iter()
-        .map(|file| file.metadata().unwrap());
-    files
-        .map(|file| (file.len(), file.modified().unwrap()))
-        .collect()
 }
 
 #[test]
@@ -341,191 +325,6 @@ fn listed_members_of_different_clusters_refuse_clients() {
     }
     drop(b);
     put(&world, "a", "k");
-}
-
-#[test]
-fn single_etcd_is_taken_over_only_by_a_valid_command_line() {
-    require!(probe(ETCD));
-    for program in [PathBuf::from("etcd"), require!(tools::find("etcd", "etcd"))] {
-        let world = World::new();
-        let flags = "--wal-dir data-a/wal --backend-batch-interval 1h".to_owned();
-        let cluster = Members {
-            flags,
-            ..Members::of_kubeadm(&world)
-        };
-        let check = || world.server("migrate --check data-a --wal-dir data-a/wal");
-        let source = cluster.start_etcd(&program, "a");
-        put(&world, "a", "k");
-        check().failed(4, "data_in_use").stderr_has("stop etcd");
-        drop(source);
-        let before = listing(&world.data("a").join("member"));
-        assert_contains(&check().ok(), "revision 2");
-        let assert_fails_early = || {
-            let _taken = std::net::TcpListener::bind(client(&world, "a")).unwrap();
-            assert_ne!(
-                world
-                    .run(cluster.command("a").arg("--force-new-cluster"))
-                    .code,
-                0
-            );
-        };
-        assert_fails_early();
-        assert_eq!(listing(&world.data("a").join("member")), before);
-
-        for _start in ["takeover", "resume"] {
-            let node = cluster.start("a");
-            await_value(&world, "a", "k");
-            // A recovery would have raised the revision.
-            assert!(Kv::connect(&client(&world, "a")).put("k", "v").unwrap() < 10);
-            drop(node);
-            assert_fails_early();
-        }
-        assert_eq!(
-            listing(&world.data("a").join("before-hstore/member")),
-            before
-        );
-        world
-            .run(&mut cluster.etcd_command(&program, "a"))
-            .stderr_has("invalid datadir");
-
-        // A restore that replaces only etcd's subdirectory must not go unnoticed.
-        fs::remove_file(world.data("a").join("member")).unwrap();
-        fs::create_dir_all(world.data("a").join("member/snap")).unwrap();
-        world
-            .run(&mut cluster.command("a"))
-            .stderr_has("a new member/ of etcd");
-    }
-}
-
-#[test]
-fn rolling_takeover_keeps_writes_and_watches_and_can_be_undone_early() {
-    require!(probe(ETCDCTL));
-    let program = require!(tools::find("etcd", "etcd"));
-    let world = World::new();
-    let cluster = Members::new(&world);
-    let [a, b, c] = NAMES.map(|name| cluster.start_etcd(&program, name));
-    await_published(|name| put(&world, name, "ready"));
-    put(&world, "a", "w/direct");
-    drop(a);
-    let a = cluster.start("a");
-    put(&world, "a", "w/forwarded");
-    assert_eq!(http(&client(&world, "a"), "GET /health", "").0, 200);
-    assert_contains(
-        &http(
-            &client(&world, "a"),
-            "POST /v3/kv/range",
-            r#"{"key":"dy9kaXJlY3Q="}"#,
-        )
-        .1,
-        "kvs",
-    );
-    drop(a);
-    let a = cluster.start_etcd(&program, "a");
-    await_value(&world, "a", "w/forwarded");
-    drop(a);
-
-    let _a = cluster.start("a");
-    put(&world, "a", "w/missed-by-a");
-    let cli = format!("-h {} watch w/ --prefix", client(&world, "a"));
-    let mut watchers = [
-        world.spawn(
-            "etcdctl",
-            &mut world.etcdctl_command(&cluster.url("a"), "watch w/ --prefix"),
-        ),
-        world.spawn("cli", &mut world.command(cli_binary(), cli)),
-    ];
-    wait_for("both watch", || {
-        put(&world, "a", "w/before");
-        watchers
-            .iter()
-            .all(|watcher| watcher.output().contains("w/before"))
-    });
-    drop(b);
-    let _b = cluster.start("b");
-    put(&world, "a", "w/after");
-    for watcher in &mut watchers {
-        watcher.await_output("w/after");
-    }
-    drop(c);
-    let _c = cluster.start("c");
-    assert_one_cluster_with(&world, "w/missed-by-a");
-}
-
-#[test]
-fn takeover_succeeds_while_forwarded_clients_hold_every_connection() {
-    let program = require!(tools::find("etcd", "etcd"));
-    let world = World::new();
-    let cluster = Members::new(&world);
-    let [a, b, _c] = NAMES.map(|name| cluster.start_etcd(&program, name));
-    await_published(|name| put(&world, name, "ready"));
-    put(&world, "a", "k");
-    drop(a);
-    let (mut limited, plain) = (
-        world.command("prlimit", "--nofile=256"),
-        cluster.command("a"),
-    );
-    let mut a = world.spawn("a", limited.arg(plain.get_program()).args(plain.get_args()));
-    a.await_output("by forwarding them");
-    let (address, mut watches) = (client(&world, "a"), Vec::new());
-    wait_for("the limit is reached", || {
-        watches.extend(hstore_harness::flood::watch_until_refused(&address).unwrap());
-        a.output().contains("client connections")
-    });
-    assert!(watches.len() < 80, "{}", watches.len());
-    wait_for("/health passes", || {
-        http(&address, "GET /health", "").0 == 200
-    });
-    drop(b);
-    let _b = cluster.start("b");
-    put(&world, "a", "after");
-}
-
-#[test]
-fn forwarding_member_never_lends_its_certificate() {
-    require!(probe(ETCDCTL));
-    let program = require!(tools::find("etcd", "etcd"));
-    let world = World::new();
-    certificates(&world).sign(&world, "alice", &[], false);
-    let cluster = Members {
-        scheme: "https",
-        flags: peer_flags("peer"),
-        ..Members::new(&world)
-    };
-    let [a, b, _c] = NAMES.map(|name| cluster.start_etcd(&program, name));
-    let (root, alice) = (as_user("root"), as_user("alice"));
-    await_published(|name| drop(cluster.etcdctl(name, &format!("{root} put ready v"))));
-    cluster.etcdctl("a", &format!("{root} put k secret"));
-    drop(a);
-    let _a = cluster.start("a");
-    assert_eq!(
-        cluster.etcdctl("a", &format!("{alice} get k")),
-        "k\nsecret\n"
-    );
-
-    // The forwarding member's own certificate gets full access, after it has read its directory.
-    enable_auth(&world, &cluster.url("b"));
-    for line in [
-        "user add server --no-password",
-        "user grant-role server root",
-    ] {
-        cluster.etcdctl("b", &format!("{root} {line}"));
-    }
-    cluster.etcdctl("c", &format!("{root} get k"));
-    let refused = world.etcdctl(&cluster.url("a"), format!("{alice} put k stolen"));
-    refused.stderr_has("no leader");
-    let with_password = format!("{alice} --user root:secret get k");
-    assert_eq!(cluster.etcdctl("a", &with_password), "k\nsecret\n");
-
-    drop(b);
-    let _b = cluster.start("b");
-    assert_eq!(
-        cluster.etcdctl("a", &format!("{root} get k")),
-        "k\nsecret\n"
-    );
-    assert_eq!(cluster.etcdctl("a", &with_password), "k\nsecret\n");
-    world
-        .etcdctl(&cluster.url("a"), format!("{alice} get k"))
-        .stderr_has("permission denied");
 }
 
 #[test]

@@ -77,6 +77,7 @@ mod shell;
 mod standby;
 mod stop;
 mod systemd;
+mod takeover;
 mod tls_lifecycle;
 mod tls_operations;
 mod top;

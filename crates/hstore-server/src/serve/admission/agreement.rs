@@ -13,9 +13,9 @@ use hstore_runtime::data_dir::first_free;
 use hstore_term::CommandError;
 use hstore_tls::Security;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
 
 use super::enroll::NodeCredentials;
+use super::rounds::Rounds;
 use super::waiting::WaitingListeners;
 use crate::discover::ClusterView;
 use crate::ports::{Ports, Purpose};
@@ -25,9 +25,6 @@ use crate::settings::Settings;
 /// The delay between rounds grows to this, as a tenth of the time spent waiting.
 const ROUND_DELAY_MAX: Duration = Duration::from_secs(1);
 const ROUND_DELAY_MIN: Duration = Duration::from_millis(50);
-
-/// Nodes that start together agree within this time, so nothing is reported before it.
-const QUIET_TIME: Duration = Duration::from_secs(2);
 
 /// The result of waiting.
 pub(super) struct Outcome {
@@ -57,7 +54,7 @@ impl Waiter<'_> {
         let published = watch::Sender::new(own.clone());
         let _metrics = self.serve(&published, true)?;
         let mut listeners = self.serve(&published, false)?;
-        let (start, mut reported) = (Instant::now(), String::new());
+        let mut rounds = Rounds::new(self.progress);
         loop {
             let (results, rejection) = self.probe_seeds(credentials, &own).await;
             let decision = agreement.round(&results);
@@ -81,12 +78,8 @@ impl Waiter<'_> {
                 Decision::Wait(reason) => rejection.unwrap_or(reason),
                 Decision::Conflict(reason) => reason,
             };
-            if start.elapsed() >= QUIET_TIME && reason != reported {
-                tracing::warn!(reason, "waiting for the cluster");
-                self.progress.waiting(&reason);
-                reported = reason;
-            }
-            sleep((start.elapsed() / 10).clamp(ROUND_DELAY_MIN, ROUND_DELAY_MAX)).await;
+            let delay = (rounds.elapsed() / 10).clamp(ROUND_DELAY_MIN, ROUND_DELAY_MAX);
+            rounds.next(Some(reason), delay).await;
         }
     }
 

@@ -12,6 +12,7 @@ use hstore_tls::{JoinToken, Trust};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::join::RETRY_DELAY;
+use super::rounds::Rounds;
 use crate::serve::progress::Progress;
 use crate::serve::run::gate::Cause;
 use crate::serve::run::server::RunningServer;
@@ -56,7 +57,7 @@ pub(crate) async fn replicate_ca(
 /// Waits until the cluster has had the expected number of voters, and then admits clients.
 pub(crate) async fn wait_for_members(server: &RunningServer, progress: Progress) {
     let expected = server.initial_voters.unwrap_or(1);
-    let mut state = server.node.leader_state();
+    let (mut state, mut rounds) = (server.node.leader_state(), Rounds::new(progress));
     loop {
         let formed = state.wait_for(|state| match &state.membership.voters[..] {
             [voters] => voters.len() >= expected,
@@ -66,8 +67,7 @@ pub(crate) async fn wait_for_members(server: &RunningServer, progress: Progress)
             break;
         }
         let reason = format!("the cluster has fewer than {expected} voters");
-        tracing::warn!(reason, "waiting for the cluster");
-        progress.waiting(&reason);
+        rounds.next(Some(reason), Duration::ZERO).await;
     }
     server.node.pause_leases(false);
     server.listeners.gate.set(Cause::Forming, false);

@@ -10,6 +10,7 @@ pub(super) mod enroll;
 pub(super) mod founding;
 mod identity;
 pub(super) mod join;
+pub(super) mod rounds;
 pub(super) mod waiting;
 
 use std::path::Path;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 
 use hstore_client::v1::ProbeResponse;
 use hstore_node::Identity;
-use hstore_runtime::data_dir::write_identity;
+use hstore_runtime::data_dir::{read_identity, write_identity};
 use hstore_runtime::{StartRecord, recovery};
 use hstore_term::CommandError;
 use hstore_tls::{NodeNames, Security, TlsMode, Trust, member_name};
@@ -26,9 +27,12 @@ use self::agreement::Waiter;
 use self::identity::{bootstrap_identity, unassigned_identity};
 use self::join::JoinHosts;
 use super::decision::{Decision, Join};
+use super::formation::{self, Formation};
 use super::options::ServeOptions;
 use super::plan::describe_cluster;
 use super::plan::preflight::Preflight;
+use super::run::control::ShutdownHandle;
+use super::run::supervisor::Supervisor;
 use super::security;
 use super::security::certificates::Certificates;
 use crate::discover::ClusterView;
@@ -39,11 +43,12 @@ pub(super) struct Admission<'a> {
     pub(super) options: &'a ServeOptions,
     pub(super) settings: &'a Settings,
     pub(super) preflight: &'a Preflight,
-    pub(super) ports: &'a Ports,
+    pub(super) ports: &'a mut Ports,
     pub(super) security: &'a Security,
     pub(super) data: &'a Path,
     pub(super) name_is_generated: bool,
-    pub(super) initial_voters: Option<usize>,
+    pub(super) control: &'a ShutdownHandle,
+    pub(super) supervisor: &'a Supervisor,
 }
 
 pub(super) struct Admitted {
@@ -58,13 +63,13 @@ pub(super) struct Admitted {
 impl Admission<'_> {
     /// Writes `record`, and the identity if the node has no cluster yet.
     pub(super) async fn run(
-        &self,
+        &mut self,
         decision: Decision<'_>,
         record: &mut StartRecord,
     ) -> Result<Admitted, CommandError> {
         record.route_to.clone_from(&self.preflight.route_to);
         // Dropping --bootstrap-expect releases a cluster that can never reach its size.
-        record.forming &= self.initial_voters.is_some();
+        record.forming &= self.initial_voters()?.is_some();
         let mut admitted = match decision {
             Decision::Resume(identity) => self.resume(identity, None, record)?,
             Decision::Found => self.found(record)?,
@@ -82,6 +87,19 @@ impl Admission<'_> {
                 let hosts = JoinHosts::recorded(record, self.security);
                 self.resume(identity, hosts, record)?
             }
+            Decision::Form(directory) => {
+                let cluster = Box::pin(Formation::run(self, directory, record)).await?;
+                match (cluster, read_identity(self.data)?) {
+                    (Some(cluster), own) => self.join(&cluster, own.as_ref(), record).await?,
+                    (None, own) => {
+                        let own = own.expect("a founder has written its identity");
+                        Admitted {
+                            is_new: true,
+                            ..self.resume(&own, None, record)?
+                        }
+                    }
+                }
+            }
             Decision::Wait { expect, unassigned } => {
                 record.write(self.data)?;
                 let own = unassigned_identity(unassigned, self.data)?;
@@ -93,6 +111,13 @@ impl Admission<'_> {
         };
         admitted.certificates.bind_to(&admitted.identity)?;
         Ok(admitted)
+    }
+
+    /// Returns the number of voters that a new cluster needs before it first serves clients.
+    pub(super) fn initial_voters(&self) -> Result<Option<usize>, CommandError> {
+        let has_members = self.options.etcd.is_some() || self.options.recorded;
+        let majority = formation::initial_majority(self.data)?.filter(|_| has_members);
+        Ok(majority.or(self.settings.bootstrap_expect.map(|count| count as usize)))
     }
 
     fn resume(

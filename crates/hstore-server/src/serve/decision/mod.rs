@@ -1,4 +1,4 @@
-//! Decides whether a starting node resumes, founds a cluster, joins one or waits for other nodes.
+//! Decides whether a starting node resumes, founds a cluster, joins one or agrees with others.
 //!
 //! [`decide`] performs no I/O. `plan` gathers its facts, and `admission` carries out its decision.
 //!
@@ -14,8 +14,10 @@ mod tests;
 use std::path::Path;
 
 use hstore_node::{Identity, Stage, StartError};
+use hstore_runtime::data_dir::damage_hint;
 use hstore_term::{CommandError, command_error};
 
+use super::directory::Directory;
 use super::plan::describe_cluster;
 use super::start::start_error;
 use crate::discover::ClusterView;
@@ -23,8 +25,8 @@ use crate::discover::ClusterView;
 /// The observations that determine how a node starts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Facts<'a> {
-    /// The identity in the data directory.
-    pub(super) identity: Option<&'a Identity>,
+    pub(super) directory: &'a Directory,
+    pub(super) has_etcd_flags: bool,
     /// The name or ID given with `--cluster`.
     pub(super) wanted_cluster: Option<&'a str>,
     /// The running cluster that a new or interrupted join has found.
@@ -47,6 +49,8 @@ pub(super) enum Decision<'a> {
     Found,
     /// Becomes a member of an existing cluster.
     Join(Join<'a>),
+    /// Elects a founder with the members of etcd's command line, and founds or joins that cluster.
+    Form(&'a Directory),
     /// Waits until `expect` nodes agree on a founder, and then founds or joins that cluster.
     Wait {
         expect: u32,
@@ -76,7 +80,10 @@ pub(super) enum Join<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Refusal<'a> {
     /// `--cluster` names a cluster other than the node's.
-    OtherName { own: &'a Identity, wanted: &'a str },
+    OtherName {
+        own: &'a Identity,
+        wanted: &'a str,
+    },
     /// The node was told to join a cluster other than its own.
     OtherCluster {
         own: &'a Identity,
@@ -84,12 +91,21 @@ pub(super) enum Refusal<'a> {
     },
     /// An earlier attempt reached no cluster, and this one has none to join or wait for.
     NoCluster,
+    /// Only etcd's command line tells how to continue with the directory.
+    NeedsEtcdFlags,
+    LostIdentity,
+    Mixed,
 }
 
 pub(super) fn decide(facts: Facts<'_>) -> Result<Decision<'_>, Refusal<'_>> {
-    match facts.identity {
-        Some(own) if own.stage != Stage::Drawn => with_cluster(facts, own),
-        unassigned => without_cluster(facts, unassigned),
+    match facts.directory {
+        Directory::LostIdentity => Err(Refusal::LostIdentity),
+        Directory::Mixed => Err(Refusal::Mixed),
+        Directory::Member(own) => with_cluster(facts, own),
+        directory if facts.has_etcd_flags => Ok(Decision::Form(directory)),
+        Directory::Restored(own) => with_cluster(facts, own),
+        Directory::Empty(unassigned) => without_cluster(facts, unassigned.as_ref()),
+        Directory::Etcd | Directory::Leaving => Err(Refusal::NeedsEtcdFlags),
     }
 }
 
@@ -133,7 +149,28 @@ fn with_cluster<'a>(facts: Facts<'a>, own: &'a Identity) -> Result<Decision<'a>,
 impl Refusal<'_> {
     /// Returns the cause and the remedy for the data directory `data`.
     pub(super) fn into_error(self, data: &Path) -> CommandError {
+        let dir = data.display();
         let (own, other) = match self {
+            Refusal::NeedsEtcdFlags => {
+                return command_error!(
+                    DataUnusable,
+                    "{dir} belongs to a member that has yet to join its cluster"
+                )
+                .hint("start hstore-server with etcd's command line");
+            }
+            Refusal::LostIdentity => {
+                return command_error!(DataCorrupt, "{dir} has lost its `identity` file")
+                    .hint(damage_hint(data));
+            }
+            Refusal::Mixed => {
+                let hint = "to start from member/, move everything else out of the directory; \
+                            otherwise move member/";
+                return command_error!(
+                    DataUnusable,
+                    "{dir} has both hstore's files and a new member/ of etcd"
+                )
+                .hint(hint);
+            }
             Refusal::OtherName { own, wanted } => (own, wanted.to_owned()),
             Refusal::OtherCluster { own, other } => (own, describe_cluster(other)),
             Refusal::NoCluster => return start_error(&StartError::NoCluster, data),

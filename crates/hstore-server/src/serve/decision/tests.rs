@@ -7,31 +7,45 @@ use hstore_core::id::{ClusterId, Incarnation, LogIndex, NodeId};
 use super::*;
 
 /// The values of each fact, in the order of the columns of `TABLE`.
-const VALUES: [&[&str]; 6] = [
-    &["none", "drawn", "founding", "joining", "member"],
+const VALUES: [&[&str]; 7] = [
+    &[
+        "none", "drawn", "founding", "joining", "member", "restored", "etcd", "leaving", "lost",
+        "mixed",
+    ],
     &["none", "name", "id", "other"],
     &["none", "own", "other"],
     &["none", "own", "other"],
+    &["no", "yes"],
     &["no", "yes"],
     &["no", "yes"],
 ];
 
 /// A cell lists the values that it matches, or is `*` for all. Exactly one row matches each case.
 const TABLE: &str = "
-    identity                 --cluster     join       host      expect  hosts  decision
-    none                     *             none       *         no      *      found
-    drawn                    *             none       *         no      *      refuse: no cluster
-    none                     *             none       *         yes     *      wait for 3
-    drawn                    *             none       *         yes     *      wait for 3 as before
-    none                     *             own,other  *         *       *      join
-    drawn                    *             own,other  *         *       *      join as before
-    founding,joining,member  other         *          *         *       *      refuse: other name
-    founding,joining,member  none,name,id  other      *         *       *      refuse: other cluster
-    founding,joining,member  none,name,id  none       other     *       *      refuse: other cluster
-    founding,joining,member  none,name,id  own        *         *       *      continue join
-    joining                  none,name,id  none       none,own  *       yes    join recorded hosts
-    joining                  none,name,id  none       none,own  *       no     resume
-    founding,member          none,name,id  none       none,own  *       *      resume";
+    directory               --cluster    join      host     expect hosts etcd decision
+    none                    *            none      *        no     *     no   found
+    drawn                   *            none      *        no     *     no   refuse: no cluster
+    none                    *            none      *        yes    *     no   wait for 3
+    drawn                   *            none      *        yes    *     no   wait for 3 as before
+    none                    *            own,other *        *      *     no   join
+    drawn                   *            own,other *        *      *     no   join as before
+    founding,joining,member other        *         *        *      *     *    refuse: other name
+    restored                other        *         *        *      *     no   refuse: other name
+    founding,joining,member none,name,id other     *        *      *     *    refuse: other cluster
+    restored                none,name,id other     *        *      *     no   refuse: other cluster
+    founding,joining,member none,name,id none      other    *      *     *    refuse: other cluster
+    restored                none,name,id none      other    *      *     no   refuse: other cluster
+    founding,joining,member none,name,id own       *        *      *     *    continue join
+    restored                none,name,id own       *        *      *     no   continue join
+    joining                 none,name,id none      none,own *      yes   *    join recorded hosts
+    joining                 none,name,id none      none,own *      no    *    resume
+    founding,member         none,name,id none      none,own *      *     *    resume
+    restored                none,name,id none      none,own *      *     no   resume
+    none,drawn,restored     *            *         *        *      *     yes  form
+    etcd,leaving            *            *         *        *      *     yes  form
+    etcd,leaving            *            *         *        *      *     no   refuse: flags
+    lost                    *            *         *        *      *     *    refuse: lost
+    mixed                   *            *         *        *      *     *    refuse: mixed";
 
 const OWN: ClusterId = ClusterId(0xc1);
 const OTHER: ClusterId = ClusterId(0xc2);
@@ -69,7 +83,16 @@ fn cluster(which: &str) -> Option<ClusterView> {
 
 /// Returns the decision for one value of each fact, in the words of `TABLE`.
 fn decision(case: &[&str]) -> String {
-    let (identity, join, host) = (identity(case[0]), cluster(case[2]), cluster(case[3]));
+    let directory = match case[0] {
+        "none" | "drawn" => Directory::Empty(identity(case[0])),
+        "restored" => Directory::Restored(identity("member").unwrap()),
+        "etcd" => Directory::Etcd,
+        "leaving" => Directory::Leaving,
+        "lost" => Directory::LostIdentity,
+        "mixed" => Directory::Mixed,
+        stage => Directory::Member(identity(stage).unwrap()),
+    };
+    let (join, host) = (cluster(case[2]), cluster(case[3]));
     let wanted = match case[1] {
         "none" => None,
         "name" => Some("blue".to_owned()),
@@ -77,7 +100,8 @@ fn decision(case: &[&str]) -> String {
         _ => Some("green".to_owned()),
     };
     let facts = Facts {
-        identity: identity.as_ref(),
+        directory: &directory,
+        has_etcd_flags: case[6] == "yes",
         wanted_cluster: wanted.as_deref(),
         join_cluster: join.as_ref(),
         host_cluster: host.as_ref(),
@@ -94,6 +118,10 @@ fn decision(case: &[&str]) -> String {
         Ok(Decision::Wait { expect, unassigned }) => {
             format!("wait for {expect}{}", reuse(unassigned))
         }
+        Ok(Decision::Form(_)) => "form".to_owned(),
+        Err(Refusal::NeedsEtcdFlags) => "refuse: flags".to_owned(),
+        Err(Refusal::LostIdentity) => "refuse: lost".to_owned(),
+        Err(Refusal::Mixed) => "refuse: mixed".to_owned(),
         Err(Refusal::OtherName { .. }) => "refuse: other name".to_owned(),
         Err(Refusal::OtherCluster { .. }) => "refuse: other cluster".to_owned(),
         Err(Refusal::NoCluster) => "refuse: no cluster".to_owned(),

@@ -9,14 +9,18 @@
 //!   a list is. Responses may be arbitrarily old.
 //! - No member votes for a shorter log of etcd, or before its directory is fenced. The founder
 //!   therefore has every entry that etcd committed (Raft thesis, section 3.6.1).
+//! - A member fences only with a majority that reaches each other and whose data agrees.
 //! - A member without data neither votes in a takeover, nor founds a cluster beside one with data.
 
+#[cfg(test)]
+mod simulation;
 #[cfg(test)]
 mod tests;
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use super::agreement::Agreement;
 use super::state::{Candidate, Cluster, Peer, Source, State};
 
 /// What a member without a cluster does next.
@@ -32,11 +36,16 @@ pub(super) enum Step<'a> {
     /// Joins a cluster through one of these members.
     Join(Vec<&'a Peer>),
     Wait(String),
+    /// Exits, because etcd has removed the member.
+    Refuse,
 }
 
 pub(super) fn next_step<'a>(own: &State, peers: &'a [Peer]) -> Step<'a> {
     if own.is_elected() {
         return Step::Found;
+    }
+    if is_removed(own, peers) {
+        return Step::Refuse;
     }
     existing_cluster(own, peers)
         .or_else(|| other_data(own, peers))
@@ -44,8 +53,33 @@ pub(super) fn next_step<'a>(own: &State, peers: &'a [Peer]) -> Step<'a> {
         .unwrap_or_else(|| elect(own, peers))
 }
 
+/// Updates `own` with the latest responses. `matches` compares its data with that of a peer.
+pub(super) fn observe(own: &mut State, peers: &[Peer], matches: impl Fn(&State) -> Option<bool>) {
+    if own.is_takeover() && own.is_ready {
+        let (before, mut compared) = (
+            own.etcd.compared.take().unwrap_or_default(),
+            BTreeSet::new(),
+        );
+        let states = waiting(peers).map(|peer| &peer.state);
+        for other in states.filter(|it| {
+            it.is_ready && it.source == own.source && it.etcd.member != own.etcd.member
+        }) {
+            compared.insert(other.own.id);
+            // A verdict outlasts the responses, or restarting a member would hide a difference.
+            let theirs = other.etcd.verdicts.get(&own.etcd.member).copied();
+            if !before.contains(&other.own.id)
+                && let Some(is_same) = matches(other).or(theirs)
+            {
+                own.etcd.verdicts.insert(other.etcd.member, is_same);
+            }
+        }
+        own.etcd.compared = Some(compared);
+    }
+    own.reaches_majority = reaches_majority(own, peers);
+}
+
 /// Returns whether a majority of the members that `own` lists is ready to vote.
-pub(super) fn reaches_majority(own: &State, peers: &[Peer]) -> bool {
+fn reaches_majority(own: &State, peers: &[Peer]) -> bool {
     is_voter(own) && count(own, electorate(own, peers)) >= own.majority()
 }
 
@@ -61,10 +95,33 @@ pub(super) fn running<'a>(own: &State, peers: &'a [Peer]) -> Vec<(&'a Peer, &'a 
         .collect()
 }
 
+/// A member that was down during its removal learns of it only from a later member list.
+fn is_removed(own: &State, peers: &[Peer]) -> bool {
+    let lists_it = |state: &State| state.etcd.data.members.contains_key(&own.etcd.member);
+    peers.iter().any(|Peer { state, .. }| {
+        let index = state
+            .cluster
+            .as_ref()
+            .map_or(state.etcd.commit_index, |it| it.etcd_index);
+        let is_later = state.source == own.source && index > own.etcd.commit_index;
+        is_later && lists_it(own) && !lists_it(state) && !state.etcd.data.is_unknown()
+    })
+}
+
+/// Returns whether a cluster has kept a place for the member. A fenced one may have taken it.
+fn is_awaited(own: &State, cluster: &Cluster) -> bool {
+    let addresses = own
+        .etcd
+        .address
+        .as_ref()
+        .zip(cluster.awaited_addresses.as_ref());
+    own.etcd.last.is_some() || addresses.is_none_or(|(own, awaited)| awaited.contains(own))
+}
+
 fn existing_cluster<'a>(own: &State, peers: &'a [Peer]) -> Option<Step<'a>> {
     let mut members = running(own, peers);
     // A stray node must not hold up a takeover, since etcd has already lost its majority by then.
-    members.retain(|(peer, _)| !is_takeover(own) || peer.state.source == own.source);
+    members.retain(|(peer, _)| !own.is_takeover() || peer.state.source == own.source);
     let &(peer, cluster) = members.first()?;
     let found = format!(
         "{} belongs to cluster {} ({:016x})",
@@ -91,7 +148,7 @@ fn existing_cluster<'a>(own: &State, peers: &'a [Peer]) -> Option<Step<'a>> {
              this member's directory. To replace it, stop its members and empty theirs",
             own.source
         )
-    } else if is_takeover(own) && own.etcd.commit_index > cluster.etcd_index {
+    } else if own.is_takeover() && own.etcd.commit_index > cluster.etcd_index {
         format!(
             "{found}, which lacks writes that etcd committed. To keep them, stop its members and \
              empty their directories. To discard them, empty this member's"
@@ -109,17 +166,20 @@ fn existing_cluster<'a>(own: &State, peers: &'a [Peer]) -> Option<Step<'a>> {
             .map(|(peer, _)| *peer)
             .filter(|it| it.state.is_ready)
             .collect();
-        if !ready.is_empty() {
+        if ready.is_empty() {
+            format!("waiting for {} to start", peer.address)
+        } else if members.iter().any(|(_, it)| is_awaited(own, it)) {
             return Some(Step::Join(ready));
+        } else {
+            format!("{found}, which no longer expects this member. To add it, empty its directory")
         }
-        format!("waiting for {} to start", peer.address)
     };
     Some(Step::Wait(reason))
 }
 
 /// Waits while the election would discard the data of a member.
 fn other_data(own: &State, peers: &[Peer]) -> Option<Step<'static>> {
-    if is_takeover(own) {
+    if own.is_takeover() {
         return None;
     }
     let states = || waiting(peers).map(|peer| &peer.state).chain([own]);
@@ -131,7 +191,7 @@ fn other_data(own: &State, peers: &[Peer]) -> Option<Step<'static>> {
              of one",
             first.own.name, first.source, other.own.name, other.source
         ),
-        None if is_takeover(first) => "waiting for the members with etcd's data".to_owned(),
+        None if first.is_takeover() => "waiting for the members with etcd's data".to_owned(),
         None => return None,
     };
     Some(Step::Wait(reason))
@@ -163,13 +223,8 @@ fn pending_vote(own: &State, peers: &[Peer]) -> Option<Step<'static>> {
 }
 
 fn elect(own: &State, peers: &[Peer]) -> Step<'static> {
-    if is_takeover(own) && own.etcd.last.is_none() {
-        let may_fence = own.is_ready && reaches_majority(own, peers);
-        return if may_fence {
-            Step::Fence
-        } else {
-            Step::Wait(wait_reason(own, peers))
-        };
+    if own.is_takeover() && own.etcd.last.is_none() {
+        return fence_obstacle(own, peers).map_or(Step::Fence, Step::Wait);
     }
     let has_data = |state: &State| state.source != Source::Empty;
     let needs_data = !own.may_found || waiting(peers).any(|peer| has_data(&peer.state));
@@ -187,6 +242,41 @@ fn elect(own: &State, peers: &[Peer]) -> Step<'static> {
         return Step::Vote(own.own.clone());
     }
     Step::Wait(wait_reason(own, peers))
+}
+
+/// Says why the member must not give up etcd yet.
+fn fence_obstacle(own: &State, peers: &[Peer]) -> Option<String> {
+    let agreement = Agreement::new(own, peers);
+    let counts =
+        |state: &State| state.reaches_majority && !agreement.has_diverged(state.etcd.member);
+    let group = || electorate(own, peers).filter(|peer| counts(&peer.state));
+    if !own.is_ready
+        || !counts(own)
+        || agreement.is_undecided()
+        || count(own, group()) < own.majority()
+    {
+        return Some(
+            agreement
+                .problem()
+                .unwrap_or_else(|| wait_reason(own, peers)),
+        );
+    }
+    // Its data may contradict theirs.
+    let is_verifying = |it: &&State| it.source == own.source && is_voter(it) && !it.is_ready;
+    if let Some(other) = waiting(peers).map(|peer| &peer.state).find(is_verifying) {
+        return Some(format!("waiting for {} to verify its data", other.own.name));
+    }
+    let states = || group().map(|peer| &peer.state).chain([own]);
+    let newest = states().max_by_key(|it| (it.etcd.commit_index, it.etcd.member))?;
+    // A fenced member has passed this check, and release 0.2.0 fences without it.
+    let is_decided = states().any(|it| it.etcd.last.is_some() || it.etcd.compared.is_none());
+    (own.listed_voters > 1 && !is_decided && !agreement.is_confirmed(newest.etcd.member)).then(|| {
+        format!(
+            "no responding voter has a revision at which to compare the data of {}. Start hstore \
+             on another voter, or run etcd on these until they have caught up",
+            newest.own.name
+        )
+    })
 }
 
 /// Orders the candidates. With kubeadm, each member lists only those that were added before it, so
@@ -214,17 +304,14 @@ fn wait_reason(own: &State, peers: &[Peer]) -> String {
         };
     }
     let (found, voters) = (count(own, electorate(own, peers)), own.listed_voters);
-    if is_takeover(own) {
+    if own.is_takeover() {
         let too_few = || {
             format!(
                 "{found} of etcd's {voters} voters run hstore; the takeover needs {}",
                 own.majority()
             )
         };
-        return peers
-            .iter()
-            .find_map(|peer| takeover_conflict(own, peer))
-            .unwrap_or_else(too_few);
+        return takeover_conflict(own, peers).unwrap_or_else(too_few);
     }
     match waiting(peers).find(|peer| !has_same_token(own, &peer.state)) {
         Some(other) => format!("{} has another --initial-cluster-token", other.address),
@@ -236,13 +323,17 @@ fn wait_reason(own: &State, peers: &[Peer]) -> String {
     }
 }
 
-/// Says why `peer` cannot take over together with `own`, if that needs a remedy.
-fn takeover_conflict(own: &State, Peer { address, state, .. }: &Peer) -> Option<String> {
-    if state.cluster.is_some() {
+/// Says why a peer cannot take over together with `own`, if that needs a remedy.
+pub(super) fn takeover_conflict(own: &State, peers: &[Peer]) -> Option<String> {
+    peers.iter().find_map(|peer| conflict_with(own, peer))
+}
+
+fn conflict_with(own: &State, Peer { address, state, .. }: &Peer) -> Option<String> {
+    if state.cluster.is_some() && state.source != own.source {
         Some(format!(
             "{address} runs a cluster with other data; start it with etcd's directory"
         ))
-    } else if state.source != own.source {
+    } else if state.cluster.is_some() || state.source != own.source {
         None
     } else if state.etcd.member == own.etcd.member {
         Some(format!(
@@ -266,8 +357,14 @@ fn waiting(peers: &[Peer]) -> impl Iterator<Item = &Peer> {
 /// Returns the peers that take part in the same election as `own`.
 fn electorate<'a>(own: &'a State, peers: &'a [Peer]) -> impl Iterator<Item = &'a Peer> {
     waiting(peers).filter(move |Peer { state, .. }| {
-        let is_same = if is_takeover(own) || is_takeover(state) {
-            state.source == own.source && state.etcd.voters == own.etcd.voters
+        let is_same = if own.is_takeover() || state.is_takeover() {
+            state.source == own.source
+                && state.etcd.voters == own.etcd.voters
+                && state
+                    .etcd
+                    .compared
+                    .as_ref()
+                    .is_none_or(|it| it.contains(&own.own.id))
         } else {
             has_same_token(own, state)
         };
@@ -283,7 +380,7 @@ fn count<'a>(own: &'a State, peers: impl Iterator<Item = &'a Peer>) -> usize {
         .map(|peer| &peer.state)
         .chain([own]);
     let id = |state: &State| {
-        if is_takeover(state) {
+        if state.is_takeover() {
             state.etcd.member
         } else {
             state.own.id
@@ -300,10 +397,6 @@ fn has_same_token(own: &State, other: &State) -> bool {
     own.token.is_none() || other.token.is_none() || own.token == other.token
 }
 
-fn is_takeover(state: &State) -> bool {
-    matches!(state.source, Source::Etcd { .. })
-}
-
 fn is_voter(state: &State) -> bool {
-    !is_takeover(state) || state.etcd.voters.contains(&state.etcd.member)
+    !state.is_takeover() || state.etcd.voters.contains(&state.etcd.member)
 }

@@ -1,10 +1,6 @@
-//! Checks, fences and converts the files that etcd left in a data directory.
+//! Checks and converts the files that etcd left in a data directory.
 //!
-//! Invariants:
-//! - Until the fence, etcd's files are only read, under a lock that keeps etcd from starting.
-//! - From the fence on, etcd refuses the directory. It must not look empty at any step, or etcd
-//!   would start a new cluster in it.
-//! - None of etcd's files is changed or deleted.
+//! Invariant: etcd's files are only read, under a lock that keeps etcd from starting.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,24 +12,17 @@ use hstore_core::auth::TokenKey;
 use hstore_core::id::LogIndex;
 use hstore_core::machine::Machine;
 use hstore_etcd_snapshot::{
-    Contents, Error, EtcdDirectory, EtcdSnapshot, Progress, Summary, is_etcd_directory,
+    Checksums, Contents, Error, EtcdDirectory, EtcdSnapshot, Progress, Summary, is_etcd_directory,
 };
 use hstore_runtime::StartRecord;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::data_dir::{DataDirOptions, ETCD_KEPT, same_dir};
-use hstore_storage::os::replace_file;
+use hstore_storage::store::InitialSnapshotWriter;
 use hstore_term::{CommandError, IoContext as _, command_error, output};
 
+use super::fence::{self, MEMBER, STAGING, is_fenced};
 use super::record::move_entries;
-
-/// etcd 3.4 to 3.7 refuse a directory that has both of these entries, so creating one file fences it.
-const MEMBER: &str = "member";
-const FENCE: &str = "proxy";
-
-const FENCE_TEXT: &str = "hstore has taken over this directory, and this file keeps etcd from \
-    starting in it.\nTo return to etcd, follow hstore's migration guide.\n";
-
-pub(super) const STAGING: &str = "convert.tmp";
+use crate::serve::decision::Refusal;
 
 /// A node needs a snapshot and a store of the data, and this much for its log.
 const LOG_BYTES: u64 = 256 << 20;
@@ -49,19 +38,15 @@ pub(crate) struct EtcdData {
     /// `None` once it is verified.
     directory: Option<EtcdDirectory>,
     verified: Option<(EtcdSnapshot, Machine)>,
+    pub(super) checksums: Option<Checksums>,
 }
 
 impl EtcdData {
-    /// Returns whether `data` has etcd's files, in their original place or set aside.
-    pub(super) fn exists_in(data: &Path) -> bool {
-        is_etcd_directory(data) || is_fenced(data) && is_etcd_directory(&data.join(ETCD_KEPT))
-    }
-
     /// Reads the membership and the log, but no keys.
     pub(crate) fn open(data: &Path, wal_dir: Option<&Path>) -> Result<EtcdData, CommandError> {
         let kept = data.join(ETCD_KEPT);
         if is_etcd_directory(data) && kept.join(MEMBER).exists() {
-            return Err(mixed_directory(data));
+            return Err(Refusal::Mixed.into_error(data));
         }
         let root = if is_etcd_directory(data) { data } else { &kept };
         let has_wal_in_the_way = wal_dir.is_some_and(|dir| {
@@ -76,6 +61,7 @@ impl EtcdData {
             summary: directory.summary().clone(),
             directory: Some(directory),
             verified: None,
+            checksums: None,
         })
     }
 
@@ -93,6 +79,9 @@ impl EtcdData {
 
     /// Checks that the members can take over together.
     pub(crate) fn check_members(&self) -> Result<(), CommandError> {
+        if self.summary.is_removed {
+            return Err(removed_member());
+        }
         if !self.summary.pending_changes.is_empty() {
             return Err(command_error!(
                 DataUnusable,
@@ -122,24 +111,33 @@ impl EtcdData {
         let Some(directory) = self.directory.take() else {
             return Ok(Vec::new());
         };
+        self.check_layout()?;
         self.check_disk()?;
-        let snapshot = directory
-            .replay(rand::random(), &mut log_progress())
+        let (snapshot, checksums) = directory
+            .replay_with_checksums(rand::random(), &mut log_progress())
             .map_err(refuse)?;
         let (machine, warnings) = snapshot.machine(TokenKey(rand::random())).map_err(refuse)?;
         let machine = machine
             .into_new_cluster(0, false)
             .expect("the revision is unchanged");
-        self.verified = Some((snapshot, machine));
+        (self.verified, self.checksums) = (Some((snapshot, machine)), Some(checksums));
         Ok(warnings)
     }
 
-    fn check_disk(&self) -> Result<(), CommandError> {
+    /// Checks that etcd's files can be set aside, and that no others are in the way.
+    pub(super) fn check_layout(&self) -> Result<(), CommandError> {
         let (data, shown) = (&self.data, self.data.display());
         if is_fenced(data) {
             return Ok(());
         }
         let metadata = |name: &str| fs::symlink_metadata(data.join(name)).io_context(&shown);
+        if fs::read_dir(data.join("snapshots")).is_ok_and(|mut it| it.next().is_some()) {
+            return Err(command_error!(
+                DataUnusable,
+                "{shown}/snapshots is where hstore keeps its data, but is not empty"
+            )
+            .hint("move it out of the data directory"));
+        }
         for name in self.entries() {
             if metadata(name)?.dev() != metadata(".")?.dev() {
                 return Err(command_error!(
@@ -149,11 +147,22 @@ impl EtcdData {
                 .hint("mount the volume on the data directory, or restore a snapshot instead"));
             }
         }
+        Ok(())
+    }
+
+    fn check_disk(&self) -> Result<(), CommandError> {
+        let (data, shown) = (&self.data, self.data.display());
+        if is_fenced(data) {
+            return Ok(());
+        }
         let disk = rustix::fs::statvfs(data)
             .map_err(std::io::Error::from)
             .io_context(&shown)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        let needed = 2 * metadata("member/snap/db")?.len() + LOG_BYTES;
+        let needed = 2 * fs::metadata(data.join("member/snap/db"))
+            .io_context(&shown)?
+            .len()
+            + LOG_BYTES;
         if free < needed {
             let (free, needed) = (output::bytes(free), output::bytes(needed));
             return Err(command_error!(
@@ -176,17 +185,7 @@ impl EtcdData {
 
     /// Durably makes the directory unusable for etcd, and sets its files aside.
     pub(super) fn fence(&self) -> Result<(), CommandError> {
-        let write = |name| {
-            let path = self.data.join(name);
-            replace_file(&path, FENCE_TEXT.as_bytes()).io_context(path.display())
-        };
-        write(FENCE)?;
-        if is_etcd_directory(&self.data) {
-            let kept = self.data.join(ETCD_KEPT);
-            move_entries(&self.data, &kept, self.entries())?;
-            tracing::info!(kept = %kept.display(), "fenced the directory; etcd can no longer start in it");
-        }
-        write(MEMBER)
+        fence::fence(&self.data, self.entries())
     }
 
     /// Writes the files of the first node of a new cluster. The directory must be fenced.
@@ -196,15 +195,13 @@ impl EtcdData {
         cluster: Option<String>,
     ) -> Result<(), CommandError> {
         self.verify()?;
-        let (snapshot, machine) = self.verified.as_ref().expect("the data was verified");
+        let (snapshot, machine) = self.verified.take().expect("the data was verified");
         let staging = self.data.join(STAGING);
-        // An interrupted attempt may have left either.
-        for dir in [&staging, &self.data.join("snapshots")]
-            .into_iter()
-            .filter(|dir| dir.exists())
-        {
-            fs::remove_dir_all(dir).io_context(dir.display())?;
+        // An interrupted attempt may have moved its data, but not its identity.
+        if staging.join("identity").exists() && !staging.join("snapshots").exists() {
+            move_entries(&self.data, &staging, &["snapshots"])?;
         }
+        fence::remove(&self.data, STAGING)?;
         let options = DataDirOptions {
             data: Some(staging.clone()),
             name: Some(record.name.clone()),
@@ -212,33 +209,28 @@ impl EtcdData {
         };
         let builder = DataDirBuilder::create(&options, "the conversion", "of etcd's data")?;
         let (initial, dir) = (builder.initial_cluster(LogIndex(1)), builder.snapshot_dir());
+        let writer =
+            InitialSnapshotWriter::create_manifest(builder.disk(), &dir, &initial, machine);
+        let writer = writer.map_err(|fault| refuse(fault.into()))?;
         snapshot
-            .restore(builder.disk(), &dir, &initial, machine, &mut log_progress())
+            .write(writer, &mut log_progress())
             .map_err(refuse)?;
         builder.write_identity(&initial)?;
         drop(builder);
         record.write(&self.data)?;
         // The identity completes the conversion.
         move_entries(&staging, &self.data, &["snapshots", "identity"])?;
-        tracing::info!(revision = machine.revision().0, "converted etcd's data");
-        fs::remove_dir_all(&staging).io_context(staging.display())
+        tracing::info!(
+            revision = snapshot.contents().revision.0,
+            "converted etcd's data"
+        );
+        fence::remove(&self.data, STAGING)
     }
 }
 
-pub(super) fn is_fenced(data: &Path) -> bool {
-    data.join(FENCE).is_file()
-}
-
-/// The error for a restore that replaced only `member/`, which hstore must not ignore.
-pub(super) fn mixed_directory(data: &Path) -> CommandError {
-    command_error!(
-        DataUnusable,
-        "{} has both hstore's files and a new member/ of etcd",
-        data.display()
-    )
-    .hint(
-        "to start from member/, move everything else out of the directory; otherwise move member/",
-    )
+pub(super) fn removed_member() -> CommandError {
+    command_error!(NodeRemoved, "this member was removed from etcd's cluster")
+        .hint("do not start it; to add it again, empty its data directory")
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "it is passed to map_err")]

@@ -1,11 +1,13 @@
 //! A member without a cluster: its data, and the durable steps of the election.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use hstore_api::Forwarder;
 use hstore_client::Address;
 use hstore_core::id::Incarnation;
 use hstore_core::peer_url::host_port;
+use hstore_etcd_snapshot::Checksums;
 use hstore_node::Identity;
 use hstore_runtime::StartRecord;
 use hstore_runtime::data_dir::write_identity;
@@ -15,22 +17,31 @@ use hstore_storage::snapshot::newest_unverified;
 use hstore_term::{CommandError, command_error};
 use hstore_tls::Security;
 
-use super::etcd_data::{EtcdData, is_fenced};
+use super::etcd_data::{EtcdData, removed_member};
+use super::fence::{is_fenced, mark_differing};
 use super::record::Record;
-use super::state::{Candidate, EtcdLog, Listed, Source, State};
-use super::{EtcdStart, has_node};
+use super::state::{Candidate, EtcdContents, EtcdLog, Listed, Peer, Source, State};
+use super::{EtcdStart, election};
+use crate::serve::directory::Directory;
 
 /// Invariant: a change of `state` that others rely on is durable when the method returns.
 pub(super) struct Member {
     data: PathBuf,
     pub(super) state: State,
     pub(super) record: Record,
-    etcd: Option<EtcdData>,
+    pub(super) etcd: Option<EtcdData>,
+    /// Whether the directory has a complete node from hstore's own restore.
+    has_node: bool,
 }
 
 impl Member {
     /// Reads the locked directory `data`.
-    pub(super) fn open(data: &Path, name: &str, start: &EtcdStart) -> Result<Member, CommandError> {
+    pub(super) fn open(
+        data: &Path,
+        directory: &Directory,
+        name: &str,
+        start: &EtcdStart,
+    ) -> Result<Member, CommandError> {
         let new = || Record {
             id: random_nonzero(),
             ..Record::default()
@@ -58,10 +69,11 @@ impl Member {
             },
             record,
             etcd: None,
+            has_node: matches!(directory, Directory::Restored(_)),
         };
-        if has_node(data)? {
+        if member.has_node {
             member.state.source = restored_source(data)?;
-        } else if EtcdData::exists_in(data) {
+        } else if matches!(directory, Directory::Etcd) {
             member.open_etcd(start)?;
         }
         let Member { state, record, .. } = &mut member;
@@ -80,6 +92,9 @@ impl Member {
     fn open_etcd(&mut self, start: &EtcdStart) -> Result<(), CommandError> {
         let etcd = EtcdData::open(&self.data, start.wal_dir.as_deref())?;
         let (summary, is_restored) = (etcd.summary.clone(), etcd.is_restored());
+        if summary.is_removed && !start.forces_new_cluster {
+            return Err(removed_member());
+        }
         self.etcd = Some(etcd);
         if !is_fenced(&self.data) {
             // A vote from before etcd's files were put here does not concern them.
@@ -122,7 +137,17 @@ impl Member {
             member: summary.member_id,
             voters: voters.map(|member| member.id).collect(),
             commit_index: summary.commit_index,
-            last: None,
+            address: self.etcd_address(),
+            data: EtcdContents {
+                members: summary
+                    .members
+                    .iter()
+                    .map(|it| (it.id, it.name.clone()))
+                    .collect(),
+                fingerprint: None,
+            },
+            compared: Some(BTreeSet::new()),
+            ..EtcdLog::default()
         };
         if is_fenced(&self.data) {
             self.fence()
@@ -158,9 +183,26 @@ impl Member {
             for warning in etcd.verify()? {
                 tracing::warn!("{warning}");
             }
+            let checksums = etcd.checksums.as_ref().filter(|_| !etcd.is_restored());
+            self.state.etcd.data.fingerprint = checksums.map(Checksums::fingerprint);
         }
         self.state.is_ready = true;
         Ok(())
+    }
+
+    /// Returns whether `other` has this member's data, or `None` if they cannot be compared.
+    fn matches(etcd: Option<&EtcdData>, other: &State) -> Option<bool> {
+        etcd?
+            .checksums
+            .as_ref()?
+            .matches(other.etcd.data.fingerprint.as_ref()?)
+    }
+
+    /// Updates the state with the latest responses.
+    pub(super) fn observe(&mut self, peers: &[Peer]) {
+        election::observe(&mut self.state, peers, |other| {
+            Member::matches(self.etcd.as_ref(), other)
+        });
     }
 
     /// Returns the forwarder to the voters that may still run etcd.
@@ -199,9 +241,10 @@ impl Member {
         self.fence()?;
         self.record.vote = Some(candidate.clone());
         self.record.source = self.state.source;
+        self.record.etcd = self.state.etcd.data.clone();
         self.record.etcd_index = self.state.etcd.last.map_or(0, |(_term, index)| index);
         self.record.majority = self.state.majority();
-        if candidate == self.state.own && has_node(&self.data)? {
+        if candidate == self.state.own && self.has_node {
             // A restored node is complete, so it starts as the founder once the vote is stored.
             self.start_record().write(&self.data)?;
         }
@@ -225,7 +268,7 @@ impl Member {
     }
 
     /// Creates the first node of the cluster, unless a restore has.
-    pub(super) fn found(&mut self, cluster: Option<String>) -> Result<StartRecord, CommandError> {
+    pub(super) fn found(&mut self, cluster: Option<String>) -> Result<(), CommandError> {
         let record = self.start_record();
         if let Some(etcd) = self.etcd.take() {
             etcd.convert(&record, cluster)?;
@@ -236,26 +279,44 @@ impl Member {
             record.write(&self.data)?;
             write_identity(&identity, &self.data)?;
         }
-        Ok(record)
+        Ok(())
     }
 
     /// Sets this member's data aside, to join the cluster of `other`.
-    pub(super) fn prepare_join(&mut self, other: &State) -> Result<StartRecord, CommandError> {
+    pub(super) fn prepare_join(
+        &mut self,
+        other: &State,
+        has_diverged: bool,
+    ) -> Result<(), CommandError> {
         let cluster = other.cluster.clone().unwrap_or_default();
+        if let Some(etcd) = &mut self.etcd {
+            etcd.check_layout()?;
+            // The cluster has the data, so a member whose own is unusable may still join.
+            if let Err(error) = etcd.verify() {
+                tracing::warn!(%error, "cannot verify etcd's files on this member");
+            }
+        }
         self.fence()?;
+        match Member::matches(self.etcd.as_ref(), other) {
+            _ if has_diverged => mark_differing(&self.data)?,
+            Some(false) => mark_differing(&self.data)?,
+            None if self.state.is_takeover() && self.state.vote.is_none() => {
+                tracing::warn!(
+                    "joining without comparing etcd's data on this member with the cluster's"
+                );
+            }
+            _ => {}
+        }
+        self.record.etcd = other.etcd.data.clone();
         self.record.source = other.source;
         self.record.etcd_index = cluster.etcd_index;
         self.record.majority = cluster.awaited_voters;
-        if has_node(&self.data)? {
+        if self.has_node {
             self.record.leave(&self.data)?;
             self.record.finish_leaving(&self.data)?;
         }
         self.record.write(&self.data)?;
-        // Clients would not retry the errors of a learner, which a joining node is at first.
-        Ok(StartRecord {
-            forming: true,
-            ..self.start_record()
-        })
+        Ok(())
     }
 
     fn start_record(&self) -> StartRecord {

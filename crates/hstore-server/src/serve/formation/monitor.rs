@@ -1,11 +1,5 @@
 //! Continues the exchange of states on a running node, so that late members find its cluster, and
 //! so that it notices when another cluster lists it.
-//!
-//! Members without data may found a cluster before a restored member starts, and kubeadm's first
-//! member founds one whenever its directory is empty. Such a cluster is dissolved if it is unused.
-//!
-//! Invariant: a cluster is dissolved only if it is still unused after its log has come to refuse
-//! writes, so no acknowledged write is lost.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,21 +8,22 @@ use std::time::Duration;
 use hstore_core::alarm::{Alarm, AlarmChange, AlarmKind};
 use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
-use hstore_core::id::AuthRevision;
+use hstore_core::id::{AuthRevision, ClusterId};
 use hstore_core::peer_url::{host_port, uses_tls, with_scheme};
 use hstore_node::{LeaderState, Node, NodeError};
 use hstore_runtime::random::random_nonzero;
-use hstore_runtime::recovery;
 use hstore_term::CommandError;
 use hstore_tls::{Port, Security};
 use tokio::time::{Instant, sleep};
 
-use super::election;
+use super::dissolution::{self, Barrier, Step};
 use super::probes::{ELECTION_INTERVAL, INTERVAL, PROBE_TIMEOUT, Probes};
 use super::record::Record;
-use super::state::{Candidate, Cluster, Listed, Peer, Source, State};
+use super::state::{Candidate, Cluster, EtcdLog, Listed, Peer, Source, State};
+use super::{fence, report};
 use crate::serve::run::control::{ShutdownHandle, ShutdownMode};
-use crate::serve::run::gate::{Cause, Gate};
+use crate::serve::run::gate::Cause;
+use crate::serve::run::split::{Foreign, SplitDetector};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -37,13 +32,12 @@ pub(crate) struct Monitor {
     data: PathBuf,
     name: String,
     record: Record,
-    /// The clusters from which this one was recovered. Their members still list this node.
-    predecessors: Vec<u64>,
+    barrier: Barrier,
     /// Whether the process has etcd's command line, which it needs to join another cluster.
     may_leave: bool,
     /// When the members that list this node have had the time to find it.
     settled_at: Instant,
-    gate: Arc<Gate>,
+    split: Arc<SplitDetector>,
     control: ShutdownHandle,
 }
 
@@ -54,23 +48,28 @@ impl Monitor {
         data: &Path,
         name: &str,
         has_etcd_flags: bool,
-        gate: &Arc<Gate>,
+        split: &Arc<SplitDetector>,
         control: ShutdownHandle,
     ) -> Result<Option<Monitor>, CommandError> {
         let Some(record) = Record::read(data)?.or(has_etcd_flags.then(Record::default)) else {
             return Ok(None);
         };
-        gate.set(Cause::ListedElsewhere, record.is_listed_elsewhere);
-        let predecessors = recovery::predecessors(data)?.into_iter();
+        split
+            .gate
+            .set(Cause::ListedElsewhere, record.is_listed_elsewhere);
         let monitor = Monitor {
             node: node.clone(),
             data: data.to_owned(),
             name: name.to_owned(),
+            barrier: if record.is_dissolving {
+                Barrier::Stored
+            } else {
+                Barrier::Absent
+            },
             record,
-            predecessors: predecessors.map(|(cluster, _node)| cluster.0).collect(),
             may_leave: has_etcd_flags,
             settled_at: Instant::now() + 2 * PROBE_TIMEOUT,
-            gate: Arc::clone(gate),
+            split: Arc::clone(split),
             control,
         };
         monitor.publish();
@@ -99,16 +98,18 @@ impl Monitor {
             let result = if self.must_reserve() {
                 self.reserve(&own_url).await
             } else {
-                self.check(&own, &peers).await
+                self.check(&own, peers).await
             };
             if let Err(error) = &result {
                 tracing::warn!(%error, "cannot complete the formation of the cluster; retrying");
             }
-            sleep(if own.is_ready || result.is_err() {
-                INTERVAL
-            } else {
-                ELECTION_INTERVAL
-            })
+            sleep(
+                if own.is_ready && self.barrier == Barrier::Absent || result.is_err() {
+                    INTERVAL
+                } else {
+                    ELECTION_INTERVAL
+                },
+            )
             .await;
         }
         self.control.request(ShutdownMode::Restart);
@@ -117,6 +118,9 @@ impl Monitor {
     fn publish(&self) -> State {
         let status = self.node.status();
         let membership = self.node.leader_state().borrow().membership.clone();
+        let reserved = self.node.roster().reserved.into_values();
+        let reserved = reserved.map(|it| host_port(&it.peer_address).to_owned());
+        let is_takeover = matches!(self.record.source, Source::Etcd { .. });
         let state = State {
             own: Candidate {
                 name: self.name.clone(),
@@ -132,14 +136,20 @@ impl Monitor {
                     .keys()
                     .filter(|id| membership.is_voter(**id))
                     .count(),
-                awaited_voters: if self.gate.has(Cause::Forming) {
+                awaited_voters: if self.split.gate.has(Cause::Forming) {
                     self.record.majority
                 } else {
                     0
                 },
                 etcd_index: self.record.etcd_index,
                 is_unused: self.looks_unused(),
+                awaited_addresses: is_takeover.then(|| reserved.collect()),
             }),
+            etcd: EtcdLog {
+                data: self.record.etcd.clone(),
+                ..EtcdLog::default()
+            },
+            keeps_differing_data: is_takeover && fence::keeps_differing_data(&self.data),
             dissolved: self.record.dissolved,
             ..State::default()
         };
@@ -166,19 +176,23 @@ impl Monitor {
             address: url(&member.peer_address),
             is_learner: false,
         });
-        let is_unstarted = |listed: &&Listed| {
-            roster
-                .reserved
-                .values()
-                .any(|it| url(&it.peer_address) == listed.address)
-        };
         started
-            .chain(self.record.listed.iter().filter(is_unstarted).cloned())
+            .chain(self.unstarted().into_iter().cloned())
             .collect()
     }
 
+    fn unstarted(&self) -> Vec<&Listed> {
+        let reserved = self.node.roster().reserved;
+        let is_reserved = |it: &&Listed| {
+            reserved
+                .values()
+                .any(|other| host_port(&other.peer_address) == host_port(&it.address))
+        };
+        self.record.listed.iter().filter(is_reserved).collect()
+    }
+
     fn must_reserve(&self) -> bool {
-        self.record.is_elected() && !self.record.has_reserved && self.predecessors.is_empty()
+        self.record.is_elected() && !self.record.has_reserved && self.split.predecessors.is_empty()
     }
 
     /// Lists the other initial members as unstarted, so that each joins with its role.
@@ -224,109 +238,99 @@ impl Monitor {
             );
             Box::pin(updated).await.map_err(|error| failed(&error))?;
         }
-        let record = Record {
-            has_reserved: true,
-            ..self.record.clone()
-        };
-        record.write(&self.data).map(|()| self.record = record)
+        self.update(|record| record.has_reserved = true)
     }
 
-    /// Leaves an unused cluster, or refuses clients, if members with other data list this node.
-    async fn check(&mut self, own: &State, peers: &[Peer]) -> Result<(), CommandError> {
-        let cluster = own.cluster.clone().unwrap_or_default();
-        let mut others = election::running(own, peers);
-        others.retain(|(peer, other)| {
-            peer.lists_this_node && other.id != cluster.id && !self.predecessors.contains(&other.id)
-        });
-        let larger = others
-            .iter()
-            .find(|(_, other)| other.voters > cluster.voters && !other.is_unused);
-        self.set_listed_elsewhere(larger.copied())?;
-        let waits_with_data = |peer: &Peer| {
-            peer.lists_this_node
-                && peer.state.cluster.is_none()
-                && peer.state.source != Source::Empty
-        };
-        let is_wanted = peers.iter().any(waits_with_data)
-            || others
-                .iter()
-                .any(|(_, other)| !other.is_unused || other.voters > cluster.voters);
-        let is_dissolved = peers
-            .iter()
-            .any(|peer| peer.state.dissolved == Some(cluster.id));
-        if self.may_leave
-            && cluster.is_unused
-            && (is_dissolved
-                || is_wanted && self.dissolve().await.map_err(|error| failed(&error))?)
-        {
-            tracing::warn!("leaving this empty cluster to join the members that have data");
-            let mut record = Record {
-                id: random_nonzero(),
-                dissolved: Some(cluster.id),
-                ..Record::default()
-            };
-            record.leave(&self.data)?;
-            self.record = record;
-        }
-        Ok(())
-    }
-
-    /// Refuses clients while there is a `larger` cluster, also across a restart.
-    fn set_listed_elsewhere(
-        &mut self,
-        larger: Option<(&Peer, &Cluster)>,
-    ) -> Result<(), CommandError> {
-        let is_starting = Instant::now() < self.settled_at;
-        if larger.is_none() && is_starting {
-            return Ok(());
-        }
-        self.settled_at = Instant::now();
-        if (self.gate.set(Cause::ListedElsewhere, larger.is_some()) || is_starting)
-            && let Some((peer, other)) = larger
-        {
-            tracing::error!(
-                member = peer.address,
-                cluster = other.name,
-                "refusing clients, because a larger cluster lists this node as its member. To join \
-                 it, empty this node's directory; otherwise stop it, or remove this node from it"
-            );
-        }
-        if self.record.is_listed_elsewhere != larger.is_some() {
-            let record = Record {
-                is_listed_elsewhere: larger.is_some(),
-                ..self.record.clone()
-            };
+    /// Changes the record, unless it cannot be stored.
+    fn update(&mut self, change: impl FnOnce(&mut Record)) -> Result<(), CommandError> {
+        let mut record = self.record.clone();
+        change(&mut record);
+        if record != self.record {
             record.write(&self.data)?;
             self.record = record;
         }
         Ok(())
     }
 
-    /// Makes the cluster refuse all writes, unless it has been used. Returns whether it does.
-    async fn dissolve(&self) -> Result<bool, NodeError> {
-        let is_unused = async || {
-            self.node.caught_up(deadline()).await?;
-            Ok::<_, NodeError>(self.node.lease_count(deadline()).await? == 0 && self.looks_unused())
-        };
-        let change = async |change| {
-            Box::pin(self.node.change_alarm(&Principal::Node, change, deadline())).await
-        };
-        if !is_unused().await? {
-            return Ok(false);
+    /// Leaves an unused cluster, or refuses clients, if members with other data list this node.
+    async fn check(&mut self, own: &State, mut peers: Vec<Peer>) -> Result<(), CommandError> {
+        let mut cluster = own.cluster.clone().unwrap_or_default();
+        if own.is_takeover() && own.is_ready {
+            self.control
+                .exchange
+                .report(report::running(own, &cluster, &peers, &self.unstarted()));
         }
+        // The members of a cluster from which this one was recovered still list this node.
+        let is_predecessor = |it: &Cluster| self.split.predecessors.contains(&ClusterId(it.id));
+        peers.retain(|peer| !peer.state.cluster.as_ref().is_some_and(is_predecessor));
+        self.check_split(own, &cluster, &peers)?;
+        cluster.is_unused &= self.may_leave;
+        let step = |cluster: &Cluster| dissolution::next_step(own, cluster, &peers, self.barrier);
+        if step(&cluster) != Step::Stay && !dissolution::is_dissolved(&cluster, &peers) {
+            cluster.is_unused &= self.is_unused().await.map_err(|error| failed(&error))?;
+        }
+        self.dissolve(step(&cluster), cluster.id).await
+    }
+
+    /// Refuses clients while a larger cluster lists this node, also across a restart.
+    fn check_split(
+        &mut self,
+        own: &State,
+        cluster: &Cluster,
+        peers: &[Peer],
+    ) -> Result<(), CommandError> {
+        let rivals = dissolution::rivals(own, cluster, peers).into_iter();
+        let larger = rivals.filter(|(_, other)| other.voters > cluster.voters && !other.is_unused);
+        let larger: Vec<_> = larger
+            .map(|(peer, other)| Foreign::member(&peer.address, &other.name, ClusterId(other.id)))
+            .collect();
+        if larger.is_empty() && Instant::now() < self.settled_at {
+            return Ok(());
+        }
+        self.settled_at = Instant::now();
+        let refuses_clients = self.split.report(Cause::ListedElsewhere, &larger, true);
+        self.update(|record| record.is_listed_elsewhere = refuses_clients)
+    }
+
+    /// Takes one step. The barrier is a `CORRUPT` alarm of this node.
+    async fn dissolve(&mut self, step: Step, cluster: u64) -> Result<(), CommandError> {
         let (kind, node) = (AlarmKind::Corrupt, self.node.status().node);
-        change(AlarmChange::Raise(Alarm {
-            kind,
-            node,
-            automatic: false,
-        }))
-        .await?;
-        if is_unused().await? {
-            return Ok(true);
+        let (change, barrier) = match step {
+            Step::Stay => return Ok(()),
+            Step::Store => (None, Barrier::Stored),
+            Step::Raise => (
+                Some(AlarmChange::Raise(Alarm {
+                    kind,
+                    node,
+                    automatic: false,
+                })),
+                Barrier::Raised,
+            ),
+            Step::Cancel => (Some(AlarmChange::Clear { kind, node }), Barrier::Absent),
+            Step::Leave => {
+                tracing::warn!("leaving this empty cluster to join the members that have data");
+                let mut record = Record {
+                    id: random_nonzero(),
+                    dissolved: Some(cluster),
+                    ..Record::default()
+                };
+                return record.leave(&self.data).map(|()| self.record = record);
+            }
+        };
+        if let Some(change) = change {
+            // After a failure, the barrier may or may not exist.
+            self.barrier = Barrier::Stored;
+            let changed = Box::pin(self.node.change_alarm(&Principal::Node, change, deadline()));
+            changed.await.map_err(|error| failed(&error))?;
         }
-        change(AlarmChange::Clear { kind, node })
-            .await
-            .map(|_cleared| false)
+        self.update(|record| record.is_dissolving = barrier != Barrier::Absent)?;
+        self.barrier = barrier;
+        Ok(())
+    }
+
+    async fn is_unused(&self) -> Result<bool, NodeError> {
+        self.node.caught_up(deadline()).await?;
+        Ok(self.node.lease_count(deadline()).await? == 0 && self.looks_unused())
     }
 
     /// Judges by the applied state, which may lag.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use hstore_api::{Takeover, TakeoverPhase};
 use hstore_client::AdminClient;
 use hstore_core::error::ErrorCode;
 use hstore_core::peer_url::with_scheme;
@@ -19,7 +20,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::state::{Cluster, Listed, Peer, Source, State};
+use super::state::{Cluster, Listed, Peer, State};
 use crate::serve::admission::enroll::connect_peer;
 
 /// The time between probes during an election, and at any other time.
@@ -63,6 +64,7 @@ struct Tables {
     senders: BTreeMap<String, Instant>,
     /// An etcd member that lists this one, and the time of its last request.
     etcd: Option<(String, Instant)>,
+    takeover: Option<Takeover>,
 }
 
 impl Exchange {
@@ -99,6 +101,50 @@ impl Exchange {
 
     pub(super) fn publish(&self, state: &State) {
         self.lock().own = Some(state.clone());
+    }
+
+    pub(crate) fn takeover(&self) -> Option<Takeover> {
+        self.lock().takeover.clone()
+    }
+
+    /// Publishes the progress of the takeover, and logs it if it has changed.
+    pub(super) fn report(&self, takeover: Option<Takeover>) {
+        if std::mem::replace(&mut self.lock().takeover, takeover.clone()) == takeover {
+            return;
+        }
+        let Some(Takeover {
+            phase,
+            on_etcd,
+            tolerated_failures,
+            next_step,
+            problem,
+            ..
+        }) = takeover
+        else {
+            return tracing::info!(
+                phase = TakeoverPhase::Complete.as_str(),
+                "takeover from etcd"
+            );
+        };
+        let (phase, on_etcd) = (phase.as_str(), on_etcd.join(","));
+        if problem.is_some() {
+            tracing::error!(
+                phase,
+                on_etcd,
+                tolerated_failures,
+                problem,
+                next_step,
+                "takeover from etcd"
+            );
+        } else {
+            tracing::info!(
+                phase,
+                on_etcd,
+                tolerated_failures,
+                next_step,
+                "takeover from etcd"
+            );
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Tables> {
@@ -187,6 +233,12 @@ impl Probes {
             .all(|(latest, _)| read(latest).is_some())
     }
 
+    /// Returns why `address` does not respond.
+    pub(super) fn error(&self, address: &str) -> Option<CommandError> {
+        let (_, (latest, _)) = self.tasks.iter().find(|((it, _), _)| it == address)?;
+        read(latest)?.err()
+    }
+
     /// Returns the errors of the addresses that do not respond.
     pub(super) fn errors(&self) -> impl Iterator<Item = CommandError> {
         self.tasks
@@ -239,8 +291,7 @@ impl Poller {
         let Some(own) = own else {
             return INTERVAL;
         };
-        let may_run_etcd =
-            matches!(own.source, Source::Etcd { .. }) && !senders.contains_key(&self.address);
+        let may_run_etcd = own.is_takeover() && !senders.contains_key(&self.address);
         match (&own.cluster, has_responded) {
             (None, true) => ELECTION_INTERVAL,
             (None, false) if may_run_etcd => ETCD_INTERVAL,

@@ -9,7 +9,7 @@ use hstore_storage::os::MirroredFile;
 use hstore_term::{CommandError, IoContext as _, command_error};
 use serde::{Deserialize, Serialize};
 
-use super::state::{Candidate, Listed, Source};
+use super::state::{Candidate, EtcdContents, Listed, Source};
 
 pub(in crate::serve) const FILE: MirroredFile = MirroredFile {
     name: "formation",
@@ -31,7 +31,7 @@ const NODE_ENTRIES: [&str; 9] = [
 ];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(in crate::serve) struct Record {
     /// The ID of this member's candidacy.
     pub(super) id: u64,
     pub(super) vote: Option<Candidate>,
@@ -52,7 +52,13 @@ pub(super) struct Record {
     /// The unused cluster that it has left.
     pub(super) dissolved: Option<u64>,
     /// The subdirectory to which the node's files are being moved.
-    pub(super) moving_to: Option<String>,
+    pub(in crate::serve) moving_to: Option<String>,
+    /// Whether its cluster may have a barrier against writes that this member has raised.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_dissolving: bool,
+    /// The state that the cluster took over, with which late members compare theirs.
+    #[serde(default, skip_serializing_if = "EtcdContents::is_unknown")]
+    pub(super) etcd: EtcdContents,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -62,7 +68,7 @@ struct Stored<T> {
 }
 
 impl Record {
-    pub(super) fn read(data: &Path) -> Result<Option<Record>, CommandError> {
+    pub(in crate::serve) fn read(data: &Path) -> Result<Option<Record>, CommandError> {
         let path = data.join(FILE.name);
         let bytes = match FILE.read(data) {
             Err(error)
@@ -99,7 +105,12 @@ impl Record {
             .io_context(path.display())
     }
 
-    pub(super) fn is_elected(&self) -> bool {
+    /// Returns the other member that may count this one's vote, and so relies on its fence.
+    pub(super) fn supported_founder(&self) -> Option<&str> {
+        Some(&self.vote.as_ref().filter(|_| !self.is_elected())?.name)
+    }
+
+    pub(in crate::serve) fn is_elected(&self) -> bool {
         self.vote.as_ref().is_some_and(|vote| vote.id == self.id)
     }
 

@@ -1,8 +1,10 @@
 //! What the members tell each other while they form a cluster. It travels as JSON in the metadata
 //! of `Discovery.Probe` (docs/formats.md).
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use hstore_etcd_snapshot::Fingerprint;
 use serde::{Deserialize, Serialize};
 
 /// A member that `--initial-cluster` or etcd's directory lists.
@@ -47,6 +49,7 @@ pub(super) struct Candidate {
 
 /// A member's place in etcd's cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct EtcdLog {
     pub(super) member: u64,
     /// The sorted IDs of etcd's voters.
@@ -54,6 +57,37 @@ pub(super) struct EtcdLog {
     pub(super) commit_index: u64,
     /// The term and index of the last entry. It is set only once the directory is fenced.
     pub(super) last: Option<(u64, u64)>,
+    /// The host and port of its peer URL.
+    pub(super) address: Option<String>,
+    pub(super) data: EtcdContents,
+    /// The candidates whose responses it has received and compared. Release 0.2.0 does not tell.
+    pub(super) compared: Option<BTreeSet<u64>>,
+    /// Whether each member with a common revision has the same data, by etcd's ID.
+    pub(super) verdicts: BTreeMap<u64, bool>,
+}
+
+impl EtcdLog {
+    pub(super) fn name(&self, member: u64) -> &str {
+        self.data
+            .members
+            .get(&member)
+            .map_or("a member", String::as_str)
+    }
+}
+
+/// The committed state in a member's etcd directory or, once it runs, in that of its founder.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct EtcdContents {
+    /// The names of the members, by etcd's ID.
+    pub(super) members: BTreeMap<u64, String>,
+    /// It is set once the data is verified.
+    pub(super) fingerprint: Option<Fingerprint>,
+}
+
+impl EtcdContents {
+    pub(super) fn is_unknown(&self) -> bool {
+        self.members.is_empty()
+    }
 }
 
 /// The cluster of a running member.
@@ -69,6 +103,8 @@ pub(super) struct Cluster {
     pub(super) etcd_index: u64,
     /// Whether it was founded without data, and has no keys, leases or users.
     pub(super) is_unused: bool,
+    /// After a takeover, the hosts and ports of the members that have yet to join.
+    pub(super) awaited_addresses: Option<Vec<String>>,
 }
 
 /// A member's response to a probe.
@@ -93,9 +129,15 @@ pub(super) struct State {
     pub(super) cluster: Option<Cluster>,
     /// An unused cluster that accepts no more writes, and that its members must leave.
     pub(super) dissolved: Option<u64>,
+    /// Whether it still has files of etcd that differed from its cluster's data.
+    pub(super) keeps_differing_data: bool,
 }
 
 impl State {
+    pub(super) fn is_takeover(&self) -> bool {
+        matches!(self.source, Source::Etcd { .. })
+    }
+
     pub(super) fn is_elected(&self) -> bool {
         self.vote.as_ref() == Some(&self.own)
     }

@@ -30,6 +30,7 @@ use self::locate::Locator;
 use super::admission::enroll::NodeCredentials;
 use super::admission::join;
 use super::decision::Facts;
+use super::directory::Directory;
 use super::options::JoinOptions;
 use super::progress::Progress;
 use super::security;
@@ -89,12 +90,13 @@ impl StartPlan {
         })
     }
 
-    /// Returns the facts for the startup decision. `identity` is that of the data directory.
-    pub(super) fn facts<'a>(&'a self, identity: Option<&'a Identity>) -> Facts<'a> {
+    /// Returns the facts for the startup decision.
+    pub(super) fn facts<'a>(&'a self, directory: &'a Directory, has_etcd_flags: bool) -> Facts<'a> {
         let record = self.location.record.as_ref();
         let join_hosts = record.and_then(|record| record.joining.as_ref());
         Facts {
-            identity,
+            directory,
+            has_etcd_flags,
             wanted_cluster: self.settings.cluster.as_deref(),
             join_cluster: self.join.as_ref(),
             host_cluster: self.host_cluster.as_ref(),

@@ -2,13 +2,13 @@
 //! leaves no data directory behind.
 
 use hstore_node::Stage;
-use hstore_runtime::data_dir::read_identity;
 use hstore_term::CommandError;
 
 use super::{StartPlan, with_fresh_start};
 use crate::ports::ListenHosts;
 use crate::route;
 use crate::serve::decision::{Decision, decide};
+use crate::serve::directory::Directory;
 use crate::serve::security;
 
 /// The decisions that are made, and can fail, before the data directory is created.
@@ -23,11 +23,14 @@ impl Preflight {
     pub(crate) fn check(plan: &StartPlan) -> Result<Preflight, CommandError> {
         let (settings, security) = (&plan.settings, &plan.security);
         super::open_files::check(&plan.location.data)?;
-        // A damaged identity is reported once the directory is locked.
-        let identity = read_identity(&plan.location.data).ok().flatten();
-        let decision = decide(plan.facts(identity.as_ref()));
+        // Damage is reported once the directory is locked.
+        let directory = Directory::read(&plan.location.data).unwrap_or(Directory::Empty(None));
+        let decision = decide(plan.facts(&directory, false));
         let is_waiting = matches!(decision, Ok(Decision::Wait { .. }));
-        let stage = identity.map_or(Stage::Drawn, |identity| identity.stage);
+        let stage = match &directory {
+            Directory::Member(own) | Directory::Restored(own) => own.stage,
+            _ => Stage::Drawn,
+        };
         let recorded = plan.location.record.as_ref();
         let neighbors: Vec<&String> = match &plan.join {
             Some(view) => Vec::from_iter(view.responding_member().map(|other| &other.peer_address)),

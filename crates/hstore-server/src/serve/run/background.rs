@@ -13,7 +13,7 @@ use hstore_tls::JoinToken;
 
 use crate::admin_credentials;
 use crate::render::Banner;
-use crate::serve::formation;
+use crate::serve::directory::Directory;
 use crate::serve::progress::{Progress, wait_until_ready};
 
 /// Spawns a background node and waits until it is ready, or returns `None` if it has to wait for
@@ -87,7 +87,7 @@ pub(crate) fn reexec(data: &Path, background: bool, shell: bool, json: bool) -> 
         Err(err) => return err,
     };
     let mut command = Command::new(program);
-    if formation::is_leaving(data) {
+    if matches!(Directory::read(data), Ok(Directory::Leaving)) {
         // Only etcd's command line lists the members to join.
         let mut arguments = std::env::args_os();
         command

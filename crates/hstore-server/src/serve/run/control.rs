@@ -90,6 +90,10 @@ impl hstore_api::Lifecycle for ShutdownHandle {
         self.exchange.respond(message)
     }
 
+    fn takeover(&self) -> Option<hstore_api::Takeover> {
+        self.exchange.takeover()
+    }
+
     fn etcd_request(&self, peer_urls: &str) {
         self.exchange.record_etcd(peer_urls);
     }

@@ -23,16 +23,15 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    /// Adds or removes a cause, and returns whether that is a change.
-    pub(crate) fn set(&self, cause: Cause, applies: bool) -> bool {
+    /// Adds or removes a cause.
+    pub(crate) fn set(&self, cause: Cause, applies: bool) {
         let mut causes = self.causes.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_changed = if applies {
-            causes.insert(cause)
+        if applies {
+            causes.insert(cause);
         } else {
-            causes.remove(&cause)
-        };
+            causes.remove(&cause);
+        }
         self.is_closed.store(!causes.is_empty(), Ordering::Relaxed);
-        has_changed
     }
 
     pub(crate) fn has(&self, cause: Cause) -> bool {

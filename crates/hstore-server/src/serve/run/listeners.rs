@@ -11,7 +11,8 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::gate::Gate;
-use super::seeds::{self, SplitGuard};
+use super::seeds;
+use super::split::SplitDetector;
 use super::standby::StandbyConfig;
 use crate::ports::{Ports, Purpose};
 use crate::serve::plan::open_files::connection_threads;
@@ -36,13 +37,16 @@ impl Listeners {
         ports: Ports,
         settings: &Settings,
         certificates: &Certificates,
-        gate: Arc<Gate>,
+        split: &Arc<SplitDetector>,
     ) -> Result<Listeners, CommandError> {
         let (node, security) = (context.node.clone(), certificates.security.clone());
-        let guard = SplitGuard::new(&node, settings, &certificates.data, Arc::clone(&gate))?;
+        let gate = Arc::clone(&split.gate);
+        let seeds = (!settings.seeds.is_empty())
+            .then(|| seeds::monitor(node.clone(), security.clone(), settings, Arc::clone(split)));
         let options = ApiOptions {
             security: security.clone(),
             forming: Arc::clone(&gate.is_closed),
+            foreign_seeds: Arc::clone(&split.published),
             keepalive: settings.keepalive,
             sends_etcd_snapshots: settings.sends_etcd_snapshots,
             uses_bcrypt: settings.uses_bcrypt,
@@ -57,7 +61,7 @@ impl Listeners {
             standby: StandbyConfig::new(&context, certificates),
         };
         context.settings.streams_max = settings.streams_max;
-        let api = Api::new(context, options.clone(), settings.connections_max);
+        let api = Api::new(context, options, settings.connections_max);
         let threads = ConnectionThreads::start(connection_threads()).map_err(resource_error)?;
         for (purpose, socket) in ports.sockets(settings).map_err(resource_error)? {
             this.standby
@@ -96,15 +100,8 @@ impl Listeners {
                 Err(error) => tracing::warn!(%error, "joining nodes will need this node's address"),
             }
         }
-        if !settings.seeds.is_empty() {
-            let seeds = settings.seeds.clone();
-            this.spawn(seeds::monitor(
-                node,
-                security,
-                seeds,
-                options.foreign_seeds,
-                guard,
-            ));
+        if let Some(seeds) = seeds {
+            this.spawn(seeds);
         }
         Ok(this)
     }

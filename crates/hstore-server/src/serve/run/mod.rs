@@ -11,5 +11,6 @@ mod seeds;
 pub(super) mod self_repair;
 pub(super) mod server;
 pub(super) mod shutdown;
+pub(super) mod split;
 mod standby;
 pub(super) mod supervisor;

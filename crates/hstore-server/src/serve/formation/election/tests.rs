@@ -1,15 +1,12 @@
-//! Tables of single steps, and elections with random delays and restarts.
-
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
+//! Tables of single steps.
 
 use super::*;
 use crate::serve::formation::state::EtcdLog;
 
-const ETCD: Source = Source::Etcd { cluster: 7 };
-const SNAPSHOT: Source = Source::Snapshot { revision: 9 };
+pub(super) const ETCD: Source = Source::Etcd { cluster: 7 };
+pub(super) const SNAPSHOT: Source = Source::Snapshot { revision: 9 };
 
-fn member(number: usize, of: usize, source: Source) -> State {
+pub(super) fn member(number: usize, of: usize, source: Source) -> State {
     let id = number as u64;
     State {
         own: Candidate {
@@ -29,7 +26,7 @@ fn member(number: usize, of: usize, source: Source) -> State {
     }
 }
 
-fn peer(state: State) -> Peer {
+pub(super) fn peer(state: State) -> Peer {
     Peer {
         address: state.own.name.clone(),
         state,
@@ -38,86 +35,57 @@ fn peer(state: State) -> Peer {
     }
 }
 
-/// Runs an election in which each member sees old states of the others. Returns the founders.
-fn simulate(mut members: Vec<State>, logs: &[(u64, u64)], rng: &mut StdRng) -> Vec<usize> {
-    let size = members.len();
-    let mut seen: Vec<Vec<Option<Peer>>> = vec![vec![None; size]; size];
-    for round in 0..1500 {
-        let (this, other) = (rng.random_range(0..size), rng.random_range(0..size));
-        let is_faulty = round < 300;
-        if this != other {
-            let is_listed = other < members[this].listed_voters;
-            let response = Peer {
-                is_listed,
-                ..peer(members[other].clone())
-            };
-            seen[this][other] = Some(response).filter(|_| !is_faulty || rng.random_bool(0.6));
-        }
-        let own = &mut members[this];
-        if is_faulty && own.vote.is_none() && rng.random_bool(0.05) {
-            // A candidacy is not stored before the vote.
-            own.own.id = rng.random();
-        }
-        let peers: Vec<Peer> = seen[this].iter().flatten().cloned().collect();
-        own.reaches_majority = reaches_majority(own, &peers);
-        match next_step(own, &peers) {
-            Step::Fence => own.etcd.last = Some(logs[this]),
-            Step::Vote(candidate) => own.vote = Some(candidate),
-            Step::Withdraw => (own.vote, own.own.id) = (None, rng.random()),
-            Step::Found | Step::Join(_) | Step::Wait(_) => {}
-        }
-        if !is_faulty && members.iter().any(State::is_elected) {
-            break;
-        }
-    }
-    (0..size)
-        .filter(|number| members[*number].is_elected())
-        .collect()
-}
-
 #[test]
-fn takeover_elects_one_founder_with_every_committed_entry() {
-    for seed in 0..300 {
-        let mut rng = StdRng::seed_from_u64(seed);
-        let size = rng.random_range(1..=5);
-        let mut logs: Vec<_> = (0..size)
-            .map(|_| (rng.random_range(2..4), rng.random_range(0..4)))
-            .collect();
-        let replaced = rng.random_range(size / 2 + 1..=size);
-        let members = (0..replaced)
-            .map(|number| member(number, size, ETCD))
-            .collect();
-        let founders = simulate(members, &logs, &mut rng);
-        assert_eq!(founders.len(), 1, "seed {seed}");
-        let chosen = logs[founders[0]];
-        logs.sort_unstable();
-        assert!(
-            chosen >= logs[(size - 1) / 2],
-            "seed {seed}: {chosen:?} of {logs:?}"
-        );
-    }
-}
-
-#[test]
-fn restores_elect_one_founder_with_the_lists_of_kubeadm() {
-    for seed in 0..50 {
-        let members = (0..5)
-            .rev()
-            .map(|name| member(name, 5 - name, SNAPSHOT))
-            .collect();
-        assert_eq!(
-            simulate(members, &[], &mut StdRng::seed_from_u64(seed)),
-            [0],
-            "seed {seed}"
-        );
-    }
-}
-
-#[test]
-fn minority_elects_no_founder() {
-    for source in [Source::Empty, SNAPSHOT, ETCD] {
-        let members = (0..2).map(|number| member(number, 4, source)).collect();
-        assert!(simulate(members, &[], &mut StdRng::seed_from_u64(1)).is_empty());
+fn member_fences_only_with_confirmed_data_and_a_peer_that_reaches_it() {
+    type Change = fn(&mut State, &mut State, &mut Vec<Peer>);
+    let cases: [(Change, &str); 8] = [
+        (|_, _, _| {}, "Fence"),
+        (
+            |_, other, _| other.etcd.compared = Some([].into()),
+            "1 of etcd's 3",
+        ),
+        (
+            |_, other, _| other.reaches_majority = false,
+            "m1 does not reach",
+        ),
+        (
+            |_, other, _| other.etcd.verdicts.clear(),
+            "at which to compare the data of m1",
+        ),
+        (
+            |_, other, _| other.etcd.verdicts.extend([(2, false)]),
+            "Run etcd on all members",
+        ),
+        (
+            |_, other, _| other.etcd.verdicts.extend([(0, false), (2, false)]),
+            "does not count",
+        ),
+        (
+            |_, _, more| {
+                more.push(peer(State {
+                    is_ready: false,
+                    ..member(2, 3, ETCD)
+                }))
+            },
+            "m2 to verify",
+        ),
+        (
+            |own, other, _| {
+                own.etcd.data.members.insert(0, String::new());
+                other.etcd.data.members.insert(1, String::new());
+            },
+            "Refuse",
+        ),
+    ];
+    for (change, expected) in cases {
+        let (mut own, mut other, mut peers) = (member(0, 3, ETCD), member(1, 3, ETCD), Vec::new());
+        (other.etcd.compared, other.etcd.verdicts) = (Some([0].into()), [(0, true)].into());
+        (other.reaches_majority, other.etcd.commit_index) = (true, 1);
+        change(&mut own, &mut other, &mut peers);
+        peers.push(peer(other));
+        observe(&mut own, &peers, |_| None);
+        let step = format!("{:?}", next_step(&own, &peers));
+        assert!(step.contains(expected), "{expected}: {step}");
     }
 }
 

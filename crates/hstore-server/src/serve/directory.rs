@@ -1,0 +1,74 @@
+//! Classifies a data directory for the startup decision. It changes no file.
+
+use std::path::Path;
+
+use hstore_etcd_snapshot::is_etcd_directory;
+use hstore_node::{Identity, Stage};
+use hstore_runtime::data_dir::{ETCD_KEPT, has_member_files, read_identity};
+use hstore_runtime::{StartRecord, recovery};
+use hstore_term::CommandError;
+
+use super::formation::fence::{STAGING, is_fenced};
+use super::formation::record::Record;
+
+/// The state of a data directory.
+#[derive(Clone, Debug)]
+pub(super) enum Directory {
+    /// No data. An earlier attempt that reached no cluster may have left an identity.
+    Empty(Option<Identity>),
+    /// The files of an etcd member, in place or fenced, and not yet converted.
+    Etcd,
+    /// A restored or imported node that has neither run nor been elected as a founder.
+    Restored(Identity),
+    /// A node that belongs to a cluster, or has an ID with which to join it.
+    Member(Identity),
+    /// A node that has given up its files to join another cluster.
+    Leaving,
+    /// A member's files without its identity.
+    LostIdentity,
+    /// hstore's files beside a new `member/` of etcd, from a restore that replaced only that.
+    Mixed,
+}
+
+impl Directory {
+    pub(super) fn read(data: &Path) -> Result<Directory, CommandError> {
+        let record = Record::read(data)?;
+        if record.as_ref().is_some_and(|it| it.moving_to.is_some()) {
+            return Ok(Directory::Leaving);
+        }
+        let (has_etcd, has_kept) = (
+            is_etcd_directory(data),
+            is_etcd_directory(&data.join(ETCD_KEPT)),
+        );
+        Ok(match read_identity(data)? {
+            _ if has_etcd && has_kept => Directory::Mixed,
+            Some(identity) if identity.stage != Stage::Drawn => {
+                let has_run =
+                    StartRecord::read(data)?.is_none_or(|it| !it.client_address.is_empty());
+                match record {
+                    Some(_) if has_etcd => Directory::Mixed,
+                    Some(record) if record.is_elected() => Directory::Member(identity),
+                    _ if has_run || !recovery::predecessors(data)?.is_empty() => {
+                        Directory::Member(identity)
+                    }
+                    _ => Directory::Restored(identity),
+                }
+            }
+            // A conversion moves its data into place just before its identity.
+            None if has_member_files(data) && !data.join(STAGING).join("identity").exists() => {
+                Directory::LostIdentity
+            }
+            _ if has_etcd || has_kept && is_fenced(data) => Directory::Etcd,
+            unassigned => Directory::Empty(unassigned),
+        })
+    }
+}
+
+/// Returns whether `data` holds the state of a member, so that the `--initial` flags may be stale.
+pub(crate) fn has_state(data: &Path) -> bool {
+    // The start reports an unreadable directory.
+    !matches!(
+        Directory::read(data),
+        Ok(Directory::Empty(_) | Directory::Leaving)
+    )
+}

@@ -1,0 +1,332 @@
+//! Takes the steps of the election, and serves the ports meanwhile.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hstore_api::WaitingApi;
+use hstore_core::error::ErrorCode;
+use hstore_proto::hstore::v1::ProbeResponse;
+use hstore_runtime::StartRecord;
+use hstore_term::{CommandError, command_error};
+use tokio::sync::watch;
+use tokio::task::block_in_place;
+use tokio::time::{Instant, sleep};
+
+use super::EtcdStart;
+use super::agreement::Agreement;
+use super::election::{self, Step};
+use super::etcd_data::removed_member;
+use super::etcd_peers::EtcdPeers;
+use super::member::Member;
+use super::probes::{self, Probes};
+use super::report::{self, Obstacle};
+use super::state::{Peer, Source, State};
+use crate::commands;
+use crate::discover::ClusterView;
+use crate::ports::Purpose;
+use crate::serve::admission::Admission;
+use crate::serve::admission::enroll::describe_peer;
+use crate::serve::admission::rounds::Rounds;
+use crate::serve::admission::waiting::WaitingListeners;
+use crate::serve::directory::Directory;
+
+/// How long a member listens for members that list it before it helps to found a cluster. They need
+/// not be in its own list, and may run etcd, which dials its peers ten times a second.
+const LISTEN_TIME: Duration = probes::INTERVAL.saturating_add(Duration::from_millis(250));
+
+/// How long a member looks for a running cluster before it verifies etcd's data.
+const FIRST_ROUND_MAX: Duration = Duration::from_millis(200);
+
+/// A connection that fails for a shorter time is not reported, because members restart.
+const FAILURE_TIME: Duration = Duration::from_secs(3);
+
+/// A start with etcd's command line, in a locked directory that has no cluster yet.
+pub(in crate::serve) struct Formation<'a> {
+    node: &'a Admission<'a>,
+    start: &'a EtcdStart,
+    member: Member,
+    probes: Probes,
+    etcd_peers: EtcdPeers,
+    api: WaitingApi,
+    listeners: WaitingListeners,
+    serves_clients: bool,
+    /// Whether this member was found to differ from a majority of etcd's voters.
+    has_diverged: bool,
+    failing_since: Option<Instant>,
+}
+
+impl Formation<'_> {
+    /// Waits without a time limit. Returns the cluster to join, or `None` once this member has
+    /// written the first node of a new one.
+    pub(in crate::serve) async fn run(
+        node: &mut Admission<'_>,
+        directory: &Directory,
+        record: &mut StartRecord,
+    ) -> Result<Option<ClusterView>, CommandError> {
+        let start = node
+            .options
+            .etcd
+            .as_ref()
+            .expect("only etcd's command line forms a cluster");
+        commands::record_forced(node.data, start.forces_new_cluster)?;
+        let member = block_in_place(|| Member::open(node.data, directory, &record.name, start))?;
+        if let Some(address) = member.etcd_address() {
+            node.ports.peer.advertised = address;
+        }
+        let (exchange, address) = (&node.control.exchange, &node.ports.peer.advertised);
+        exchange.publish(&member.state);
+        let identity = watch::Sender::new(ProbeResponse {
+            incarnation: member.state.own.id,
+            name: record.name.clone(),
+            peer_address: address.clone(),
+            client_address: node.ports.client.advertised.clone(),
+            ..ProbeResponse::default()
+        });
+        let api = WaitingApi::new(node.security.clone(), identity.subscribe())
+            .with_lifecycle(Arc::new(node.control.clone()));
+        let etcd = member.etcd.as_ref().filter(|_| member.state.is_takeover());
+        let mut this = Formation {
+            node,
+            start,
+            probes: Probes::new(Arc::clone(exchange), node.security.clone(), address),
+            etcd_peers: etcd
+                .map(|it| EtcdPeers::new(&it.summary, node.security))
+                .unwrap_or_default(),
+            // A client that cannot be served yet uses another member while its connection is pending.
+            listeners: WaitingListeners::start(&api, node.ports, node.settings, |purpose| {
+                !matches!(purpose, Purpose::Client { .. } | Purpose::MixedClient)
+            })?,
+            member,
+            api,
+            serves_clients: false,
+            has_diverged: false,
+            failing_since: None,
+        };
+        let found = this.elect().await?;
+        block_in_place(|| match &found {
+            Some((peer, _view)) => this.member.prepare_join(&peer.state, this.has_diverged),
+            None => this
+                .member
+                .found(node.settings.cluster.clone().or(start.token.clone())),
+        })?;
+        this.listeners.release().await;
+        // Clients would not retry the errors of a learner, which a joining node is at first.
+        record.forming = found.is_some() || this.member.record.majority > 1;
+        Ok(found.map(|(_peer, view)| view))
+    }
+
+    /// Returns the cluster to join, or `None` once this member is elected.
+    async fn elect(&mut self) -> Result<Option<(Peer, ClusterView)>, CommandError> {
+        let (mut rounds, exchange) = (
+            Rounds::new(self.node.options.progress),
+            &self.node.control.exchange,
+        );
+        let is_takeover = self.member.state.is_takeover();
+        let is_forced = self.start.forces_new_cluster && self.member.state.source != Source::Empty;
+        if is_forced && !self.member.state.is_elected() {
+            block_in_place(|| self.member.verify(self.start))?;
+            self.member.vote(self.member.state.own.clone())?;
+        }
+        let must_listen = !self.start.members.is_empty() && !is_takeover;
+        loop {
+            let peers = self.probes.peers(&self.member.record.listed);
+            self.member.observe(&peers);
+            exchange.publish(&self.member.state);
+            let has_looked = (self.probes.has_tried_all() || rounds.elapsed() > FIRST_ROUND_MAX)
+                && (!must_listen || rounds.elapsed() > LISTEN_TIME);
+            let etcd = exchange.running_etcd().filter(|_| !is_takeover);
+            let mut reason = None;
+            match election::next_step(&self.member.state, &peers) {
+                Step::Found => {
+                    self.report(&peers, None);
+                    return Ok(None);
+                }
+                Step::Refuse => return Err(removed_member()),
+                Step::Join(members) => {
+                    for peer in members {
+                        match self.describe(peer, &self.member.state).await {
+                            Ok(view) => return Ok(Some((peer.clone(), view))),
+                            Err(error) => reason = Some(format!("cannot join yet: {error}")),
+                        }
+                    }
+                    // Each attempt opens new connections, but a takeover pauses writes.
+                    if !is_takeover {
+                        sleep(probes::INTERVAL).await;
+                    }
+                }
+                _ if !has_looked => {}
+                _ if !self.member.state.is_ready => self.verify(&peers).await?,
+                Step::Fence => block_in_place(|| self.member.fence())?,
+                Step::Vote(_) if etcd.is_some() => reason = etcd.as_deref().map(beside_etcd),
+                Step::Wait(_) if etcd.is_some() && peers.is_empty() => {
+                    reason = etcd.as_deref().map(beside_etcd)
+                }
+                Step::Vote(candidate) => block_in_place(|| self.member.vote(candidate))?,
+                Step::Withdraw => block_in_place(|| self.member.withdraw())?,
+                Step::Wait(cause) => reason = Some(explain(cause, &self.probes, is_takeover)),
+            }
+            if reason.is_some() {
+                self.report(&peers, reason.clone());
+                let own = &self.member.state;
+                if rounds.is_slow() || is_takeover && own.is_ready && own.etcd.last.is_none() {
+                    self.serve_clients().await?;
+                }
+            }
+            rounds.next(reason, probes::ELECTION_INTERVAL).await;
+        }
+    }
+
+    /// Verifies etcd's files, and compares them with the voters that still run etcd.
+    async fn verify(&mut self, peers: &[Peer]) -> Result<(), CommandError> {
+        self.report(peers, None);
+        let own = &self.member.state;
+        // Once etcd has lost its quorum, its revision stays, and it can hash while this member reads.
+        let is_stopped = own.listed_voters.saturating_sub(peers.len() + 1) < own.majority();
+        let hashes = is_stopped.then(|| self.etcd_peers.current_hashes());
+        block_in_place(|| self.member.verify(self.start))?;
+        let known = match hashes {
+            Some(hashes) => hashes.await.unwrap_or_default(),
+            None => BTreeMap::new(),
+        };
+        if let Some(own) = self
+            .member
+            .etcd
+            .as_ref()
+            .and_then(|it| it.checksums.as_ref())
+        {
+            let etcd = &mut self.member.state.etcd;
+            etcd.verdicts = self.etcd_peers.compare(own, &known).await;
+            for (id, is_same) in &etcd.verdicts {
+                tracing::info!(
+                    member = etcd.name(*id),
+                    is_same,
+                    "compared the data with etcd"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, peers: &[Peer], reason: Option<String>) {
+        let (own, listed) = (&self.member.state, &self.member.record.listed);
+        if !own.is_takeover() {
+            return;
+        }
+        self.has_diverged |= Agreement::new(own, peers).has_diverged(own.etcd.member);
+        let failure = self.connection_failure(peers).filter(|_| own.is_ready);
+        self.failing_since = failure
+            .as_ref()
+            .map(|_| self.failing_since.unwrap_or_else(Instant::now));
+        let connection = failure.filter(|_| {
+            self.failing_since
+                .is_some_and(|it| it.elapsed() > FAILURE_TIME)
+        });
+        let (runs_etcd, obstacle) = (
+            |url: &str| self.etcd_peers.is_up(url),
+            Obstacle { reason, connection },
+        );
+        self.node.control.exchange.report(Some(report::waiting(
+            own, peers, listed, runs_etcd, obstacle,
+        )));
+    }
+
+    /// Describes a link to another voter that does not work in both directions.
+    fn connection_failure(&self, peers: &[Peer]) -> Option<String> {
+        let voters = || self.member.record.listed.iter().filter(|it| !it.is_learner);
+        let is_dialed_by_etcd = self.node.control.exchange.running_etcd().is_some();
+        voters().find_map(|other| {
+            let (name, address) = (&other.name, &other.address);
+            let is_dialed = match peers.iter().find(|peer| peer.address == *address) {
+                Some(peer) => {
+                    peer.lists_this_node
+                        || peer.state.reaches_majority
+                        || peer.state.cluster.is_some()
+                }
+                None if self.etcd_peers.is_up(address) => is_dialed_by_etcd,
+                None => {
+                    return Some(format!(
+                        "this member cannot connect to {name}: {}",
+                        self.probes.error(address)?
+                    ));
+                }
+            };
+            let own = &self.node.ports.peer.advertised;
+            (!is_dialed).then(|| format!("{name} cannot connect to this member's peer URL, {own}"))
+        })
+    }
+
+    /// Describes the cluster that `peer` reported, if this member may join it.
+    async fn describe(&self, peer: &Peer, own: &State) -> Result<ClusterView, CommandError> {
+        let view = describe_peer(self.node.security, &peer.address).await?;
+        // Unlike a late member of the same restore, this one is meant to undo the writes since then.
+        if matches!(own.source, Source::Snapshot { .. })
+            && view.members().any(|member| member.name == own.own.name)
+        {
+            return Err(command_error!(
+                ClusterMismatch,
+                "this member was restored, but its former cluster still runs at {}. To go back to \
+                 the snapshot, stop that cluster's members and restore or empty their directories. \
+                 To rejoin it, empty this member's",
+                peer.address
+            ));
+        }
+        let is_same = peer
+            .state
+            .cluster
+            .as_ref()
+            .is_some_and(|it| it.id == view.description.cluster_id);
+        let changed = || {
+            CommandError::new(
+                ErrorCode::ClusterMismatch,
+                format!("{} has left its cluster", peer.address),
+            )
+        };
+        is_same.then_some(view).ok_or_else(changed)
+    }
+
+    /// Serves all ports from now on, and forwards to etcd during a takeover.
+    async fn serve_clients(&mut self) -> Result<(), CommandError> {
+        if std::mem::replace(&mut self.serves_clients, true) {
+            return Ok(());
+        }
+        self.listeners.release().await;
+        let (node, mut api) = (self.node, self.api.clone());
+        let memory_bytes = node
+            .settings
+            .memory_bytes
+            .or(node.options.sources.memory_bytes);
+        // A diverged member fails its health check, so that a rollout stops while etcd has a quorum.
+        if !self.has_diverged
+            && let Some(forwarder) = self.member.forwarder(node.security, memory_bytes)
+        {
+            api = api.with_forwarder(forwarder, node.settings.connections_max);
+            tracing::info!("ready to serve client requests, by forwarding them to etcd");
+            node.supervisor.forwarding().await;
+        }
+        self.listeners = WaitingListeners::start(&api, node.ports, node.settings, |_| true)?;
+        Ok(())
+    }
+}
+
+fn beside_etcd(peer_urls: &str) -> String {
+    format!(
+        "etcd at {peer_urls} lists this node as its member, but this directory does not have its \
+         log. To take over, use etcd's --data-dir; to start a new cluster, stop that etcd"
+    )
+}
+
+/// Adds the first failure of a probe that the operator may have to fix.
+fn explain(reason: String, probes: &Probes, is_takeover: bool) -> String {
+    let is_rejection =
+        |error: &CommandError| matches!(error.code, ErrorCode::AuthFailed | ErrorCode::TlsFailed);
+    // Probes of a member that still runs etcd are expected to fail.
+    match probes
+        .errors()
+        .find(is_rejection)
+        .or(probes.errors().find(|_| !is_takeover))
+    {
+        Some(error) => format!("{reason}; {error}"),
+        None => reason,
+    }
+}

@@ -1,0 +1,156 @@
+//! Makes etcd refuse a data directory, and undoes that while no cluster depends on it.
+//!
+//! Invariants:
+//! - The directory never looks empty to etcd, which would start a new cluster in it.
+//! - None of etcd's files is changed or deleted.
+//! - Both directions can be repeated after a crash at any step, in either order.
+
+use std::path::Path;
+use std::{fs, io};
+
+use hstore_client::local::Registry;
+use hstore_etcd_snapshot::is_etcd_directory;
+use hstore_runtime::StartRecord;
+use hstore_runtime::data_dir::{ETCD_KEPT, lock_error};
+use hstore_storage::os::{OsDisk, replace_file};
+use hstore_term::{CommandError, IoContext as _, command_error};
+
+use super::record::{self, Record, move_entries};
+use crate::serve::directory::Directory;
+
+/// etcd 3.4 to 3.7 refuse a directory that has both of these entries, so creating one file fences it.
+pub(super) const MEMBER: &str = "member";
+const FENCE: &str = "proxy";
+
+const FENCE_TEXT: &str = "hstore has taken over this directory, and this file keeps etcd from \
+    starting in it.\nTo return to etcd, follow hstore's migration guide.\n";
+
+/// The subdirectory in which the founder converts the data.
+pub(in crate::serve) const STAGING: &str = "convert.tmp";
+
+/// Marks the kept files of a member whose data differed from the cluster's.
+const DIFFERS: &str = "DIFFERS";
+
+pub(in crate::serve) fn is_fenced(data: &Path) -> bool {
+    data.join(FENCE).is_file()
+}
+
+/// Durably fences the directory, and sets etcd's `entries` aside.
+pub(super) fn fence(data: &Path, entries: &[&str]) -> Result<(), CommandError> {
+    write(&data.join(FENCE), FENCE_TEXT)?;
+    let kept = data.join(ETCD_KEPT);
+    if !data.join(MEMBER).is_file() {
+        move_entries(data, &kept, entries)?;
+        tracing::info!(kept = %kept.display(), "fenced the directory; etcd can no longer start in it");
+    }
+    write(&data.join(MEMBER), FENCE_TEXT)
+}
+
+pub(super) fn mark_differing(data: &Path) -> Result<(), CommandError> {
+    let text = "This data differs from the data that hstore took over from another member.\n";
+    write(&data.join(ETCD_KEPT).join(DIFFERS), text)
+}
+
+pub(super) fn keeps_differing_data(data: &Path) -> bool {
+    data.join(ETCD_KEPT).join(DIFFERS).exists()
+}
+
+/// Returns the directory of a stopped member to etcd, and whether it was fenced.
+pub(crate) fn abort(data: &Path) -> Result<bool, CommandError> {
+    let shown = data.display();
+    // A lock file that root created would keep the member's own user out.
+    let lock = data.join("LOCK").exists().then(|| OsDisk::new().lock(data));
+    let _lock = lock.transpose().map_err(|error| {
+        lock_error(&error, &Registry::for_current_user()).hint("stop hstore on this member first")
+    })?;
+    match Directory::read(data)? {
+        Directory::Etcd if !is_fenced(data) => return Ok(false),
+        // A founder and a joining member both write this record before they have an identity.
+        Directory::Etcd if StartRecord::read(data)?.is_none() => {}
+        Directory::Empty(_) => {
+            return Err(
+                command_error!(FileUnusable, "{shown} has no readable files of etcd")
+                    .hint("as etcd's user, pass the member's --data-dir"),
+            );
+        }
+        _ => {
+            return Err(command_error!(Conflict, "{shown} belongs to an hstore cluster, whose writes etcd's files lack").hint(
+                "start hstore again; to return to etcd, restore a file from hstore-cli snapshot save --format etcd on all members",
+            ));
+        }
+    }
+    if let Some(founder) = Record::read(data)?.unwrap_or_default().supported_founder() {
+        return Err(command_error!(Conflict, "this member has voted for {founder}, which may have founded the new cluster").hint(format!(
+            "start hstore here and on {founder} to finish the takeover. If etcd has a quorum again, \
+             you can instead remove this member from it, and add it with an empty directory"
+        )));
+    }
+    let (kept, copy) = (data.join(ETCD_KEPT), format!("{}.copy", record::FILE.name));
+    // Without its record, the member is a new candidate, which voids the votes for it.
+    for name in [&copy, record::FILE.name, STAGING] {
+        remove(data, name)?;
+    }
+    if !is_etcd_directory(data) {
+        remove(data, MEMBER)?;
+    }
+    move_entries(&kept, data, &["wal", MEMBER])?;
+    remove(&kept, DIFFERS)?;
+    let _is_absent_or_has_other_files = fs::remove_dir(&kept);
+    remove(data, FENCE).map(|()| true)
+}
+
+fn write(path: &Path, text: &str) -> Result<(), CommandError> {
+    replace_file(path, text.as_bytes()).io_context(path.display())
+}
+
+/// Durably removes an entry of `dir`, if it exists.
+pub(super) fn remove(dir: &Path, name: &str) -> Result<(), CommandError> {
+    let path = dir.join(name);
+    match if name == STAGING {
+        fs::remove_dir_all(&path)
+    } else {
+        fs::remove_file(&path)
+    } {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed
+            .and_then(|()| fs::File::open(dir)?.sync_all())
+            .io_context(path.display()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn abort_restores_the_directory_after_a_crash_at_any_step() {
+        let steps = [
+            "proxy wal/w member/snap/db",
+            "proxy before-hstore/wal/w member/snap/db",
+            "proxy before-hstore/wal/w before-hstore/member/snap/db",
+            "proxy before-hstore/wal/w before-hstore/member/snap/db member convert.tmp/snapshots/s",
+            "proxy wal/w before-hstore/member/snap/db",
+        ];
+        for (files, restarts) in steps.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+            let dir = tempfile::tempdir().unwrap();
+            let data = dir.path();
+            for path in files.split(' ').map(|file| data.join(file)) {
+                fs::create_dir_all(path.parent().unwrap()).unwrap();
+                fs::write(path, "").unwrap();
+            }
+            if restarts {
+                fence(data, &["wal", MEMBER]).unwrap();
+                assert!(
+                    data.join(MEMBER).is_file() && !data.join("wal").exists(),
+                    "{files}"
+                );
+            }
+            assert!(abort(data).unwrap() && !abort(data).unwrap(), "{files}");
+            assert!(
+                data.join("wal/w").exists() && data.join("member/snap/db").exists(),
+                "{files}"
+            );
+            assert_eq!(fs::read_dir(data).unwrap().count(), 2, "{files}");
+        }
+    }
+}

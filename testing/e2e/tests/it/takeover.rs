@@ -1,0 +1,372 @@
+//! Replaces etcd's binary with hstore's, member by member.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use hstore_harness::tools;
+
+use crate::etcd_mode::{as_user, await_value, certificates, client, enable_auth, peer_flags};
+use crate::formation::{Members, NAMES, assert_one_cluster_with, put};
+use crate::harness::*;
+
+/// Waits until the log of etcd's member `a` has all client URLs, which forwarding needs. A member
+/// serves a write only after it has published its own.
+fn await_published(write: impl Fn(&str)) {
+    ["b", "c", "a"].into_iter().for_each(write);
+}
+
+/// Returns the length and modification time of each file.
+fn listing(dir: &Path) -> Vec<(u64, std::time::SystemTime)> {
+    let files = files_under(dir)
+        .into_iter()
+        .map(|file| file.metadata().unwrap());
+    files
+        .map(|file| (file.len(), file.modified().unwrap()))
+        .collect()
+}
+
+#[test]
+fn single_etcd_is_taken_over_only_by_a_valid_command_line() {
+    require!(probe(ETCD));
+    for program in [PathBuf::from("etcd"), require!(tools::find("etcd", "etcd"))] {
+        let world = World::new();
+        let flags = "--wal-dir data-a/wal --backend-batch-interval 1h".to_owned();
+        let cluster = Members {
+            flags,
+            ..Members::of_kubeadm(&world)
+        };
+        let check = || world.server("migrate --check data-a --wal-dir data-a/wal");
+        let source = cluster.start_etcd(&program, "a");
+        put(&world, "a", "k");
+        check().failed(4, "data_in_use").stderr_has("stop etcd");
+        drop(source);
+        let before = listing(&world.data("a").join("member"));
+        assert_contains(&check().ok(), "revision 2");
+        let assert_fails_early = || {
+            let _taken = std::net::TcpListener::bind(client(&world, "a")).unwrap();
+            assert_ne!(
+                world
+                    .run(cluster.command("a").arg("--force-new-cluster"))
+                    .code,
+                0
+            );
+        };
+        assert_fails_early();
+        assert_eq!(listing(&world.data("a").join("member")), before);
+
+        for _start in ["takeover", "resume"] {
+            let node = cluster.start("a");
+            await_value(&world, "a", "k");
+            // A recovery would have raised the revision.
+            assert!(Kv::connect(&client(&world, "a")).put("k", "v").unwrap() < 10);
+            drop(node);
+            assert_fails_early();
+        }
+        assert_eq!(
+            listing(&world.data("a").join("before-hstore/member")),
+            before
+        );
+        world
+            .run(&mut cluster.etcd_command(&program, "a"))
+            .stderr_has("invalid datadir");
+
+        // A restore that replaces only etcd's subdirectory must not go unnoticed.
+        fs::remove_file(world.data("a").join("member")).unwrap();
+        fs::create_dir_all(world.data("a").join("member/snap")).unwrap();
+        world
+            .run(&mut cluster.command("a"))
+            .stderr_has("a new member/ of etcd");
+    }
+}
+
+#[test]
+fn rolling_takeover_keeps_writes_and_watches_and_can_be_undone_early() {
+    require!(probe(ETCDCTL));
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
+    let cluster = Members::new(&world);
+    let [a, b, c] = NAMES.map(|name| cluster.start_etcd(&program, name));
+    await_published(|name| put(&world, name, "ready"));
+    put(&world, "a", "w/direct");
+    drop(a);
+    let a = cluster.start("a");
+    put(&world, "a", "w/forwarded");
+    assert_eq!(http(&client(&world, "a"), "GET /health", "").0, 200);
+    assert_contains(
+        &http(
+            &client(&world, "a"),
+            "POST /v3/kv/range",
+            r#"{"key":"dy9kaXJlY3Q="}"#,
+        )
+        .1,
+        "kvs",
+    );
+    drop(a);
+    let a = cluster.start_etcd(&program, "a");
+    await_value(&world, "a", "w/forwarded");
+    drop(a);
+
+    let _a = cluster.start("a");
+    put(&world, "a", "w/missed-by-a");
+    let cli = format!("-h {} watch w/ --prefix", client(&world, "a"));
+    let mut watchers = [
+        world.spawn(
+            "etcdctl",
+            &mut world.etcdctl_command(&cluster.url("a"), "watch w/ --prefix"),
+        ),
+        world.spawn("cli", &mut world.command(cli_binary(), cli)),
+    ];
+    wait_for("both watch", || {
+        put(&world, "a", "w/before");
+        watchers
+            .iter()
+            .all(|watcher| watcher.output().contains("w/before"))
+    });
+    drop(b);
+    let _b = cluster.start("b");
+    put(&world, "a", "w/after");
+    for watcher in &mut watchers {
+        watcher.await_output("w/after");
+    }
+    drop(c);
+    let _c = cluster.start("c");
+    assert_one_cluster_with(&world, "w/missed-by-a");
+}
+
+#[test]
+fn takeover_succeeds_while_forwarded_clients_hold_every_connection() {
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
+    let cluster = Members::new(&world);
+    let [a, b, _c] = NAMES.map(|name| cluster.start_etcd(&program, name));
+    await_published(|name| put(&world, name, "ready"));
+    put(&world, "a", "k");
+    drop(a);
+    let (mut limited, plain) = (
+        world.command("prlimit", "--nofile=256"),
+        cluster.command("a"),
+    );
+    let mut a = world.spawn("a", limited.arg(plain.get_program()).args(plain.get_args()));
+    a.await_output("by forwarding them");
+    let (address, mut watches) = (client(&world, "a"), Vec::new());
+    wait_for("the limit is reached", || {
+        watches.extend(hstore_harness::flood::watch_until_refused(&address).unwrap());
+        a.output().contains("client connections")
+    });
+    assert!(watches.len() < 80, "{}", watches.len());
+    wait_for("/health passes", || {
+        http(&address, "GET /health", "").0 == 200
+    });
+    drop(b);
+    let _b = cluster.start("b");
+    put(&world, "a", "after");
+}
+
+#[test]
+fn forwarding_member_never_lends_its_certificate() {
+    require!(probe(ETCDCTL));
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
+    certificates(&world).sign(&world, "alice", &[], false);
+    let cluster = Members {
+        scheme: "https",
+        flags: peer_flags("peer"),
+        ..Members::new(&world)
+    };
+    let [a, b, _c] = NAMES.map(|name| cluster.start_etcd(&program, name));
+    let (root, alice) = (as_user("root"), as_user("alice"));
+    await_published(|name| drop(cluster.etcdctl(name, &format!("{root} put ready v"))));
+    cluster.etcdctl("a", &format!("{root} put k secret"));
+    drop(a);
+    let _a = cluster.start("a");
+    assert_eq!(
+        cluster.etcdctl("a", &format!("{alice} get k")),
+        "k\nsecret\n"
+    );
+
+    // The forwarding member's own certificate gets full access, after it has read its directory.
+    enable_auth(&world, &cluster.url("b"));
+    for line in [
+        "user add server --no-password",
+        "user grant-role server root",
+    ] {
+        cluster.etcdctl("b", &format!("{root} {line}"));
+    }
+    cluster.etcdctl("c", &format!("{root} get k"));
+    let refused = world.etcdctl(&cluster.url("a"), format!("{alice} put k stolen"));
+    refused.stderr_has("no leader");
+    let with_password = format!("{alice} --user root:secret get k");
+    assert_eq!(cluster.etcdctl("a", &with_password), "k\nsecret\n");
+
+    drop(b);
+    let _b = cluster.start("b");
+    assert_eq!(
+        cluster.etcdctl("a", &format!("{root} get k")),
+        "k\nsecret\n"
+    );
+    assert_eq!(cluster.etcdctl("a", &with_password), "k\nsecret\n");
+    world
+        .etcdctl(&cluster.url("a"), format!("{alice} get k"))
+        .stderr_has("permission denied");
+}
+
+/// Starts three members of etcd whose databases have the key `marker`.
+fn start_with_marker<'a>(world: &'a World, program: &Path) -> (Members<'a>, [Process; 3]) {
+    let flags = "--backend-batch-limit 1 --heartbeat-interval 30 --election-timeout 300".to_owned();
+    let cluster = Members {
+        flags,
+        ..Members::new(world)
+    };
+    let members = NAMES.map(|name| cluster.start_etcd(program, name));
+    await_published(|name| put(world, name, "marker"));
+    await_published(|name| put(world, name, "ready"));
+    (cluster, members)
+}
+
+/// Renames a key in the database of a stopped member, which has no checksums.
+fn rename_key(world: &World, name: &str, from: &[u8; 6], to: &[u8; 6]) {
+    let path = world.data(name).join("member/snap/db");
+    let mut bytes = fs::read(&path).unwrap();
+    assert!(bytes.windows(6).any(|it| it == from));
+    while let Some(at) = bytes.windows(6).position(|it| it == from) {
+        bytes[at..at + 6].copy_from_slice(to);
+    }
+    fs::write(path, bytes).unwrap();
+}
+
+fn is_fenced(world: &World, name: &str) -> bool {
+    world.data(name).join("proxy").exists()
+}
+
+#[test]
+fn diverged_member_is_left_out_and_reported_until_its_files_are_moved() {
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
+    let (cluster, [a, b, c]) = start_with_marker(&world, &program);
+    drop(a);
+    let mut a = cluster.start("a");
+    put(&world, "a", "k");
+    drop(b);
+    rename_key(&world, "b", b"marker", b"broken");
+    let mut b = cluster.start("b");
+    a.await_output("b and a majority of the voters disagree");
+    assert!(!is_fenced(&world, "a") && !is_fenced(&world, "b"));
+    drop(c);
+    let _c = cluster.start("c");
+    assert_one_cluster_with(&world, "marker");
+    b.await_output("differed from the cluster's");
+    let is_reported = || {
+        world
+            .cli(format!("-h {} doctor", client(&world, "a")))
+            .stdout
+            .contains("data on b differed")
+    };
+    wait_for("doctor reports it", is_reported);
+    fs::remove_dir_all(world.data("b").join("before-hstore")).unwrap();
+    wait_for("the finding ends", || !is_reported());
+}
+
+#[test]
+fn running_etcd_and_late_member_are_compared_after_a_compaction() {
+    require!(probe(ETCDCTL));
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
+    let (cluster, [a, b, c]) = start_with_marker(&world, &program);
+    drop(a);
+    let mut a = cluster.start("a");
+    put(&world, "a", "k");
+    let mut kv = Kv::connect(&client(&world, "b"));
+    let revision = until("a write succeeds", || kv.put("k", "v").ok());
+    cluster.etcdctl("b", &format!("compact {revision} --physical"));
+    for name in ["b", "c"] {
+        put(&world, name, "k");
+    }
+    drop(b);
+    rename_key(&world, "b", b"marker", b"broken");
+    let b = cluster.start("b");
+    a.await_output("disagree about etcd's data. Run etcd on all members");
+    assert!(!is_fenced(&world, "a") && !is_fenced(&world, "b"));
+    drop(b);
+    rename_key(&world, "b", b"broken", b"marker");
+    let _b = cluster.start("b");
+    put(&world, "a", "k");
+    drop(c);
+    rename_key(&world, "c", b"marker", b"broken");
+    let _c = cluster.start("c");
+    a.await_output("data on c differed");
+    await_value(&world, "c", "marker");
+}
+
+#[test]
+fn removed_member_is_refused_although_its_log_lacks_the_removal() {
+    require!(probe(ETCDCTL));
+    let program = require!(tools::find("etcd", "etcd"));
+    for is_removed_by_etcd in [true, false] {
+        let world = World::new();
+        let (mut cluster, [a, b, c]) = start_with_marker(&world, &program);
+        let remove = |cluster: &Members| {
+            let list = cluster.etcdctl("a", "member list");
+            let line = list
+                .lines()
+                .find(|it| it.contains(&world.addresses("c").peer))
+                .unwrap();
+            cluster.etcdctl(
+                "a",
+                &format!("member remove {}", line.split(',').next().unwrap()),
+            );
+            for name in ["a", "b"] {
+                put(&world, name, "k");
+            }
+        };
+        drop(c);
+        if is_removed_by_etcd {
+            remove(&cluster);
+        }
+        drop((a, b));
+        cluster.flags.clear();
+        let _nodes = ["a", "b"].map(|name| cluster.start(name));
+        put(&world, "a", "k");
+        if is_removed_by_etcd {
+            world
+                .run(&mut cluster.command("c"))
+                .stderr_has("was removed from");
+        } else {
+            remove(&cluster);
+            cluster
+                .start("c")
+                .await_output("no longer expects this member");
+        }
+        assert!(!is_fenced(&world, "c"));
+    }
+}
+
+#[test]
+fn abort_returns_a_fenced_member_unless_a_cluster_may_depend_on_it() {
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
+    let (cluster, [a, b, c]) = start_with_marker(&world, &program);
+    let abort = |name| world.server(format!("migrate --abort data-{name}"));
+    drop(a);
+    let a = cluster.start("a");
+    put(&world, "a", "k");
+    abort("a").failed(4, "data_in_use");
+    drop(b);
+    // The member is elected, but cannot convert its data.
+    let obstacle = world.data("b").join("convert.tmp");
+    fs::write(&obstacle, "").unwrap();
+    world
+        .run(&mut cluster.command("b"))
+        .stderr_has("convert.tmp");
+    fs::remove_file(obstacle).unwrap();
+    drop(a);
+    abort("a").stderr_has("has voted for b");
+    assert_contains(&abort("b").ok(), "removed the fence");
+    let b = cluster.start_etcd(&program, "b");
+    put(&world, "b", "after-abort");
+    drop((b, c));
+    let nodes = NAMES.map(|name| cluster.start(name));
+    assert_one_cluster_with(&world, "after-abort");
+    drop(nodes);
+    abort("c").stderr_has("belongs to an hstore cluster");
+    assert!(NAMES.iter().all(|name| is_fenced(&world, name)));
+}
