@@ -308,7 +308,7 @@ fn removed_member_is_refused_although_its_log_lacks_the_removal() {
             let list = cluster.etcdctl("a", "member list");
             let line = list
                 .lines()
-                .find(|it| it.contains(&world.addresses("c").peer))
+                .find(|it| it.contains(&world.addresses("c").peer.to_string()))
                 .unwrap();
             cluster.etcdctl(
                 "a",
@@ -324,14 +324,20 @@ fn removed_member_is_refused_although_its_log_lacks_the_removal() {
         }
         drop((a, b));
         cluster.flags.clear();
-        let _nodes = ["a", "b"].map(|name| cluster.start(name));
+        let mut nodes = ["a", "b"].map(|name| cluster.start(name));
         put(&world, "a", "k");
         if is_removed_by_etcd {
             world
                 .run(&mut cluster.command("c"))
                 .stderr_has("was removed from");
         } else {
+            for node in &mut nodes {
+                node.await_output(r#""phase":"joining""#);
+            }
             remove(&cluster);
+            for node in &mut nodes {
+                node.await_output(r#""phase":"complete""#);
+            }
             cluster
                 .start("c")
                 .await_output("no longer expects this member");

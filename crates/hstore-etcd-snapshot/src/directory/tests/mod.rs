@@ -460,16 +460,16 @@ fn rules_follow_the_cluster_version() {
 
 #[test]
 fn entry_that_depends_on_the_patch_release_is_refused() {
-    let nested = Operation::Txn(txn([Op::RequestTxn(txn([Op::RequestPut(put("a", "v"))]))]));
+    let nested = || Operation::Txn(txn([Op::RequestTxn(txn([Op::RequestPut(put("a", "v"))]))]));
     let full = Segment::new(1)
         .request(alarm(AlarmType::Nospace, true))
-        .request(nested.clone());
+        .request(nested());
     Dir::new(&full).assert_refused("entry 3, a transaction that some patch releases");
     assert_eq!(Dir::new(&full).db(&database("3.4.0", 1, 1)).keys(), "a");
 
     let secured =
         |segment, version| Dir::new(&segment).db(&database(version, 1, 1).with_auth(None));
-    let denied = Segment::new(1).request(nested);
+    let denied = Segment::new(1).request(nested());
     secured(denied.clone(), "3.6.0").assert_refused("some patch releases");
     assert_eq!(secured(denied, "3.7.0").keys(), "");
     let flat = Operation::Txn(txn([Op::RequestPut(put("a", "v"))]));

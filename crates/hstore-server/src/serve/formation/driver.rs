@@ -38,8 +38,8 @@ const LISTEN_TIME: Duration = probes::INTERVAL.saturating_add(Duration::from_mil
 /// How long a member looks for a running cluster before it verifies etcd's data.
 const FIRST_ROUND_MAX: Duration = Duration::from_millis(200);
 
-/// A connection that fails for a shorter time is not reported, because members restart.
-const FAILURE_TIME: Duration = Duration::from_secs(3);
+/// An obstacle that lasts for a shorter time is not reported, because members restart.
+const OBSTACLE_TIME: Duration = Duration::from_secs(3);
 
 /// A start with etcd's command line, in a locked directory that has no cluster yet.
 pub(in crate::serve) struct Formation<'a> {
@@ -53,7 +53,8 @@ pub(in crate::serve) struct Formation<'a> {
     serves_clients: bool,
     /// Whether this member was found to differ from a majority of etcd's voters.
     has_diverged: bool,
-    failing_since: Option<Instant>,
+    /// The current obstacle, and when it appeared.
+    obstacle: (Obstacle, Instant),
 }
 
 impl Formation<'_> {
@@ -101,7 +102,7 @@ impl Formation<'_> {
             api,
             serves_clients: false,
             has_diverged: false,
-            failing_since: None,
+            obstacle: (Obstacle::default(), Instant::now()),
         };
         let found = this.elect().await?;
         block_in_place(|| match &found {
@@ -214,18 +215,15 @@ impl Formation<'_> {
             return;
         }
         self.has_diverged |= Agreement::new(own, peers).has_diverged(own.etcd.member);
-        let failure = self.connection_failure(peers).filter(|_| own.is_ready);
-        self.failing_since = failure
-            .as_ref()
-            .map(|_| self.failing_since.unwrap_or_else(Instant::now));
-        let connection = failure.filter(|_| {
-            self.failing_since
-                .is_some_and(|it| it.elapsed() > FAILURE_TIME)
-        });
-        let (runs_etcd, obstacle) = (
-            |url: &str| self.etcd_peers.is_up(url),
-            Obstacle { reason, connection },
-        );
+        let connection = self.connection_failure(peers).filter(|_| own.is_ready);
+        let mut obstacle = Obstacle { reason, connection };
+        if obstacle != self.obstacle.0 {
+            self.obstacle = (obstacle.clone(), Instant::now());
+        }
+        if self.obstacle.1.elapsed() < OBSTACLE_TIME {
+            obstacle = Obstacle::default();
+        }
+        let runs_etcd = |url: &str| self.etcd_peers.is_up(url);
         self.node.control.exchange.report(Some(report::waiting(
             own, peers, listed, runs_etcd, obstacle,
         )));

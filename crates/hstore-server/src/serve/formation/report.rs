@@ -85,7 +85,7 @@ pub(super) fn waiting(
 }
 
 /// Why a member without a cluster makes no progress.
-#[derive(Default)]
+#[derive(Clone, Default, PartialEq)]
 pub(super) struct Obstacle {
     /// The election's reason for waiting.
     pub(super) reason: Option<String>,
