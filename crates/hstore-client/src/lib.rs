@@ -29,6 +29,7 @@ mod scrub;
 mod session;
 mod settings;
 mod snapshot;
+mod takeover;
 pub mod txn;
 mod watch;
 
@@ -55,6 +56,8 @@ pub use node_admin::AdminClient;
 pub use page::{Page, Pages};
 pub use pem::TlsError;
 pub use snapshot::Snapshot;
+#[doc(hidden)]
+pub use takeover::TAKEOVER_METADATA;
 pub use tls::{NODE_NAME, Tls, describe_tls_error};
 pub use tokio_rustls::rustls;
 pub use watch::{Batch, Change, Watch, WatchOptions};

@@ -9,7 +9,7 @@ use hstore_client::v1::{
     Role, Vitals,
 };
 
-use crate::nodes;
+use crate::{Takeover, TakeoverPhase, nodes};
 
 /// The observations of one run.
 #[derive(Clone, Debug, Default)]
@@ -70,6 +70,7 @@ pub(crate) struct NodeFacts {
     pub(crate) scrub: Option<hstore_client::v1::ScrubStatus>,
     /// The node's seeds that belong to another cluster.
     pub(crate) foreign_seeds: Vec<String>,
+    pub(crate) takeover: Option<Takeover>,
 }
 
 /// The result of probing a node's client port.
@@ -81,6 +82,12 @@ pub(crate) enum Probe {
     Refused,
     /// The cluster reports that the node was stopped, and that its process waits for a restart.
     Standby,
+    /// The node takes over from etcd, and has no cluster yet.
+    TakingOver(TakeoverPhase),
+    /// The server is [`Probe::NotHstore`], while another node reports a takeover.
+    Etcd,
+    /// The server speaks gRPC but lacks hstore's API, as etcd does.
+    NotHstore(String),
     /// The node accepts connections, but requests time out.
     Unresponsive,
     /// Connecting timed out or failed with a network error.
@@ -150,6 +157,17 @@ impl NodeFacts {
         }
     }
 
+    /// Describes a node that has no cluster yet.
+    pub(crate) fn taking_over(name: String, address: String, takeover: Takeover) -> NodeFacts {
+        NodeFacts {
+            name,
+            address,
+            probe: Probe::TakingOver(takeover.phase),
+            takeover: Some(takeover),
+            ..NodeFacts::default()
+        }
+    }
+
     pub(crate) fn host_report(&self) -> Option<&ExamineResponse> {
         match &self.examination {
             Examination::Completed(report) => Some(report),
@@ -174,11 +192,13 @@ impl NodeFacts {
             (Probe::Responding, _) => "no quorum",
             (Probe::Refused, _) => "not running",
             (Probe::Standby, _) => "standby",
+            (Probe::TakingOver(phase), _) => phase.as_str(),
+            (Probe::Etcd, _) => "etcd",
             (Probe::Unresponsive, _) => "silent",
             (Probe::NoRoute(_), _) => "not reached",
             (Probe::Unresolved(_), _) => "no such name",
             (Probe::TlsFailed(_), _) => "tls failed",
-            (Probe::UnknownService(_), _) => "a stranger",
+            (Probe::NotHstore(_) | Probe::UnknownService(_), _) => "a stranger",
         }
     }
 
@@ -203,6 +223,12 @@ impl Facts {
         }
         let reports = self.nodes.iter().filter_map(|node| node.backup.as_ref());
         reports.min_by_key(|backup| (!backup.restorable, backup.age_ms))
+    }
+
+    /// Returns the first node's report of a takeover that is in progress.
+    pub(crate) fn unfinished_takeover(&self) -> Option<&Takeover> {
+        let mut reports = self.nodes.iter().filter_map(|node| node.takeover.as_ref());
+        reports.find(|takeover| takeover.phase != TakeoverPhase::Complete)
     }
 
     /// Returns whether any other responding node can reach node `id`.

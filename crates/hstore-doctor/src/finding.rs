@@ -99,6 +99,8 @@ codes! {
     TlsOptional = "tls_optional", "A cluster with a CA still accepts plaintext.";
     VersionsMixed = "versions_mixed", "Nodes run different versions.";
     SelfReplaced = "self_replaced", "A node has rejoined under a new ID within the last day.";
+    TakeoverProblem = "takeover_problem", "A member reports a fault in its takeover from etcd.";
+    TakeoverUnfinished = "takeover_unfinished", "A takeover from etcd is in progress.";
 }
 
 /// A diagnosed problem and its suggested fix.

@@ -4,7 +4,7 @@
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures::future::{join, join_all, join3};
+use futures::future::{join, join_all, join3, try_join};
 use hstore_client::local::RunningNode;
 use hstore_client::v1::{ClusterDescription, ExamineResponse, ProbeResponse};
 use hstore_client::{Address, Client, Error, ErrorCode, health};
@@ -13,7 +13,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
 use super::checks::validity_problem;
-use crate::{ClockOffset, Endpoint, Examination, Facts, NodeFacts, Probe, Process};
+use crate::{ClockOffset, Endpoint, Examination, Facts, NodeFacts, Probe, Process, Takeover};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -73,48 +73,78 @@ pub async fn gather(
         .into_iter()
         .map(|address| probe_endpoint(client, address));
     let (_, endpoints) = join(join_all(probes), join_all(endpoints)).await;
+    let (endpoints, waiting): (Vec<_>, Vec<_>) = endpoints.into_iter().flatten().unzip();
+    for node in waiting.into_iter().flatten() {
+        if nodes.iter().all(|known| known.name != node.name) {
+            nodes.push(node);
+        }
+    }
     // The members include nodes that were not among the given hosts.
     let views: Vec<_> = nodes.iter().filter_map(|node| node.view.clone()).collect();
+    // The first host may still run etcd, while others have formed the cluster.
+    let cluster = cluster.or_else(|| views.first().cloned());
     let cluster = cluster.map(|first| health::merge(&first, &views));
-    Facts {
+    let mut facts = Facts {
         cluster,
         nodes,
         local_disk: None,
-        endpoints: endpoints.into_iter().flatten().collect(),
+        endpoints,
         now_s,
+    };
+    if facts.unfinished_takeover().is_some() {
+        for node in &mut facts.nodes {
+            if matches!(node.probe, Probe::NotHstore(_)) {
+                node.probe = Probe::Etcd;
+            }
+        }
     }
+    facts
 }
 
-async fn probe_endpoint(client: &Client, address: Address) -> Option<Endpoint> {
-    let identity = match identify(client, &address)
+/// Also returns the facts of a node that takes over from etcd, since no cluster lists it yet.
+async fn probe_endpoint(
+    client: &Client,
+    address: Address,
+) -> Option<(Endpoint, Option<NodeFacts>)> {
+    let (identity, waiting) = match identify(client, &address)
         .await
         .map_err(|error| classify(&error))
     {
-        Ok(identity) => Ok(identity),
-        Err(Probe::TlsFailed(reason)) => Err(reason),
+        Ok((identity, takeover)) => {
+            let waiting = takeover.filter(|_| identity.cluster_id == 0);
+            let facts = |it| NodeFacts::taking_over(identity.name.clone(), address.to_string(), it);
+            let waiting = waiting.map(facts);
+            (Ok(identity), waiting)
+        }
+        Err(Probe::TlsFailed(reason)) => (Err(reason), None),
         Err(_) => return None,
     };
     let address = address.to_string();
-    Some(Endpoint { address, identity })
+    Some((Endpoint { address, identity }, waiting))
 }
 
-/// Returns the identity of the node at `address`, which may belong to any cluster.
-async fn identify(client: &Client, address: &Address) -> Result<ProbeResponse, Error> {
+/// Returns the identity and the takeover of the node at `address`, which may belong to any cluster.
+pub async fn identify(
+    client: &Client,
+    address: &Address,
+) -> Result<(ProbeResponse, Option<Takeover>), Error> {
     // A separate client sends neither a cluster ID nor a token, which another cluster would reject.
     let mut node = (client.separate().only(address.clone())).with_timeout(REQUEST_TIMEOUT);
-    match node.probe().await {
+    match node.probe_takeover().await {
         // Older versions reveal their cluster only in its description.
         Err(error) if error.code() == ErrorCode::Unsupported => {
             if let Some(user) = client.user() {
                 node = node.as_user(user);
             }
-            node.describe().await.map(|view| ProbeResponse {
+            let view = node.describe().await?;
+            let identity = ProbeResponse {
                 cluster_id: view.cluster_id,
                 cluster_name: view.cluster_name,
                 ..ProbeResponse::default()
-            })
+            };
+            Ok((identity, None))
         }
-        result => result,
+        result => result.map(|(identity, state)| (identity, state.and_then(Takeover::from_json))),
     }
 }
 
@@ -168,14 +198,29 @@ async fn probe_node(
     let address = address.map_err(|error| Probe::Unresolved(error.to_string()))?;
     probe_tcp(&address).await?;
     let direct = client.only(address.clone()).with_timeout(REQUEST_TIMEOUT);
-    let (identity, status) = join(identify(client, &address), direct.status()).await;
-    if let Ok(identity) = identity {
+    // The status request to a node without a cluster would be retried until its timeout.
+    let identity = async {
+        match identify(client, &address).await {
+            Ok((identity, Some(takeover))) if identity.cluster_id == 0 => {
+                Err((identity.name, takeover))
+            }
+            result => Ok(result),
+        }
+    };
+    let (identity, status) = match try_join(identity, async { Ok(direct.status().await) }).await {
+        Ok(responses) => responses,
+        Err((name, takeover)) => {
+            *node = NodeFacts::taking_over(name, node.address.clone(), takeover);
+            return Ok(());
+        }
+    };
+    if let Ok((identity, takeover)) = identity {
         let (id, name) = (identity.cluster_id, identity.cluster_name);
         if id != 0 && cluster_id.is_some_and(|expected| expected != id) {
             let reason = format!("it belongs to the cluster {name} ({id:016x})");
             return Err(Probe::UnknownService(reason));
         }
-        node.foreign_seeds = identity.foreign_seeds;
+        (node.foreign_seeds, node.takeover) = (identity.foreign_seeds, takeover);
     }
     node.status_error = status.as_ref().err().map(ToString::to_string);
     let (status, _) = status.map_err(|error| classify(&error))?;
@@ -289,6 +334,7 @@ fn classify(error: &Error) -> Probe {
         // Without quorum a node may be unable to verify credentials.
         ErrorCode::NoQuorum => Probe::Responding,
         ErrorCode::Timeout => Probe::Unresponsive,
+        ErrorCode::Unsupported => Probe::NotHstore(error.to_string()),
         ErrorCode::Unreachable | ErrorCode::ShuttingDown => Probe::Refused,
         code if is_tls_error(code, &error.to_string()) => Probe::TlsFailed(error.to_string()),
         _ => Probe::UnknownService(error.to_string()),

@@ -21,6 +21,8 @@ use hstore_term::phrase as text;
 pub use facts::Facts;
 use facts::{ClockOffset, DiskFacts, Endpoint, Examination, NodeFacts, Probe, Process, median};
 pub use finding::{Code, Finding, Severity};
+#[doc(hidden)]
+pub use gather::identify;
 pub use gather::{REQUEST_TIMEOUT, gather, is_caller_error, is_tls_error};
 #[doc(hidden)]
 pub use takeover::{Takeover, TakeoverPhase};

@@ -3,7 +3,7 @@
 use hstore_client::v1::DiskExamination;
 use serde_json::{Value, json};
 
-use crate::{Diagnosis, Examination, NodeFacts, Severity, median, nodes, text};
+use crate::{Diagnosis, Examination, NodeFacts, Probe, Severity, Takeover, median, nodes, text};
 
 impl Diagnosis {
     /// The headings of [`Diagnosis::rows`].
@@ -38,10 +38,10 @@ impl Diagnosis {
 
     /// Returns each node's measurements, and whether it failed to report its status.
     pub fn rows(&self) -> impl Iterator<Item = (Vec<String>, bool)> {
-        self.facts
-            .nodes
-            .iter()
-            .map(|node| (row(node), node.status.is_none()))
+        self.facts.nodes.iter().map(|node| {
+            let is_expected = matches!(node.probe, Probe::Etcd | Probe::TakingOver(_));
+            (row(node), node.status.is_none() && !is_expected)
+        })
     }
 
     /// Describes the local directory, if one was measured.
@@ -130,6 +130,7 @@ fn node(node: &NodeFacts) -> Value {
         "address": node.address,
         "state": node.state(),
         "version": node.version(),
+        "takeover": node.takeover.as_ref().map(Takeover::to_json),
         "round_trip_us": node.rtt_us(),
         "clock_ahead_us": node.clock.map(|clock| clock.ahead_us),
         "clock_error_us": node.clock.map(|clock| clock.error_us),

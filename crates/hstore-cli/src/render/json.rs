@@ -58,12 +58,19 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
         Data::Hashes(rows) => members::json_hashes(rows),
         Data::Scrubs(rows) => super::scrub::json(rows),
         Data::Compacted { revision } => json!({"compacted_revision": revision}),
+        Data::TakingOver {
+            name,
+            address,
+            takeover,
+        } => json!({"address": address, "name": name, "takeover": takeover.to_json()}),
         Data::Status {
             node,
             address,
             cluster,
+            takeover,
         } => {
             let mut value = nodes::status_json(node, address);
+            value["takeover"] = takeover.as_ref().map_or(Value::Null, |it| it.to_json());
             value["cluster"] = cluster.as_ref().map_or(Value::Null, nodes::json);
             value
         }

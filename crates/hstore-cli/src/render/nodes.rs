@@ -49,10 +49,7 @@ pub(super) fn status(
     let log = node.log.unwrap_or_default();
     let store = node.store.unwrap_or_default();
     let process = node.process.clone().unwrap_or_default();
-    let mut row = |name: &str, value: String| {
-        let label = text::paint(view.color, text::DIM, format!("{name:<8}"));
-        writeln!(out, "{label} {value}")
-    };
+    let mut row = |name, value| rows(out, view, [(name, value)]);
 
     let (name, id) = (&node.cluster_name, node.cluster_id);
     row("cluster", format!("{name} ({id:016x})"))?;
@@ -138,6 +135,18 @@ pub(super) fn member_json(cluster: &ClusterDescription, status: &MemberStatus) -
         "uptime_ms": status.uptime_ms,
         "state_hash": format!("{:016x}", status.state_hash),
         "problem": status.problem,
+    })
+}
+
+/// Writes labeled lines of `status`.
+pub(super) fn rows(
+    out: &mut dyn Write,
+    view: View,
+    rows: impl IntoIterator<Item = (&'static str, String)>,
+) -> io::Result<()> {
+    rows.into_iter().try_for_each(|(name, value)| {
+        let label = text::paint(view.color, text::DIM, format!("{name:<8}"));
+        writeln!(out, "{label} {value}")
     })
 }
 

@@ -62,6 +62,7 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
         | Data::SnapshotStatus(_)
         | Data::Nodes(_)
         | Data::Status { .. }
+        | Data::TakingOver { .. }
         | Data::Bench(_)
         | Data::Top(_)
         | Data::Text(_)

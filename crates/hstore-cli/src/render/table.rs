@@ -64,7 +64,19 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
             node,
             address,
             cluster,
-        } => nodes::status(out, view, node, address, cluster.as_ref()),
+            takeover,
+        } => {
+            nodes::status(out, view, node, address, cluster.as_ref())?;
+            nodes::rows(out, view, takeover.iter().flat_map(|it| it.lines()))
+        }
+        Data::TakingOver {
+            name,
+            address,
+            takeover,
+        } => {
+            let node = ("node", format!("{name} at {address}"));
+            nodes::rows(out, view, [node].into_iter().chain(takeover.lines()))
+        }
         Data::Imported(report) => writeln!(out, "{ok}  {}", report.summary()),
         Data::Exported { pairs, revision } => {
             let pairs = text::count(*pairs, "pair");

@@ -161,6 +161,7 @@ fn status_shows_cache_hit_rate() {
         node: Box::new(node),
         address: "127.0.0.1:2379".to_owned(),
         cluster: Some(cluster("L-l")),
+        takeover: None,
     });
     for line in [
         "cluster  dev (00000000000000c1)",

@@ -14,7 +14,7 @@ use hstore_client::change::Changed;
 use hstore_client::etcdserverpb::{AlarmMember, Member};
 use hstore_client::v1::{ClusterDescription, FunctionInfo, NodeStatusResponse};
 use hstore_client::{AuthStatus, History, KeyValue, Lease, Permission};
-use hstore_doctor::Diagnosis;
+use hstore_doctor::{Diagnosis, Takeover};
 
 pub(crate) use bench::BenchReport;
 pub(crate) use import::ImportReport;
@@ -88,6 +88,13 @@ pub(crate) enum Data {
         address: String,
         /// The node's view of the cluster, if available.
         cluster: Option<ClusterDescription>,
+        takeover: Option<Box<Takeover>>,
+    },
+    /// The status of a node that takes over from etcd, and has no cluster yet.
+    TakingOver {
+        name: String,
+        address: String,
+        takeover: Takeover,
     },
     Imported(ImportReport),
     Exported {

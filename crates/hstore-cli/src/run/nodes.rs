@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
-use hstore_client::Client;
+use futures::future::{join, join_all, select_ok};
 use hstore_client::health::{self, ClusterHealth};
 use hstore_client::v1::ClusterDescription;
+use hstore_client::{Client, ErrorCode};
+use hstore_doctor::identify;
+use tokio::time::sleep;
 
 use crate::failure::Failure;
 use crate::report::Data;
@@ -14,20 +16,61 @@ use crate::run::Context;
 /// How long each additional node has to return its view of the cluster.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long `status` waits for a running node before it also looks for one that is taking over.
+const TAKEOVER_DELAY: Duration = Duration::from_millis(300);
+
 pub(super) async fn list(context: &Context) -> Result<Data, Failure> {
     let view = context.client.describe().await?;
     Ok(Data::Nodes(prefer_quorum(&context.client, view).await))
 }
 
 pub(super) async fn status(context: &Context) -> Result<Data, Failure> {
-    let (node, address) = context.client.status().await?;
-    // The node's own status is still useful without a cluster description.
-    let cluster = context.client.describe().await.ok();
+    let client = &context.client;
+    let search = async {
+        sleep(TAKEOVER_DELAY).await;
+        find_takeover(client).await
+    };
+    let status = tokio::select! {
+        // A running node knows more.
+        biased;
+        status = client.status() => status,
+        Some(data) = search => return Ok(data),
+    };
+    let (node, address) = match status {
+        // This host may still run etcd.
+        Err(error) if error.code() == ErrorCode::Unsupported => {
+            return find_takeover(client).await.ok_or_else(|| error.into());
+        }
+        status => status?,
+    };
+    // The node's own status is still useful without these.
+    let (cluster, identity) = join(client.describe(), identify(client, &address)).await;
     Ok(Data::Status {
         node: Box::new(node),
         address: address.to_string(),
-        cluster,
+        cluster: cluster.ok(),
+        takeover: identity
+            .ok()
+            .and_then(|(_, takeover)| takeover)
+            .map(Box::new),
     })
+}
+
+/// Returns the status of the first host that takes over from etcd and has no cluster yet.
+async fn find_takeover(client: &Client) -> Option<Data> {
+    let probes = client.addresses().into_iter().map(|address| {
+        Box::pin(async move {
+            match identify(client, &address).await {
+                Ok((node, Some(takeover))) if node.cluster_id == 0 => Ok(Data::TakingOver {
+                    name: node.name,
+                    address: address.to_string(),
+                    takeover,
+                }),
+                _ => Err(()),
+            }
+        })
+    });
+    select_ok(probes).await.ok().map(|(data, _others)| data)
 }
 
 /// Returns `view` if its node has quorum. Otherwise merges it with the views of the other known

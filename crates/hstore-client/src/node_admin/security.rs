@@ -36,6 +36,14 @@ impl AdminClient {
         rpc!(self, DiscoveryClient::probe(v1::ProbeRequest {}))
     }
 
+    /// Like [`AdminClient::probe`], but also returns the encoded state of a takeover, if there is one.
+    #[doc(hidden)]
+    pub async fn probe_takeover(&self) -> Result<(v1::ProbeResponse, Option<Bytes>)> {
+        let request = self.timed(v1::ProbeRequest {}, self.rpc_timeout);
+        self.call(crate::takeover::probe(self.channel.clone(), request))
+            .await
+    }
+
     /// Like [`AdminClient::probe`], but also sends `message` to a peer port, and returns the node's
     /// reply if it takes part in forming a cluster.
     pub async fn probe_formation(

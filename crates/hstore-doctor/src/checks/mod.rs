@@ -6,6 +6,7 @@ mod disk_health;
 mod resources;
 mod scrub;
 mod security;
+mod takeover;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,6 +50,7 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
     if let Some(local) = &facts.local_disk {
         resources::check_local_disk(local, &mut findings);
     }
+    takeover::check(facts, &mut findings);
     findings.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), finding.code));
     findings
 }
@@ -139,7 +141,7 @@ fn check_reachability(facts: &Facts, node: &NodeFacts, findings: &mut Vec<Findin
     let (name, address) = (&node.name, &node.address);
     let restart = format!("run `hstore-server restart {name}` on its host");
     let (code, message, help) = match (&node.probe, node.process) {
-        (Probe::Responding, _) => return,
+        (Probe::Responding | Probe::Etcd | Probe::TakingOver(_), _) => return,
         (Probe::TlsFailed(reason), _) => {
             return findings.push(security::handshake_failed(name, reason));
         }
@@ -186,7 +188,7 @@ fn check_reachability(facts: &Facts, node: &NodeFacts, findings: &mut Vec<Findin
             format!("cannot resolve the address of {name}: {reason}"),
             format!("getent hosts {}", host(node)),
         ),
-        (Probe::UnknownService(reason), _) => (
+        (Probe::NotHstore(reason) | Probe::UnknownService(reason), _) => (
             Code::NodeUnreachable,
             format!("a service other than {name} responds at {address}: {reason}"),
             restart,

@@ -8,7 +8,7 @@ use hstore_client::v1::{
 };
 
 use super::*;
-use crate::{ClockOffset, DiskFacts, Endpoint};
+use crate::{ClockOffset, DiskFacts, Endpoint, Takeover, TakeoverPhase};
 use hstore_fake_node::fixtures::{cluster, member};
 
 fn healthy_node(id: u64) -> NodeFacts {
@@ -387,4 +387,43 @@ fn member_in_standby_can_be_restarted_remotely() {
         facts.cluster = Some(view);
     });
     assert_eq!(findings[0].help, "hstore-server restart -h 192.0.2.3:2379");
+}
+
+#[test]
+fn takeover_replaces_the_advice_to_join_or_recover() {
+    let takeover = |phase| Takeover {
+        phase,
+        voters: 3,
+        on_etcd: vec!["n3".to_owned()],
+        tolerated_failures: 0,
+        next_step: "replace n3".to_owned(),
+        problem: None,
+    };
+    for (members, expected) in [
+        ("LF", "problem takeover_unfinished n1,n2"),
+        (
+            "L-",
+            "outage no_quorum n2; problem takeover_unfinished n1,n2",
+        ),
+    ] {
+        let findings = check(expected, |facts| {
+            facts.cluster = Some(cluster(members));
+            facts.nodes.pop();
+            for node in &mut facts.nodes {
+                node.takeover = Some(takeover(TakeoverPhase::Joining));
+            }
+        });
+        for Finding { help, .. } in findings {
+            assert!(
+                !help.contains("join") && !help.contains("recover"),
+                "{help}"
+            );
+        }
+    }
+    check("problem takeover_problem n3", |facts| {
+        let late = facts.nodes[2]
+            .takeover
+            .insert(takeover(TakeoverPhase::Complete));
+        late.problem = Some("its data differed".to_owned());
+    });
 }

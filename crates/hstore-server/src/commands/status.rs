@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use hstore_api::Takeover;
 use hstore_core::id::{ClusterId, Incarnation};
 use hstore_proto::hstore::v1::{GetStandbyResponse, NodeStatusResponse};
 use hstore_term::output::{self, role_name};
@@ -36,10 +37,16 @@ pub(super) async fn run(status: &Status, output: Output) -> Result<Exit, Command
         }
         addresses
     } else if let Some(hosts) = context::hosts() {
-        let view = discover::via_hosts(hosts).await?;
-        view.members()
-            .map(|member| member.client_address.clone())
-            .collect()
+        match discover::via_hosts(hosts).await {
+            // Members that take over from etcd have no member list yet.
+            Err(error) if matches!(error.code, ErrorCode::NoQuorum | ErrorCode::Unsupported) => {
+                split_list(hosts).map(str::to_owned).collect()
+            }
+            view => view?
+                .members()
+                .map(|member| member.client_address.clone())
+                .collect(),
+        }
     } else {
         let running = target::running(cluster).into_iter();
         running
@@ -49,8 +56,9 @@ pub(super) async fn run(status: &Status, output: Output) -> Result<Exit, Command
     };
     if hosts.is_empty() {
         return Err(
-            command_error!(NodeNotFound, "no hstore node is running on this machine")
-                .hint("hstore-server status HOST   queries a remote node"),
+            command_error!(NodeNotFound, "no hstore node is running on this machine").hint(
+                "hstore-server status HOST   queries a remote node, or one that forwards to etcd",
+            ),
         );
     }
     let mut nodes = Vec::new();
@@ -68,16 +76,36 @@ pub(super) async fn run(status: &Status, output: Output) -> Result<Exit, Command
 
 async fn query(host: &str) -> Result<Report, CommandError> {
     let client = connect(host).await?;
-    match client.status().await {
-        Ok(node) => Ok(Report {
+    let (status, probe) = tokio::join!(client.status(), client.probe_takeover());
+    let (identity, takeover) = probe.unwrap_or_default();
+    let takeover = takeover.and_then(Takeover::from_json);
+    let mut report = match status {
+        Ok(node) => Report {
             lines: lines(&node),
             json: as_json(&node),
-        }),
+        },
         Err(error) if error.code == ErrorCode::ShuttingDown => {
-            Ok(standby_report(client.standby().await?.ok_or(error)?))
+            standby_report(client.standby().await?.ok_or(error)?)
         }
-        Err(error) => Err(error.into()),
-    }
+        Err(error) if error.code == ErrorCode::NoQuorum && takeover.is_some() => Report {
+            json: json!({
+                "name": identity.name,
+                "client_address": identity.client_address,
+                "peer_address": identity.peer_address,
+            }),
+            lines: vec![
+                ("node", identity.name),
+                ("client", identity.client_address),
+                ("peers", identity.peer_address),
+            ],
+        },
+        Err(error) => return Err(error.into()),
+    };
+    report
+        .lines
+        .extend(takeover.iter().flat_map(Takeover::lines));
+    report.json["takeover"] = takeover.as_ref().map_or(Value::Null, Takeover::to_json);
+    Ok(report)
 }
 
 fn standby_report(state: GetStandbyResponse) -> Report {

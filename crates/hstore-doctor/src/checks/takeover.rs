@@ -1,0 +1,62 @@
+//! Reports a takeover from etcd, and withdraws the advice that does not apply during one.
+
+use hstore_client::health::ClusterHealth;
+
+use crate::Severity::{Note, Outage, Problem};
+use crate::{Code, Facts, Finding, Probe, TakeoverPhase};
+
+/// Runs after the other checks, whose findings it revises.
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+    if facts.unfinished_takeover().is_some() {
+        revise_quorum_findings(facts, findings);
+    }
+    let has_quorum = facts
+        .cluster
+        .iter()
+        .any(|it| ClusterHealth::of(it).has_quorum);
+    for node in &facts.nodes {
+        let Some(takeover) = &node.takeover else {
+            continue;
+        };
+        let (name, help) = (&node.name, &takeover.next_step);
+        if let Some(problem) = &takeover.problem {
+            let message = format!("{name} reports: {problem}");
+            findings.push(Problem.finding(Code::TakeoverProblem, &[name], message, help));
+        }
+        let severity = match takeover.phase {
+            TakeoverPhase::Complete => continue,
+            TakeoverPhase::Paused if !has_quorum => Outage,
+            _ => Problem,
+        };
+        let message = format!("the takeover from etcd is unfinished: {takeover}");
+        match findings
+            .iter_mut()
+            .find(|it| it.message == message && it.help == *help)
+        {
+            Some(same) => same.nodes.push(name.clone()),
+            None => {
+                findings.push(severity.finding(Code::TakeoverUnfinished, &[name], message, help))
+            }
+        }
+    }
+}
+
+/// The missing voters are etcd's members, so adding nodes or recovering would be wrong.
+fn revise_quorum_findings(facts: &Facts, findings: &mut Vec<Finding>) {
+    let has_cluster = facts.cluster.is_some()
+        || facts
+            .nodes
+            .iter()
+            .any(|node| node.probe == Probe::Responding);
+    findings.retain(|finding| match finding.code {
+        Code::NoQuorum => has_cluster,
+        Code::OneMachine | Code::QuorumRisk => finding.severity > Note,
+        _ => true,
+    });
+    for finding in findings {
+        if matches!(finding.code, Code::NoQuorum | Code::QuorumRisk) {
+            "start hstore on the members that are down, and check connectivity between the peer ports"
+                .clone_into(&mut finding.help);
+        }
+    }
+}
