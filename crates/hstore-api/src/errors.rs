@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use hstore_core::error::ErrorCode;
 use hstore_core::validate::Violation;
+use hstore_doctor::Takeover;
 use hstore_node::NodeError;
 use hstore_proto::convert::request::RequestError;
 use hstore_proto::{metadata, status};
@@ -13,14 +14,28 @@ use tonic::{Code, Status};
 
 use crate::grpc::{KEEP_ALIVE_PATH, WATCH_PATH};
 
+/// A longer detail is cut, because it travels in a header.
+const DETAIL_BYTES_MAX: usize = 2048;
+
 /// Returns the error of a node that will serve `path` soon. etcd's clients would give up their
 /// watches and keep-alives on the usual text, "no leader", and reconnect on any other.
-pub(crate) fn not_serving_yet(path: &str, reason: &str) -> Status {
-    if [WATCH_PATH, KEEP_ALIVE_PATH].contains(&path) {
-        let text = "hstore: the member is not ready";
-        return status::failure_as(ErrorCode::NoQuorum, Code::Unavailable, text, reason);
-    }
-    status::failure(ErrorCode::NoQuorum, reason)
+pub(crate) fn not_serving_yet(path: &str, reason: &str, takeover: Option<Takeover>) -> Status {
+    let text = if [WATCH_PATH, KEEP_ALIVE_PATH].contains(&path) {
+        "hstore: the member is not ready"
+    } else {
+        status::text(ErrorCode::NoQuorum)
+    };
+    // The standard remedy includes a recovery, which does not apply before a cluster has formed.
+    let detail = match takeover {
+        Some(takeover) => format!(
+            "{reason}; this node is taking over from etcd ({takeover}). Next step: {}",
+            takeover.next_step
+        ),
+        None => {
+            format!("{reason}. Start the other members, or see the log of this node for the cause")
+        }
+    };
+    with_remedy(ErrorCode::NoQuorum, text, detail)
 }
 
 /// The prefix of tonic's error message for an undecodable request.
@@ -63,7 +78,15 @@ pub(crate) fn not_enrolled() -> Status {
 /// mislead.
 pub(crate) fn with_remedy(code: ErrorCode, text: &'static str, detail: impl Display) -> Status {
     let mut status = status::failure_as(code, status::grpc_code(code), text, &detail);
-    if let Ok(detail) = format!("{detail}.").parse() {
+    let mut escaped = String::new();
+    for character in format!("{detail}.").chars() {
+        match character {
+            ' '..='~' => escaped.push(character),
+            _ => escaped.extend(character.escape_default()),
+        }
+    }
+    escaped.truncate(DETAIL_BYTES_MAX);
+    if let Ok(detail) = escaped.parse() {
         status.metadata_mut().insert(metadata::DETAIL, detail);
     }
     status

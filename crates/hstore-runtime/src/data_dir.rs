@@ -275,7 +275,7 @@ pub(crate) fn is_used(dir: &Path, except: &[&str]) -> bool {
         Ok(entries) => entries.flatten().any(|entry| {
             let name = entry.file_name();
             let name = &*name.to_string_lossy();
-            !["LOCK", "lost+found"].contains(&name)
+            !["LOCK", "audit", "lost+found"].contains(&name)
                 && !name.starts_with(logging::FILE)
                 && !except.contains(&name)
         }),

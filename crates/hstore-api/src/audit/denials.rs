@@ -2,6 +2,7 @@
 //!
 //! Invariant: a request is decoded for the log only once it has been denied.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -13,9 +14,9 @@ use hyper::HeaderMap;
 use serde_json::{Map, json};
 use tonic::Status;
 
-use super::Auditor;
 use super::fields::{self, text};
 use super::files::Kind;
+use super::{AuditLog, Auditor};
 use crate::methods::input_type;
 
 /// The metadata in which the error of a keep-alive stream names its lease.
@@ -89,10 +90,18 @@ impl Auditor {
             details,
         );
     }
+}
 
+impl AuditLog {
     /// Records a refused handshake. The certificate proves nothing, so its name is not the user.
-    pub(crate) fn refused_certificate(&self, port: Port, certificate: &Presented, reason: &str) {
-        if !self.log.admit_failure() {
+    pub(crate) fn refused_certificate(
+        &self,
+        port: Port,
+        remote: SocketAddr,
+        certificate: &Presented,
+        reason: &str,
+    ) {
+        if !self.admit_failure() {
             return;
         }
         let (name, serial) = certificate.name_and_serial();
@@ -108,7 +117,7 @@ impl Auditor {
         let result = ErrorCode::TlsFailed.as_str();
         self.record(
             Kind::Access,
-            &Principal::Nobody,
+            (&Principal::Nobody, Some(remote)),
             "TLS handshake",
             result,
             details,

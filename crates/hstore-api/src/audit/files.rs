@@ -66,8 +66,14 @@ enum Job {
 }
 
 impl AuditLog {
+    /// Starts a log with the given directory and size limit, or one that records nothing.
+    pub(crate) fn new(config: Option<(PathBuf, u64)>) -> Arc<AuditLog> {
+        let log = config.map(|(dir, bytes_max)| AuditLog::start(dir, bytes_max));
+        Arc::new(log.unwrap_or_default())
+    }
+
     /// Starts a log of at most `bytes_max` in `dir`, which is created for the first record.
-    pub(crate) fn start(dir: PathBuf, bytes_max: u64) -> AuditLog {
+    fn start(dir: PathBuf, bytes_max: u64) -> AuditLog {
         let (jobs, receiver) = mpsc::channel();
         let log = AuditLog {
             jobs: Some(jobs),

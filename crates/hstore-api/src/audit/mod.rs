@@ -10,6 +10,7 @@
 mod denials;
 mod fields;
 mod files;
+mod forwarded;
 mod writes;
 
 use std::net::SocketAddr;
@@ -31,6 +32,7 @@ use tonic::{Response, Status};
 pub(crate) use self::denials::{RequestSlot, Target, is_denial, name_lease};
 pub(crate) use self::files::AuditLog;
 use self::files::Kind;
+pub(crate) use self::forwarded::ForwardedCall;
 use crate::auth::access::{ACCESS_TABLE, AccessLevel, only_inspects};
 use crate::auth::identity::{identify, token_header, token_only};
 use crate::methods::input_type;
@@ -125,19 +127,12 @@ impl Auditor {
 
     /// Starts to follow a gRPC call.
     pub(crate) fn begin(self: &Arc<Auditor>, method: usize, headers: &HeaderMap) -> PendingCall {
-        let (path, level) = ACCESS_TABLE[method];
-        let is_recorded = match level {
-            AccessLevel::Backup | AccessLevel::Root => {
-                !only_inspects(path) && !HOUSEKEEPING.contains(&path)
-            }
-            _ => [ALARM, AUTHENTICATE, ENROLL].contains(&path),
-        };
         PendingCall {
             auditor: Arc::clone(self),
             method,
             token: token_header(headers).cloned(),
             // The call may end the credentials that it uses.
-            recorded: is_recorded.then(|| self.principal(headers)),
+            recorded: is_recorded(method).then(|| self.principal(headers)),
             request: Arc::default(),
         }
     }
@@ -161,6 +156,16 @@ impl Auditor {
     ) {
         self.log
             .record(kind, (principal, self.address), action, result, details);
+    }
+}
+
+/// Returns whether every call of a method is recorded, and not only its denials.
+fn is_recorded(method: usize) -> bool {
+    match ACCESS_TABLE[method] {
+        (path, AccessLevel::Backup | AccessLevel::Root) => {
+            !only_inspects(path) && !HOUSEKEEPING.contains(&path)
+        }
+        (path, _) => [ALARM, AUTHENTICATE, ENROLL].contains(&path),
     }
 }
 

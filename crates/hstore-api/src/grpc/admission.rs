@@ -61,13 +61,13 @@ pub(super) fn check(
         && level != AccessLevel::Anyone
         && !is_diagnostic(path)
     {
-        return Err(not_serving_yet(path, FORMING));
+        return Err(not_serving_yet(path, FORMING, None));
     }
     Ok(())
 }
 
 /// Rejects a request that needs credentials if the caller's certificate may have been revoked.
-pub(super) fn check_revocation_list(caller: &Caller, level: AccessLevel) -> Result<(), Status> {
+pub(crate) fn check_revocation_list(caller: &Caller, level: AccessLevel) -> Result<(), Status> {
     let Some(error) = caller
         .revocation_error()
         .filter(|_| level != AccessLevel::Anyone)

@@ -20,7 +20,7 @@ use hstore_tls::{Access, Trust, TrustError};
 use tonic::{Request, Response, Status};
 
 use super::call::{CallContext, Credentials, RpcResult, connection};
-use super::lifecycle::{Lifecycle, formation_reply};
+use super::lifecycle::{Lifecycle, probe_metadata};
 use super::trust::{State, update};
 use crate::auth::identity::has_token;
 use crate::errors::{node_error, tls_required, with_remedy};
@@ -52,7 +52,7 @@ impl Discovery for DiscoveryService {
             forming: self.options.is_forming() && self.lifecycle.awaits_members(),
             foreign_seeds: foreign_seeds.clone(),
         });
-        *response.metadata_mut() = formation_reply(
+        *response.metadata_mut() = probe_metadata(
             &*self.lifecycle,
             &connection(&request)?.caller,
             request.metadata(),

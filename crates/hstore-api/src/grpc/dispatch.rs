@@ -110,11 +110,7 @@ impl Dispatcher {
         let message_bytes_max = limits.request_bytes_max + MESSAGE_OVERHEAD_BYTES;
         let body_bytes_max = message_bytes_max + BODY_OVERHEAD_BYTES;
         let pools = Pools::new(settings.memory_bytes, body_bytes_max + BODY_OVERHEAD_BYTES);
-        let audit_log = settings
-            .audit_log
-            .clone()
-            .map(|(dir, bytes_max)| AuditLog::start(dir, bytes_max));
-        let audit_log = Arc::new(audit_log.unwrap_or_default());
+        let audit_log = AuditLog::new(settings.audit_log.clone());
         let connection = Connection {
             port: Port::Client,
             caller: Caller::default(),

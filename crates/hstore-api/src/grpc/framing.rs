@@ -36,7 +36,7 @@ pub(crate) fn encode(message: &impl Message, out: &mut BytesMut) {
     message.encode(out).expect("BytesMut grows on demand");
 }
 
-pub(super) fn encode_prefix(bytes: u32, out: &mut BytesMut) {
+pub(crate) fn encode_prefix(bytes: u32, out: &mut BytesMut) {
     out.put_u8(0);
     out.put_u32(bytes);
 }

@@ -2,6 +2,7 @@
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use hstore_client::TAKEOVER_METADATA;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, NodeId};
 use hstore_doctor::Takeover;
@@ -70,7 +71,7 @@ pub trait Lifecycle: Send + Sync {
 }
 
 /// Returns the metadata of the response to a probe with the metadata `request`.
-pub(crate) fn formation_reply(
+pub(crate) fn probe_metadata(
     lifecycle: &dyn Lifecycle,
     caller: &Caller,
     request: &MetadataMap,
@@ -82,6 +83,15 @@ pub(crate) fn formation_reply(
     if let Some(reply) = message.and_then(|message| lifecycle.formation(&message.to_bytes().ok()?))
     {
         response.insert_bin(FORMATION, MetadataValue::from_bytes(&reply));
+    }
+    if request.contains_key(TAKEOVER_METADATA)
+        && let Some(takeover) = lifecycle.takeover()
+    {
+        let json = takeover.to_json().to_string();
+        response.insert_bin(
+            TAKEOVER_METADATA,
+            MetadataValue::from_bytes(json.as_bytes()),
+        );
     }
     response
 }

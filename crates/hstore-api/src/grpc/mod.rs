@@ -62,13 +62,14 @@ mod tests;
 mod trust;
 mod watch;
 
+pub(crate) use admission::check_revocation_list;
 pub(crate) use budget::{BODY_TIMEOUT, BodySource, BufferedBody, StreamBuffer, timed_out};
 pub(crate) use dispatch::{Dispatcher, KEEP_ALIVE_PATH, WATCH_PATH};
 pub(crate) use fast_path::FastCall;
 pub(crate) use idempotency::{RequestedOptions, check_idempotency_key};
 pub(crate) use kv::response_too_large;
 pub use lifecycle::Lifecycle;
-pub(crate) use lifecycle::formation_reply;
+pub(crate) use lifecycle::probe_metadata;
 pub(crate) use maintenance::db_sizes;
 pub(crate) use metering::is_health_check;
 pub(crate) use render::ETCD_VERSION;

@@ -21,7 +21,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use hstore_node::{ClientId, Node};
 use hstore_runtime::peer;
-use hstore_tls::{Caller, Port, Presented};
+use hstore_tls::{Port, Presented};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::{Request, Response};
@@ -120,14 +120,9 @@ impl Server {
     /// Records a failed handshake, unless the connection merely closed or timed out.
     fn audit_handshake(&self, remote: SocketAddr, certificate: &Presented, error: &io::Error) {
         use io::ErrorKind::{InvalidData, PermissionDenied};
-        if let Service::Node(all) | Service::Metrics(all) = &self.service
-            && matches!(error.kind(), InvalidData | PermissionDenied)
-        {
-            let port = self.handshaker.port;
-            let connection = all.for_connection(port, remote, Caller::default());
-            connection
-                .auditor()
-                .refused_certificate(port, certificate, &describe(error));
+        if matches!(error.kind(), InvalidData | PermissionDenied) {
+            let (log, port) = (self.service.audit_log(), self.handshaker.port);
+            log.refused_certificate(port, remote, certificate, &describe(error));
         }
     }
 

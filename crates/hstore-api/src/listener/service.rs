@@ -8,6 +8,7 @@ use hstore_http2::RequestHead;
 use hstore_tls::{Caller, Port};
 use hyper::Request;
 
+use crate::audit::AuditLog;
 use crate::connection_limit::ConnectionSlot;
 use crate::memory::Account;
 use crate::request_body::RequestBody;
@@ -34,9 +35,18 @@ impl Service {
         match self {
             Service::Node(all) => Service::Node(all.for_connection(port, remote, caller)),
             Service::Metrics(all) => Service::Metrics(all.for_connection(port, remote, caller)),
-            Service::Waiting(all) => Service::Waiting(all.for_connection(caller)),
+            Service::Waiting(all) => Service::Waiting(all.for_connection(remote, caller)),
             Service::Standby(all) => Service::Standby(all.for_connection(remote, caller)),
             Service::Surplus(all, _) => all.for_connection(port, remote, caller),
+        }
+    }
+
+    pub(super) fn audit_log(&self) -> &AuditLog {
+        match self {
+            Service::Node(port) | Service::Metrics(port) => &port.auditor().log,
+            Service::Waiting(port) => &port.audit_log,
+            Service::Standby(port) => &port.node.audit_log,
+            Service::Surplus(inner, _) => inner.audit_log(),
         }
     }
 

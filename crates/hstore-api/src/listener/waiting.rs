@@ -1,5 +1,6 @@
 //! Serves the ports of a node that has no cluster yet.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -15,9 +16,10 @@ use super::connections::Server;
 use super::handshake::Handshaker;
 use super::send_budget::{self, SendBudget};
 use super::service::Service;
+use crate::audit::AuditLog;
 use crate::connection_limit::{Capacity, ConnectionSlots};
 use crate::web::waiting::WaitingPort;
-use crate::{Forwarder, Keepalive, Lifecycle};
+use crate::{Forwarder, HostGuard, Keepalive, Lifecycle};
 
 /// The limit of a port that has no memory budget.
 const CONNECTIONS_MAX: usize = 128;
@@ -39,8 +41,8 @@ impl WaitingApi {
     /// Creates the services.
     pub fn new(security: Security, identity: watch::Receiver<ProbeResponse>) -> WaitingApi {
         WaitingApi {
+            port: WaitingPort::new(identity, security.clone()),
             security,
-            port: WaitingPort::new(identity),
             budget: SendBudget::new(0),
             client_limit: ConnectionSlots::with_capacity(Capacity::Clients(CONNECTIONS_MAX)),
             peer_limit: ConnectionSlots::with_capacity(Capacity::Peers(CONNECTIONS_MAX)),
@@ -52,6 +54,19 @@ impl WaitingApi {
     #[must_use]
     pub fn with_lifecycle(mut self, lifecycle: Arc<dyn Lifecycle>) -> WaitingApi {
         self.port.lifecycle = Some(lifecycle);
+        self
+    }
+
+    /// Sets the host names for `/metrics`, and the directory and the size limit of the audit log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_guards(
+        mut self,
+        hosts: HostGuard,
+        audit_log: Option<(PathBuf, u64)>,
+    ) -> WaitingApi {
+        self.port.hosts = Arc::new(hosts);
+        self.port.audit_log = AuditLog::new(audit_log);
         self
     }
 
@@ -87,6 +102,9 @@ impl WaitingApi {
     }
 
     fn server(&self, port: Port, is_for_clients: bool, shutdown: CancellationToken) -> Server {
+        if let Some(forwarder) = &self.port.forwarder {
+            forwarder.start();
+        }
         Server {
             handshaker: Handshaker::new(self.security.clone(), port),
             service: Service::Waiting(self.port.for_listener(is_for_clients, shutdown.clone())),

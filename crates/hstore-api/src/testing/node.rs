@@ -65,6 +65,7 @@ impl Transport for NoPeers {
 #[derive(Default)]
 pub(crate) struct MockLifecycle {
     actions: Mutex<Vec<&'static str>>,
+    pub(crate) takeover: Mutex<Option<crate::Takeover>>,
 }
 
 impl MockLifecycle {
@@ -85,6 +86,10 @@ impl Lifecycle for MockLifecycle {
     fn restart(&self) {
         self.record("restart");
     }
+
+    fn takeover(&self) -> Option<crate::Takeover> {
+        self.takeover.lock().unwrap().clone()
+    }
 }
 
 pub(crate) struct World {
@@ -92,7 +97,7 @@ pub(crate) struct World {
     /// The address of the client port.
     pub(crate) address: SocketAddr,
     pub(crate) channel: Channel,
-    pub(super) lifecycle: Arc<MockLifecycle>,
+    pub(crate) lifecycle: Arc<MockLifecycle>,
 }
 
 /// Starts a single-node cluster and serves its client port.

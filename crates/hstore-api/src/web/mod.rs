@@ -371,7 +371,9 @@ impl WebState {
             Endpoint::Gateway(index) => self.gateway.handle(dispatcher, index, request).await,
             Endpoint::Health => health::health(&self.node, options, query).await,
             Endpoint::Checks(checks) => health::checks(&self.node, options, checks, query).await,
-            Endpoint::Metrics => metrics::metrics(&self.node, &options.security),
+            Endpoint::Metrics => {
+                metrics::metrics(&self.node, &options.security, self.hub.lifecycle.takeover())
+            }
             Endpoint::OpenApi => match Params::parse(route.params, params, query) {
                 Ok(_none) => openapi::openapi(&self.router, &self.node.status().version),
                 Err(problem) => problem.response(),

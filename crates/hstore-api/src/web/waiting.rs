@@ -1,27 +1,32 @@
 //! The responses of a node that is still waiting for its cluster.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use hstore_core::error::ErrorCode;
+use hstore_doctor::Takeover;
 use hstore_proto::hstore::v1::ProbeResponse;
-use hstore_tls::{Access, Caller};
+use hstore_tls::{Access, Caller, Port, Security};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::{Request, Response, Uri, Version};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 
 use super::forward::{Forwarder, Forwarding};
-use super::problem::Problem;
+use super::health::NO_REVOCATION_LIST;
+use super::problem::{HttpResult, Problem};
 use super::response::ok_response;
-use super::{PendingResponse, with_default_headers};
+use super::{HostGuard, PendingResponse, metrics, with_default_headers};
+use crate::audit::AuditLog;
+use crate::auth::access::AccessLevel;
 use crate::errors::{not_serving_yet, tls_required};
 use crate::grpc::framing::{self, framed, is_grpc};
-use crate::grpc::{Lifecycle, formation_reply};
+use crate::grpc::{Lifecycle, check_revocation_list, probe_metadata};
 use crate::memory::Account;
 use crate::request_body::RequestBody;
 
@@ -35,6 +40,7 @@ const PROBE_BYTES_MAX: usize = 1024;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const WAITING: &str = "this node is waiting for the expected members of its cluster";
+const NO_CLUSTER: &str = "the request needs a running hstore cluster";
 
 /// The request handler of a listener, or of one of its connections.
 #[derive(Clone)]
@@ -42,18 +48,24 @@ pub(crate) struct WaitingPort {
     identity: watch::Receiver<ProbeResponse>,
     pub(crate) lifecycle: Option<Arc<dyn Lifecycle>>,
     pub(crate) forwarder: Option<Arc<Forwarder>>,
-    is_for_clients: bool,
-    shutdown: CancellationToken,
-    caller: Caller,
+    pub(crate) hosts: Arc<HostGuard>,
+    pub(crate) audit_log: Arc<AuditLog>,
+    security: Security,
+    pub(super) is_for_clients: bool,
+    pub(super) shutdown: CancellationToken,
+    pub(super) caller: Caller,
     forwarding: Option<Arc<Forwarding>>,
 }
 
 impl WaitingPort {
-    pub(crate) fn new(identity: watch::Receiver<ProbeResponse>) -> WaitingPort {
+    pub(crate) fn new(identity: watch::Receiver<ProbeResponse>, security: Security) -> WaitingPort {
         WaitingPort {
             identity,
             lifecycle: None,
             forwarder: None,
+            hosts: Arc::new(HostGuard::new("", &[])),
+            audit_log: Arc::default(),
+            security,
             is_for_clients: false,
             shutdown: CancellationToken::new(),
             caller: Caller::default(),
@@ -73,25 +85,16 @@ impl WaitingPort {
         }
     }
 
-    pub(crate) fn for_connection(&self, caller: Caller) -> WaitingPort {
+    pub(crate) fn for_connection(&self, remote: SocketAddr, caller: Caller) -> WaitingPort {
         let is_client = matches!(caller.access, Access::Open | Access::User(_));
-        let forwarding = self
-            .forwarder
-            .clone()
-            .filter(|_| is_client)
-            .map(|forwarder| {
-                Arc::new(Forwarding::new(
-                    forwarder,
-                    &caller,
-                    self.is_for_clients,
-                    self.shutdown.clone(),
-                ))
-            });
-        WaitingPort {
+        let mut port = WaitingPort {
             caller,
-            forwarding,
             ..self.clone()
+        };
+        if let Some(forwarder) = self.forwarder.clone().filter(|_| is_client) {
+            port.forwarding = Some(Arc::new(Forwarding::new(forwarder, port.clone(), remote)));
         }
+        port
     }
 
     pub(crate) fn account(&self) -> Option<&Arc<Account>> {
@@ -100,7 +103,7 @@ impl WaitingPort {
             .map(|forwarding| &forwarding.account)
     }
 
-    /// Answers `Discovery.Probe` and liveness checks, and forwards or rejects everything else.
+    /// Answers `Discovery.Probe`, liveness checks and metrics, and forwards or rejects the rest.
     pub(crate) fn handle(&self, request: Request<RequestBody>) -> PendingResponse {
         let is_rpc = request.version() == Version::HTTP_2 && is_grpc(request.headers());
         if self.caller.access == Access::Peer
@@ -122,13 +125,59 @@ impl WaitingPort {
                 return PendingResponse::Http(self.clone().probe(request).boxed());
             }
             (false, _) if is_liveness_probe(request.uri()) => alive(path),
-            (_, Some(forwarding)) => {
-                return PendingResponse::Http(forwarding.handle(request, is_rpc).boxed());
+            (false, _) if path == "/metrics" => {
+                self.metrics(&request).unwrap_or_else(Problem::response)
             }
-            (true, None) => not_serving_yet(path, WAITING).into_http(),
-            (false, None) => Problem::new(ErrorCode::NoQuorum, WAITING).response(),
+            (_, forwarding) => match (self.check_revocation(path), forwarding) {
+                (Ok(()), Some(forwarding)) => {
+                    return PendingResponse::Http(forwarding.handle(request, is_rpc).boxed());
+                }
+                (Ok(()), None) => error_response(self.unavailable(path), is_rpc),
+                (Err(error), _) => error_response(error, is_rpc),
+            },
         };
         PendingResponse::Http(std::future::ready(with_default_headers(response)).boxed())
+    }
+
+    /// Returns an error after which clients try another member.
+    pub(super) fn refusal(&self, path: &str, reason: &str) -> Status {
+        not_serving_yet(path, reason, self.takeover())
+    }
+
+    fn unavailable(&self, path: &str) -> Status {
+        let takeover = self.takeover();
+        let reason = if takeover.is_some() {
+            NO_CLUSTER
+        } else {
+            WAITING
+        };
+        not_serving_yet(path, reason, takeover)
+    }
+
+    fn takeover(&self) -> Option<Takeover> {
+        self.lifecycle.as_ref()?.takeover()
+    }
+
+    /// Fails like a running node if the revocation list is unusable. etcd cannot check the caller's
+    /// certificate, because it sees only this node's.
+    fn check_revocation(&self, path: &str) -> Result<(), Status> {
+        if ["/health", "/readyz"].contains(&path)
+            && self.security.revocation_error(Port::Client).is_some()
+        {
+            return Err(self.refusal(path, NO_REVOCATION_LIST));
+        }
+        check_revocation_list(&self.caller, AccessLevel::User)
+    }
+
+    fn metrics(&self, request: &Request<RequestBody>) -> HttpResult {
+        let is_node = matches!(self.caller.access, Access::Peer | Access::Enrolling { .. });
+        let Some(takeover) = self.takeover().filter(|_| !is_node) else {
+            return Err(self.unavailable(request.uri().path()).into());
+        };
+        if self.is_for_clients {
+            self.hosts.check_host(request)?;
+        }
+        Ok(metrics::without_node(&self.security, takeover))
     }
 
     async fn probe(self, request: Request<RequestBody>) -> Response<Body> {
@@ -137,7 +186,7 @@ impl WaitingPort {
         drop(timeout(PROBE_TIMEOUT, Limited::new(body, PROBE_BYTES_MAX).collect()).await);
         let mut response = framing::ok_response(std::iter::once(framed(&*self.identity.borrow())));
         if let Some(lifecycle) = &self.lifecycle {
-            let reply = formation_reply(
+            let reply = probe_metadata(
                 &**lifecycle,
                 &self.caller,
                 &MetadataMap::from_headers(head.headers),
@@ -145,6 +194,14 @@ impl WaitingPort {
             response.headers_mut().extend(reply.into_headers());
         }
         response
+    }
+}
+
+pub(super) fn error_response(error: Status, is_rpc: bool) -> Response<Body> {
+    if is_rpc {
+        error.into_http()
+    } else {
+        Problem::from(error).response()
     }
 }
 

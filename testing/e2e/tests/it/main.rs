@@ -46,6 +46,7 @@ mod etcd_options;
 mod etcdctl;
 mod faults;
 mod formation;
+mod forwarding;
 mod function_examples;
 mod harness;
 mod health;

@@ -86,7 +86,7 @@ pub(crate) struct StoppedNode {
     pub(crate) membership: watch::Sender<Membership>,
     logins: Logins,
     idle_tokens: Option<IdleTokens>,
-    audit_log: AuditLog,
+    pub(crate) audit_log: Arc<AuditLog>,
 }
 
 impl StoppedNode {
@@ -96,7 +96,7 @@ impl StoppedNode {
         lifecycle: Arc<dyn Lifecycle>,
         data_dir: String,
     ) -> StoppedNode {
-        let (last_status, audit_log) = (node.status(), settings.audit_log.clone());
+        let last_status = node.status();
         StoppedNode {
             membership: watch::Sender::new(Membership::clone(&last_status.standing.membership)),
             last_status,
@@ -107,9 +107,7 @@ impl StoppedNode {
             reported_auth: watch::Sender::new(node.auth()),
             logins: Logins::new(settings.token_lifetime, settings.memory_bytes),
             idle_tokens: settings.token_idle_timeout.map(IdleTokens::new),
-            audit_log: audit_log
-                .map(|(dir, bytes)| AuditLog::start(dir, bytes))
-                .unwrap_or_default(),
+            audit_log: AuditLog::new(settings.audit_log.clone()),
         }
     }
 

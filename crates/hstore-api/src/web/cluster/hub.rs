@@ -35,7 +35,7 @@ const ELECTIONS_MAX: usize = 64;
 /// Publishes cluster views to subscribers.
 pub(in crate::web) struct Hub {
     node: Node,
-    lifecycle: Arc<dyn Lifecycle>,
+    pub(in crate::web) lifecycle: Arc<dyn Lifecycle>,
     pub(super) stats: Arc<StatsHistory>,
     views: watch::Sender<Option<Arc<ClusterView>>>,
     subscribed: Notify,

@@ -5,29 +5,34 @@
 //! - A request is sent at most once. If its response is lost, its outcome is unknown.
 //! - Every refusal is one after which clients try another member.
 
+mod member_status;
+mod members;
 mod upstream;
 
-use std::sync::Arc;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use futures::stream;
+use futures::{FutureExt as _, stream};
 use hstore_client::Address;
 use hstore_core::error::ErrorCode;
 use hstore_proto::{metadata, status};
-use hstore_tls::{Access, Caller, Security};
+use hstore_tls::{Access, Security};
 use http_body::Frame;
-use http_body_util::{BodyExt as _, StreamBody};
-use hyper::body::Incoming;
-use hyper::header::{CONNECTION, HeaderValue, TRANSFER_ENCODING, UPGRADE};
+use http_body_util::{BodyExt as _, Limited, StreamBody};
+use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING, UPGRADE};
 use hyper::{HeaderMap, Request, Response, Uri};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::Mutex;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::body::Body;
 
-use self::upstream::{Members, Upstream};
-use super::problem::Problem;
+use self::members::{Link, Members};
+use self::upstream::{RESPONSE_BYTES_MAX, Windows};
+use super::gateway;
+use super::waiting::{WaitingPort, error_response};
+use crate::audit::ForwardedCall;
 use crate::auth::identity::has_token;
-use crate::errors::not_serving_yet;
 use crate::grpc::error_trailers;
 use crate::memory::{Account, Charge, Pools, Purpose, STREAM_BYTES, header_bytes};
 use crate::request_body::RequestBody;
@@ -37,6 +42,13 @@ const WITHOUT_CERTIFICATE: &str = "grpcgateway-accept";
 
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
+/// The reads that get [`Windows::LARGE`] while the memory budget allows.
+const LARGE_READS: [&str; 3] = [
+    "/etcdserverpb.KV/Range",
+    "/etcdserverpb.KV/RangeStream",
+    "/etcdserverpb.Maintenance/Snapshot",
+];
+
 const NO_IDENTITY: &str = "this member forwards to etcd, and cannot pass on the identity in a \
     client certificate. Use another member until a majority runs hstore";
 
@@ -45,7 +57,9 @@ const NO_MEMORY: &str = "forwarded requests exceed this member's memory budget";
 /// The etcd members to which a waiting node forwards its clients.
 #[derive(Debug)]
 pub struct Forwarder {
-    members: Members,
+    members: Arc<Members>,
+    monitor: OnceLock<AbortOnDropHandle<()>>,
+    member_id: Option<u64>,
     /// Whether etcd is known to have authentication enabled.
     has_users: AtomicBool,
     pools: Pools,
@@ -62,44 +76,69 @@ impl Forwarder {
         memory_bytes: Option<u64>,
     ) -> Forwarder {
         Forwarder {
-            members: Members::new(urls, security),
+            members: Arc::new(Members::new(urls, security)),
+            monitor: OnceLock::new(),
+            member_id: None,
             has_users: has_users.into(),
             pools: Pools::new(memory_bytes, 0),
             memory_bytes,
         }
+    }
+
+    /// Sets the ID that this member has in etcd's cluster, which its Status then reports.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_member_id(mut self, member_id: u64) -> Forwarder {
+        self.member_id = Some(member_id);
+        self
+    }
+
+    /// Starts to check etcd's members, unless it has already.
+    pub(crate) fn start(&self) {
+        let spawn = || AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self.members).monitor()));
+        self.monitor.get_or_init(spawn);
     }
 }
 
 /// Forwards the requests of one client connection.
 pub(crate) struct Forwarding {
     forwarder: Arc<Forwarder>,
+    port: WaitingPort,
+    remote: SocketAddr,
     /// Whether the client has a certificate.
     has_certificate: bool,
-    /// Whether the port serves the API, and not only health checks.
-    is_for_clients: bool,
     pub(crate) account: Arc<Account>,
-    upstream: Upstream,
-    /// Ends the requests in flight, which etcd can no longer answer.
-    shutdown: CancellationToken,
+    /// The link that the client's gRPC calls share.
+    link: Mutex<Option<Link>>,
+}
+
+/// A forwarded request, until its response has ended.
+struct Call {
+    client: Arc<Forwarding>,
+    link: Link,
+    uri: Uri,
+    is_rpc: bool,
+    audit: ForwardedCall,
+    /// Those of the request, and of its large window.
+    _charges: (Charge, Option<Charge>),
 }
 
 impl Forwarding {
     pub(crate) fn new(
         forwarder: Arc<Forwarder>,
-        caller: &Caller,
-        is_for_clients: bool,
-        shutdown: CancellationToken,
+        port: WaitingPort,
+        remote: SocketAddr,
     ) -> Forwarding {
         let account = Arc::new(forwarder.pools.account());
         // Only etcd can tell which callers are authorized.
         account.trust();
         Forwarding {
             forwarder,
-            has_certificate: matches!(caller.access, Access::User(_)),
-            is_for_clients,
+            has_certificate: matches!(port.caller.access, Access::User(_)),
+            port,
+            remote,
             account,
-            upstream: Upstream::default(),
-            shutdown,
+            link: Mutex::default(),
         }
     }
 
@@ -117,7 +156,7 @@ impl Forwarding {
         } else {
             (path.starts_with("/v3/") || path.starts_with("/v3beta/")) && !path.contains(['.', '%'])
         };
-        self.is_for_clients && is_api
+        self.port.is_for_clients && is_api
             || !is_rpc && ["/health", "/readyz", "/version"].contains(&path)
     }
 
@@ -126,11 +165,8 @@ impl Forwarding {
         request: Request<RequestBody>,
         is_rpc: bool,
     ) -> Response<Body> {
-        match self.forward(request, is_rpc).await {
-            Ok(response) => response,
-            Err(error) if is_rpc => error.into_http(),
-            Err(error) => Problem::from(error).response(),
-        }
+        let result = self.forward(request, is_rpc).await;
+        result.unwrap_or_else(|error| error_response(error, is_rpc))
     }
 
     async fn forward(
@@ -139,37 +175,91 @@ impl Forwarding {
         is_rpc: bool,
     ) -> Result<Response<Body>, Status> {
         let uri = request.uri().clone();
-        let refused = |reason| not_serving_yet(uri.path(), reason);
+        let refused = |reason| self.port.refusal(uri.path(), reason);
         self.check(&request, is_rpc).map_err(refused)?;
         let bytes = STREAM_BYTES + header_bytes(request.headers());
         let charge = Charge::new(self.account.budget(Purpose::Stream), bytes)
             .map_err(|_| refused(NO_MEMORY))?;
-        let connecting = self
-            .upstream
-            .sender(&self.forwarder.members, is_rpc, &self.account);
-        let sender = self.shutdown.run_until_cancelled(connecting).await;
-        let mut sender = sender
-            .unwrap_or(Err("hstore is taking over from etcd"))
-            .map_err(refused)?;
+        let method = gateway::method_of(uri.path()).unwrap_or(uri.path());
+        let window = || {
+            Charge::new(
+                self.account.budget(Purpose::Call),
+                Windows::LARGE.stream_bytes as usize,
+            )
+        };
+        let window = LARGE_READS
+            .contains(&method)
+            .then(window)
+            .and_then(Result::ok);
+        let connecting = self.connect(is_rpc, window.is_some());
+        let link = self.port.shutdown.run_until_cancelled(connecting).await;
+        let mut call = Call {
+            client: Arc::clone(&self),
+            link: link
+                .unwrap_or(Err("this member has stopped forwarding"))
+                .map_err(refused)?,
+            uri: uri.clone(),
+            is_rpc,
+            audit: ForwardedCall::begin(
+                &self.port.audit_log,
+                &self.port.caller,
+                self.remote,
+                method,
+            ),
+            _charges: (charge, window),
+        };
         request
             .headers_mut()
             .insert(WITHOUT_CERTIFICATE, HeaderValue::from_static("*/*"));
-        let response = self
-            .shutdown
-            .run_until_cancelled(sender.send(request.map(Body::new)))
-            .await;
-        let (mut head, body) = response
-            .and_then(Result::ok)
-            .ok_or_else(interrupted)?
-            .into_parts();
+        let response = call
+            .wait(call.link.sender.send(request.map(Body::new)))
+            .await?;
+        let (mut head, mut body) = response.map(Body::new).into_parts();
+        call.audit.observe(head.status, &head.headers);
         if let Some(reason) = self.reason_to_retry(&head.headers) {
             return Err(refused(reason));
         }
         for name in [CONNECTION, TRANSFER_ENCODING] {
             head.headers.remove(name);
         }
-        head.extensions.insert(Arc::new(charge));
-        Ok(Response::from_parts(head, self.relay(body, uri, is_rpc)))
+        if http_body::Body::is_end_stream(&body) {
+            return Ok(Response::from_parts(head, body));
+        }
+        if let Some(member_id) = self
+            .forwarder
+            .member_id
+            .filter(|_| method == member_status::METHOD)
+        {
+            head.headers.remove(CONTENT_LENGTH);
+            body = call.rewrite_status(body, member_id).await?;
+        }
+        Ok(Response::from_parts(head, call.relay(body)))
+    }
+
+    /// Returns the link for one request. `is_large` means that a large window has been charged.
+    async fn connect(&self, is_rpc: bool, is_large: bool) -> Result<Link, &'static str> {
+        let members = &self.forwarder.members;
+        if !is_rpc {
+            let windows = if is_large {
+                Windows::LARGE
+            } else {
+                Windows::SMALL
+            };
+            return members.connect(false, windows, &self.account).await;
+        }
+        let mut shared = self.link.lock().await;
+        let usable = shared
+            .take()
+            .filter(|it| it.sender.is_open() && !it.left.is_cancelled());
+        let mut link = match usable {
+            Some(link) => link,
+            None => members.connect(true, Windows::SMALL, &self.account).await?,
+        };
+        *shared = Some(link.clone());
+        if is_large {
+            members.widen(&mut link);
+        }
+        Ok(link)
     }
 
     /// Recognizes the errors of etcd that only the takeover causes.
@@ -211,40 +301,63 @@ impl Forwarding {
         }
         Ok(())
     }
+}
+
+impl Call {
+    /// Waits for etcd, unless this node stops forwarding or leaves the member.
+    async fn wait<T, E>(&self, step: impl Future<Output = Result<T, E>>) -> Result<T, Status> {
+        let step = self.link.left.run_until_cancelled(step);
+        let result = self.client.port.shutdown.run_until_cancelled(step).await;
+        let detail = "the connection to the etcd member was closed";
+        let interrupted = || status::failure(ErrorCode::OutcomeUnknown, detail);
+        result
+            .flatten()
+            .and_then(Result::ok)
+            .ok_or_else(interrupted)
+    }
+
+    async fn rewrite_status(&self, body: Body, member_id: u64) -> Result<Body, Status> {
+        let body = self
+            .wait(Limited::new(body, RESPONSE_BYTES_MAX).collect().boxed())
+            .await?;
+        let (trailers, data) = (body.trailers().cloned(), body.to_bytes());
+        let data = member_status::with_member_id(&data, member_id, self.is_rpc).unwrap_or(data);
+        let frames = [Frame::data(data)]
+            .into_iter()
+            .chain(trailers.map(Frame::trailers));
+        Ok(Body::new(StreamBody::new(stream::iter(
+            frames.map(Ok::<_, Status>),
+        ))))
+    }
 
     /// Passes on a response body. An interrupted call ends with a status after which watches resume.
-    fn relay(self: Arc<Self>, body: Incoming, uri: Uri, is_rpc: bool) -> Body {
-        if http_body::Body::is_end_stream(&body) {
-            return Body::empty();
-        }
-        let frames = stream::unfold(Some((self, body, uri)), move |state| async move {
-            let (this, mut body, uri) = state?;
-            let error = match this.shutdown.run_until_cancelled(body.frame()).await {
-                Some(None) => return None,
-                Some(Some(Ok(frame))) => {
-                    match frame.trailers_ref().and_then(|it| this.reason_to_retry(it)) {
-                        Some(reason) => not_serving_yet(uri.path(), reason),
-                        None => return Some((Ok(frame), Some((this, body, uri)))),
-                    }
-                }
-                Some(Some(Err(_))) | None => interrupted(),
-            };
-            Some((
-                if is_rpc {
-                    Ok(Frame::trailers(error_trailers(&error)))
-                } else {
-                    Err(error)
+    fn relay(self, body: Body) -> Body {
+        let frames = stream::unfold(Some((self, body)), |state| async move {
+            let (mut call, mut body) = state?;
+            let frame = call
+                .wait(async { body.frame().await.transpose() })
+                .await
+                .transpose()?;
+            if let Ok(Some(trailers)) = frame.as_ref().map(Frame::trailers_ref) {
+                call.audit.observe_status(trailers);
+            }
+            let error = match frame {
+                Ok(frame) => match frame
+                    .trailers_ref()
+                    .and_then(|it| call.client.reason_to_retry(it))
+                {
+                    Some(reason) => call.client.port.refusal(call.uri.path(), reason),
+                    None => return Some((Ok(frame), Some((call, body)))),
                 },
-                None,
-            ))
+                Err(error) => error,
+            };
+            let last = if call.is_rpc {
+                Ok(Frame::trailers(error_trailers(&error)))
+            } else {
+                Err(error)
+            };
+            Some((last, None))
         });
         Body::new(StreamBody::new(frames))
     }
-}
-
-fn interrupted() -> Status {
-    status::failure(
-        ErrorCode::OutcomeUnknown,
-        "the connection to the etcd member was closed",
-    )
 }

@@ -1,16 +1,16 @@
-//! The connections from a forwarding member to etcd.
+//! A connection from a forwarding member to etcd.
 //!
-//! Invariants:
-//! - A connection carries clients' requests only after its server has proved not to be hstore,
-//!   which would forward them again, or take this node's certificate for theirs.
-//! - A node that serves TLS to its clients never forwards in plaintext.
+//! Invariant: a connection carries clients' requests only after its server has proved not to be
+//! hstore, which would forward them again, or take this node's certificate for theirs.
 
 use std::error::Error;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt as _, TryFutureExt as _};
 use hstore_client::{Address, Tls, Wire};
+use hstore_core::error::ErrorCode;
+use hstore_proto::{metadata, status};
 use hstore_tls::{Port, Security};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Bytes, Incoming};
@@ -21,152 +21,100 @@ use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::descriptors::{Descriptor, FORWARDED, forwarding_clients_max};
-use crate::memory::{Account, Charge, Purpose};
 use crate::web::waiting::PROBE;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A method that needs no credentials, and that etcd does not log.
+const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 
 /// etcd closes a connection that pings more often than every 5 s.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The response data that a stream and a connection buffer for a slow client.
-const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
-const CONNECTION_WINDOW_BYTES: u32 = 512 * 1024;
+/// The request data that a stream buffers.
+const SEND_BUFFER_BYTES: usize = 64 * 1024;
 
-type Failure = Box<dyn Error + Send + Sync>;
+/// The limit of a response that this node reads itself.
+pub(super) const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
-/// The client URLs of etcd's members.
-#[derive(Debug)]
-pub(super) struct Members {
-    urls: Vec<Address>,
-    security: Security,
-    /// The position of the URL that worked last.
-    preferred: AtomicUsize,
-    is_failing: AtomicBool,
+pub(super) type Failure = Box<dyn Error + Send + Sync>;
+
+/// The response data that an HTTP/2 stream and its connection buffer for a slow client. A stream
+/// receives at most one window per round trip.
+#[derive(Clone, Copy)]
+pub(super) struct Windows {
+    pub(super) stream_bytes: u32,
+    pub(super) connection_bytes: u32,
 }
 
-impl Members {
-    pub(super) fn new(mut urls: Vec<Address>, security: Security) -> Members {
-        urls.retain(|url| url.uses_tls() == Some(true) || !security.uses_tls(Port::Client));
-        // Another member's loopback URL may lead to an unrelated etcd on this host.
-        if urls.iter().any(|url| !url.is_loopback()) {
-            urls.retain(|url| !url.is_loopback());
-        }
-        Members {
-            urls,
-            security,
-            preferred: 0.into(),
-            is_failing: false.into(),
-        }
-    }
+impl Windows {
+    /// The connection's window is charged for as long as it is open.
+    pub(super) const SMALL: Windows = Windows {
+        stream_bytes: 64 * 1024,
+        connection_bytes: 512 * 1024,
+    };
 
-    async fn connect(&self, is_rpc: bool, account: &Account) -> Result<Sender, &'static str> {
-        let mut failures = Vec::new();
-        let positions = (0..self.urls.len())
-            .cycle()
-            .skip(self.preferred.load(Ordering::Relaxed));
-        for position in positions.take(self.urls.len()) {
-            let url = &self.urls[position];
-            // A server certificate need not be valid for a client, but a peer certificate is.
-            let dialers: Vec<_> = match url.uses_tls() {
-                Some(true) => [Port::Client, Port::Peer]
-                    .into_iter()
-                    .filter_map(|port| self.security.dialer(port))
-                    .map(Some)
-                    .collect(),
-                _ => vec![None],
-            };
-            for tls in dialers {
-                let charge = Charge::new(
-                    account.budget(Purpose::Stream),
-                    CONNECTION_WINDOW_BYTES as usize,
-                )
-                .or(Err(super::NO_MEMORY))?;
-                let descriptor = FORWARDED.try_take(forwarding_clients_max());
-                let charge = (
-                    charge,
-                    descriptor.ok_or("this member forwards too many connections")?,
-                );
-                match timeout(CONNECT_TIMEOUT, Sender::open(url, tls, is_rpc, charge)).await {
-                    Ok(Ok(sender)) => {
-                        self.preferred.store(position, Ordering::Relaxed);
-                        self.is_failing.store(false, Ordering::Relaxed);
-                        return Ok(sender);
-                    }
-                    Ok(Err(error)) => failures.push(format!("{url}: {error}")),
-                    Err(_elapsed) => {
-                        self.preferred.store(position + 1, Ordering::Relaxed);
-                        failures.push(format!("{url} does not respond"));
-                        break;
-                    }
-                }
-            }
-        }
-        failures.dedup();
-        if !self.is_failing.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                errors = failures.join("; "),
-                "cannot forward clients to any etcd member"
-            );
-        }
-        Err("this member forwards to etcd, but reaches none of its members; see its log")
-    }
+    /// Each stream's window is charged instead. The connection's exceeds what the budget allows
+    /// all of them, so a slow client never delays another.
+    pub(super) const LARGE: Windows = Windows {
+        stream_bytes: 4 * 1024 * 1024,
+        connection_bytes: 1024 * 1024 * 1024,
+    };
 }
 
-/// The HTTP/2 connection that the gRPC calls of one client connection share.
-#[derive(Default)]
-pub(super) struct Upstream(Mutex<Option<(Address, http2::SendRequest<Body>)>>);
-
-impl Upstream {
-    /// Returns a connection for one request. etcd serves gRPC and HTTP on separate ones.
-    pub(super) async fn sender(
-        &self,
-        members: &Members,
-        is_rpc: bool,
-        account: &Account,
-    ) -> Result<Sender, &'static str> {
-        if !is_rpc {
-            return members.connect(false, account).await;
-        }
-        let mut shared = self.0.lock().await;
-        if let Some((url, sender)) = shared.clone().filter(|(_, sender)| !sender.is_closed()) {
-            return Ok(Sender {
-                url,
-                protocol: Protocol::Http2(sender),
-            });
-        }
-        let sender = members.connect(true, account).await?;
-        if let Protocol::Http2(connection) = &sender.protocol {
-            *shared = Some((sender.url.clone(), connection.clone()));
-        }
-        Ok(sender)
-    }
-}
-
+/// Clones share the connection, which closes after the last of them and of its requests.
+#[derive(Clone, Debug)]
 pub(super) struct Sender {
     url: Address,
     protocol: Protocol,
 }
 
+#[derive(Clone, Debug)]
 enum Protocol {
-    Http1(http1::SendRequest<Body>),
+    Http1(Arc<Mutex<http1::SendRequest<Body>>>),
     Http2(http2::SendRequest<Body>),
 }
 
 impl Sender {
-    /// Connects to etcd. The connection holds `charge`, and closes after its last request.
-    async fn open(
+    /// Connects to etcd, which serves gRPC and HTTP on separate connections.
+    pub(super) async fn open(
+        url: &Address,
+        security: &Security,
+        is_rpc: bool,
+        windows: Windows,
+    ) -> Result<Sender, Failure> {
+        // A server certificate need not be valid for a client, but a peer certificate is.
+        let dialers: Vec<_> = match url.uses_tls() {
+            Some(true) => [Port::Client, Port::Peer]
+                .into_iter()
+                .filter_map(|port| security.dialer(port))
+                .map(Some)
+                .collect(),
+            _ => vec![None],
+        };
+        let mut failures = Vec::new();
+        for tls in dialers {
+            match Sender::dial(url, tls, is_rpc, windows).await {
+                Ok(sender) => return sender.ok_or_else(|| "it does not run etcd".into()),
+                Err(error) => failures.push(error.to_string()),
+            }
+        }
+        failures.dedup();
+        if failures.is_empty() {
+            return Err("it needs TLS, but this node has no certificate".into());
+        }
+        Err(failures.join("; ").into())
+    }
+
+    /// Returns `None` if the server is not etcd.
+    async fn dial(
         url: &Address,
         tls: Option<Tls>,
         is_rpc: bool,
-        charge: (Charge, Descriptor),
-    ) -> Result<Sender, Failure> {
+        windows: Windows,
+    ) -> Result<Option<Sender>, Failure> {
         let (stream, is_http2): (Box<dyn Wire>, bool) = if let Some(tls) = tls {
             let stream = tls.connect(url).await?;
             let is_http2 = is_rpc || stream.get_ref().1.alpn_protocol() == Some(b"h2");
@@ -180,56 +128,72 @@ impl Sender {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             builder
                 .timer(TokioTimer::new())
-                .initial_stream_window_size(STREAM_WINDOW_BYTES)
-                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-                .max_send_buf_size(STREAM_WINDOW_BYTES as usize)
+                .initial_stream_window_size(windows.stream_bytes)
+                .initial_connection_window_size(windows.connection_bytes)
+                .max_send_buf_size(SEND_BUFFER_BYTES)
                 .keep_alive_interval(PING_INTERVAL)
                 .keep_alive_timeout(PING_TIMEOUT);
             let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
             (Protocol::Http2(sender), connection.boxed())
         } else {
             let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-            (Protocol::Http1(sender), connection.boxed())
+            (
+                Protocol::Http1(Arc::new(Mutex::new(sender))),
+                connection.boxed(),
+            )
         };
-        tokio::spawn(connection.map(move |_closed| drop(charge)));
-        let mut sender = Sender {
+        tokio::spawn(connection);
+        let sender = Sender {
             url: url.clone(),
             protocol,
         };
-        if sender.is_etcd(is_rpc).await? {
-            Ok(sender)
-        } else {
-            Err("it does not run etcd".into())
-        }
+        Ok(sender.is_etcd(is_rpc).await?.then_some(sender))
+    }
+
+    /// Returns whether the connection can take further gRPC calls.
+    pub(super) fn is_open(&self) -> bool {
+        matches!(&self.protocol, Protocol::Http2(sender) if !sender.is_closed())
     }
 
     /// Asks for something that only hstore has.
-    async fn is_etcd(&mut self, is_rpc: bool) -> Result<bool, Failure> {
-        let request = if is_rpc {
-            let empty_message = Body::new(Full::new(Bytes::from_static(&[0; 5])));
-            Request::post(PROBE)
-                .header(CONTENT_TYPE, "application/grpc")
-                .body(empty_message)?
-        } else {
-            Request::get("/openapi.json").body(Body::empty())?
-        };
-        let (head, body) = self.send(request).await?.into_parts();
-        if !is_rpc && head.status != StatusCode::NOT_FOUND {
+    async fn is_etcd(&self, is_rpc: bool) -> Result<bool, Failure> {
+        if is_rpc {
+            return Ok(self.call(PROBE).await?.code() == Code::Unimplemented);
+        }
+        let response = self
+            .send(Request::get("/openapi.json").body(Body::empty())?)
+            .await?;
+        if response.status() != StatusCode::NOT_FOUND {
             return Ok(false);
         }
-        let body = Limited::new(body, STREAM_WINDOW_BYTES as usize)
+        Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
             .collect()
             .await?;
+        Ok(true)
+    }
+
+    pub(super) async fn has_leader(&self) -> Result<bool, Failure> {
+        match self.call(HEALTH_CHECK).await? {
+            result if result.code() == Code::Ok => Ok(true),
+            error if error.message() == status::text(ErrorCode::NoQuorum) => Ok(false),
+            error => Err(error.into()),
+        }
+    }
+
+    /// Calls a method with an empty request. If etcd has the method, it requires a leader.
+    async fn call(&self, method: &str) -> Result<Status, Failure> {
+        let request = Request::post(method)
+            .header(CONTENT_TYPE, "application/grpc")
+            .header(metadata::HAS_LEADER, "true")
+            .body(Body::new(Full::new(Bytes::from_static(&[0; 5]))))?;
+        let (head, body) = self.send(request).await?.into_parts();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?;
         let status = Status::from_header_map(body.trailers().unwrap_or(&head.headers));
-        Ok(
-            status.map_or(head.status == StatusCode::NOT_FOUND, |status| {
-                status.code() == Code::Unimplemented
-            }),
-        )
+        status.ok_or_else(|| "it does not serve gRPC".into())
     }
 
     pub(super) async fn send(
-        &mut self,
+        &self,
         mut request: Request<Body>,
     ) -> Result<Response<Incoming>, Failure> {
         let path = request
@@ -252,14 +216,15 @@ impl Sender {
             .or(own.split('/').nth(2))
             .unwrap_or_default()
             .to_owned();
-        match &mut self.protocol {
+        match self.protocol.clone() {
             Protocol::Http1(sender) => {
                 (*request.uri_mut(), *request.version_mut()) = (path.parse()?, Version::HTTP_11);
                 request.headers_mut().insert(HOST, host.parse()?);
+                let mut sender = sender.lock().await;
                 sender.ready().await?;
                 sender.send_request(request).err_into().await
             }
-            Protocol::Http2(sender) => {
+            Protocol::Http2(mut sender) => {
                 let uri = format!("{scheme}://{host}{path}").parse()?;
                 (*request.uri_mut(), *request.version_mut()) = (uri, Version::HTTP_2);
                 request.headers_mut().remove(HOST);

@@ -96,6 +96,15 @@ pub(super) fn canonical_path(path: &str) -> Option<Cow<'_, str>> {
     }
 }
 
+/// Returns the gRPC method behind a path of the gateway.
+pub(super) fn method_of(path: &str) -> Option<&'static str> {
+    let path = canonical_path(path)?;
+    TABLE
+        .iter()
+        .find(|(route, _)| *route == path)
+        .map(|(_, method)| *method)
+}
+
 impl Gateway {
     /// Returns the gateway and its HTTP paths in method index order.
     pub(super) fn new() -> (Gateway, Vec<&'static str>) {

@@ -3,7 +3,7 @@
 
 use hstore_tls::Security;
 
-use super::text::{Kind, TextEncoder};
+use super::text::{Kind, TextEncoder, escape};
 
 const NAME: &str = "hstore_certificate_expiry_timestamp_seconds";
 
@@ -29,8 +29,7 @@ pub(super) fn write(security: &Security, text: &mut TextEncoder) {
     let help = "The Unix time at which a certificate expires.";
     text.family(NAME, Kind::Gauge, help);
     for certificate in certificates {
-        let file = certificate.file.replace('\\', r"\\");
-        let file = file.replace('"', "\\\"").replace('\n', r"\n");
+        let file = escape(&certificate.file);
         let labels = [
             ("role", certificate.role.as_str()),
             ("file", &file),

@@ -12,11 +12,13 @@ mod health;
 mod node;
 mod process;
 mod scrub;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod text;
 mod user_limits;
 
+use hstore_doctor::Takeover;
 use hstore_node::Node;
 use hstore_telemetry::otlp::{DROPPED, EXPORTED};
 use hstore_tls::Security;
@@ -28,7 +30,11 @@ use crate::web::response::ok_response;
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-pub(super) fn metrics(node: &Node, security: &Security) -> Response<Body> {
+pub(super) fn metrics(
+    node: &Node,
+    security: &Security,
+    takeover: Option<Takeover>,
+) -> Response<Body> {
     let mut text = TextEncoder::new();
     let status = node.status();
     node::write(&status, &mut text);
@@ -56,8 +62,24 @@ pub(super) fn metrics(node: &Node, security: &Security) -> Response<Body> {
         backup::write(&status, &mut text);
     }
     scrub::write(node, &mut text);
-    certificates::write(security, &mut text);
     clock::write(&mut text);
+    finish(text, security, takeover)
+}
+
+/// Returns the metrics of a member that takes over from etcd, and has no cluster yet.
+pub(super) fn without_node(security: &Security, takeover: Takeover) -> Response<Body> {
+    finish(TextEncoder::new(), security, Some(takeover))
+}
+
+fn finish(
+    mut text: TextEncoder,
+    security: &Security,
+    takeover: Option<Takeover>,
+) -> Response<Body> {
+    if let Some(takeover) = takeover {
+        takeover::write(&takeover, &mut text);
+    }
+    certificates::write(security, &mut text);
     connections::write(&mut text);
     process::write(&mut text);
     ok_response(CONTENT_TYPE, text.into_string())

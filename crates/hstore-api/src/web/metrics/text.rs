@@ -87,4 +87,12 @@ impl TextEncoder {
     }
 }
 
+/// Escapes external text for use as a label value.
+pub(super) fn escape(value: &str) -> String {
+    value
+        .replace('\\', r"\\")
+        .replace('"', "\\\"")
+        .replace('\n', r"\n")
+}
+
 const INFALLIBLE: &str = "writing to a String cannot fail";

@@ -2,9 +2,11 @@
 
 mod access;
 mod endpoints;
+mod forwarding;
 mod framing;
 mod hardening;
 mod hostile_http2;
+mod takeover;
 pub(super) mod tls;
 mod usage;
 

@@ -1,8 +1,9 @@
 //! Serves the ports of a node that has no cluster yet.
 
+use std::path::Path;
 use std::time::Duration;
 
-use hstore_api::WaitingApi;
+use hstore_api::{HostGuard, WaitingApi};
 use hstore_term::CommandError;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -10,6 +11,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::ports::{Ports, Purpose};
+use crate::serve::security::audit_log;
 use crate::serve::start::resource_error;
 use crate::settings::Settings;
 
@@ -28,8 +30,11 @@ impl WaitingListeners {
         api: &WaitingApi,
         ports: &Ports,
         settings: &Settings,
+        data: &Path,
         is_wanted: impl Fn(&Purpose) -> bool,
     ) -> Result<WaitingListeners, CommandError> {
+        let hosts = HostGuard::new(&ports.client.advertised, &settings.allowed_hosts);
+        let api = api.clone().with_guards(hosts, audit_log(settings, data));
         let mut listeners = WaitingListeners::default();
         let sockets = ports.sockets(settings).map_err(resource_error)?;
         for (purpose, socket) in sockets

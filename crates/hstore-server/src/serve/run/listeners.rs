@@ -16,7 +16,7 @@ use super::split::SplitDetector;
 use super::standby::StandbyConfig;
 use crate::ports::{Ports, Purpose};
 use crate::serve::plan::open_files::connection_threads;
-use crate::serve::security::certificates::{self, Certificates};
+use crate::serve::security::certificates::Certificates;
 use crate::serve::start::resource_error;
 use crate::settings::Settings;
 
@@ -84,9 +84,8 @@ impl Listeners {
         drop(ports);
         this.spawn(api.run_background());
         this.spawn(hstore_api::monitor_clock(node.clone(), security.clone()));
-        match settings.security.supplied.clone() {
-            Some(supplied) => this.spawn(certificates::reload(security.clone(), supplied)),
-            None => this.spawn(certificates.clone().maintain(node.subscribe_trust())),
+        if settings.security.supplied.is_none() {
+            this.spawn(certificates.clone().maintain(node.subscribe_trust()));
         }
         if !settings.no_mdns && !client.ip().is_loopback() {
             let status = node.status();

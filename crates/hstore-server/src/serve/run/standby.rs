@@ -12,7 +12,6 @@ use hstore_client::v1::FollowClusterRequest;
 use hstore_core::id::NodeId;
 use hstore_core::trust::TrustDocument;
 use hstore_term::{CommandError, ErrorCode, command_error};
-use hstore_tls::Supplied;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -22,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::server::RunningServer;
 use crate::ports::{self, Purpose};
 use crate::serve::admission::enroll::connect_peer;
-use crate::serve::security::certificates::{self, Certificates};
+use crate::serve::security::certificates::Certificates;
 
 /// A member that sends nothing for three of its heartbeats is dialed again.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
@@ -63,7 +62,6 @@ pub(super) struct Standby {
     config: StandbyConfig,
     api: StandbyApi,
     member: FollowClusterRequest,
-    supplied: Option<Supplied>,
     trust: watch::Receiver<TrustDocument>,
     listeners: JoinSet<()>,
     stop: CancellationToken,
@@ -82,7 +80,6 @@ impl Standby {
                 node_id: identity.node.0,
                 incarnation: identity.incarnation.0,
             },
-            supplied: server.settings.security.supplied.clone(),
             trust: server.node.subscribe_trust(),
             listeners: JoinSet::new(),
             stop: CancellationToken::new(),
@@ -117,15 +114,10 @@ impl Standby {
         // The node's own channel has closed, which would end the renewals.
         let (_open, trust) = watch::channel(self.trust.borrow().clone());
         let own = self.config.certificates.clone();
-        let renew = async {
-            match self.supplied.clone() {
-                Some(supplied) => certificates::reload(own.security, supplied).await,
-                None => own.maintain(trust).await,
-            }
-        };
+        let is_supplied = own.security.is_supplied();
         tokio::select! {
             () = self.follow_members() => {}
-            () = renew => unreachable!("never returns"),
+            () = own.maintain(trust), if !is_supplied => unreachable!("never returns"),
         }
     }
 

@@ -275,7 +275,7 @@ impl Certificates {
 
 /// Reloads the operator's files whenever they change. Unusable certificates leave the previous
 /// configuration in effect, since a certificate and its key are rarely replaced at the same instant.
-pub(crate) async fn reload(security: Security, supplied: Supplied) {
+pub(super) async fn reload(security: Security, supplied: Supplied) {
     // The files may have changed since they were loaded, so the first check always loads them.
     let mut seen = None;
     loop {

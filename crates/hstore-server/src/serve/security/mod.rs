@@ -9,7 +9,7 @@
 pub(super) mod certificates;
 
 use std::io::Read as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use hstore_core::error::ErrorCode;
 use hstore_term::decode::Decoder;
@@ -52,6 +52,19 @@ pub(super) fn from_settings(settings: &Settings) -> Result<Security, CommandErro
         security.set_supplied(supplied).map_err(security_error)?;
     }
     Ok(security)
+}
+
+/// Follows the operator's certificates and revocation lists until the process ends, whether its node
+/// waits, forwards, runs or is in standby. Call this once, before any port is served.
+pub(super) fn start_reloading(settings: &Settings, security: &Security) {
+    if let Some(supplied) = settings.security.supplied.clone() {
+        tokio::spawn(certificates::reload(security.clone(), supplied));
+    }
+}
+
+/// Returns the directory and the size limit of the audit log, unless it is off.
+pub(super) fn audit_log(settings: &Settings, data: &Path) -> Option<(PathBuf, u64)> {
+    Some((data.join("audit"), settings.audit_log_bytes?))
 }
 
 /// Returns the token of `--token`, `--token-file` or `HSTORE_TOKEN`.
