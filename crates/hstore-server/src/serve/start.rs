@@ -61,7 +61,7 @@ pub(super) async fn start(
     let (settings, location) = (&plan.settings, &plan.location);
     let data = location.data.clone();
     bootstrap::check_finished(&data)?;
-    configure_process(options, settings, &data)?;
+    configure_process(options, &plan)?;
     let mut ports = bind(&plan, &preflight, registry)?;
     repair_mirrored_files(&data)?;
     let directory = Directory::read(&data)?;
@@ -330,11 +330,8 @@ fn start_tracing(settings: &Settings, identity: &Identity, name: &str, node: &No
     }
 }
 
-fn configure_process(
-    options: &ServeOptions,
-    settings: &Settings,
-    data: &Path,
-) -> Result<(), CommandError> {
+fn configure_process(options: &ServeOptions, plan: &StartPlan) -> Result<(), CommandError> {
+    let (settings, data) = (&plan.settings, &plan.location.data);
     let file = if options.background || options.shell {
         let path = data.join(logging::FILE);
         let file = logging::LogFile::open(data, options.background).io_context(path.display())?;
@@ -350,6 +347,7 @@ fn configure_process(
         );
     }
     abort_on_panic();
+    super::security::start_reloading(settings, &plan.security);
     tokio::spawn(hstore_api::budget_descriptors(settings.connections_max));
     if memory_bytes(options, settings).is_some_and(|bytes| bytes < SHARED_ARENAS_BELOW_BYTES) {
         hstore_malloc::share_arenas();
@@ -376,8 +374,8 @@ fn start_settings(
     )
     .with_descriptions(KEYS.iter().map(|key| (key.name, key.help)).collect())
     .with_token_limits(settings.token_lifetime, settings.token_idle_timeout);
-    match settings.audit_log_bytes {
-        Some(bytes) => all.with_audit_log(data.join("audit"), bytes),
+    match super::security::audit_log(settings, data) {
+        Some((dir, bytes)) => all.with_audit_log(dir, bytes),
         None => all,
     }
 }

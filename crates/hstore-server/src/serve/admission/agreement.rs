@@ -2,6 +2,7 @@
 //! rules and their safety argument are in [`hstore_discovery::bootstrap`].
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -38,6 +39,7 @@ pub(super) struct Outcome {
 pub(super) struct Waiter<'a> {
     pub(super) settings: &'a Settings,
     pub(super) ports: &'a Ports,
+    pub(super) data: &'a Path,
     pub(super) security: &'a Security,
     pub(super) progress: Progress,
 }
@@ -124,7 +126,7 @@ impl Waiter<'_> {
     ) -> Result<WaitingListeners, CommandError> {
         let api = WaitingApi::new(self.security.clone(), published.subscribe());
         let is_wanted = |purpose: &Purpose| matches!(purpose, Purpose::Metrics { .. }) == metrics;
-        WaitingListeners::start(&api, self.ports, self.settings, is_wanted)
+        WaitingListeners::start(&api, self.ports, self.settings, self.data, is_wanted)
     }
 }
 

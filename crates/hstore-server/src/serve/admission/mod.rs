@@ -188,6 +188,7 @@ impl Admission<'_> {
         record: &mut StartRecord,
     ) -> Result<Option<ClusterView>, CommandError> {
         let waiter = Waiter {
+            data: self.data,
             settings: self.settings,
             ports: self.ports,
             security: self.security,

@@ -95,9 +95,13 @@ impl Formation<'_> {
                 .map(|it| EtcdPeers::new(&it.summary, node.security))
                 .unwrap_or_default(),
             // A client that cannot be served yet uses another member while its connection is pending.
-            listeners: WaitingListeners::start(&api, node.ports, node.settings, |purpose| {
-                !matches!(purpose, Purpose::Client { .. } | Purpose::MixedClient)
-            })?,
+            listeners: WaitingListeners::start(
+                &api,
+                node.ports,
+                node.settings,
+                node.data,
+                |purpose| !matches!(purpose, Purpose::Client { .. } | Purpose::MixedClient),
+            )?,
             member,
             api,
             serves_clients: false,
@@ -302,7 +306,8 @@ impl Formation<'_> {
             tracing::info!("ready to serve client requests, by forwarding them to etcd");
             node.supervisor.forwarding().await;
         }
-        self.listeners = WaitingListeners::start(&api, node.ports, node.settings, |_| true)?;
+        self.listeners =
+            WaitingListeners::start(&api, node.ports, node.settings, node.data, |_| true)?;
         Ok(())
     }
 }

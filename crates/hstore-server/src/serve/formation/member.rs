@@ -220,12 +220,10 @@ impl Member {
         let urls = voters.flat_map(|member| &member.client_urls);
         let urls: Vec<Address> = urls.filter_map(|url| url.parse().ok()).collect();
         let has_users = etcd.contents()?.is_auth_enabled;
-        Some(Forwarder::new(
-            urls,
-            security.clone(),
-            has_users,
-            memory_bytes,
-        ))
+        Some(
+            Forwarder::new(urls, security.clone(), has_users, memory_bytes)
+                .with_member_id(etcd.summary.member_id),
+        )
     }
 
     pub(super) fn fence(&mut self) -> Result<(), CommandError> {
