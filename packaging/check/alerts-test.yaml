@@ -24,11 +24,14 @@ tests:
       - {series: hstore_revocation_lists_unusable, values: 0x60 1x60}
       - {series: hstore_connection_limit_hits_total, values: 9x60 0+1x60}
       - {series: hstore_peer_clock_offset_seconds, values: 0.5x60 -2x60}
+      - {series: 'hstore_takeover_phase{phase="complete"}', values: 1x60 0x60}
+      - {series: 'hstore_takeover_phase{phase="paused"}', values: 0x60 1x60}
+      - {series: hstore_takeover_problem, values: 0x60 0x60}
     promql_expr_test:
       - {eval_time: 1h, expr: ALERTS, exp_samples: []}
       - eval_time: 2h
         expr: count(ALERTS{alertstate="firing", alertname!="HstoreClusterDown"})
-        exp_samples: [{value: 16}]
+        exp_samples: [{value: 18}]
       - eval_time: 3h
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="HstoreClusterDown"}', value: 1}]

@@ -38,7 +38,8 @@ eventually has_voters 3
 hstore-server config set backup "$PWD/backup/archive"
 daemon sh -c 'while sleep 1; do hstore-cli set foo bar; done'
 {
-  grep -ohE '(hstore|etcd)_\w+' alerts.yaml | sort -u
+  # The metrics of a takeover exist only during one.
+  grep -ohE '(hstore|etcd)_\w+' alerts.yaml | grep -v '^hstore_takeover_' | sort -u
   jq -r '.panels[].targets[].expr | gsub("\\$job"; "store") | gsub("\\$__rate_interval"; "1m")' $files/dashboard.json
 } >queries
 while read -r query; do eventually has_samples "$query"; done <queries

@@ -103,3 +103,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The clocks of {{ $labels.job }} differ by over a second. Check their synchronization."
+      - alert: HstoreTakeoverUnfinished
+        expr: max by (job) (hstore_takeover_phase{phase!="complete"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} tolerates fewer failures until its takeover from etcd ends. Run hstore-cli doctor."
+      - alert: HstoreTakeoverProblem
+        expr: hstore_takeover_problem + ignoring (phase) hstore_takeover_phase{phase="paused"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The takeover from etcd is paused or found a problem on {{ $labels.instance }}. Run hstore-cli doctor."
