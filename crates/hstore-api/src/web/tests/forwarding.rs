@@ -127,5 +127,5 @@ async fn reads_get_large_windows_within_the_memory_budget() {
     let held = [large().await, large().await];
     assert_eq!(open(&client, "KV/Range").await.0, "a 64");
     drop(held);
-    large().await;
+    drop(large().await);
 }
