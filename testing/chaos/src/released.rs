@@ -2,22 +2,33 @@
 //!
 //! Cargo reuses a compiled dependency only if its version, its features and those of everything
 //! below it are equal. The release is therefore built as one more package in a copy of this
-//! workspace, where only its own crates remain to be compiled.
+//! workspace, where only its own crates and its Raft library remain to be compiled.
 //!
 //! Invariants:
-//! - A release keeps its own versions of the libraries that determine stored and peer bytes.
+//! - A release keeps its own versions of the Raft and format libraries.
 //! - The build replaces none of this tree's crates or binaries.
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use hstore_harness::shell;
 use xtask::releases::{PROTOBUF_DIR, Release};
 
-/// The libraries that determine stored and peer bytes.
-const FORMAT_LIBRARIES: [&str; 5] = ["crc32c", "lz4_flex", "openraft", "prost", "sled"];
+/// The libraries that determine stored and peer bytes. A release with other versions of them is
+/// built from scratch.
+const FORMAT_LIBRARIES: [&str; 4] = ["crc32c", "lz4_flex", "prost", "sled"];
+
+/// The libraries whose versions the workspace copy takes from the release. Cargo allows only one
+/// version of each, and this tree's crates are resolved there but never compiled.
+const RAFT_LIBRARIES: [&str; 5] = [
+    "openraft",
+    "openraft-macros",
+    "openraft-rt",
+    "openraft-rt-tokio",
+    "quorum-set",
+];
 
 const MANIFEST: &str = r#"
 [package]
@@ -56,10 +67,11 @@ pub(crate) fn server(release: &Release) -> Result<PathBuf> {
         .context("cannot build the old server; --old-server takes an existing one")?;
 
     let mut build = shell::cargo();
-    let lock = |root: &Path| fs::read_to_string(root.join("Cargo.lock"));
-    let binary = if format_versions(&lock(&source)?) == format_versions(&lock(&shell::root())?) {
+    let is_shared =
+        versions(&source, &FORMAT_LIBRARIES)? == versions(&shell::root(), &FORMAT_LIBRARIES)?;
+    let binary = if is_shared {
         skip_protobuf_compiler(&source)?;
-        write_workspace(&workspace)?;
+        write_workspace(&workspace, &source)?;
         // Requesting any test adds the features of all dev-dependencies, as in `shell::build`.
         build.args(["build", "--workspace", "--test=features"]);
         build.args(["--config", r#"profile.dev.package."*".incremental=false"#]);
@@ -78,17 +90,51 @@ pub(crate) fn server(release: &Release) -> Result<PathBuf> {
     };
     build.env("CARGO_TARGET_DIR", dir.join("target"));
     shell::run(build.args(["--bin", binary]))?;
+    ensure!(
+        !is_shared || versions(&workspace, &RAFT_LIBRARIES)? == versions(&source, &RAFT_LIBRARIES)?,
+        "cargo replaced the Raft libraries of release {}; --old-server takes an existing server",
+        release.name
+    );
     fs::rename(dir.join("target/debug").join(binary), &server)?;
     Ok(server)
 }
 
-/// Returns the name and version lines of the `FORMAT_LIBRARIES` in a lock file.
-fn format_versions(lock: &str) -> Vec<(&str, &str)> {
-    let names = FORMAT_LIBRARIES.map(|name| format!("name = \"{name}\""));
-    let pairs = lock.lines().zip(lock.lines().skip(1));
-    pairs
-        .filter(|(line, _)| names.iter().any(|name| name == line))
-        .collect()
+/// Returns the name and version lines of `libraries` in the lock file of the workspace at `root`.
+fn versions(root: &Path, libraries: &[&str]) -> Result<Vec<String>> {
+    let lock = fs::read_to_string(root.join("Cargo.lock"))?;
+    let packages = lock.split("\n\n").filter(|package| {
+        libraries
+            .iter()
+            .any(|name| package.starts_with(&lock_header(name)))
+    });
+    Ok(packages
+        .map(|package| package.lines().skip(1).take(2).collect())
+        .collect())
+}
+
+fn lock_header(name: &str) -> String {
+    format!("[[package]]\nname = \"{name}\"\n")
+}
+
+/// Returns this tree's `file`, with the release's entries for the `RAFT_LIBRARIES`. A library's
+/// entry is the first that starts with its `header`.
+fn with_released_raft(
+    source: &Path,
+    file: &str,
+    separator: &str,
+    header: fn(&str) -> String,
+) -> Result<String> {
+    let current = fs::read_to_string(shell::root().join(file))?;
+    let released = fs::read_to_string(source.join(file))?;
+    let mut entries: Vec<_> = current.split(separator).collect();
+    for header in RAFT_LIBRARIES.map(header) {
+        if let Some(entry) = entries.iter_mut().find(|it| it.starts_with(&header))
+            && let Some(old) = released.split(separator).find(|it| it.starts_with(&header))
+        {
+            *entry = old;
+        }
+    }
+    Ok(entries.join(separator))
 }
 
 /// Makes a release that generates its protobuf code use the stored copy.
@@ -104,7 +150,7 @@ fn skip_protobuf_compiler(source: &Path) -> Result<()> {
 }
 
 /// Links this tree's packages into `workspace`, and adds one that runs the released server.
-fn write_workspace(workspace: &Path) -> Result<()> {
+fn write_workspace(workspace: &Path, source: &Path) -> Result<()> {
     let (root, package) = (shell::root(), workspace.join("released-server"));
     for directory in ["src", "tests"] {
         fs::create_dir_all(package.join(directory))?;
@@ -116,16 +162,18 @@ fn write_workspace(workspace: &Path) -> Result<()> {
     for directory in ["crates", "patches", "testing", "xtask"] {
         symlink(root.join(directory), workspace.join(directory))?;
     }
-    fs::copy(root.join("Cargo.lock"), workspace.join("Cargo.lock"))?;
-    let manifest = fs::read_to_string(root.join("Cargo.toml"))?;
+    let lock = with_released_raft(source, "Cargo.lock", "\n\n", lock_header)?;
+    fs::write(workspace.join("Cargo.lock"), lock)?;
+    let manifest = with_released_raft(source, "Cargo.toml", "\n", |name| format!("{name} = "))?;
     let manifest = manifest.replace("\nmembers = [", "\nmembers = [\"released-server\", ");
     Ok(fs::write(workspace.join("Cargo.toml"), manifest)?)
 }
 
 #[test]
-fn lock_file_has_every_format_library() {
-    let lock = fs::read_to_string(shell::root().join("Cargo.lock")).unwrap();
-    let versions = format_versions(&lock);
-    assert_eq!(versions.len(), FORMAT_LIBRARIES.len(), "{versions:?}");
-    assert!(versions.iter().all(|(_, line)| line.starts_with("version")));
+fn lock_file_has_every_listed_library() {
+    for libraries in [&FORMAT_LIBRARIES[..], &RAFT_LIBRARIES] {
+        let versions = versions(&shell::root(), libraries).unwrap();
+        assert_eq!(versions.len(), libraries.len(), "{versions:?}");
+        assert!(versions.iter().all(|lines| lines.contains("version = ")));
+    }
 }
