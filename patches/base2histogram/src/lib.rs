@@ -1,9 +1,8 @@
 //! A no-op replacement for the `base2histogram` crate.
 //!
-//! openraft always records batch sizes and latencies in histograms, but exposes them only with its
-//! `runtime-stats` feature, which hstore does not enable. The upstream crate keeps 26 MiB of tables
-//! in every process. This stub provides the API that openraft uses and allocates nothing
-//! (docs/adr/0001).
+//! openraft depends on that crate, but records histograms only with its `runtime-stats` feature,
+//! which hstore does not enable. The upstream crate builds 26 MiB of tables on first use. This stub
+//! provides the API that openraft uses and allocates nothing (docs/adr/0001).
 //!
 //! Invariant: no behavior or output of a node depends on the recorded values.
 

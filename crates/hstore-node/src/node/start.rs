@@ -208,6 +208,7 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
     let state = || shared.clone();
     // Each spawn draws a seed, so reordering them changes every recorded simulator run.
     let compactor = shared.env.lanes.lane("compact");
+    tasks.spawn_critical("state changes", shared.consensus.clone().publish_changes());
     tasks.spawn_critical("proposer", proposer.run());
     tasks.spawn_critical("read rounds", rounds.run());
     tasks.spawn_critical("read releases", releases.run());

@@ -12,7 +12,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use hstore_core::auth::{AuthCommand, CredentialsCommand};
 use hstore_core::codec::{self, Batch, BatchSummary};
 use hstore_core::id::LeaseTime;
-use hstore_core::membership::Member;
 use hstore_core::proposal::{Command, Proposal};
 use hstore_core::version::ClusterVersion;
 use openraft::EntryPayload;
@@ -20,7 +19,7 @@ use openraft::vote::{RaftLeaderId, RaftVote};
 use prost::Message;
 
 use super::types::{
-    Entry, LeaderId, Payload, RaftLogId, Vote, core_membership_at, raft_membership,
+    Entry, LeaderId, Payload, RaftLogId, RaftMembership, Vote, core_membership_at, raft_membership,
 };
 
 /// The version byte of entry payloads.
@@ -77,7 +76,7 @@ pub(crate) fn encode_batch(time: LeaseTime, proposals: Vec<&Bytes>) -> Payload {
     }
 }
 
-pub(crate) fn encode_payload(payload: &EntryPayload<Payload, u64, Member>) -> Bytes {
+pub(crate) fn encode_payload(payload: &EntryPayload<Payload, RaftMembership>) -> Bytes {
     match payload {
         EntryPayload::Blank => Bytes::from_static(&[ENTRY_VERSION, KIND_BLANK]),
         EntryPayload::Normal(payload) => payload.bytes.clone(),

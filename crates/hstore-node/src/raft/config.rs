@@ -39,7 +39,6 @@ impl Timing {
 
 /// Builds openraft's configuration. There is no `..Default::default()`, so an option added by an
 /// openraft upgrade does not compile until it has been reviewed.
-#[expect(deprecated, reason = "`send_snapshot_timeout` must be named as well")]
 pub(super) fn raft_config(cluster_name: &str, timing: Timing) -> Result<Config, StartError> {
     let lease_ms = timing.lease.as_millis() as u64;
     Config {
@@ -60,13 +59,16 @@ pub(super) fn raft_config(cluster_name: &str, timing: Timing) -> Result<Config, 
         quorum_loss_probe_interval: None,
 
         enable_pre_vote: Some(true),
-        // The commit index is not persisted, so a restored leader could confirm a stale read.
+        // A restarted leader campaigns only after `fast_failover` has polled the voters.
         enable_leader_restore: Some(false),
+        // Every read uses ReadIndex, and waits for the commit index.
+        enable_local_lease_read: Some(false),
+        enable_relaxed_read: Some(false),
         // A follower that lost entries may also have lost a vote; see `replacement`.
         allow_log_reversion: Some(false),
         // A fallback: a leader normally transfers leadership before it is removed.
         removed_leader_step_down: StepDownPolicy::After(150),
-        backoff: "20ms 50ms 100ms 200ms ...1s".to_owned(),
+        backoff: Some("20ms 50ms 100ms 200ms ...1s".to_owned()),
         reset_backoff_on_transfer_leader: Some(true),
 
         // `background::checkpoints` triggers snapshots and purges by bytes, and `snapshot::send`
@@ -77,7 +79,6 @@ pub(super) fn raft_config(cluster_name: &str, timing: Timing) -> Result<Config, 
         snapshot_max_chunk_size: 3 << 20,
         // Bounds each wait for the receiver, not the whole transfer.
         install_snapshot_timeout: 10_000,
-        send_snapshot_timeout: 0,
         // Only openraft's blocking `add_learner` reads it, which is not used.
         replication_lag_threshold: 5000,
 
@@ -87,9 +88,10 @@ pub(super) fn raft_config(cluster_name: &str, timing: Timing) -> Result<Config, 
         api_channel_size: Some(65_536),
         notification_channel_size: Some(65_536),
         state_machine_channel_size: Some(1024),
+        enable_unbounded_state_machine_buffer: Some(false),
         // Proposals are batched before they reach openraft, and a lone request never waits.
-        api_batch_capacity: 4096,
-        api_batch_linger_ms: 0,
+        api_batch_capacity: Some(4096),
+        api_batch_linger_ms: Some(0),
         broadcast_submitted_on_append: Some(false),
         log_stage_capacity: None,
     }

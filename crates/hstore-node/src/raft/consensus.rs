@@ -65,6 +65,7 @@ pub(crate) struct Consensus {
     pub(super) contact: Arc<Mutex<Contact>>,
     pub(super) disk: Arc<DiskHealth>,
     pub(super) detector: Arc<Detector>,
+    pub(super) changes: watch::Sender<()>,
     pub(super) resignations: Arc<Notify>,
     pub(crate) fence: Fence,
     pub(crate) hold: Arc<ApplyHold>,
@@ -342,13 +343,6 @@ impl Consensus {
         Term(self.vote().leader_id.term)
     }
 
-    /// Subscribes to changes of the role, term, leader and membership.
-    pub(crate) fn changes(&self) -> StateChanges {
-        StateChanges {
-            metrics: self.raft.server_metrics(),
-        }
-    }
-
     /// Returns the error that stopped openraft, if any.
     pub(crate) fn fatal_error(&self) -> Option<String> {
         let metrics = self.raft.metrics();
@@ -407,20 +401,6 @@ impl Consensus {
     /// Writes pending changes and closes the log. Must be called after `stop`.
     pub(crate) async fn close_log(&self) -> std::io::Result<()> {
         self.log.writer().close().await
-    }
-}
-
-/// Watches the role, term, leader and membership. A change between calls is not missed.
-pub(crate) struct StateChanges {
-    metrics: openraft::alias::WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
-}
-
-impl StateChanges {
-    /// Waits for the next change, or forever if openraft has stopped. Cancel safe.
-    pub(crate) async fn next(&mut self) {
-        if self.metrics.changed().await.is_err() {
-            std::future::pending::<()>().await;
-        }
     }
 }
 

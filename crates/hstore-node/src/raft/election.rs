@@ -5,11 +5,12 @@
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use openraft::errors::RaftError;
+use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use tokio::time::{Instant, sleep_until};
 
 use super::consensus::Consensus;
-use super::types::Vote;
+use super::types::{TypeConfig, Vote};
 use super::wire;
 use crate::peer::{RpcClient, kind};
 use crate::runtime::Tasks;
@@ -87,13 +88,14 @@ impl Consensus {
         elected.is_none_or(|(vote, at)| vote != current || at.elapsed() < self.timing.election)
     }
 
-    /// Starts a pre-vote. openraft ignores it on a node that is known to be a learner.
+    /// Starts an election. openraft ignores it on a node that is known to be a learner.
     async fn campaign(&self) {
         // A sole voter wins as soon as its vote is on disk; a new term would only restart the wait.
         let state = self.raft.server_metrics().borrow_watched().state;
         let is_winning = state == ServerState::Candidate && self.is_sole_voter();
         if !is_winning && !self.is_fenced() {
-            let _stopped = self.raft.trigger().elect(true).await;
+            // After a restart, a pre-vote would wait for the lease of the last known leader.
+            let _stopped = self.raft.trigger().elect(!self.is_sole_voter()).await;
         }
     }
 
@@ -109,9 +111,18 @@ impl Consensus {
     /// exist. That vote outranks all others of this term and none of the next.
     pub(crate) async fn step_down(&self) {
         let vote = Vote::new(self.term().0, u64::MAX);
-        let mut request = VoteRequest::new(vote, self.last_log());
-        request.leadership_transfer = true;
-        let _stopped = self.raft.vote(request).await;
+        let request = VoteRequest::new(vote, self.last_log());
+        let _stopped = self.vote_despite_lease(request).await;
+    }
+
+    /// Handles a vote request as if this node's leader had transferred leadership to the candidate.
+    pub(super) async fn vote_despite_lease(
+        &self,
+        mut request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
+        let current = self.raft.with_raft_state(|state| *state.vote_ref());
+        request.leadership_transfer_from = Some(current.await?);
+        self.raft.vote(request).await
     }
 
     /// Frees the followers that this former leader still reaches to vote for another node.

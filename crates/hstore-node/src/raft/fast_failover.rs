@@ -144,7 +144,7 @@ impl FastFailover {
         let mut request = VoteRequest::new(*vote, own.0);
         // The flag marks a poll from the restarted leader, which is running but no longer leads.
         let is_leader = leader_of(vote) == own.1;
-        request.leadership_transfer = is_leader;
+        request.leadership_transfer_from = is_leader.then_some(*vote);
         let request = wire::encode_vote_request(&request);
         let voters: BTreeSet<NodeId> = membership.voters.iter().flatten().copied().collect();
         let others = voters
@@ -195,20 +195,20 @@ impl FastFailover {
     /// Responds to a poll. Agrees if this node follows the same leader, and that leader is down,
     /// is silent or sent the poll itself after a restart.
     pub(crate) async fn handle_poll(&self, kind: u32, body: &Bytes) -> Option<Bytes> {
-        let request = wire::decode_vote_request(body)?;
+        let (request, is_from_leader) = wire::decode_vote_request(body)?;
         let own = self.consensus.leader_vote();
         let leader = leader_of(&request.vote);
         let agrees = own == Some(request.vote)
             && match kind {
                 kind::LEADER_SILENT => self.consensus.suspects(&request.vote),
-                _ => request.leadership_transfer || self.rpc.directory().is_down(leader).await,
+                _ => is_from_leader || self.rpc.directory().is_down(leader).await,
             };
-        if agrees && request.leadership_transfer {
+        if agrees && is_from_leader {
             // End the old leader lease so that this node can grant its vote.
             self.consensus.assume_transfer(request.vote, leader).await;
         }
         // No voter needs to wait for one that will not campaign.
-        let competes = request.leadership_transfer || !self.consensus.disk.is_unhealthy();
+        let competes = is_from_leader || !self.consensus.disk.is_unhealthy();
         let last = self.consensus.last_log().filter(|_| competes);
         let response = VoteResponse::new(request.vote, last, agrees);
         Some(wire::encode_vote_response(&response))

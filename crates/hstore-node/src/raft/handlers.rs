@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -29,9 +29,11 @@ impl Consensus {
         if self.is_fenced() {
             return Err(fenced());
         }
-        let request = wire::decode_vote_request(body).ok_or_else(Rejection::malformed)?;
+        let (request, is_transfer) =
+            wire::decode_vote_request(body).ok_or_else(Rejection::malformed)?;
         let response = match kind {
             kind::PRE_VOTE => self.raft.pre_vote(request).await,
+            _ if is_transfer => self.vote_despite_lease(request).await,
             _ => self.raft.vote(request).await,
         };
         Ok(wire::encode_vote_response(&response.map_err(stopped)?))
@@ -65,21 +67,18 @@ impl Consensus {
             (request.prev_log_id, request.leader_commit) = (None, None);
         }
         let prev = request.prev_log_id;
-        // openraft responds only once everything that it has appended is synced.
         self.sync_deferred();
         let response = self.raft.append_entries(request).await.map_err(stopped)?;
         let result = match response {
             _ if self.is_fenced() => return Err(fenced()),
             // A full node tracks the leader, but must not count towards its quorum.
-            AppendEntriesResponse::Success if self.disk.is_blocked() => {
+            Ok(_) if self.disk.is_blocked() => {
                 return Err(Rejection::new(
                     ErrorCode::DiskFull,
                     "this member's disk is full",
                 ));
             }
-            AppendEntriesResponse::Success => Ok(prev),
-            AppendEntriesResponse::PartialSuccess(matching) => Ok(matching),
-            AppendEntriesResponse::Conflict => {
+            Err(AppendError::Conflict { .. }) => {
                 // A heartbeat names the last entry that this node acknowledged as durable.
                 let index = prev.map_or(0, |id| id.index);
                 self.fence.raise(format!(
@@ -87,7 +86,7 @@ impl Consensus {
                 ));
                 return Err(fenced());
             }
-            AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
+            Ok(_) | Err(AppendError::HigherVote(_)) => response,
         };
         Ok(wire::encode_append_result(&result, false))
     }
@@ -147,6 +146,8 @@ impl Consensus {
             let response = wire::encode_append_result(&result, !has_watchers());
             if tx.send(response).await.is_err() || failed {
                 tracing::debug!(%from, failed, "closing append connection");
+                // openraft stops reading the requests, so they do not see the connection close.
+                self.sync_deferred();
                 return;
             }
         }

@@ -1,10 +1,9 @@
 //! Tracks the unacknowledged appends on one connection.
 //!
 //! Several requests can end at the same entry, because empty appends only carry the commit index.
-//! openraft treats one response as acknowledging all of them, assumes that the follower still
-//! followed this leader when the last was sent, and confirms reads on that basis
-//! (`InflightAppendQueue::drain_acked`, `PendingReadQueue`). A delayed response could thus confirm
-//! a read that began after the response was sent.
+//! openraft treats one response as acknowledging all of them, and confirms reads by the send time
+//! of one of them (`InflightAppendQueue::drain_acked`, `PendingReadQueue`). Whichever it chooses, a
+//! delayed response must not confirm a read that began after the response was sent.
 //!
 //! Invariants:
 //! - openraft receives a response only once all requests that end at its entry are acknowledged.

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A change has no effect unless the membership is still the one it was computed from.
-//! - A change needs at most one joint consensus transition.
+//! - Every change of the voters passes through exactly one joint configuration.
 //! - Changes are idempotent.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,12 +12,12 @@ use hstore_core::id::{LogIndex, NodeId};
 use hstore_core::membership::{Member, Membership};
 use hstore_core::peer_url::is_url;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
+use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 use openraft::raft::Precondition;
-use openraft::{ChangeMembers, Instant as _};
+use openraft::{ChangeMembers, EntryPayload, Instant as _};
 
 use super::consensus::Consensus;
-use super::types::{TypeConfig, raft_log_id};
+use super::types::{TypeConfig, core_log_id, raft_log_id, raft_membership};
 
 /// The reason a membership change failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +27,21 @@ pub(crate) enum ChangeError {
     NotLeader,
     /// openraft has stopped, or the change may still take effect.
     Unknown,
+}
+
+impl From<RaftError<TypeConfig, ClientWriteError<TypeConfig>>> for ChangeError {
+    fn from(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ChangeError {
+        let RaftError::APIError(error) = error else {
+            return ChangeError::Unknown;
+        };
+        tracing::info!("membership change failed: {error}");
+        match error {
+            ClientWriteError::ForwardToLeader(_) => ChangeError::NotLeader,
+            ClientWriteError::PreconditionFailed(_)
+            | ClientWriteError::ChangeMembershipError(_) => ChangeError::Busy,
+            ClientWriteError::LogEntryDiscarded(_) => ChangeError::Unknown,
+        }
+    }
 }
 
 impl Consensus {
@@ -64,25 +79,24 @@ impl Consensus {
     ) -> Result<(), ChangeError> {
         let retained = from.voters.iter().flatten();
         let retained = retained.filter(|voter| !replaced.contains(voter));
-        let voters = retained.chain([&node]).map(|voter| voter.0).collect();
-        let change = ChangeMembers::ReplaceAllVoters(voters);
-        self.change(from, change, false).await
+        let voters = retained.chain([&node]).copied().collect();
+        self.change_voters(from, voters, false).await
     }
 
     /// Demotes a voter to a learner.
     pub(crate) async fn demote(&self, from: &Membership, node: NodeId) -> Result<(), ChangeError> {
-        let change = ChangeMembers::RemoveVoters(BTreeSet::from([node.0]));
-        self.change(from, change, true).await
+        self.change_voters(from, voters_without(from, node), true)
+            .await
     }
 
     /// Removes a voter or learner from the cluster.
     pub(crate) async fn remove(&self, from: &Membership, node: NodeId) -> Result<(), ChangeError> {
-        let nodes = BTreeSet::from([node.0]);
-        let change = if from.is_voter(node) {
-            ChangeMembers::RemoveVoters(nodes)
-        } else {
-            ChangeMembers::RemoveNodes(nodes)
-        };
+        if from.is_voter(node) {
+            return self
+                .change_voters(from, voters_without(from, node), false)
+                .await;
+        }
+        let change = ChangeMembers::RemoveNodes(BTreeSet::from([node.0]));
         self.change(from, change, false).await
     }
 
@@ -104,37 +118,43 @@ impl Consensus {
         self.change(from, change, true).await
     }
 
+    /// Replaces the voters. With `retain`, the outgoing ones remain as learners.
+    ///
+    /// openraft would add or remove a single voter in one entry, which a new leader can discard.
+    /// Joins, events and repairs take any voter set that is not joint as final. See
+    /// `removal_of_one_voter_is_joint_until_it_commits`.
+    async fn change_voters(
+        &self,
+        from: &Membership,
+        voters: BTreeSet<NodeId>,
+        retain: bool,
+    ) -> Result<(), ChangeError> {
+        if from.is_joint() {
+            return Err(ChangeError::Busy);
+        }
+        let finish = ChangeMembers::ReplaceAllVoters(voters.iter().map(|voter| voter.0).collect());
+        let mut joint = from.clone();
+        joint.voters.push(voters);
+        let config = raft_membership(&joint).ok_or(ChangeError::Busy)?;
+        let _active = Arc::downgrade(&self.active_changes);
+        let entering = self
+            .raft
+            .append_membership(config, EntryPayload::Blank, [unchanged(from)]);
+        joint.log_id = Some(core_log_id(&entering.await?.log_id));
+        self.change(&joint, finish, retain).await
+    }
+
     async fn change(
         &self,
         from: &Membership,
         change: ChangeMembers<u64, Member>,
         retain: bool,
     ) -> Result<(), ChangeError> {
-        let guard = Precondition::<TypeConfig>::LastMembershipLogId {
-            last_membership_log_id: from.log_id.map(raft_log_id),
-        };
         let _active = Arc::downgrade(&self.active_changes);
-        let result = self.raft.change_membership_if(change, retain, [guard]);
-        match result.await {
-            Ok(_response) => Ok(()),
-            Err(RaftError::APIError(error)) => {
-                tracing::info!("membership change failed: {error}");
-                Err(match error {
-                    ClientWriteError::ForwardToLeader(_) => ChangeError::NotLeader,
-                    ClientWriteError::PreconditionFailed(_)
-                    | ClientWriteError::ChangeMembershipError(
-                        ChangeMembershipError::InProgress(_)
-                        | ChangeMembershipError::UncommittedLeaderLog(_)
-                        | ChangeMembershipError::EmptyMembership(_)
-                        | ChangeMembershipError::LearnerNotFound(_)
-                        | ChangeMembershipError::UnsupportedMembershipTransition(_)
-                        | ChangeMembershipError::NodeMetadataChanged(_),
-                    ) => ChangeError::Busy,
-                    ClientWriteError::LogEntryDiscarded(_) => ChangeError::Unknown,
-                })
-            }
-            Err(RaftError::Fatal(_)) => Err(ChangeError::Unknown),
-        }
+        self.raft
+            .change_membership_if(change, retain, [unchanged(from)])
+            .await?;
+        Ok(())
     }
 
     /// Returns the peer URL that an operator has assigned to this node, if any.
@@ -188,4 +208,15 @@ impl Consensus {
     pub(crate) fn last_index(&self) -> LogIndex {
         self.positions().last.unwrap_or_default()
     }
+}
+
+fn unchanged(membership: &Membership) -> Precondition<TypeConfig> {
+    Precondition::LastMembershipLogId {
+        last_membership_log_id: membership.log_id.map(raft_log_id),
+    }
+}
+
+fn voters_without(membership: &Membership, node: NodeId) -> BTreeSet<NodeId> {
+    let voters = membership.voters.iter().flatten().copied();
+    voters.filter(|voter| *voter != node).collect()
 }

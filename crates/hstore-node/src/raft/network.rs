@@ -29,8 +29,8 @@ use openraft::errors::{
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -48,7 +48,7 @@ use crate::sync::{expired, or_pending};
 /// so that responses always fit and the two ends cannot deadlock.
 const APPENDS_IN_FLIGHT_MAX: usize = 32;
 
-type StreamItem = Result<StreamAppendResult<TypeConfig>, RpcError>;
+type StreamItem = Result<wire::AppendResult, RpcError>;
 
 /// Creates openraft's per-peer clients.
 #[derive(Clone)]
@@ -159,7 +159,7 @@ impl Client {
         &mut self,
         result: wire::AppendResult,
     ) -> Result<wire::AppendResult, RpcError> {
-        if let Err(StreamAppendError::Conflict(entry)) = &result
+        if let Err(AppendError::Conflict { log_id: entry, .. }) = &result
             && (self.heartbeats || Some(entry.index) <= self.network.acknowledged(self.target))
         {
             let reason = "follower lost acknowledged log entries and must be replaced".to_owned();
@@ -321,12 +321,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> Result<wire::AppendResult, RpcError> {
         let mut results = self
             .stream_append(futures::stream::iter([request]), option)
             .await?;
         match results.next().await {
-            Some(result) => Ok(AppendEntriesResponse::from(result?)),
+            Some(result) => result,
             None => Err(network_error("no response")),
         }
     }
@@ -343,14 +343,16 @@ impl RaftNetworkV2<TypeConfig> for Client {
             if self.heartbeats {
                 return Ok(self.stream_heartbeats(input, option));
             }
-            // openraft backs off by delaying the first request. Wait for it before connecting, or a
-            // peer that is down would be dialed in a tight loop.
+            // A connection is opened only once there is something to send.
             let Some(first) = input.next().await else {
                 return Ok(futures::stream::empty().boxed());
             };
+            // openraft lets a closed stream finish. If it registered after connecting, it could
+            // replace its successor.
+            let pacer = Pacer::new(self.target, self.network.followers.clone(), first);
             let connection = self.connect().await?;
             let appends = AppendStream {
-                pacer: Pacer::new(self.target, self.network.followers.clone(), first),
+                pacer,
                 client: self,
                 connection,
                 input: Some(input),

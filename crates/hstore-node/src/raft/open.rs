@@ -66,11 +66,12 @@ impl ConsensusBuilder<'_> {
         };
         let node = self.identity.node;
         let config = Arc::new(raft_config(&self.identity.cluster_name, timing)?);
-        let failed = |fatal| self.start_error(&fatal);
         let raft = OpenRaft::new(node.0, config, network.clone(), log.clone(), machine);
-        let raft = raft.await.map_err(failed)?;
+        let raft = raft.await.map_err(|error| self.start_error(&error))?;
         // openraft publishes the membership and the vote before it handles its first request.
-        raft.is_initialized().await.map_err(failed)?;
+        raft.is_initialized()
+            .await
+            .map_err(|error| self.start_error(&error))?;
         network.progress.get_or_init(|| raft.data_metrics());
         network.server.get_or_init(|| raft.server_metrics());
         Ok(Consensus {
@@ -91,6 +92,7 @@ impl ConsensusBuilder<'_> {
             contact: Arc::default(),
             disk: Arc::default(),
             detector: Arc::default(),
+            changes: watch::Sender::new(()),
             resignations: Arc::default(),
             fence: self.fence,
             hold: self.hold,

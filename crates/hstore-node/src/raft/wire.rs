@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use hstore_core::codec;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft::vote::RaftLeaderId;
 
@@ -24,7 +24,7 @@ const OWN_FRAME_BYTES_MIN: usize = 32 * 1024;
 const ENTRIES_MAX: usize = 4096;
 
 /// A follower's response to an append: its last matching entry, or the reason for rejection.
-pub(crate) type AppendResult = Result<Option<RaftLogId>, StreamAppendError<TypeConfig>>;
+pub(crate) type AppendResult = Result<Option<RaftLogId>, AppendError<TypeConfig>>;
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct LogIdWire {
@@ -66,15 +66,15 @@ pub(crate) fn encode_vote_request(request: &VoteRequest<TypeConfig>) -> Bytes {
     encode(&ElectionWire {
         vote: Some(VoteWire::new(&request.vote)),
         last: request.last_log_id.as_ref().map(encode_log_id),
-        flag: request.leadership_transfer,
+        flag: request.leadership_transfer_from.is_some(),
     })
 }
 
-pub(crate) fn decode_vote_request(bytes: &Bytes) -> Option<VoteRequest<TypeConfig>> {
+/// Returns the request, and whether it is a leadership transfer. The former leader is not sent.
+pub(crate) fn decode_vote_request(bytes: &Bytes) -> Option<(VoteRequest<TypeConfig>, bool)> {
     let wire: ElectionWire = decode(bytes)?;
-    let mut request = VoteRequest::new(wire.vote?.vote(), wire.last.map(decode_log_id));
-    request.leadership_transfer = wire.flag;
-    Some(request)
+    let request = VoteRequest::new(wire.vote?.vote(), wire.last.map(decode_log_id));
+    Some((request, wire.flag))
 }
 
 pub(crate) fn encode_vote_response(response: &VoteResponse<TypeConfig>) -> Bytes {
@@ -248,8 +248,8 @@ const HIGHER_VOTE: u32 = 3;
 pub(crate) fn encode_append_result(result: &AppendResult, is_unwatched: bool) -> Bytes {
     let (kind, log_id, vote) = match result {
         Ok(matching) => (MATCHING, matching.as_ref(), None),
-        Err(StreamAppendError::Conflict(log_id)) => (CONFLICT, Some(log_id), None),
-        Err(StreamAppendError::HigherVote(vote)) => (HIGHER_VOTE, None, Some(vote)),
+        Err(AppendError::Conflict { log_id, .. }) => (CONFLICT, Some(log_id), None),
+        Err(AppendError::HigherVote(vote)) => (HIGHER_VOTE, None, Some(vote)),
     };
     let (log_id, vote) = (log_id.map(encode_log_id), vote.map(VoteWire::new));
     encode(&AppendResultWire {
@@ -266,8 +266,11 @@ pub(crate) fn decode_append_result(bytes: &Bytes) -> Option<(AppendResult, bool)
     let log_id = wire.log_id.map(decode_log_id);
     let result = match wire.kind {
         MATCHING => Ok(log_id),
-        CONFLICT => Err(StreamAppendError::Conflict(log_id?)),
-        HIGHER_VOTE => Err(StreamAppendError::HigherVote(wire.vote?.vote())),
+        CONFLICT => Err(AppendError::Conflict {
+            log_id: log_id?,
+            hint: None,
+        }),
+        HIGHER_VOTE => Err(AppendError::HigherVote(wire.vote?.vote())),
         _ => return None,
     };
     Some((result, wire.is_unwatched))

@@ -133,3 +133,18 @@ async fn all_members_get_their_urls_before_any_moves_and_cannot_undo_that() {
     sleep(Duration::from_secs(10)).await;
     super::repair::put(&nodes[1], 0, 1).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn removal_of_one_voter_is_joint_until_it_commits() {
+    let (hosts, nodes) = cluster().await;
+    let membership = || nodes[0].status().standing.membership;
+    let (before, removed) = (membership(), nodes[2].status().node);
+    hosts[0].network.lanes.pause("log");
+    let (result, ()) = tokio::join!(nodes[0].remove_member(removed, deadline()), async {
+        until(|| membership() != before).await;
+        assert!(membership().is_joint());
+        hosts[0].network.lanes.resume("log");
+    });
+    result.unwrap();
+    until(|| !membership().members.contains_key(&removed)).await;
+}

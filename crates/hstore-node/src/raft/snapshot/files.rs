@@ -12,19 +12,19 @@ use std::sync::{Arc, Weak};
 
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogId, NodeId};
-use hstore_core::membership::{Member, Membership};
+use hstore_core::membership::Membership;
 use hstore_storage::disk::{Disk, OpenMode, is_out_of_descriptors};
 use hstore_storage::snapshot::{self, SnapshotError, SnapshotHeader, SnapshotReader};
 use hstore_storage::store::{Store, UnpackedSnapshot};
 use openraft::storage::SnapshotMeta;
 
 use crate::env::Executor;
-use crate::raft::types::{LeaderId, raft_log_id, stored_membership};
+use crate::raft::types::{LeaderId, RaftMembership, raft_log_id, stored_membership};
 use crate::runtime::{Shutdown, io_error};
 use crate::sync::Mutex;
 
-pub(crate) type Snapshot = openraft::storage::Snapshot<LeaderId, u64, Member, SnapshotData>;
-pub(crate) type Meta = SnapshotMeta<LeaderId, u64, Member>;
+pub(crate) type Snapshot = openraft::storage::Snapshot<LeaderId, RaftMembership, SnapshotData>;
+pub(crate) type Meta = SnapshotMeta<LeaderId, RaftMembership>;
 
 /// The snapshot contents passed through openraft.
 pub(crate) enum SnapshotData {

@@ -253,11 +253,11 @@ impl SnapshotInbox {
 
 /// Passes a snapshot to openraft, and returns this node's vote once the result is durable.
 ///
-/// openraft responds to a redundant snapshot at once, although the installation or the append that
-/// made it redundant may be unfinished. A lock would not cover an installation that outlives its
-/// connection. See `redundant_snapshot_is_acknowledged_only_once_the_log_is_synced`.
+/// For a redundant snapshot, openraft waits only for the log's sync, which must therefore not stay
+/// deferred. See `redundant_snapshot_is_acknowledged_only_once_the_log_is_synced`.
 async fn install(consensus: &Consensus, vote: Vote, snapshot: Snapshot) -> Result<Vote, String> {
     let last = snapshot.meta.last_log_id;
+    consensus.sync_deferred();
     let response = consensus.raft.install_full_snapshot(vote, snapshot).await;
     let own_vote = response.map_err(|fatal| fatal.to_string())?.vote;
     if own_vote == vote {
