@@ -83,6 +83,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             target,
             heartbeats: false,
             idle_connection: None,
+            has_timed_out: false,
             has_logged_loss: false,
         }
     }
@@ -103,6 +104,8 @@ pub(crate) struct Client {
     heartbeats: bool,
     /// The append connection between two streams.
     idle_connection: Option<Duplex>,
+    /// Whether the previous stream timed out while connecting.
+    has_timed_out: bool,
     has_logged_loss: bool,
 }
 
@@ -193,7 +196,10 @@ impl Client {
         match timeout_at(Instant::now() + ttl, connecting).await {
             Ok(Ok(duplex)) => Ok(duplex),
             Ok(Err(error)) => Err(unreachable(&error)),
-            Err(_elapsed) => Err(self.timeout(ttl)),
+            Err(_elapsed) => {
+                self.has_timed_out = true;
+                Err(self.timeout(ttl))
+            }
         }
     }
 }
@@ -347,6 +353,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let Some(first) = input.next().await else {
                 return Ok(futures::stream::empty().boxed());
             };
+            // After a failed stream, openraft sends the commit index before it allows a purge.
+            // Heartbeats carry that too, so it is not worth a second timeout. See
+            // `unreachable_follower_holds_little_log_and_no_segments`.
+            if std::mem::take(&mut self.has_timed_out) && first.entries.is_empty() {
+                return Err(network_error("the previous connection attempt timed out"));
+            }
             // openraft lets a closed stream finish. If it registered after connecting, it could
             // replace its successor.
             let pacer = Pacer::new(self.target, self.network.followers.clone(), first);
