@@ -31,7 +31,7 @@ fn early_elections(nodes: &[Node]) -> u64 {
 fn patient_client_waits_at_most_250_ms_at_the_median() {
     let pause = |seed: u64| {
         run(seed, async |world| {
-            let nodes = cluster(&world, if seed < 8 { 3 } else { 5 }).await;
+            let nodes = cluster(&world, if seed % 12 < 8 { 3 } else { 5 }).await;
             assert!(serves(&nodes[1], TIMEOUT).await);
             if seed.is_multiple_of(2) {
                 world.pause(0);
@@ -43,9 +43,9 @@ fn patient_client_waits_at_most_250_ms_at_the_median() {
             started_at.elapsed().as_millis()
         })
     };
-    let mut pauses: Vec<_> = (0..12).map(pause).collect();
+    let mut pauses: Vec<_> = (0..24).map(pause).collect();
     pauses.sort_unstable();
-    assert!(pauses[6] <= 250 && pauses[11] <= 350, "{pauses:?}");
+    assert!(pauses[12] <= 250 && pauses[23] <= 350, "{pauses:?}");
 }
 
 #[test]
