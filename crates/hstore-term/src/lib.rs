@@ -19,6 +19,8 @@ pub mod prompt;
 mod table;
 pub mod text;
 pub mod units;
+#[doc(hidden)]
+pub mod yaml;
 
 pub use error::{CommandError, IoContext};
 pub use exit::Exit;

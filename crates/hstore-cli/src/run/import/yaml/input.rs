@@ -5,7 +5,8 @@
 
 use std::collections::VecDeque;
 
-use super::relax::Relaxer;
+use hstore_term::yaml::Relaxer;
+
 use crate::run::import::lines::Lines;
 use crate::run::import::sink::Sink;
 use crate::run::import::source::{RECORD_BYTES_MAX, Source, Stop, too_long};

@@ -3,7 +3,6 @@
 
 mod compose;
 mod input;
-mod relax;
 
 use std::cell::RefCell;
 use std::collections::HashSet;

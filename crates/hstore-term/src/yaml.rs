@@ -1,11 +1,11 @@
-//! Adjusts whitespace that Compose, kubectl and libyaml accept, but the parser does not: too little
-//! indentation inside brackets and quotes, and a tab after a colon.
+//! Adjusts YAML whitespace that Compose, kubectl and etcd accept, but yaml-rust2 does not: too
+//! little indentation inside brackets and quotes, and a tab after a colon.
 //!
 //! Invariant: only whitespace that is not part of any value changes.
 
 /// The position in the syntax at the end of the previous line.
-#[derive(Default)]
-pub(super) struct Relaxer {
+#[derive(Debug, Default)]
+pub struct Relaxer {
     /// The smallest indentation of a line that continues the current value.
     indent_min: usize,
     /// The number of open brackets.
@@ -17,7 +17,7 @@ pub(super) struct Relaxer {
 
 impl Relaxer {
     /// Adjusts the next line, and returns the number of spaces that were put before it.
-    pub(super) fn relax(&mut self, line: &mut String) -> usize {
+    pub fn relax(&mut self, line: &mut String) -> usize {
         if matches!(line.get(..3), Some("---" | "...")) && is_blank(line, 3) {
             *self = Relaxer::default();
             self.scan(line, 3);
