@@ -16,6 +16,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod translate;
+mod yaml;
 
 pub use error::Error;
 pub use input::{Invocation, Options, is_proxy_command, is_server_variable};
