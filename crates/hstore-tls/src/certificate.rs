@@ -7,8 +7,10 @@ use std::time::SystemTime;
 use hstore_proto::hstore::v1::CertificateInfo;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
+use x509_parser::asn1_rs::Tag;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
+use x509_parser::x509::AttributeTypeAndValue;
 
 /// The fields of a certificate that hstore uses.
 #[derive(Clone, Debug, Default)]
@@ -39,7 +41,7 @@ impl Fields {
         // As in etcd, the last one counts. Earlier ones are typically the containers of a directory.
         let common_name = certificate.subject().iter_common_name().last();
         let mut fields = Fields {
-            common_name: common_name.and_then(|name| Some(name.as_str().ok()?.to_owned())),
+            common_name: common_name.and_then(decode),
             serial: without_leading_zeros(certificate.raw_serial()),
             pin: sha256(certificate.public_key().raw),
             valid_from_s: certificate.validity().not_before.timestamp(),
@@ -59,6 +61,26 @@ impl Fields {
             }
         }
         Some(fields)
+    }
+}
+
+/// Decodes the string types that Go accepts in a name.
+fn decode(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let bytes = attribute.as_slice();
+    match attribute.attr_value().tag() {
+        // Depending on its release, Go keeps the bytes or reads them as Latin-1.
+        Tag::T61String => Some(match str::from_utf8(bytes) {
+            Ok(text) => text.to_owned(),
+            Err(_) => bytes.iter().copied().map(char::from).collect(),
+        }),
+        Tag::BmpString => {
+            let (units, []) = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes).as_chunks() else {
+                return None;
+            };
+            let characters = char::decode_utf16(units.iter().copied().map(u16::from_be_bytes));
+            characters.map(Result::ok).collect()
+        }
+        _ => attribute.as_str().ok().map(str::to_owned),
     }
 }
 
