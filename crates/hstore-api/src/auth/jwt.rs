@@ -17,13 +17,21 @@ use crate::errors::with_remedy;
 /// The largest exact JSON number. Far larger revisions would stand for other kinds of `Proof`.
 const REVISION_MAX: u64 = 1 << 53;
 
-/// The claims of a token. As in etcd, a number may have a fraction.
+/// The claims of a token. As in etcd, a number may have a fraction, and may not be null.
 #[derive(Deserialize)]
 pub(super) struct Payload {
     pub(super) username: String,
     revision: f64,
-    exp: Option<f64>,
-    nbf: Option<f64>,
+    #[serde(default = "never")]
+    exp: f64,
+    #[serde(default)]
+    nbf: f64,
+    #[serde(default)]
+    iat: f64,
+}
+
+fn never() -> f64 {
+    f64::INFINITY
 }
 
 impl Payload {
@@ -45,8 +53,7 @@ impl Payload {
     }
 
     pub(super) fn is_valid_at(&self, now_s: u64) -> bool {
-        self.exp.is_none_or(|end| now_s < end as u64)
-            && self.nbf.is_none_or(|start| now_s >= start as u64)
+        (self.nbf.max(self.iat) as u64..self.exp as u64).contains(&now_s)
     }
 }
 
