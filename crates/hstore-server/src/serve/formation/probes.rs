@@ -12,7 +12,7 @@ use std::time::Duration;
 use hstore_api::{Takeover, TakeoverPhase};
 use hstore_client::AdminClient;
 use hstore_core::error::ErrorCode;
-use hstore_core::peer_url::with_scheme;
+use hstore_core::peer_url::{is_url, with_scheme};
 use hstore_term::CommandError;
 use hstore_tls::{Port, Security};
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,8 @@ const ETCD_LIFETIME: Duration = Duration::from_secs(3);
 const SENDER_LIFETIME: Duration = Duration::from_secs(10);
 const SENDERS_MAX: usize = 64;
 
-/// Says that the member at `from` lists the receiver under the name `to`.
+/// Says that the member at `from` lists the receiver under the name `to`. That is its URL if the
+/// list comes from DNS, which has no member names.
 #[derive(Serialize, Deserialize)]
 struct Request {
     from: String,
@@ -73,7 +74,7 @@ impl Exchange {
         let Tables { own, senders, .. } = &mut *self.lock();
         let own = own.as_ref()?;
         if let Ok(Request { from, to }) = serde_json::from_slice(request)
-            && to == own.own.name
+            && (to == own.own.name || is_url(&to))
             && senders.len() < SENDERS_MAX
             && senders.insert(from, Instant::now()).is_none()
         {
