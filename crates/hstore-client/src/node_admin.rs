@@ -334,7 +334,8 @@ impl AdminClient {
 }
 
 fn endpoint(address: SocketAddr, connect_timeout: Duration) -> Result<Endpoint> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))
+    // The zero keeps an IPv6 zone that begins with 25 from being read as an escaped `%`.
+    let endpoint = Endpoint::from_shared(format!("http://{address}").replace('%', "%0"))
         .and_then(|endpoint| {
             endpoint.user_agent(concat!("hstore-admin/", env!("CARGO_PKG_VERSION")))
         })
@@ -354,7 +355,7 @@ fn connector(host: &str, tls: Option<&Tls>) -> Result<Option<Connector>> {
         })?,
     };
     let parsed = host.parse::<Address>();
-    let tls = tls.or_server_name(parsed.as_ref().map_or(host, Address::host));
+    let tls = tls.or_server_name(parsed.as_ref().map_or(host, Address::server_name));
     Ok(Some(Connector::new(Arc::new(Http2Dial::new(tls)))))
 }
 
@@ -366,6 +367,12 @@ fn transport_error(host: &str, error: &(dyn std::error::Error + 'static)) -> Adm
             message: format!("{host}: {}", failure.cause),
             hint: Some(normalize_message(failure.remedy)),
         },
+        // h2 reads the start of an HTTP/1 status line as the length of a frame.
+        None if root_cause(error).contains("frame with invalid size") => AdminError::unreachable(
+            host,
+            "the response is not HTTP/2; a proxy in front of a node must forward TCP, as nginx's \
+             stream module does",
+        ),
         None => AdminError::unreachable(host, root_cause(error)),
     }
 }

@@ -16,7 +16,7 @@ pub const CLIENT_PORT: u16 = 2379;
 /// members report their addresses without one.
 #[derive(Clone, Debug)]
 pub struct Address {
-    /// A host name or IP address, without brackets.
+    /// A host name or IP address, without brackets. An IPv6 zone follows a plain `%`.
     host: String,
     port: u16,
     uses_tls: Option<bool>,
@@ -26,6 +26,12 @@ impl Address {
     /// Returns the host, without IPv6 brackets.
     pub fn host(&self) -> &str {
         &self.host
+    }
+
+    /// Returns the host as a certificate names it, which is without an IPv6 zone.
+    #[doc(hidden)]
+    pub fn server_name(&self) -> &str {
+        without_zone(&self.host)
     }
 
     /// Returns the port.
@@ -45,7 +51,7 @@ impl Address {
 
     /// Returns the URI for tonic. Its scheme is always `http`, because the dialer adds TLS.
     pub fn uri(&self) -> String {
-        format!("http://{self}")
+        format!("http://{self}").replacen("%25", "%", 1)
     }
 
     /// Returns whether the host is `localhost` or a loopback address.
@@ -97,7 +103,7 @@ impl Hash for Address {
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.host.contains(':') {
-            write!(f, "[{}]:{}", self.host, self.port)
+            write!(f, "[{}]:{}", self.host.replace('%', "%25"), self.port)
         } else {
             write!(f, "{}:{}", self.host, self.port)
         }
@@ -121,7 +127,8 @@ impl FromStr for Address {
         let bare = bare.trim_end_matches('/');
         let (host, port) = if let Some(rest) = bare.strip_prefix('[') {
             let (host, rest) = rest.split_once(']').ok_or_else(|| invalid("missing `]`"))?;
-            host.parse::<Ipv6Addr>()
+            without_zone(host)
+                .parse::<Ipv6Addr>()
                 .map_err(|_| invalid("expected an IPv6 address between the brackets"))?;
             match rest.strip_prefix(':') {
                 None if !rest.is_empty() => return Err(invalid("expected `:port` after `]`")),
@@ -142,17 +149,27 @@ impl FromStr for Address {
         if host.is_empty() {
             return Err(invalid("the host is missing"));
         }
-        if host.parse::<IpAddr>().is_err() && !host.chars().all(is_host_char) {
+        // A URL escapes the `%` before an IPv6 zone (RFC 6874).
+        let host = host.replacen("%25", "%", 1);
+        let name = match host.split_once('%') {
+            Some((_, zone)) if bare.starts_with('[') && !zone.is_empty() => zone,
+            _ => &host,
+        };
+        if host.parse::<IpAddr>().is_err() && !name.chars().all(is_host_char) {
             return Err(invalid(
                 "the host may contain only letters, digits, `-`, `.` and `_`",
             ));
         }
         Ok(Address {
-            host: host.to_owned(),
+            host,
             port,
             uses_tls,
         })
     }
+}
+
+fn without_zone(host: &str) -> &str {
+    host.split('%').next().unwrap_or(host)
 }
 
 #[cfg(test)]
@@ -169,6 +186,7 @@ mod tests {
             ("https://localhost:70", "localhost:70"),
             ("::1", "[::1]:2379"),
             ("[::1]", "[::1]:2379"),
+            ("[fe80::1%25eth0]:9", "[fe80::1%25eth0]:9"),
             ("[2001:db8::7]:99", "[2001:db8::7]:99"),
         ] {
             let address: Address = text.parse().unwrap();

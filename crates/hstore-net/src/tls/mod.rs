@@ -123,7 +123,7 @@ impl Tls {
     }
 
     async fn handshake(&self, address: &Address) -> io::Result<TlsStream<TcpStream>> {
-        let name = self.server_name.as_deref().unwrap_or(address.host());
+        let name = self.server_name.as_deref().unwrap_or(address.server_name());
         let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
         let stream = TcpStream::connect((address.host(), address.port())).await?;
         stream.set_nodelay(true)?;

@@ -9,6 +9,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hstore_core::error::ErrorCode;
 use hstore_core::peer_url::host_port;
+use hstore_net::address::Address;
 use hstore_net::dial::{Dial, Wire};
 use hstore_net::tls::describe_tls_error;
 use hstore_node::{Duplex, Hello, PeerAddress, Transport, TransportError};
@@ -103,7 +104,8 @@ impl Transport for PeerTransport {
 /// Resolves `address` and connects to the first result that accepts.
 async fn connect_tcp(address: &str, source: Option<IpAddr>) -> io::Result<TcpStream> {
     let mut last_error = io::ErrorKind::NotFound.into();
-    for to in lookup_host(address).await? {
+    let address: Address = address.parse().map_err(io::Error::other)?;
+    for to in lookup_host((address.host(), address.port())).await? {
         let socket = match to {
             SocketAddr::V4(_) => TcpSocket::new_v4()?,
             SocketAddr::V6(_) => TcpSocket::new_v6()?,
