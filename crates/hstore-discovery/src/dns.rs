@@ -94,6 +94,9 @@ fn split_host(seed: &str, default_port: u16) -> Option<(String, u16)> {
         return Some((host.to_owned(), port));
     }
     let bracketed = host.strip_prefix('[').and_then(|ip| ip.strip_suffix(']'));
+    if let Some((ip, zone)) = bracketed.and_then(|host| host.split_once("%25")) {
+        return Some((format!("{}%{zone}", ip.parse::<IpAddr>().ok()?), port));
+    }
     let ip: IpAddr = bracketed.unwrap_or(host).parse().ok()?;
     Some((ip.to_string(), port))
 }
@@ -103,7 +106,7 @@ async fn resolve_host(host: &str, port: u16) -> Result<Vec<Candidate>, ResolveEr
         .await
         .map_err(|error| ResolveError::Host(host.to_owned(), error))?;
     let host = if host.contains(':') {
-        format!("[{host}]:{port}")
+        format!("[{}]:{port}", host.replace('%', "%25"))
     } else {
         format!("{host}:{port}")
     };
@@ -114,7 +117,17 @@ async fn resolve_host(host: &str, port: u16) -> Result<Vec<Candidate>, ResolveEr
     Ok(addresses.map(candidate).collect())
 }
 
-async fn resolve_service(name: &str) -> Result<Vec<Candidate>, ResolveError> {
+/// Returns the `HOST:PORT` of each SRV record of `name`, whether or not its target resolves.
+#[doc(hidden)]
+pub async fn service_hosts(name: &str) -> Result<Vec<String>, ResolveError> {
+    let (_resolver, targets) = timeout(RESOLVE_TIMEOUT, query_service(name))
+        .await
+        .map_err(|_| ResolveError::Timeout(name.to_owned()))??;
+    let host = |(target, port): &(String, u16)| format!("{}:{port}", target.trim_end_matches('.'));
+    Ok(targets.iter().map(host).collect())
+}
+
+async fn query_service(name: &str) -> Result<(TokioResolver, Vec<(String, u16)>), ResolveError> {
     let failed = |error: NetError| {
         if error.is_no_records_found() {
             ResolveError::NoRecords(name.to_owned())
@@ -138,6 +151,11 @@ async fn resolve_service(name: &str) -> Result<Vec<Candidate>, ResolveError> {
     if targets.len() > CANDIDATES_MAX {
         return Err(ResolveError::TooManyRecords(name.to_owned()));
     }
+    Ok((resolver, targets))
+}
+
+async fn resolve_service(name: &str) -> Result<Vec<Candidate>, ResolveError> {
+    let (resolver, targets) = query_service(name).await?;
     let lookups = targets
         .iter()
         .map(|(host, port)| resolve_target(&resolver, host, *port));

@@ -1,13 +1,11 @@
 //! Translates etcd's URLs and its `--initial-cluster` flags.
 
-use std::fmt;
-use std::net::IpAddr;
-
 use hstore_term::text::split_list;
 
 use crate::Error;
 use crate::input::{Options, Value};
 use crate::translate::{Start, Translation};
+use crate::url::Url;
 
 pub(crate) fn translate(
     options: &Options,
@@ -34,22 +32,13 @@ pub(crate) fn translate(
         ("listen-metrics-urls", &metrics),
     ] {
         if !urls.is_empty() {
-            let urls: Vec<String> = urls.iter().map(Url::to_string).collect();
-            // Go listens on both address families for the IPv4 wildcard.
-            let urls = urls.join(",").replace("//0.0.0.0:", "//*:");
-            out.set(flag, urls, options.get(flag));
+            let urls: Vec<String> = urls.iter().map(listener).collect();
+            out.set(flag, urls.join(","), options.get(flag));
         }
     }
 
     if let Some(value) = options.get("advertise-client-urls") {
-        let url = advertised(value, out)?;
-        if !clients.iter().any(|client| client.is_tls == url.is_tls) {
-            out.warnings.push(format!(
-                "the scheme of {} is ignored: hstore advertises that of its listeners",
-                value.origin
-            ));
-        }
-        out.set("advertise-client", url.address, Some(value));
+        advertise_client(value, &clients, out)?;
     }
     out.set("etcd-peer-urls", true, None);
     let mut own_peer = None;
@@ -58,7 +47,6 @@ pub(crate) fn translate(
         if !is_member {
             check_peer_scheme(value, &url, &peers)?;
         }
-        out.set("advertise-peer", &url.address, Some(value));
         own_peer = Some(url);
     }
     let members = match members(options, own_peer.as_ref(), &peers) {
@@ -66,13 +54,54 @@ pub(crate) fn translate(
         Err(_unused) if is_member => Vec::new(),
         Err(error) => return Err(error),
     };
-    if own_peer.is_none()
-        && let Some((_, url)) = members.iter().find(|(name, _)| *name == options.name())
-    {
-        let origin = options.get("initial-cluster");
-        out.set("advertise-peer", &url.address, origin);
+    let listed = members.iter().find(|(name, _)| *name == options.name());
+    let (list, flag) = (
+        options.get("initial-cluster"),
+        options.get("initial-advertise-peer-urls"),
+    );
+    // The other members dial the listed URL, and verify its host.
+    match (listed.map(|member| &member.1), own_peer.as_ref()) {
+        // With its scheme, the address outlasts a later start that has only the flag.
+        (Some(listed), Some(own)) if !is_member && listed != own => {
+            out.set("advertise-peer", listed, list)
+        }
+        (Some(listed), own)
+            if own.is_none_or(|own| own.ip().is_some() && listed.ip().is_none()) =>
+        {
+            out.set("advertise-peer", &listed.address, list);
+        }
+        (_, Some(own)) => out.set("advertise-peer", &own.address, flag),
+        (_, None) => {}
     }
     start(options, &members, is_member, out)
+}
+
+fn listener(url: &Url) -> String {
+    if url.is_unix {
+        return url.to_string();
+    }
+    // Go listens on both address families for the IPv4 wildcard.
+    url.to_string().replace("//0.0.0.0:", "//*:")
+}
+
+fn advertise_client(value: &Value, listeners: &[Url], out: &mut Translation) -> Result<(), Error> {
+    let (url, origin) = (advertised(value, out)?, &value.origin);
+    if url.is_unix {
+        if listeners[0] != url || listeners.iter().any(|other| !other.is_unix) {
+            out.warnings.push(format!(
+                "{origin} is ignored: hstore advertises its first TCP listener, or else its first \
+                 Unix socket"
+            ));
+        }
+        return Ok(());
+    }
+    if !listeners.iter().any(|other| other.is_tls == url.is_tls) {
+        out.warnings.push(format!(
+            "the scheme of {origin} is ignored: hstore advertises that of its listeners"
+        ));
+    }
+    out.set("advertise-client", url.address, Some(value));
+    Ok(())
 }
 
 impl Options {
@@ -154,6 +183,7 @@ fn members<'a>(
     own_peer: Option<&Url>,
     listeners: &[Url],
 ) -> Result<Vec<(&'a str, Url)>, Error> {
+    options.check_discovery()?;
     let Some(value) = options.get("initial-cluster") else {
         return Ok(Vec::new());
     };
@@ -231,67 +261,27 @@ fn advertised(value: &Value, out: &mut Translation) -> Result<Url, Error> {
         let warning = format!("only the first URL of {} is advertised", value.origin);
         out.warnings.push(warning);
     }
+    urls.sort_by_key(|url| url.is_unix);
     Ok(urls.swap_remove(0))
 }
 
 /// Parses a list of at least one URL, dropping duplicates.
-fn urls(value: &Value) -> Result<Vec<Url>, Error> {
+pub(crate) fn urls(value: &Value) -> Result<Vec<Url>, Error> {
     let mut urls = Vec::new();
     for text in value.text.split(',').map(str::trim) {
-        let url = Url::parse(text).ok_or_else(|| {
-            value.invalid(if text.starts_with("unix") {
-                "hstore has no Unix sockets; use a loopback address"
-            } else {
-                "use http://HOST:PORT or https://HOST:PORT, separated by commas"
-            })
-        })?;
+        let url = Url::parse(text)
+            .or_else(|| Url::parse_unix(text))
+            .ok_or_else(|| {
+                value.invalid("use http://HOST:PORT or https://HOST:PORT, separated by commas")
+            })?;
+        if url.is_unix && value.flag.name.contains("peer") {
+            return Err(
+                value.invalid("hstore has no Unix sockets for peers; use a loopback address")
+            );
+        }
         if !urls.contains(&url) {
             urls.push(url);
         }
     }
     Ok(urls)
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Url {
-    is_tls: bool,
-    /// `HOST:PORT`, with an IPv6 address in brackets.
-    address: String,
-}
-
-impl Url {
-    fn parse(text: &str) -> Option<Url> {
-        let (scheme, address) = text.split_once("://")?;
-        let is_tls = match scheme.to_lowercase().as_str() {
-            "http" => false,
-            "https" => true,
-            _ => return None,
-        };
-        let (host, port) = address.rsplit_once(':')?;
-        let port: u16 = port.parse().ok()?;
-        let is_name = !host.contains(['/', ':', '@', '?', '[', ' ']);
-        // To Go, an empty host means all interfaces.
-        let host = if host.is_empty() { "0.0.0.0" } else { host };
-        let address = format!("{host}:{port}");
-        let url = Url { is_tls, address };
-        (is_name || url.ip().is_some()).then_some(url)
-    }
-
-    fn ip(&self) -> Option<IpAddr> {
-        let address: std::net::SocketAddr = self.address.parse().ok()?;
-        Some(address.ip())
-    }
-
-    /// Returns whether the addresses differ no matter what their host names resolve to.
-    fn differs_from(&self, other: &Url) -> bool {
-        self.address.rsplit(':').next() != other.address.rsplit(':').next()
-            || self.ip().zip(other.ip()).is_some_and(|(a, b)| a != b)
-    }
-}
-
-impl fmt::Display for Url {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scheme = if self.is_tls { "https" } else { "http" };
-        write!(f, "{scheme}://{}", self.address)
-    }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use hstore_term::text::nearest;
 
-use crate::table::{Flag, Handling};
+use crate::table::{Flag, Handling, OBSOLETE};
 use crate::{Error, config_file, go};
 
 /// The action that an etcd command line requests.
@@ -98,6 +98,12 @@ fn parse_flags(arguments: &[String]) -> Result<Invocation, Error> {
             "h" | "help" => return Ok(Invocation::Help),
             "version" if attached.and_then(go::boolean) == Some(false) => continue,
             "version" => return Ok(Invocation::Version),
+            _ if OBSOLETE.contains(&name) => {
+                options
+                    .warnings
+                    .push(format!("--{name} is ignored, as in etcd"));
+                continue;
+            }
             _ => {}
         }
         let flag = Flag::find(name).ok_or_else(|| Error::UnknownFlag {
@@ -147,9 +153,12 @@ impl Options {
         self.text("force-new-cluster") == Some("true")
     }
 
-    /// Returns whether `--log-format` is `console`.
+    /// Returns whether the log is text instead of JSON.
     pub fn logs_text(&self) -> bool {
-        self.text("log-format") == Some("console")
+        matches!(
+            self.text("log-format").or(self.text("logger")),
+            Some("console" | "capnslog")
+        )
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -203,6 +212,8 @@ impl Options {
             Handling::RefusedUnless(default) => default,
             _ if value.flag.name == "auth-token" => "simple",
             _ if value.flag.name == "self-signed-cert-validity" => "1",
+            _ if value.flag.name == "bcrypt-cost" => "10",
+            _ if value.flag.name == "cors" => "*",
             _ => "false",
         };
         if self.text(value.flag.name).unwrap_or(default) == value.text {

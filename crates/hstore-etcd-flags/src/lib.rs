@@ -1,4 +1,4 @@
-//! Translates the flags, `ETCD_*` variables and configuration file of etcd 3.5 and 3.6 into hstore
+//! Translates the flags, `ETCD_*` variables and configuration file of etcd 3.4 to 3.7 into hstore
 //! settings.
 //!
 //! The only I/O is reading the configuration file. The server validates the resulting settings.
@@ -8,6 +8,7 @@
 
 mod cluster;
 mod config_file;
+mod discovery;
 mod error;
 mod go;
 mod input;
@@ -16,6 +17,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod translate;
+mod url;
 mod yaml;
 
 pub use error::Error;

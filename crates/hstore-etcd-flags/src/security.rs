@@ -1,4 +1,4 @@
-//! Translates `--auto-tls`, `--peer-auto-tls` and `--auth-token`.
+//! Translates `--auto-tls`, `--peer-auto-tls`, `--bcrypt-cost` and `--auth-token`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,6 +30,9 @@ pub(crate) fn translate(options: &Options, out: &mut Translation) -> Result<(), 
         ],
         out,
     )?;
+    if let Some(value) = options.get("bcrypt-cost") {
+        bcrypt_cost(value, out)?;
+    }
     options
         .get("auth-token")
         .map_or(Ok(()), |value| auth_token(value, out))
@@ -76,7 +79,7 @@ fn auto_tls(
     // A member with an http peer listener still needs TLS for the peers that have https.
     let mut settings = out.settings.iter();
     if port == "client"
-        && !settings.any(|urls| urls.key == "listen-client-urls" && urls.value.contains("https://"))
+        && !settings.any(|urls| urls.key == "listen-client-urls" && urls.value.contains("s://"))
     {
         out.warnings
             .push(format!("{origin} is ignored: no client URL is https"));
@@ -86,6 +89,17 @@ fn auto_tls(
     out.set(certificate, dir.join("cert.pem").display(), Some(auto));
     out.set(key, dir.join("key.pem").display(), Some(auto));
     out.set(unverified, true, Some(auto));
+    Ok(())
+}
+
+fn bcrypt_cost(value: &Value, out: &mut Translation) -> Result<(), Error> {
+    match value.parse(go::integer, "use a whole number")? {
+        cost @ 4..=31 => out.set("bcrypt-cost", cost, Some(value)),
+        _ => out.warnings.push(format!(
+            "{} is ignored, as in etcd: bcrypt has no such cost",
+            value.origin
+        )),
+    }
     Ok(())
 }
 

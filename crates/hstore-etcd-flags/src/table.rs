@@ -22,11 +22,13 @@ pub(crate) enum Handling {
     Translated,
     /// Ignored with a warning.
     Ignored,
+    /// Ignored with a warning if the member has data, and otherwise refused.
+    RefusedWithoutData,
     /// Refused unless it has this value, which is etcd's default.
     RefusedUnless(&'static str),
 }
 
-use Handling::{Copied, Ignored, RefusedUnless, Translated};
+use Handling::{Copied, Ignored, RefusedUnless, RefusedWithoutData, Translated};
 
 const fn row(handling: Handling, flags: &'static str, note: &'static str) -> Row {
     Row {
@@ -50,14 +52,17 @@ pub(crate) const ROWS: &[Row] = &[
     row(Translated, "name=NAME", "up to 253 letters, digits, '.', '_' or '-' (default: default)"),
     row(Translated, "data-dir=DIR", "the data directory (default: NAME.etcd)"),
     row(Translated, "listen-client-urls=URLS listen-peer-urls=URLS",
-        "http or https URLs (default: http://localhost:2379 and http://localhost:2380)"),
+        "http or https URLs, and for clients also unix or unixs \
+         (default: http://localhost:2379 and http://localhost:2380)"),
     row(Translated, "listen-client-http-urls=URLS",
         "more client listeners; each one serves both gRPC and HTTP"),
     row(Translated, "listen-metrics-urls=URLS", "listeners for metrics and health checks"),
     row(Translated, "advertise-client-urls=URLS initial-advertise-peer-urls=URLS",
-        "the first URL is advertised"),
+        "the first http or https URL is advertised"),
     row(Translated, "initial-cluster=MEMBERS initial-cluster-state=STATE",
         "the members to bootstrap with (new) or to join (existing)"),
+    row(Translated, "discovery-srv=DOMAIN discovery-srv-name=NAME",
+        "reads the members from DNS SRV records, instead of --initial-cluster"),
     row(Translated, "initial-cluster-token=NAME", "the name of a new cluster with several members"),
     row(Translated, "force-new-cluster",
         "runs hstore-server recover --yes first; ignored if the previous start had it too"),
@@ -77,7 +82,8 @@ pub(crate) const ROWS: &[Row] = &[
         "HTTP/2 pings to clients; 0 disables them"),
     row(Translated, "log-level=LEVEL log-format=FORMAT",
         "panic and fatal mean error; the default format is json"),
-    row(Translated, "logger=NAME log-outputs=LIST",
+    row(Translated, "debug logger=NAME", "debug selects that level, and the logger capnslog text"),
+    row(Translated, "log-outputs=LIST log-output=LIST",
         "the log goes to stderr; another output causes a warning"),
     row(Translated,
         "[experimental-]enable-distributed-tracing [experimental-]distributed-tracing-address=ADDR \
@@ -85,7 +91,7 @@ pub(crate) const ROWS: &[Row] = &[
         "OpenTelemetry traces"),
     security(Copied,
         "cert-file=FILE key-file=FILE trusted-ca-file=FILE client-cert-auth client-crl-file=FILE \
-         client-cert-allowed-hostname=LIST",
+         client-cert-allowed-hostname=LIST client-cert-file=FILE client-key-file=FILE",
         "TLS for clients; a certificate's common name is the user"),
     security(Copied,
         "peer-cert-file=FILE peer-key-file=FILE peer-trusted-ca-file=FILE peer-client-cert-auth \
@@ -106,7 +112,8 @@ pub(crate) const ROWS: &[Row] = &[
         "snapshot-count=N [experimental-]snapshot-catchup-entries=N max-snapshots=N max-wals=N",
         "hstore takes snapshots and purges its log by size; see HSTORE_SNAPSHOT_LOG_BYTES"),
     row(Ignored,
-        "backend-batch-interval=DURATION backend-batch-limit=N backend-bbolt-freelist-type=TYPE \
+        "backend-batch-interval=DURATION backend-batch-limit=N \
+         [experimental-]backend-bbolt-freelist-type=TYPE \
          [experimental-]bootstrap-defrag-threshold-megabytes=N [experimental-]memory-mlock \
          [experimental-]compaction-batch-limit=N [experimental-]compaction-sleep-interval=DURATION \
          experimental-stop-grpc-service-on-defrag experimental-txn-mode-write-with-shared-buffer",
@@ -125,7 +132,9 @@ pub(crate) const ROWS: &[Row] = &[
     row(Ignored,
         "experimental-enable-lease-checkpoint experimental-enable-lease-checkpoint-persist",
         "hstore always replicates the remaining time of leases"),
-    row(Ignored, "feature-gates=LIST [experimental-]downgrade-check-time=DURATION",
+    row(Ignored,
+        "feature-gates=LIST [experimental-]downgrade-check-time=DURATION \
+         next-cluster-version-compatible",
         "hstore has neither feature gates nor etcd's downgrade procedure"),
     row(Ignored,
         "metrics=LEVEL enable-pprof [experimental-]warning-apply-duration=DURATION \
@@ -133,32 +142,26 @@ pub(crate) const ROWS: &[Row] = &[
          [experimental-]distributed-tracing-service-name=NAME \
          [experimental-]distributed-tracing-instance-id=ID",
         "hstore's diagnostics have no such option"),
+    row(Ignored, "log-package-levels=LIST", "hstore does not have etcd's packages; use --log-level"),
     row(Ignored, "enable-log-rotation log-rotation-config-json=JSON", "the log goes to stderr"),
     row(Ignored, "enable-v2 experimental-enable-v2v3=PREFIX v2-deprecation=PHASE",
         "like etcd 3.6, hstore has no v2 API"),
     row(Ignored,
         "proxy-failure-wait=MS proxy-refresh-interval=MS proxy-dial-timeout=MS \
          proxy-write-timeout=MS proxy-read-timeout=MS discovery-fallback=MODE discovery-proxy=URL \
-         discovery-srv-name=NAME discovery-dial-timeout=DURATION \
+         discovery-dial-timeout=DURATION \
          discovery-request-timeout=DURATION discovery-keepalive-time=DURATION \
-         discovery-keepalive-timeout=DURATION",
-        "it applies only to the v2 proxy or to discovery"),
+         discovery-keepalive-timeout=DURATION discovery-cert=FILE discovery-key=FILE \
+         discovery-cacert=FILE discovery-user=NAME discovery-password=PASSWORD \
+         discovery-insecure-transport discovery-insecure-skip-tls-verify",
+        "it applies only to the v2 proxy or to a discovery service"),
 
     row(RefusedUnless("off"), "proxy=MODE", "hstore has no v2 proxy; connect clients to the members"),
-    row(RefusedUnless(""),
-        "discovery=URL discovery-endpoints=LIST discovery-token=TOKEN discovery-srv=DOMAIN",
-        "hstore does not use etcd's discovery; list the members in --initial-cluster, or run \
-         hstore-server start --bootstrap-expect N --seeds srv:NAME"),
-    security(RefusedUnless(""),
-        "discovery-cert=FILE discovery-key=FILE discovery-cacert=FILE discovery-user=NAME \
-         discovery-password=PASSWORD",
-        NO_DISCOVERY_SERVICE),
-    security(RefusedUnless("true"), "discovery-insecure-transport", NO_DISCOVERY_SERVICE),
-    security(RefusedUnless("false"), "discovery-insecure-skip-tls-verify", NO_DISCOVERY_SERVICE),
-    security(RefusedUnless(""), "client-cert-file=FILE client-key-file=FILE",
-        "hstore's HTTP gateway makes no connection that needs a certificate; remove the flag"),
-    security(RefusedUnless("*"), "cors=LIST",
-        "hstore allows no cross-origin requests; remove the flag, or handle them in a proxy"),
+    row(RefusedWithoutData, "discovery=URL discovery-endpoints=LIST discovery-token=TOKEN",
+        "hstore does not contact a discovery service; a new member needs --initial-cluster or \
+         --discovery-srv"),
+    security(Copied, "cors=LIST",
+        "origins whose pages may use etcd's HTTP paths, or * for any (default: none)"),
     security(RefusedUnless("true"), "enable-grpc-gateway",
         "the HTTP gateway cannot be disabled; it has the same access control as gRPC, so remove \
          the flag"),
@@ -166,11 +169,17 @@ pub(crate) const ROWS: &[Row] = &[
         "simple, or jwt with the options sign-method, priv-key, pub-key and ttl"),
     security(Translated, "auth-token-ttl=SECONDS",
         "a simple token ends once it has gone unused for this long (default: no limit)"),
-    security(RefusedUnless("10"), "bcrypt-cost=N",
-        "new passwords are always hashed with cost 10; remove the flag"),
+    security(Translated, "bcrypt-cost=N", "cost of new password hashes, from 4 to 14 (default: 10)"),
 ];
 
-const NO_DISCOVERY_SERVICE: &str = "hstore does not contact a discovery service; remove the flag";
+/// Flags that etcd itself ignores. Like booleans, they take a value only after `=`. `config` and
+/// `v` are left out, or a mistyped hstore command would start a node with etcd's defaults.
+#[rustfmt::skip]
+pub(crate) const OBSOLETE: [&str; 11] = [
+    "cluster-active-size", "cluster-remove-delay", "cluster-sync-interval", "force",
+    "max-result-buffer", "max-retry-attempts", "peer-election-timeout", "peer-heartbeat-interval",
+    "retry-interval", "snapshot", "vv",
+];
 
 /// One flag of a row.
 #[derive(Clone, Copy, Debug)]
@@ -219,7 +228,7 @@ impl Handling {
         match self {
             Copied | Translated => "Honored".to_owned(),
             Ignored => "Ignored".to_owned(),
-            RefusedUnless("") => "Refused".to_owned(),
+            RefusedWithoutData => "Refused unless the member has data".to_owned(),
             RefusedUnless(default) => format!("Refused unless `{default}`"),
         }
     }
@@ -228,7 +237,7 @@ impl Handling {
 /// Returns the output of `etcd --help`.
 pub fn help() -> String {
     let mut text = "\
-Run an hstore node with the command line of etcd 3.5 or 3.6.
+Run an hstore node with the command line of etcd 3.4 to 3.7.
 
 Usage: etcd [FLAGS]
        hstore-server FLAGS

@@ -98,6 +98,11 @@ fn flags_and_variables_become_settings() {
         ("--peer-auto-tls --listen-peer-urls=https://a:1 --peer-cert-file=c --peer-trusted-ca-file=p",
          "peer-cert-file=c; peer-trusted-ca-file=p; peer-skip-server-verification"),
         ("--auth-token=jwt,sign-method=RS256,priv-key=k,pub-key=", "jwt-private-key-file=k; jwt-public-key-file; auth-token-lifetime=300s"),
+        ("--debug --logger=capnslog --log-output=stderr --next-cluster-version-compatible", "log-level=debug; log-format=text"),
+        ("--debug=false --log-level=warn --experimental-backend-bbolt-freelist-type=map", "log-level=warn"),
+        ("--listen-client-urls=unix:/a,unixs://0.0.0.0:1 --auto-tls --advertise-client-urls=unix://a:1,https://b:1",
+         "listen-client-urls=unix:///a,unixs://0.0.0.0:1; skip-server-verification=true; advertise-client=b:1"),
+        ("--initial-cluster=default=http://a:1 --initial-advertise-peer-urls=http://10.0.0.1:1", "advertise-peer=http://a:1"),
         ("--auto-tls=0 --cors=* --auth-token=simple --proxy=off --version=false", "name=default"),
     ] {
         assert_settings(&translate(line).expect(line), expected);
@@ -120,8 +125,10 @@ fn errors_name_the_option_as_it_was_written() {
         ("--heartbeat-interval=201", "at least five times"),
         ("--listen-peer-urls=10.0.0.1:2380", "use http://HOST:PORT"),
         ("--listen-client-urls=http://a:1/path", "use http://HOST:PORT"),
-        ("--listen-client-urls=unix://a:1", "no Unix sockets"),
-        ("ETCD_CORS=a", "ETCD_CORS is not supported: hstore allows no"),
+        ("--listen-peer-urls=unix://a:1", "no Unix sockets"),
+        ("ETCD_DISCOVERY=a", "ETCD_DISCOVERY is not supported: hstore does not"),
+        ("--discovery-srv=a", "have not been resolved"),
+        ("--discovery-srv=a --initial-cluster=default=http://a:1", "remove one of them"),
         ("--auto-tls --self-signed-cert-validity=0", "a number of years"),
         ("--auth-token=jwt,priv-key=k", "sign-method=NAME"),
         ("--auth-token=jwt,sign-method=HS256,ttl=5", "ttl=5m"),
@@ -147,6 +154,9 @@ fn errors_name_the_option_as_it_was_written() {
 fn options_without_effect_cause_one_warning() {
     for (line, expected) in [
         ("--snapshot-count=10000", "--snapshot-count is ignored"),
+        ("--bcrypt-cost=99", "no such cost"),
+        ("--log-package-levels=a=DEBUG", "use --log-level"),
+        ("--peer-election-timeout=5", "as in etcd"),
         ("ETCD_SERVICE_HOST=a", "ETCD_SERVICE_HOST is ignored"),
         ("--log-outputs=/var/log/etcd", "--log-outputs is ignored"),
         ("--advertise-client-urls=http://a:1,http://b:1", "first URL"),
@@ -162,7 +172,8 @@ fn security_flag_is_honored_or_refused() {
     for flag in Flag::all() {
         let words = ["cert", "key", "tls", "auth", "crl", "-ca", "cipher", "cors"];
         let looks_like_security = words.iter().any(|word| flag.name.contains(word));
-        let is_exception = flag.name == "snapshot-catchup-entries";
+        let is_exception =
+            flag.name == "snapshot-catchup-entries" || flag.name.starts_with("discovery-");
         assert!(flag.row.is_security || !looks_like_security || is_exception);
         if !flag.row.is_security {
             continue;
@@ -171,6 +182,7 @@ fn security_flag_is_honored_or_refused() {
             (None, Handling::RefusedUnless("true")) => "false",
             (None, _) => "true",
             (Some("SECONDS" | "YEARS"), Handling::Translated) => "77",
+            (Some("N"), _) => "7",
             (Some("TYPE"), _) => "jwt,sign-method=HS256",
             (Some(_), _) => "s3cret",
         };
@@ -212,7 +224,9 @@ fn existing_cluster_is_joined_through_the_other_members() {
 #[test]
 fn member_resumes_despite_outdated_initial_flags() {
     let outdated = "--initial-cluster=gone=http://a:1 --initial-cluster-state=existing";
-    for line in [THREE, outdated] {
+    let discovery = Flag::all().filter(|flag| flag.name.starts_with("discovery"));
+    let discovery: Vec<String> = discovery.map(|flag| format!("--{}=1", flag.name)).collect();
+    for line in [THREE, outdated, &discovery.join(" ")] {
         let translation = translate_as(line, true).unwrap();
         assert_eq!(translation.start, Start::Bootstrap);
         assert_settings(&translation, "cluster");
@@ -265,6 +279,23 @@ fn file_is_read_in_any_encoding() {
 }
 
 #[test]
+#[rustfmt::skip]
+fn file_may_have_any_yaml_that_etcd_reads() {
+    for (content, expected) in [
+        ("cipher-suites: [\n\"A\", \"B\"\n]", "cipher-suites=A,B"),
+        ("name:\ta\ndata-dir: 'b\nc'", "name=a; data=b c"),
+        ("name: a\nname: b\ndata-dir: c\ndata-dir:", "data=b.etcd"),
+        ("name: a\n---\nname: [", "name=a"),
+        ("1: a\nauto-tls: no", "name=default"),
+        ("---\n# nothing", "name=default"),
+        ("quota-backend-bytes: 8.589934592e+09\nmax-txn-ops: 010", "quota-bytes=8589934592; max-txn-ops=8"),
+        ("watch-progress-notify-interval: 5_000_000_000", "watch-progress-interval=5s"),
+    ] {
+        assert_settings(&with_file(content, "").expect(content), expected);
+    }
+}
+
+#[test]
 fn file_that_nests_or_expands_without_bound_is_an_error() {
     let level = |n: usize| format!("a{n}: &a{n} [{}]\n", format!("*a{},", n - 1).repeat(9));
     let aliases = "a0: &a0 x\n".to_owned() + &(1..8).map(level).collect::<String>();
@@ -273,6 +304,7 @@ fn file_that_nests_or_expands_without_bound_is_an_error() {
     for (content, expected) in [
         ("- ".repeat(400_000), "nested"),
         (chain, "nested"),
+        ("a: &a [*a]".to_owned(), "contains itself"),
         (aliases, "expand"),
     ] {
         let message = with_file(content, "").unwrap_err().to_string();
@@ -291,7 +323,7 @@ fn token_ttl_becomes_an_idle_timeout() {
 
 #[test]
 fn file_replaces_flags_and_variables() {
-    let content = "name: a\ndebug: true\nclient-transport-security:\n  cert-file: c";
+    let content = "name: a\nother: true\nclient-transport-security:\n  cert-file: c";
     let line = "--name=b ETCD_NAME=c ETCD_CERT_FILE=c --client-cert-auth=false";
     let translation = with_file(content, line).unwrap();
     assert_settings(&translation, "name=a");

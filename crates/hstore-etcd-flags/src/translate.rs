@@ -54,7 +54,12 @@ impl Options {
             let (origin, reason) = (value.origin.clone(), value.flag.row.note);
             match value.flag.row.handling {
                 Handling::Copied => out.set(value.flag.name, &value.text, Some(value)),
-                Handling::Ignored => out.warnings.push(format!("{origin} is ignored: {reason}")),
+                Handling::RefusedWithoutData if !is_member => {
+                    return Err(Error::Refused { origin, reason });
+                }
+                Handling::Ignored | Handling::RefusedWithoutData => {
+                    out.warnings.push(format!("{origin} is ignored: {reason}"))
+                }
                 Handling::RefusedUnless(default) if value.text != default => {
                     return Err(Error::Refused { origin, reason });
                 }
@@ -213,7 +218,9 @@ impl Options {
     }
 
     fn diagnostics(&self, out: &mut Translation) -> Result<(), Error> {
-        if let Some(value) = self.get("log-level") {
+        if self.text("debug") == Some("true") {
+            out.set("log-level", "debug", self.get("debug"));
+        } else if let Some(value) = self.get("log-level") {
             let level = match value.text.to_lowercase().as_str() {
                 level @ ("debug" | "info" | "warn" | "error") => level.to_owned(),
                 "dpanic" | "panic" | "fatal" => "error".to_owned(),
@@ -228,10 +235,12 @@ impl Options {
                 _ => return Err(value.invalid("use json or console")),
             };
             out.set("log-format", format, Some(value));
+        } else if self.logs_text() {
+            out.set("log-format", "text", self.get("logger"));
         } else {
             out.set("log-format", "etcd", None);
         }
-        if let Some(Value { text, origin, .. }) = self.get("log-outputs")
+        if let Some(Value { text, origin, .. }) = self.get("log-outputs").or(self.get("log-output"))
             && split_list(text).any(|output| !["default", "stderr"].contains(&output))
         {
             let warning = format!("{origin} is ignored: the log goes to stderr");

@@ -4,7 +4,8 @@ use bcrypt::{HashParts, Version};
 use hstore_core::auth::PasswordHash;
 
 /// etcd's default cost.
-const COST: u32 = 10;
+#[doc(hidden)]
+pub const COST: u32 = 10;
 
 /// The highest cost that is verified, which takes about a second. Each step doubles the time, and
 /// etcd allows up to 31.
@@ -15,15 +16,25 @@ pub const PASSWORD_BYTES_MAX: usize = 72;
 
 /// Hashes a password as etcd does. Returns `None` if it is longer than [`PASSWORD_BYTES_MAX`].
 pub fn hash(password: &str, salt: [u8; 16]) -> Option<PasswordHash> {
+    hash_with_cost(password, COST, salt)
+}
+
+/// Like [`hash`], with another cost than the default.
+#[doc(hidden)]
+pub fn hash_with_cost(password: &str, cost: u32, salt: [u8; 16]) -> Option<PasswordHash> {
     if password.len() > PASSWORD_BYTES_MAX {
         return None;
     }
-    hash_truncated(password, salt)
+    compute(password, cost, salt)
 }
 
 /// Hashes the first [`PASSWORD_BYTES_MAX`] bytes of a password.
 pub(crate) fn hash_truncated(password: &str, salt: [u8; 16]) -> Option<PasswordHash> {
-    let parts = bcrypt::hash_with_salt(password, COST, salt).ok()?;
+    compute(password, COST, salt)
+}
+
+fn compute(password: &str, cost: u32, salt: [u8; 16]) -> Option<PasswordHash> {
+    let parts = bcrypt::hash_with_salt(password, cost, salt).ok()?;
     Some(PasswordHash::new(&parts.format_for_version(Version::TwoA)))
 }
 

@@ -10,9 +10,9 @@ use hstore_telemetry::logging;
 use hstore_term::{CommandError, Exit, command_error, output};
 
 use crate::args::{Cli, CliCommand};
-use crate::commands;
 use crate::serve::{self, EtcdStart, Listed};
 use crate::settings::{KEYS, Layer, Origin, Settings, Sources};
+use crate::{commands, etcd_srv, ports};
 
 /// Returns whether a command line, including the program name, is etcd's.
 pub(crate) fn is_requested(arguments: &[OsString]) -> bool {
@@ -51,12 +51,12 @@ pub(crate) fn run(arguments: &[OsString]) -> Result<Exit, CommandError> {
             variables.push((name.to_owned(), utf8(&value)?));
         }
     }
-    let options = match Invocation::parse(&arguments, variables).map_err(|e| usage_error(&e))? {
+    let mut options = match Invocation::parse(&arguments, variables).map_err(|e| usage_error(&e))? {
         Invocation::Run(options) => options,
         Invocation::Help => return Ok(print(hstore_etcd_flags::help().trim_end())),
         Invocation::Version => return Ok(print(&hstore_etcd_flags::version())),
     };
-    run_node(&options).inspect_err(|_error| {
+    run_node(&mut options).inspect_err(|_error| {
         // An invalid option is reported before the settings of the log are known.
         if !options.logs_text() && std::env::var_os("HSTORE_LOG_FORMAT").is_none() {
             logging::start_like_etcd("error", None);
@@ -64,20 +64,27 @@ pub(crate) fn run(arguments: &[OsString]) -> Result<Exit, CommandError> {
     })
 }
 
-fn run_node(options: &Options) -> Result<Exit, CommandError> {
+fn run_node(options: &mut Options) -> Result<Exit, CommandError> {
     let is_member = serve::has_state(&options.data_dir());
+    let undiscovered = etcd_srv::discover(options, is_member)?;
     let translation = options.translate(is_member).map_err(|e| usage_error(&e))?;
     let explain = |error: CommandError| in_etcd_terms(&error, &translation.settings);
     let flags = native_flags(&translation)?;
     let settings = Sources::from_process(flags.clone(), None).settings();
     let settings = settings.map_err(|error| explain(error.into()))?;
     settings.start_log(None);
-    for warning in &translation.warnings {
+    for warning in translation.warnings.iter().chain(&undiscovered) {
         output::eprint_line(format_args!("warning: {warning}"));
     }
     let cli = native_command(options, &translation, flags)?;
     create_certificates(options, &translation, &settings).map_err(explain)?;
-    crate::execute(commands::run(cli)).map_err(explain)
+    let result = crate::execute(commands::run(cli)).map_err(explain);
+    let urls = settings.urls.client.iter().chain(&settings.urls.metrics);
+    for path in urls.filter_map(|url| url.socket.as_deref()) {
+        // The next start replaces a socket that remains.
+        let _remains = ports::remove_unused_socket(path);
+    }
+    result
 }
 
 /// Creates the missing files of `--auto-tls` and `--peer-auto-tls`.

@@ -18,6 +18,7 @@ mod context;
 mod deprecated;
 mod discover;
 mod etcd_mode;
+mod etcd_srv;
 pub mod listener;
 mod ports;
 mod render;
@@ -67,9 +68,7 @@ pub fn main() -> ExitCode {
     ExitCode::from(exit as u8)
 }
 
-fn execute(
-    command: impl Future<Output = Result<Exit, CommandError>>,
-) -> Result<Exit, CommandError> {
+fn execute<T>(command: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .worker_threads(1)

@@ -69,6 +69,9 @@ pub struct Security {
     pub also_accepts_plaintext: bool,
     /// The key of the callers' login tokens, if the node uses JSON Web Tokens.
     pub jwt_key: Option<Arc<crate::JwtKey>>,
+    /// The origins whose pages may use etcd's HTTP paths. `*` stands for any.
+    #[doc(hidden)]
+    pub cors: Arc<[String]>,
 }
 
 impl Security {
@@ -218,7 +221,7 @@ impl Security {
             member_name(cluster, to)
         } else {
             let address: Address = address.parse().map_err(io::Error::other)?;
-            address.host().to_owned()
+            address.server_name().to_owned()
         };
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
         let connected = TlsConnector::from(dialer)

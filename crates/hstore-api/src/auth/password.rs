@@ -91,13 +91,13 @@ impl PasswordHasher {
     pub(crate) async fn hash(
         &self,
         password: Zeroizing<String>,
-        prefers_bcrypt: bool,
+        bcrypt_cost: Option<u32>,
         deadline: Instant,
     ) -> Result<PasswordHash, Status> {
         let salt: [u8; SALT_BYTES] = rand::random();
         let job = move |memory: &mut _| {
-            let hash = prefers_bcrypt.then(|| bcrypt::hash(&password, salt));
-            hash.flatten().or_else(|| {
+            let hash = bcrypt_cost.and_then(|cost| bcrypt::hash_with_cost(&password, cost, salt));
+            hash.or_else(|| {
                 let phc = Phc::new(&password, &salt, memory)?;
                 Some(PasswordHash::new(&phc.encode()))
             })
@@ -300,7 +300,7 @@ mod tests {
     async fn verifies_only_the_correct_password() {
         let passwords = PasswordHasher::default();
         let hash = passwords
-            .hash(plain("secret"), false, deadline())
+            .hash(plain("secret"), None, deadline())
             .await
             .unwrap();
         let text = hash.as_str().to_owned();
@@ -309,7 +309,7 @@ mod tests {
             "{text}"
         );
         let again = passwords
-            .hash(plain("secret"), false, deadline())
+            .hash(plain("secret"), None, deadline())
             .await
             .unwrap();
         assert_ne!(hash, again, "each hash must have its own salt");
@@ -337,7 +337,7 @@ mod tests {
     #[tokio::test]
     async fn bcrypt_is_verified_up_to_the_cost_limit() {
         let passwords = PasswordHasher::default();
-        let hash = passwords.hash(plain("secret"), true, deadline()).await;
+        let hash = passwords.hash(plain("secret"), Some(10), deadline()).await;
         let hash = hash.unwrap();
         assert!(hash.as_str().starts_with("$2a$10$"));
         assert!(is_accepted("secret", &hash).await);
@@ -351,7 +351,7 @@ mod tests {
     async fn long_password_is_not_truncated_by_bcrypt() {
         let prefix = "p".repeat(bcrypt::PASSWORD_BYTES_MAX);
         let (passwords, password) = (PasswordHasher::default(), format!("{prefix}1"));
-        let hash = passwords.hash(plain(&password), true, deadline()).await;
+        let hash = passwords.hash(plain(&password), Some(10), deadline()).await;
         let hash = hash.unwrap();
         assert!(is_accepted(&password, &hash).await);
         assert!(!is_accepted(&prefix, &hash).await);
@@ -407,7 +407,7 @@ mod tests {
             .await
             .unwrap();
         let error = passwords
-            .hash(plain("x"), false, deadline())
+            .hash(plain("x"), None, deadline())
             .await
             .unwrap_err();
         assert_eq!(status::read(&error).code, ErrorCode::Overloaded);
@@ -417,7 +417,7 @@ mod tests {
             .await
             .unwrap();
         let error = passwords
-            .hash(plain("x"), false, deadline())
+            .hash(plain("x"), None, deadline())
             .await
             .unwrap_err();
         assert_eq!(status::read(&error).code, ErrorCode::Overloaded);

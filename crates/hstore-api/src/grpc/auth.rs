@@ -53,7 +53,8 @@ const NO_LOGIN: &str = "!";
 pub(super) struct AuthService {
     pub(super) node: Node,
     pub(super) limits: Limits,
-    uses_bcrypt: bool,
+    /// `None` selects Argon2id.
+    bcrypt_cost: Option<u32>,
     logins: Logins,
 }
 
@@ -67,7 +68,7 @@ impl AuthService {
         AuthService {
             node,
             limits,
-            uses_bcrypt,
+            bcrypt_cost: uses_bcrypt.then_some(settings.bcrypt_cost.unwrap_or(bcrypt::COST)),
             logins: Logins::new(settings.token_lifetime, settings.memory_bytes),
         }
     }
@@ -110,10 +111,12 @@ impl AuthService {
             return Err(status::failure(ErrorCode::InvalidArgument, detail));
         }
         // Members that support only the initial version cannot verify bcrypt.
-        let uses_bcrypt = self.uses_bcrypt && self.node.cluster_version() > ClusterVersion::INITIAL;
+        let bcrypt_cost = self
+            .bcrypt_cost
+            .filter(|_| self.node.cluster_version() > ClusterVersion::INITIAL);
         self.logins
             .hasher
-            .hash(password, uses_bcrypt, deadline)
+            .hash(password, bcrypt_cost, deadline)
             .await
     }
 

@@ -52,11 +52,19 @@ impl EtcdClusterService {
     fn members(&self) -> Vec<Member> {
         let roster = self.node.roster();
         let (membership, client_tls) = (&roster.membership, self.security.uses_tls(Port::Client));
+        // A member that has only Unix sockets advertises a URL.
+        let client_url = |address: &str| {
+            if address.contains("://") {
+                address.to_owned()
+            } else {
+                with_scheme(address, client_tls)
+            }
+        };
         let started = membership.members.iter().map(|(node, member)| Member {
             id: node.0,
             name: member.name.clone(),
             peer_ur_ls: vec![self.urls().url(&member.peer_address)],
-            client_ur_ls: vec![with_scheme(&member.client_address, client_tls)],
+            client_ur_ls: vec![client_url(&member.client_address)],
             is_learner: !membership.is_voter(*node),
         });
         let unstarted = roster.reserved.iter().map(|(node, reserved)| Member {

@@ -50,6 +50,9 @@ pub struct StartSettings {
     pub(crate) memory_bytes: Option<u64>,
     /// A limit on the concurrent calls of each client connection, and of the whole JSON gateway.
     pub streams_max: Option<u32>,
+    /// The cost of new bcrypt hashes. `None` selects the default.
+    #[doc(hidden)]
+    pub bcrypt_cost: Option<u32>,
     /// `None` selects the default.
     pub(crate) token_lifetime: Option<Duration>,
     pub(crate) token_idle_timeout: Option<Duration>,

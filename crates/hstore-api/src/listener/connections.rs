@@ -40,6 +40,7 @@ use crate::connection_limit::{ConnectionSlot, ConnectionSlots};
 use crate::options::Keepalive;
 use crate::request_body::RequestBody;
 use crate::web::Upgrade;
+use crate::web::cors::Cors;
 
 /// Time limit for the next HTTP/1 request headers, measured from the end of the previous response.
 /// It doubles as the idle timeout.
@@ -142,6 +143,7 @@ impl Server {
             is_http2,
             is_etcd_peer,
         } = established;
+        let cors = Cors::new(&self.handshaker.security.cors, &caller);
         let port = self.handshaker.port;
         // A waiting node reads etcd's requests to learn that etcd still runs.
         let is_http = is_http2 || is_etcd_peer && matches!(self.service, Service::Waiting(_));
@@ -164,6 +166,9 @@ impl Server {
         }
         if slot.is_surplus() {
             service = Service::Surplus(Box::new(service), Arc::clone(&slot));
+        }
+        if let Some(cors) = cors.filter(|_| port != Port::Peer) {
+            service = Service::Cors(Box::new(service), cors);
         }
         if let Some(account) = service.account() {
             slot.set_account(account);

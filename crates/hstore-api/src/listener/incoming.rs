@@ -22,6 +22,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 
+use super::unix;
 use crate::connection_limit::{ConnectionSlot, ConnectionSlots};
 use crate::descriptors::SHORTAGE;
 
@@ -58,6 +59,9 @@ impl Listen for TcpListener {
     type Stream = TcpStream;
 
     async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        if unix::is_unix(self) {
+            return unix::accept(self).await;
+        }
         loop {
             let (stream, remote) = TcpListener::accept(self).await?;
             // A dual-stack socket reports an IPv4 client in IPv6 form.

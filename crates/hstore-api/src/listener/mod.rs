@@ -14,6 +14,7 @@ mod incoming;
 mod send_budget;
 mod service;
 mod standby;
+mod unix;
 mod waiting;
 mod websocket;
 

@@ -12,6 +12,7 @@ use crate::audit::AuditLog;
 use crate::connection_limit::ConnectionSlot;
 use crate::memory::Account;
 use crate::request_body::RequestBody;
+use crate::web::cors::Cors;
 use crate::web::standby::StandbyPort;
 use crate::web::waiting::WaitingPort;
 use crate::web::{ClientPort, FastCall, PendingResponse, surplus};
@@ -28,6 +29,8 @@ pub(super) enum Service {
     Standby(StandbyPort),
     /// Only health checks and administration, while the connection is beyond the limit.
     Surplus(Box<Service>, Arc<ConnectionSlot>),
+    /// Also serves the pages of other origins.
+    Cors(Box<Service>, Cors),
 }
 
 impl Service {
@@ -37,7 +40,9 @@ impl Service {
             Service::Metrics(all) => Service::Metrics(all.for_connection(port, remote, caller)),
             Service::Waiting(all) => Service::Waiting(all.for_connection(remote, caller)),
             Service::Standby(all) => Service::Standby(all.for_connection(remote, caller)),
-            Service::Surplus(all, _) => all.for_connection(port, remote, caller),
+            Service::Surplus(all, _) | Service::Cors(all, _) => {
+                all.for_connection(port, remote, caller)
+            }
         }
     }
 
@@ -46,7 +51,7 @@ impl Service {
             Service::Node(port) | Service::Metrics(port) => &port.auditor().log,
             Service::Waiting(port) => &port.audit_log,
             Service::Standby(port) => &port.node.audit_log,
-            Service::Surplus(inner, _) => inner.audit_log(),
+            Service::Surplus(inner, _) | Service::Cors(inner, _) => inner.audit_log(),
         }
     }
 
@@ -56,7 +61,7 @@ impl Service {
             Service::Node(port) | Service::Metrics(port) => Some(port.account()),
             Service::Waiting(port) => port.account(),
             Service::Standby(_) => None,
-            Service::Surplus(inner, _) => inner.account(),
+            Service::Surplus(inner, _) | Service::Cors(inner, _) => inner.account(),
         }
     }
 
@@ -64,7 +69,7 @@ impl Service {
     pub(super) fn streams_max(&self) -> Option<u32> {
         match self {
             Service::Node(port) => port.streams_max(),
-            Service::Surplus(inner, _) => inner.streams_max(),
+            Service::Surplus(inner, _) | Service::Cors(inner, _) => inner.streams_max(),
             Service::Metrics(_) | Service::Waiting(..) | Service::Standby(_) => None,
         }
     }
@@ -78,6 +83,7 @@ impl Service {
         match self {
             Service::Node(port) => port.fast_call(head, body),
             Service::Surplus(inner, slot) if !slot.is_surplus() => inner.fast_call(head, body),
+            Service::Cors(inner, _) => inner.fast_call(head, body),
             Service::Surplus(..)
             | Service::Metrics(_)
             | Service::Waiting(..)
@@ -91,6 +97,7 @@ impl Service {
             Service::Metrics(port) => port.handle_monitoring(request),
             Service::Waiting(port) => port.handle(request),
             Service::Standby(port) => port.handle(request),
+            Service::Cors(inner, cors) => cors.handle(request, |request| inner.handle(request)),
             Service::Surplus(inner, slot) => {
                 if !slot.is_surplus() || surplus::is_served(request.uri().path()) || slot.promote()
                 {

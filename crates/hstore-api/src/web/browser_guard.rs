@@ -14,6 +14,7 @@ use hyper::header::{self, HeaderMap};
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, Version};
 
+use super::cors::AllowedOrigin;
 use super::problem::Problem;
 
 /// The host name allowlist.
@@ -95,7 +96,8 @@ pub fn check_origin<B>(request: &Request<B>) -> Result<(), Problem> {
         return Err(Problem::new(ErrorCode::CrossOrigin, message));
     }
     let is_tls = request.extensions().get().is_some_and(Caller::is_tls);
-    if cross_site || !is_same_origin(headers, target, is_tls) {
+    let is_allowed = request.extensions().get::<AllowedOrigin>().is_some();
+    if !is_allowed && (cross_site || !is_same_origin(headers, target, is_tls)) {
         let message = "cross-origin requests may not have side effects";
         return Err(Problem::new(ErrorCode::CrossOrigin, message));
     }

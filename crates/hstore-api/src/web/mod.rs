@@ -6,8 +6,8 @@
 //! Invariants:
 //! - On the client port, an unknown host name reaches only the health checks and the version.
 //! - Plaintext on a port that requires TLS reaches no route, nor does any request on the peer port.
-//! - Cross-origin requests with side effects are rejected.
-//! - No response is readable cross-origin.
+//! - Cross-origin requests with side effects are rejected, and no response is readable
+//!   cross-origin, unless `cors` allows the origin.
 //! - Every error carries a stable code.
 //! - Only routes in the table are served, and only to callers with the route's access level.
 //!
@@ -17,6 +17,7 @@ mod accept;
 mod auth;
 mod browser_guard;
 mod cluster;
+pub(crate) mod cors;
 mod dashboard;
 mod etag;
 mod forward;

@@ -5,6 +5,7 @@
 //! - Without configured ports, the default pair or the next free pair is used.
 
 mod socket;
+mod unix;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,8 +17,8 @@ use hstore_core::error::ErrorCode;
 use hstore_term::{CommandError, Exit, command_error, output};
 use hstore_tls::Security;
 
-pub(crate) use self::socket::listen;
-use self::socket::{ANY_HOST, any_address};
+use self::socket::{ANY_HOST, any_address, listen};
+pub(crate) use self::socket::{ListenAddress, remove_unused_socket};
 use crate::route;
 use crate::settings::{Endpoint, ListenUrl, Settings};
 
@@ -31,7 +32,7 @@ pub(crate) struct Ports {
     /// The sockets of the remaining URLs.
     pub(crate) others: Vec<(Purpose, TcpListener)>,
     /// The client addresses with both an `http://` and an `https://` URL.
-    mixed: Vec<SocketAddr>,
+    mixed: Vec<ListenAddress>,
 }
 
 /// The use of a socket. `is_plain` is set for an `http://` URL.
@@ -91,7 +92,11 @@ impl ListenHosts {
         let urls = &settings.urls;
         let mut others = Vec::new();
         let mut add = |urls: &[ListenUrl], skip, flag, purpose: fn(bool) -> Purpose| {
-            for ListenUrl { is_tls, endpoint } in urls.iter().skip(skip) {
+            let tcp = urls.iter().skip(skip).filter(|url| url.socket.is_none());
+            for ListenUrl {
+                is_tls, endpoint, ..
+            } in tcp
+            {
                 let address = (resolve(&endpoint.host, flag)?, endpoint.port.unwrap_or(0));
                 others.push((purpose(!is_tls), address.into()));
             }
@@ -144,7 +149,7 @@ impl Ports {
             .map(|(purpose, socket)| (*purpose, socket));
         let all = main.into_iter().chain(others);
         all.map(|(purpose, socket)| {
-            let is_mixed = self.mixed.contains(&socket.local_addr()?);
+            let is_mixed = self.mixed.contains(&ListenAddress::of(socket)?);
             let purpose = if is_mixed {
                 Purpose::MixedClient
             } else {
@@ -260,6 +265,7 @@ pub(crate) fn bind(
         mixed: Vec::new(),
     };
     bind_others(&mut ports, hosts, local_nodes)?;
+    unix::bind(&mut ports, settings)?;
     Ok(ports)
 }
 
@@ -279,7 +285,9 @@ fn bind_others(
         let same = bound.iter().find(|own| own.1 == address);
         if let (Purpose::Client { .. }, Some((first @ Purpose::Client { .. }, _))) = (purpose, same)
         {
-            ports.mixed.extend((*first != purpose).then_some(address));
+            ports
+                .mixed
+                .extend((*first != purpose).then_some(ListenAddress::Tcp(address)));
             continue;
         }
         let socket = listen(ip, port).map_err(|error| {
@@ -341,6 +349,11 @@ fn resolve(host: &str, flag: &str) -> Result<IpAddr, CommandError> {
     }
     let unknown =
         |reason: String| command_error!(InvalidConfig, "cannot resolve {flag} {host}: {reason}");
+    if host.contains('%') {
+        return Err(unknown(
+            "a listener cannot have a zone; use [::]".to_owned(),
+        ));
+    }
     let addresses = (host, 0)
         .to_socket_addrs()
         .map_err(|error| unknown(error.to_string()))?;

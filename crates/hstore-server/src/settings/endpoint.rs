@@ -25,7 +25,11 @@ impl Endpoint {
         }
         let (host, port) = if let Some(rest) = text.strip_prefix('[') {
             let (host, rest) = rest.split_once(']')?;
-            host.parse::<std::net::Ipv6Addr>().ok()?;
+            // As in a URL, a zone follows an escaped `%`.
+            host.split("%25")
+                .next()?
+                .parse::<std::net::Ipv6Addr>()
+                .ok()?;
             match rest {
                 "" => (host, None),
                 rest => (host, Some(rest.strip_prefix(':')?)),

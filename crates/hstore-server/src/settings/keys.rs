@@ -72,8 +72,8 @@ pub(crate) const KEYS: &[Key] = &[
     key("advertise-peer", Kind::Text, "HOST:PORT")
         .help("Peer address to advertise, if it differs in more than the host"),
     key("listen-client-urls", Kind::List, "URLS")
-        .help("Client listeners as http:// or https:// URLs, instead of --listen; the host * \
-         is all IPv4 and IPv6 addresses"),
+        .help("Client listeners as http, https, unix or unixs URLs, instead of --listen; the \
+         host * is all IPv4 and IPv6 addresses"),
     key("listen-peer-urls", Kind::List, "URLS")
         .help("Peer listeners as http:// or https:// URLs, instead of --peer-listen"),
     key("etcd-peer-urls", Kind::Switch, "")
@@ -92,6 +92,8 @@ pub(crate) const KEYS: &[Key] = &[
         "Additional host names that clients may use for this node, such as a load balancer's, or * \
          for any",
     ),
+    key("cors", Kind::List, "ORIGINS")
+        .help("Origins whose pages may use etcd's HTTP paths, or * for any [default: none]"),
     key("insecure", Kind::Switch, "")
         .default_value("false")
         .help("Allow remote connections without TLS or authentication"),
@@ -137,6 +139,7 @@ key("max-concurrent-streams", Kind::Count, "N").help("Maximum number of calls on
     key("password-hash", Kind::Text, "HASH")
         .default_value("argon2id")
         .help("Hash of new passwords: argon2id, or bcrypt, which etcd can also verify"),
+    key("bcrypt-cost", Kind::Count, "N").help("Cost of new bcrypt hashes, 4 to 14 [default: 10]"),
     key("auth-token-lifetime", Kind::Text, "TIME")
         .default_value("90d")
         .help("Time after a login at which its token ends"),
@@ -192,6 +195,9 @@ key("ready-with-leader", Kind::Switch, "").help("Report this start as ready to s
         .help("Require client certificates from these CAs (PEM)"),
     tls_key("client-cert-auth", Kind::Switch, "")
         .help("Use the common name of a client's certificate as its user"),
+    tls_key("client-cert-file", Kind::Text, "FILE")
+        .help("Certificate for connections to other members' client ports [default: --cert-file]"),
+    tls_key("client-key-file", Kind::Text, "FILE").help("Private key of --client-cert-file"),
     tls_key("client-crl-file", Kind::Text, "FILE").help("Revocation list for client certificates"),
     tls_key("client-cert-allowed-hostname", Kind::List, "HOSTS")
         .help("Require client certificates to be valid for one of these hosts"),

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use hstore_api::Keepalive;
 use hstore_core::limits::Limits;
+use hstore_core::peer_url::{host_port, uses_tls};
 use hstore_core::settings::{CACHE_BYTES, HEARTBEAT_MS, NODE_NAME_BYTES_MAX, is_node_name};
+use hstore_etcd_snapshot::password::COST_MAX;
 use hstore_node::{KeepHistory, NodeConfig};
 use hstore_runtime::data_dir::DataDirOptions;
 use hstore_runtime::dynamic_settings;
@@ -38,6 +40,8 @@ pub(crate) struct Settings {
     pub(crate) advertise: Option<String>,
     pub(crate) advertise_client: Option<Endpoint>,
     pub(crate) advertise_peer: Option<Endpoint>,
+    /// Set if `advertise-peer` is a URL, which only `member update` changes afterward.
+    pub(crate) advertise_peer_tls: Option<bool>,
     pub(crate) seeds: Vec<String>,
     pub(crate) bootstrap_expect: Option<u32>,
     pub(crate) join_peers: bool,
@@ -46,6 +50,7 @@ pub(crate) struct Settings {
     pub(crate) keepalive: Keepalive,
     pub(crate) watch_progress_interval: Duration,
     pub(crate) allowed_hosts: Vec<String>,
+    pub(crate) cors: Vec<String>,
     pub(crate) insecure: bool,
     pub(crate) memory_bytes: Option<u64>,
     pub(crate) cache_bytes: u64,
@@ -61,6 +66,7 @@ pub(crate) struct Settings {
     pub(crate) sends_etcd_snapshots: bool,
     /// The `password-hash` setting.
     pub(crate) uses_bcrypt: bool,
+    pub(crate) bcrypt_cost: Option<u32>,
     pub(crate) token_lifetime: Duration,
     pub(crate) token_idle_timeout: Option<Duration>,
     pub(crate) audit_log_bytes: Option<u64>,
@@ -98,7 +104,9 @@ impl Settings {
             urls,
             advertise: parser.optional("advertise", host),
             advertise_client: parser.optional("advertise-client", host_and_port),
-            advertise_peer: parser.optional("advertise-peer", host_and_port),
+            advertise_peer: parser
+                .optional("advertise-peer", |text| host_and_port(host_port(text))),
+            advertise_peer_tls: parser.value("advertise-peer", |text| Ok(uses_tls(text))),
             seeds: parser.value("seeds", seeds),
             bootstrap_expect: Some(parser.count("bootstrap-expect", 64) as u32).filter(|n| *n > 0),
             join_peers: parser.value("join-peers", switch),
@@ -110,6 +118,7 @@ impl Settings {
             },
             watch_progress_interval: parser.duration("watch-progress-interval", (10, DAY_MS)),
             allowed_hosts: parser.value("allowed-hosts", allowed_hosts),
+            cors: parser.value("cors", origins),
             insecure,
             memory_bytes: parser.optional("memory-bytes", memory),
             cache_bytes: parser.bytes("cache-bytes", CACHE_BYTES.0, CACHE_BYTES.1),
@@ -128,6 +137,7 @@ impl Settings {
             snapshot_log_bytes: parser.bytes("snapshot-log-bytes", 64 << 10, 1 << 40),
             sends_etcd_snapshots: parser.value("snapshot-format", is_second_of("hstore", "etcd")),
             uses_bcrypt: parser.value("password-hash", is_second_of("argon2id", "bcrypt")),
+            bcrypt_cost: parser.optional("bcrypt-cost", bcrypt_cost),
             token_lifetime: parser.duration("auth-token-lifetime", TOKEN_MS),
             token_idle_timeout: parser.value("auth-token-idle-timeout", duration_or_off(TOKEN_MS)),
             audit_log_bytes: parser.value("audit-log-bytes", |text| match text {
@@ -170,6 +180,14 @@ impl Settings {
     fn check_conflicts(&self, problems: &mut Vec<Problem>) {
         if self.bootstrap_expect > Some(1) && self.seeds.is_empty() {
             let message = "bootstrap-expect needs seeds that name all of the expected nodes";
+            problems.push(Problem::Conflict(message.to_owned()));
+        }
+        if self.bcrypt_cost.is_some() && !self.uses_bcrypt {
+            let message = "bcrypt-cost has no effect unless password-hash is bcrypt";
+            problems.push(Problem::Conflict(message.to_owned()));
+        }
+        if self.advertise_peer_tls.is_some() && !self.urls.has_etcd_peers {
+            let message = "advertise-peer must be HOST:PORT, unless etcd-peer-urls is set";
             problems.push(Problem::Conflict(message.to_owned()));
         }
         if self.election < self.heartbeat * 3 {
@@ -315,9 +333,29 @@ fn allowed_hosts(text: &str) -> Parsed<Vec<String>> {
     })
 }
 
+fn origins(text: &str) -> Parsed<Vec<String>> {
+    list(
+        &text.to_lowercase(),
+        "* or an origin such as https://example.com:8443",
+        |item| {
+            item == "*" || uses_tls(item).is_some() && Endpoint::parse(host_port(item)).is_some()
+        },
+    )
+}
+
+fn bcrypt_cost(text: &str) -> Parsed<u32> {
+    let cost = text
+        .parse()
+        .ok()
+        .filter(|cost| (4..=COST_MAX).contains(cost));
+    cost.ok_or_else(|| {
+        format!("use 4 to {COST_MAX}; a password with a higher cost must be set again")
+    })
+}
+
 fn seeds(text: &str) -> Parsed<Vec<String>> {
     list(text, "HOST or HOST:PORT", |item| {
-        let item = hstore_core::peer_url::host_port(item);
+        let item = host_port(item);
         endpoint(item.strip_prefix("srv:").unwrap_or(item)).is_ok()
     })
 }

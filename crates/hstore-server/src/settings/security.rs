@@ -59,7 +59,7 @@ const PEER: PortKeys = PortKeys {
 };
 
 /// Pairs of a setting and another one without which it would have no effect.
-const NEEDS: [(&str, &str); 20] = [
+const NEEDS: [(&str, &str); 23] = [
     ("jwt-private-key-file", "jwt-sign-method"),
     ("jwt-public-key-file", "jwt-sign-method"),
     (CLIENT.unverified, CLIENT.cert),
@@ -70,6 +70,9 @@ const NEEDS: [(&str, &str); 20] = [
     (CLIENT.crl, CLIENT.trusted_ca),
     (CLIENT.cert_auth, CLIENT.trusted_ca),
     (CLIENT.allowed_hosts, CLIENT.trusted_ca),
+    ("client-cert-file", CLIENT.cert),
+    ("client-cert-file", "client-key-file"),
+    ("client-key-file", "client-cert-file"),
     (PEER.cert, PEER.key),
     (PEER.key, PEER.cert),
     (PEER.trusted_ca, PEER.cert),
@@ -101,7 +104,12 @@ impl SecuritySettings {
                 ));
             }
         }
-        let client = port_files(parser, &CLIENT);
+        let client = port_files(parser, &CLIENT).map(|files| PortFiles {
+            client_identity: parser
+                .optional("client-cert-file", path)
+                .zip(parser.optional("client-key-file", path)),
+            ..files
+        });
         let peer = port_files(parser, &PEER).map(|files| PortFiles {
             client_identity: parser
                 .optional("peer-client-cert-file", path)

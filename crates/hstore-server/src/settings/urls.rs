@@ -1,19 +1,23 @@
 //! The settings that list a node's listeners as URLs.
 
+use std::path::PathBuf;
+
 use hstore_term::text::split_list;
 
 use super::endpoint::Endpoint;
 use super::parse::{LayerParser, Parsed, switch};
 use super::security::SecuritySettings;
 
-/// A listener, written as `http://HOST:PORT` or `https://HOST:PORT`.
+/// A listener, written as `http://HOST:PORT`, `https://HOST:PORT`, `unix://PATH` or `unixs://PATH`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ListenUrl {
     pub(crate) is_tls: bool,
+    /// `localhost:0` for a Unix socket.
     pub(crate) endpoint: Endpoint,
+    pub(crate) socket: Option<PathBuf>,
 }
 
-/// The URL lists. Each is empty if its setting is absent.
+/// The URL lists. Each is empty if its setting is absent, and has its Unix sockets last.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ListenUrls {
     pub(crate) client: Vec<ListenUrl>,
@@ -39,6 +43,13 @@ impl ListenUrls {
         let is_plaintext = |urls: &[ListenUrl]| !urls.is_empty() && !any_tls(urls);
         if any_tls(&all.peer) && all.peer.iter().any(|url| !url.is_tls) {
             parser.conflict("listen-peer-urls mixes http and https; use one".to_owned());
+        }
+        if all.peer.iter().any(|url| url.socket.is_some()) {
+            parser.conflict("listen-peer-urls cannot have a Unix socket".to_owned());
+        }
+        if !all.has_etcd_peers && all.client.first().is_some_and(|url| url.socket.is_some()) {
+            let message = "listen-client-urls needs an http or https URL for hstore's commands";
+            parser.conflict(message.to_owned());
         }
         let supplied = security.supplied.clone().unwrap_or_default();
         if all.has_etcd_peers && all.peer.is_empty() {
@@ -67,14 +78,20 @@ pub(crate) fn any_tls(urls: &[ListenUrl]) -> bool {
 fn urls(text: &str) -> Parsed<Vec<ListenUrl>> {
     let url = |item: &str| {
         let (scheme, rest) = item.split_once("://")?;
-        let endpoint = Endpoint::parse(rest.trim_end_matches('/'))?;
-        (["http", "https"].contains(&scheme) && endpoint.port.is_some()).then(|| ListenUrl {
-            is_tls: scheme == "https",
-            endpoint,
+        let (address, socket) = match scheme {
+            "http" | "https" => (rest.trim_end_matches('/'), None),
+            "unix" | "unixs" if !rest.is_empty() => ("localhost:0", Some(rest.into())),
+            _ => return None,
+        };
+        Some(ListenUrl {
+            is_tls: scheme.ends_with('s'),
+            endpoint: Endpoint::parse(address).filter(|endpoint| endpoint.port.is_some())?,
+            socket,
         })
     };
     let invalid = |item| format!("\"{item}\" is not http://HOST:PORT or https://HOST:PORT");
-    split_list(text)
-        .map(|item| url(item).ok_or_else(|| invalid(item)))
-        .collect()
+    let urls = split_list(text).map(|item| url(item).ok_or_else(|| invalid(item)));
+    let mut urls = urls.collect::<Parsed<Vec<_>>>()?;
+    urls.sort_by_key(|url| url.socket.is_some());
+    Ok(urls)
 }

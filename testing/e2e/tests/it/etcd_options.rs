@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 
-use crate::etcd_mode::{client, etcd, launch_member_with};
+use crate::etcd_mode::{as_user, certificates, client, etcd, launch_member_with};
 use crate::harness::{
     ETCD, ETCDCTL, Etcd, Kv, Process, Signal, TIMEOUT, World, assert_contains, http, http_with,
     parse_json, probe, require, until, wait_for,
@@ -130,6 +130,7 @@ fn automatic_certificates_are_created_or_taken_from_etcd_and_the_log_is_json() {
     }
     for flags in [
         "--cors a",
+        "--bcrypt-cost 15",
         "--max-txn-ops 0",
         "--auth-token jwt,sign-method=none",
     ] {
@@ -307,10 +308,18 @@ fn json_web_token_is_checked_and_its_watch_ends_only_by_revocation() {
     post(&address, "auth/role/add", &lasting, r#"{"name":"r"}"#);
     assert_eq!(put(&lasting), 200);
     assert_contains(&next_message(&mut stream), "events");
-    let early = sign(json!({"username": "root", "revision": revision, "nbf": 1e11}));
+    for (claim, value, status) in [
+        ("nbf", json!(1e11), 401),
+        ("iat", json!(1e11), 401),
+        ("exp", Value::Null, 401),
+        ("iat", json!(1.5), 200),
+    ] {
+        let token = sign(json!({"username": "root", "revision": revision, claim: value}));
+        assert_eq!(post(&address, "kv/range", &token, KEY).0, status, "{claim}");
+    }
     let (message, _) = lasting.rsplit_once('.').unwrap();
     let mixed = format!("{message}.{}", short.rsplit_once('.').unwrap().1);
-    for token in [&simple, &future, &early, &mixed, &format!("{message}.")] {
+    for token in [&simple, &future, &mixed, &format!("{message}.")] {
         assert_eq!(put(token), 401, "{token}");
     }
     post(
@@ -325,6 +334,62 @@ fn json_web_token_is_checked_and_its_watch_ends_only_by_revocation() {
 
     let _node = start(&world, "--auth-token jwt,sign-method=EdDSA,pub-key=pub");
     assert_eq!((put(&future), log_in(&address, "u")), (200, None));
+}
+
+#[test]
+fn common_name_is_the_user_in_any_encoding_but_not_for_any_origin() {
+    require!(probe(OPENSSL));
+    require!(probe("curl --version"));
+    let world = World::new();
+    certificates(&world);
+    let masks = ["nombstr", "pkix"];
+    let trusted = masks.map(|mask| {
+        let config = format!("[req]\ndistinguished_name=dn\nstring_mask={mask}\n[dn]\n");
+        world.file("req.cnf", config.as_bytes());
+        openssl(
+            &world,
+            &format!(
+                "req -config req.cnf -x509 -newkey ed25519 -nodes -utf8 -subj /CN=é_1 \
+             -addext keyUsage=digitalSignature -keyout {mask}.key -out {mask}.pem"
+            ),
+        );
+        fs::read(world.path(&format!("{mask}.pem"))).unwrap()
+    });
+    world.file("trusted.pem", &trusted.concat());
+    let (plain, tls) = (client(&world, "a"), client(&world, "b"));
+    let _node = start(
+        &world,
+        &format!(
+            "--listen-client-urls http://{plain},https://{tls} --cert-file server.pem --cors * \
+         --key-file server.key --trusted-ca-file trusted.pem --client-cert-auth --bcrypt-cost 5"
+        ),
+    );
+    post(
+        &plain,
+        "auth/user/add",
+        "",
+        r#"{"name":"é_1","password":"p"}"#,
+    );
+    enable_auth(&plain);
+    let root = log_in(&plain, "root").unwrap();
+    post(
+        &plain,
+        "auth/user/grant",
+        &root,
+        r#"{"user":"é_1","role":"root"}"#,
+    );
+    world
+        .run(&mut world.command("grep", "-rqF $2a$05$ data-a"))
+        .ok();
+    for mask in masks {
+        for (origin, expected) in [("", "revision"), ("-H origin:https://a", "cross-origin")] {
+            let line = format!(
+                "-sS {} {origin} -d {KEY} https://{tls}/v3/kv/put",
+                as_user(mask)
+            );
+            assert_contains(&world.run(&mut world.command("curl", line)).ok(), expected);
+        }
+    }
 }
 
 #[test]

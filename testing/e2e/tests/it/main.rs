@@ -39,6 +39,7 @@ mod disaster;
 mod doctor;
 mod encrypted_backup;
 mod error_docs;
+mod etcd_addresses;
 mod etcd_files;
 mod etcd_members;
 mod etcd_mode;

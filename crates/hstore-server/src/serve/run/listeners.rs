@@ -14,7 +14,7 @@ use super::gate::Gate;
 use super::seeds;
 use super::split::SplitDetector;
 use super::standby::StandbyConfig;
-use crate::ports::{Ports, Purpose};
+use crate::ports::{ListenAddress, Ports, Purpose};
 use crate::serve::plan::open_files::connection_threads;
 use crate::serve::security::certificates::Certificates;
 use crate::serve::start::resource_error;
@@ -61,11 +61,12 @@ impl Listeners {
             standby: StandbyConfig::new(&context, certificates),
         };
         context.settings.streams_max = settings.streams_max;
+        context.settings.bcrypt_cost = settings.bcrypt_cost;
         let api = Api::new(context, options, settings.connections_max);
         let threads = ConnectionThreads::start(connection_threads()).map_err(resource_error)?;
         for (purpose, socket) in ports.sockets(settings).map_err(resource_error)? {
             this.standby
-                .add_port(purpose, socket.local_addr().map_err(resource_error)?);
+                .add_port(purpose, ListenAddress::of(&socket).map_err(resource_error)?);
             let listener = TcpListener::from_std(socket).map_err(resource_error)?;
             let (port, tasks, peers) = (purpose.port(), &mut this.tasks, this.peers.clone());
             match purpose {
@@ -98,6 +99,9 @@ impl Listeners {
                 }),
                 Err(error) => tracing::warn!(%error, "joining nodes will need this node's address"),
             }
+        }
+        if let Some(uses_tls) = settings.advertise_peer_tls {
+            this.spawn(super::peer_url::assign(node.clone(), uses_tls));
         }
         if let Some(seeds) = seeds {
             this.spawn(seeds);

@@ -6,6 +6,7 @@ pub(super) mod gate;
 pub(super) mod listeners;
 mod live_settings;
 mod local_nodes;
+mod peer_url;
 mod ready;
 mod seeds;
 pub(super) mod self_repair;

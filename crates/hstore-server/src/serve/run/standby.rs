@@ -2,7 +2,6 @@
 //!
 //! Invariant: the peer port stays closed, so Raft treats the node like any other that is down.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::server::RunningServer;
-use crate::ports::{self, Purpose};
+use crate::ports::{ListenAddress, Purpose};
 use crate::serve::admission::enroll::connect_peer;
 use crate::serve::security::certificates::Certificates;
 
@@ -39,7 +38,7 @@ pub(super) struct StandbyConfig {
     settings: StartSettings,
     lifecycle: Arc<dyn Lifecycle>,
     certificates: Certificates,
-    ports: Vec<(Purpose, SocketAddr)>,
+    ports: Vec<(Purpose, ListenAddress)>,
 }
 
 impl StandbyConfig {
@@ -52,7 +51,7 @@ impl StandbyConfig {
         }
     }
 
-    pub(super) fn add_port(&mut self, purpose: Purpose, address: SocketAddr) {
+    pub(super) fn add_port(&mut self, purpose: Purpose, address: ListenAddress) {
         self.ports
             .extend((purpose != Purpose::Peer).then_some((purpose, address)));
     }
@@ -89,8 +88,7 @@ impl Standby {
     /// Reopens the client and metrics ports of the stopped node.
     pub(super) fn listen(&mut self) -> Result<(), CommandError> {
         for (purpose, address) in &self.config.ports {
-            let listener =
-                ports::listen(address.ip(), address.port()).and_then(TcpListener::from_std);
+            let listener = address.listen().and_then(TcpListener::from_std);
             let listener = listener.map_err(|error| {
                 command_error!(
                     PortInUse,

@@ -39,6 +39,7 @@ pub(super) fn from_settings(settings: &Settings) -> Result<Security, CommandErro
         security = security.with_peer_urls(any_tls(&settings.urls.peer));
     }
     security.skips_server_verification = tls.skips_server_verification;
+    security.cors = settings.cors.as_slice().into();
     if let Some(method) = &tls.jwt_sign_method {
         let key = JwtKey::load(
             method,

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 
 use hstore_harness::launch;
 
-use super::{Kv, Process, World, server_binary, until};
+use super::{Kv, Process, World, until};
 
 /// A short election timeout saves most of a second for each start.
 const TIMEOUTS: &str = "--heartbeat-interval 20 --election-timeout 200";
@@ -43,10 +43,7 @@ impl Etcd {
         let addresses = world.addresses(name);
         let mut command = world.command(program, format!("{TIMEOUTS} {flags}"));
         // At the default cost, hashing takes half the time of a test that logs in for each command.
-        // hstore refuses any other cost.
-        if program != server_binary() {
-            command.arg("--bcrypt-cost=4");
-        }
+        command.arg("--bcrypt-cost=4");
         launch::etcd(&mut command, &world.data(name), &[addresses], 0, scheme);
         Etcd {
             _process: world.spawn(name, &mut command),
