@@ -119,6 +119,18 @@ impl Options {
         members
     }
 
+    /// Returns the member's advertised client URLs, and then those of its listeners.
+    #[doc(hidden)]
+    pub fn client_urls(&self) -> Vec<String> {
+        let advertised = self.text("advertise-client-urls").unwrap_or_default();
+        let listeners = self
+            .text("listen-client-urls")
+            .unwrap_or("http://localhost:2379");
+        let urls = split_list(advertised).chain(split_list(listeners));
+        urls.map(|url| url.replace("//0.0.0.0:", "//127.0.0.1:"))
+            .collect()
+    }
+
     /// Returns the cluster name that stands for `--initial-cluster-token`.
     pub fn cluster_name(&self) -> String {
         cluster_name(self.text("initial-cluster-token").unwrap_or("etcd-cluster"))

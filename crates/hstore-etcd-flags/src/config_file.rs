@@ -4,17 +4,11 @@
 //! look like a security option.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read as _;
-
-use hstore_term::decode::to_utf8;
 
 use crate::input::{Options, Value, nearest_flag};
 use crate::table::Flag;
 use crate::yaml::{self, Kind, Node};
 use crate::{Error, go};
-
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 const CLIENT: &str = "client-transport-security";
 const PEER: &str = "peer-transport-security";
@@ -51,15 +45,7 @@ pub(crate) fn read(path: &str) -> Result<Options, Error> {
         options: Options::default(),
         line: None,
     };
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|error| reader.error(error))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(reader.error("it is larger than 1 MiB"));
-    }
-    let text = to_utf8(&bytes).map_err(|error| reader.error(error))?;
-    let Some(root) = yaml::load(&text).map_err(|problem| reader.error(problem))? else {
+    let Some(root) = yaml::load(path).map_err(|problem| reader.error(problem))? else {
         return Ok(reader.options);
     };
     reader.line = Some(root.line);

@@ -43,6 +43,8 @@ pub enum Error {
     ShadowedByFile { origin: String, file: String },
     #[error("cannot use the configuration file {path}: {problem}")]
     File { path: String, problem: String },
+    #[error("cannot use the pod manifest {path}: {problem}")]
+    Pod { path: String, problem: String },
 }
 
 fn suggestion(nearest: Option<&str>) -> String {

@@ -42,6 +42,14 @@ impl Invocation {
         arguments: &[String],
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Invocation, Error> {
+        Invocation::parse_with(arguments, variables, config_file::read)
+    }
+
+    pub(crate) fn parse_with(
+        arguments: &[String],
+        variables: impl IntoIterator<Item = (String, String)>,
+        read_file: impl Fn(&str) -> Result<Options, Error>,
+    ) -> Result<Invocation, Error> {
         let mut options = match parse_flags(arguments)? {
             Invocation::Run(options) => options,
             other => return Ok(other),
@@ -53,7 +61,7 @@ impl Invocation {
             options.add_variables(&variables)?;
             return Ok(Invocation::Run(options));
         };
-        let mut from_file = config_file::read(&path)?;
+        let mut from_file = read_file(&path)?;
         let from_variables = variables
             .iter()
             .filter_map(|(name, text)| Some(Value::new(Flag::for_variable(name)?, text, name)));

@@ -1,7 +1,8 @@
 //! Translates the flags, `ETCD_*` variables and configuration file of etcd 3.4 to 3.7 into hstore
 //! settings.
 //!
-//! The only I/O is reading the configuration file. The server validates the resulting settings.
+//! The only I/O is reading the configuration file or a pod manifest. The server validates the
+//! resulting settings.
 //!
 //! Invariant: a security flag is honored, refused, or has a value that changes nothing in etcd.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
@@ -12,6 +13,7 @@ mod discovery;
 mod error;
 mod go;
 mod input;
+mod pod;
 mod security;
 mod table;
 #[cfg(test)]

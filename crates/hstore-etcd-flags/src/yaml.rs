@@ -3,12 +3,16 @@
 //! Invariant: the depth and the size of the tree are bounded, also after aliases are expanded.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
 use std::str::Chars;
 
+use hstore_term::decode::to_utf8;
 use hstore_term::yaml::Relaxer;
 use yaml_rust2::parser::{Event, Parser};
 use yaml_rust2::scanner::TScalarStyle;
 
+const FILE_BYTES_MAX: u64 = 1 << 20;
 const DEPTH_MAX: usize = 32;
 const LOADED_BYTES_MAX: usize = 8 << 20;
 
@@ -28,6 +32,28 @@ pub(crate) enum Kind {
     Mapping,
 }
 
+impl std::ops::Index<&str> for Node {
+    type Output = Node;
+
+    /// Returns the value of a mapping's key, or a null.
+    fn index(&self, key: &str) -> &Node {
+        static NULL: Node = Node {
+            line: 0,
+            kind: Kind::Null,
+            children: Vec::new(),
+        };
+        let mut entries = self
+            .children
+            .as_chunks()
+            .0
+            .iter()
+            .filter(|_| self.kind == Kind::Mapping);
+        entries
+            .rfind(|[name, _]| name.text() == Some(key))
+            .map_or(&NULL, |[_, value]| value)
+    }
+}
+
 impl Node {
     pub(crate) fn text(&self) -> Option<&str> {
         match &self.kind {
@@ -38,7 +64,15 @@ impl Node {
 }
 
 /// Returns `None` for a file without a document.
-pub(crate) fn load(text: &str) -> Result<Option<Node>, String> {
+pub(crate) fn load(path: &str) -> Result<Option<Node>, String> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| error.to_string())?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err("it is larger than 1 MiB".to_owned());
+    }
+    let text = to_utf8(&bytes).map_err(|error| error.to_string())?;
     let (mut relaxer, mut adjusted) = (Relaxer::default(), String::new());
     for line in text.lines() {
         let mut line = line.to_owned();
