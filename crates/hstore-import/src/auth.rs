@@ -55,7 +55,8 @@ impl EtcdAuth {
     /// Returns whether `status` reports a missing or expired token and credentials are available.
     pub(super) fn needs_login(&self, status: &Status) -> bool {
         let is_token_error = match status.code() {
-            Code::Unauthenticated => true,
+            // Without a token, etcd takes the name in the client certificate for the user.
+            Code::Unauthenticated | Code::PermissionDenied => true,
             Code::InvalidArgument => {
                 let text = ["user name is empty", "revision of auth store is old"];
                 text.iter().any(|text| status.message().contains(text))

@@ -18,6 +18,7 @@ mod channels;
 mod compare;
 mod endpoint;
 mod initial_snapshot;
+mod member;
 mod preflight;
 mod progress;
 mod replicate;
@@ -36,6 +37,8 @@ use hstore_term::{CommandError, command_error};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
+#[doc(hidden)]
+pub use self::member::{Comparison, EtcdMember};
 use self::progress::ImportProgress;
 use self::replicate::Replicator;
 use self::source::{Etcd, EtcdStatus, RETRY_TIMEOUT};

@@ -27,6 +27,14 @@ impl ImportProgress {
         }
     }
 
+    /// Like [`ImportProgress::new`], but a short operation prints no update.
+    pub(super) fn delayed() -> ImportProgress {
+        ImportProgress {
+            last: Some(Instant::now()),
+            ..ImportProgress::new()
+        }
+    }
+
     /// Prints a line regardless of the rate limit.
     pub(super) fn print(&mut self, line: impl std::fmt::Display) {
         output::eprint_line(line);

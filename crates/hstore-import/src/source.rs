@@ -7,7 +7,9 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryFutureExt as _;
 use hstore_core::error::ErrorCode;
+use hstore_net::tls::Tls;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
 use hstore_proto::etcdserverpb::lease_client::LeaseClient;
 use hstore_proto::etcdserverpb::watch_client::WatchClient;
@@ -50,6 +52,8 @@ pub(super) struct Etcd {
     auth: EtcdAuth,
     /// The name used in messages.
     pub(super) name: String,
+    pub(super) retry_timeout: Duration,
+    pub(super) rpc_timeout: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,16 +90,29 @@ impl Etcd {
             return Err(CommandError::new(ErrorCode::InvalidArgument, message));
         }
         let tls = is_encrypted.then(|| files.read()).transpose()?;
-        let channels = Channels::new(&sources, tls.as_ref())?;
-        check_endpoints(&sources, tls.as_ref(), files).await?;
+        Etcd::with_tls(&endpoints.join(","), &sources, tls.as_ref(), files, user).await
+    }
+
+    /// Like [`Etcd::connect`], with the loaded configuration of `files`.
+    pub(super) async fn with_tls(
+        label: &str,
+        sources: &[EtcdEndpoint],
+        tls: Option<&Tls>,
+        files: &TlsFiles,
+        user: Option<AuthenticateRequest>,
+    ) -> Result<Etcd, CommandError> {
+        let channels = Channels::new(sources, tls)?;
+        check_endpoints(sources, tls, files).await?;
         Ok(Etcd {
             channels,
             auth: EtcdAuth::new(user),
-            name: format!("etcd at {}", endpoints.join(",")),
+            name: format!("etcd at {label}"),
+            retry_timeout: RETRY_TIMEOUT,
+            rpc_timeout: RPC_TIMEOUT,
         })
     }
 
-    fn channel(&self) -> InterceptedService<Channel, SharedToken> {
+    pub(super) fn channel(&self) -> InterceptedService<Channel, SharedToken> {
         InterceptedService::new(self.channels.current(), self.auth.token.clone())
     }
 
@@ -207,12 +224,12 @@ impl Etcd {
         .hint("run the same command again to resume")
     }
 
-    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, CommandError> {
+    pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, CommandError> {
         let call = || async { self.kv().range(request.clone()).await };
         self.with_retries("be read", call).await
     }
 
-    async fn with_retries<T, F>(
+    pub(super) async fn with_retries<T, F>(
         &self,
         action: &str,
         call: impl Fn() -> F,
@@ -220,11 +237,11 @@ impl Etcd {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let deadline = Instant::now() + RETRY_TIMEOUT;
+        let deadline = Instant::now() + self.retry_timeout;
         let mut logged_in = false;
         loop {
             let position = self.channels.position();
-            let last_error = match timeout(RPC_TIMEOUT, call()).await {
+            let last_error = match timeout(self.rpc_timeout, call().map_err(with_auth_code)).await {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
                 Ok(Err(status)) if !logged_in && self.auth.needs_login(&status) => {
                     match timeout(RPC_TIMEOUT, self.auth.login(self.channels.current())).await {
@@ -243,7 +260,7 @@ impl Etcd {
                     return Err(self.status_error(action, &status));
                 }
                 Ok(Err(status)) => status.message().to_owned(),
-                Err(_elapsed) => format!("no response within {} s", RPC_TIMEOUT.as_secs()),
+                Err(_elapsed) => format!("no response within {} s", self.rpc_timeout.as_secs()),
             };
             self.channels.fail_over(position);
             if Instant::now() + RETRY_DELAY >= deadline {
@@ -275,6 +292,16 @@ impl Etcd {
 pub(super) fn compacted_error(message: String) -> CommandError {
     CommandError::new(ErrorCode::Compacted, message)
         .hint("remove the data directory and start over, or increase etcd's compaction retention")
+}
+
+/// The Maintenance service reports an unknown user as a failed precondition. In older releases,
+/// its authentication errors have no code.
+fn with_auth_code(status: Status) -> Status {
+    let message = status.message();
+    if message.starts_with("auth: ") || message == "etcdserver: user name not found" {
+        return Status::permission_denied(message);
+    }
+    status
 }
 
 fn is_transient(status: &Status) -> bool {
