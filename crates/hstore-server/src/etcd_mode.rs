@@ -45,17 +45,12 @@ pub(crate) fn is_requested(arguments: &[OsString]) -> bool {
 pub(crate) fn run(arguments: &[OsString]) -> Result<Exit, CommandError> {
     let arguments = arguments[1..].iter().map(|argument| utf8(argument));
     let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
-    let mut variables = Vec::new();
-    for (name, value) in std::env::vars_os() {
-        if let Some(name) = name.to_str().filter(|name| name.starts_with("ETCD_")) {
-            variables.push((name.to_owned(), utf8(&value)?));
-        }
-    }
-    let mut options = match Invocation::parse(&arguments, variables).map_err(|e| usage_error(&e))? {
-        Invocation::Run(options) => options,
-        Invocation::Help => return Ok(print(hstore_etcd_flags::help().trim_end())),
-        Invocation::Version => return Ok(print(&hstore_etcd_flags::version())),
-    };
+    let mut options =
+        match Invocation::parse(&arguments, variables()?).map_err(|e| usage_error(&e))? {
+            Invocation::Run(options) => options,
+            Invocation::Help => return Ok(print(hstore_etcd_flags::help().trim_end())),
+            Invocation::Version => return Ok(print(&hstore_etcd_flags::version())),
+        };
     run_node(&mut options).inspect_err(|_error| {
         // An invalid option is reported before the settings of the log are known.
         if !options.logs_text() && std::env::var_os("HSTORE_LOG_FORMAT").is_none() {
@@ -64,19 +59,38 @@ pub(crate) fn run(arguments: &[OsString]) -> Result<Exit, CommandError> {
     })
 }
 
-fn run_node(options: &mut Options) -> Result<Exit, CommandError> {
+/// Returns the `ETCD_*` variables of this process.
+pub(crate) fn variables() -> Result<Vec<(String, String)>, CommandError> {
+    let mut variables = Vec::new();
+    for (name, value) in std::env::vars_os() {
+        if let Some(name) = name.to_str().filter(|name| name.starts_with("ETCD_")) {
+            variables.push((name.to_owned(), utf8(&value)?));
+        }
+    }
+    Ok(variables)
+}
+
+/// Translates and validates the options.
+pub(crate) fn translate(
+    options: &Options,
+) -> Result<(Translation, Sources, Settings), CommandError> {
     let is_member = serve::has_state(&options.data_dir());
-    let undiscovered = etcd_srv::discover(options, is_member)?;
     let translation = options.translate(is_member).map_err(|e| usage_error(&e))?;
+    let sources = Sources::from_process(native_flags(&translation)?, None);
+    let settings = sources.settings();
+    let settings = settings.map_err(|error| in_etcd_terms(&error.into(), &translation.settings))?;
+    Ok((translation, sources, settings))
+}
+
+fn run_node(options: &mut Options) -> Result<Exit, CommandError> {
+    let undiscovered = etcd_srv::discover(options, serve::has_state(&options.data_dir()))?;
+    let (translation, sources, settings) = translate(options)?;
     let explain = |error: CommandError| in_etcd_terms(&error, &translation.settings);
-    let flags = native_flags(&translation)?;
-    let settings = Sources::from_process(flags.clone(), None).settings();
-    let settings = settings.map_err(|error| explain(error.into()))?;
     settings.start_log(None);
     for warning in translation.warnings.iter().chain(&undiscovered) {
         output::eprint_line(format_args!("warning: {warning}"));
     }
-    let cli = native_command(options, &translation, flags)?;
+    let cli = native_command(options, &translation, sources.flags)?;
     create_certificates(options, &translation, &settings).map_err(explain)?;
     let result = crate::execute(commands::run(cli)).map_err(explain);
     let urls = settings.urls.client.iter().chain(&settings.urls.metrics);
@@ -230,7 +244,7 @@ fn usage_error(error: &Error) -> CommandError {
 }
 
 /// Replaces the hstore flags in an error with the etcd options that set them.
-fn in_etcd_terms(error: &CommandError, settings: &[Setting]) -> CommandError {
+pub(crate) fn in_etcd_terms(error: &CommandError, settings: &[Setting]) -> CommandError {
     let rewrite = |text: &str| -> String {
         let is_in_flag = |c: char| c.is_ascii_alphanumeric() || c == '-';
         let words = text.split_inclusive(|c| !is_in_flag(c)).map(|word| {

@@ -38,6 +38,7 @@ pub(crate) use formation::fence::abort as abort_takeover;
 pub(crate) use formation::{EtcdData, EtcdStart, Listed};
 pub(crate) use options::{JoinOptions, ServeOptions, ServeOutcome};
 pub(crate) use plan::old_cluster::{OldCluster, Presence};
+pub(crate) use plan::preflight::check_etcd_start;
 pub(crate) use progress::Progress;
 pub(crate) use run::background::{reexec, restart_args, spawn};
 pub(crate) use security::certificates::restore_trust;

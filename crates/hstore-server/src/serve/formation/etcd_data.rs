@@ -24,7 +24,7 @@ use super::fence::{self, MEMBER, STAGING, is_fenced};
 use super::record::move_entries;
 use crate::serve::decision::Refusal;
 
-/// A node needs a snapshot and a store of the data, and this much for its log.
+/// A node needs room for the data, for a snapshot that replaces it, and this much for its log.
 const LOG_BYTES: u64 = 256 << 20;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,9 +49,7 @@ impl EtcdData {
             return Err(Refusal::Mixed.into_error(data));
         }
         let root = if is_etcd_directory(data) { data } else { &kept };
-        let has_wal_in_the_way = wal_dir.is_some_and(|dir| {
-            dir.ends_with("wal") && dir.parent().is_some_and(|parent| same_dir(parent, data))
-        });
+        let has_wal_in_the_way = is_in_the_way(data, wal_dir);
         let moved_wal = Some(kept.join("wal")).filter(|dir| has_wal_in_the_way && dir.exists());
         let wal_dir = moved_wal.as_deref().or(wal_dir);
         let directory = EtcdDirectory::open(root, wal_dir, &mut log_progress()).map_err(refuse)?;
@@ -89,18 +87,19 @@ impl EtcdData {
             )
             .hint("run etcd on this member until it is healthy, and replace it again"));
         }
-        let mut names = BTreeSet::new();
-        let mut started = self
-            .summary
-            .members
-            .iter()
-            .filter(|member| !member.name.is_empty());
-        match started.find(|member| !names.insert(&member.name)) {
+        EtcdData::check_names(self.summary.members.iter().map(|member| &*member.name))
+    }
+
+    /// Checks that the members that have started have different names.
+    pub(crate) fn check_names<'a>(
+        mut names: impl Iterator<Item = &'a str>,
+    ) -> Result<(), CommandError> {
+        let mut seen = BTreeSet::new();
+        match names.find(|name| !name.is_empty() && !seen.insert(*name)) {
             None => Ok(()),
-            Some(member) => Err(command_error!(
+            Some(name) => Err(command_error!(
                 DataUnusable,
-                "several of etcd's members have the name {}",
-                member.name
+                "several of etcd's members have the name {name}"
             )
             .hint("restart etcd with a different --name on each member first")),
         }
@@ -122,6 +121,25 @@ impl EtcdData {
             .expect("the revision is unchanged");
         (self.verified, self.checksums) = (Some((snapshot, machine)), Some(checksums));
         Ok(warnings)
+    }
+
+    /// Checks the disk of a member that is still running.
+    pub(crate) fn check_disk_of(data: &Path, wal_dir: Option<&Path>) -> Result<(), CommandError> {
+        let unopened = EtcdData {
+            data: data.to_owned(),
+            has_wal_in_the_way: is_in_the_way(data, wal_dir),
+            summary: Summary::default(),
+            directory: None,
+            verified: None,
+            checksums: None,
+        };
+        unopened.check_layout()?;
+        unopened.check_disk()
+    }
+
+    /// Returns the free space that the conversion of a database needs.
+    pub(crate) fn needed_bytes(database_bytes: u64) -> u64 {
+        database_bytes.saturating_mul(2).saturating_add(LOG_BYTES)
     }
 
     /// Checks that etcd's files can be set aside, and that no others are in the way.
@@ -159,10 +177,8 @@ impl EtcdData {
             .map_err(std::io::Error::from)
             .io_context(&shown)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        let needed = 2 * fs::metadata(data.join("member/snap/db"))
-            .io_context(&shown)?
-            .len()
-            + LOG_BYTES;
+        let database = fs::metadata(data.join("member/snap/db")).io_context(&shown)?;
+        let needed = EtcdData::needed_bytes(database.len());
         if free < needed {
             let (free, needed) = (output::bytes(free), output::bytes(needed));
             return Err(command_error!(
@@ -226,6 +242,12 @@ impl EtcdData {
         );
         fence::remove(&self.data, STAGING)
     }
+}
+
+fn is_in_the_way(data: &Path, wal_dir: Option<&Path>) -> bool {
+    wal_dir.is_some_and(|dir| {
+        dir.ends_with("wal") && dir.parent().is_some_and(|parent| same_dir(parent, data))
+    })
 }
 
 pub(super) fn removed_member() -> CommandError {

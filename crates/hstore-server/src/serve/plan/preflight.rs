@@ -3,6 +3,7 @@
 
 use hstore_node::Stage;
 use hstore_term::CommandError;
+use hstore_tls::Security;
 
 use super::{StartPlan, with_fresh_start};
 use crate::ports::ListenHosts;
@@ -10,6 +11,14 @@ use crate::route;
 use crate::serve::decision::{Decision, decide};
 use crate::serve::directory::Directory;
 use crate::serve::security;
+use crate::settings::Sources;
+
+/// Runs the checks of a start with etcd's command line, and returns the loaded certificates.
+pub(crate) fn check_etcd_start(sources: &Sources) -> Result<Security, CommandError> {
+    let plan = StartPlan::for_etcd(sources)?;
+    Preflight::check(&plan)?;
+    Ok(plan.security)
+}
 
 /// The decisions that are made, and can fail, before the data directory is created.
 pub(crate) struct Preflight {
