@@ -66,8 +66,11 @@ pub(crate) async fn init(cli: &Cli) -> Result<Option<String>, CommandError> {
         .as_deref()
         .or(context.as_ref().and_then(|it| it.user.as_deref()));
     admin_credentials::init(user, cli.password_file.as_deref())?;
-    // For `import-etcd`, the certificate flags refer to etcd.
-    if !matches!(cli.command, CliCommand::ImportEtcd(_)) {
+    // For `import-etcd` and `migrate`, the certificate flags refer to etcd.
+    if !matches!(
+        cli.command,
+        CliCommand::ImportEtcd(_) | CliCommand::Migrate(_)
+    ) {
         connect::init(&cli.certificates, context.as_ref())?;
     }
     Ok(unused)

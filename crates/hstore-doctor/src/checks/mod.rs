@@ -17,6 +17,7 @@ use crate::text;
 use crate::{Code, Examination, Facts, Finding, NodeFacts, Probe, Process, Severity, median};
 
 use Severity::{Note, Outage, Problem};
+pub use security::expiry;
 pub(super) use security::validity_problem;
 
 /// Clock offsets from the median above this are reported.

@@ -66,7 +66,8 @@ fn check_certificates(facts: &Facts, findings: &mut Vec<Finding>) {
     findings.extend(expiring);
 }
 
-fn expiry(info: &CertificateInfo, nodes: &[&str], now_s: i64) -> Option<Finding> {
+/// Reports a certificate of `nodes` that is not valid at `now_s`, or expires soon.
+pub fn expiry(info: &CertificateInfo, nodes: &[&str], now_s: i64) -> Option<Finding> {
     let (names, file) = (nodes.join(", "), &info.file);
     if info.valid_from_s > now_s.saturating_add(ISSUE_MARGIN_S) {
         let wait = text::duration(info.valid_from_s.abs_diff(now_s).saturating_mul(1000));

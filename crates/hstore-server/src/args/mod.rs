@@ -182,7 +182,7 @@ pub(crate) enum CliCommand {
     /// Turn a stopped survivor into a one-node cluster after a majority is lost for good.
     #[command(after_help = recover::AFTER_HELP)]
     Recover(Recover),
-    /// Check whether hstore can take over etcd's data directory.
+    /// Check whether hstore can take over from etcd, or abort a takeover.
     #[command(after_help = migrate::AFTER_HELP)]
     Migrate(Migrate),
     /// Import a running etcd into a new cluster: copy keys, revisions and leases, then replicate

@@ -118,6 +118,10 @@ fn misuse(cli: &Cli) -> Option<&'static str> {
             !has_host && logs.node.is_none(),
             "name a node: NODE or -h HOST",
         ),
+        CliCommand::Migrate(migrate) => (
+            has_host && migrate.source().is_some(),
+            "--endpoints selects a running etcd; pass it or SOURCE, not both",
+        ),
         command if command.manages_cluster() => return None,
         CliCommand::Config(_) => (
             has_host,
@@ -196,6 +200,7 @@ mod tests {
             "stop --all -h a",
             "config print -h a",
             "restore f -h a",
+            "migrate --check f -h a",
             "backup list d -h a",
         ] {
             assert_eq!(

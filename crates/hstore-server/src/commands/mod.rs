@@ -48,7 +48,9 @@ async fn dispatch(cli: Cli) -> Result<Exit, CommandError> {
         CliCommand::Kill(targets) => stop::kill(&targets, output).await,
         CliCommand::Restart(args) => restart::run(&args, output).await,
         CliCommand::Remove(remove) => remove::run(&remove, output).await,
-        CliCommand::Migrate(args) => migrate::run(&args, output),
+        CliCommand::Migrate(args) => {
+            Box::pin(migrate::run(args, cli.host, cli.certificates, output)).await
+        }
         CliCommand::Recover(args) => Box::pin(recover::run(&args, output)).await,
         CliCommand::Token(command) => security::token::run(command, output)
             .await

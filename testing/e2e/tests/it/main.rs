@@ -62,6 +62,7 @@ mod local_discovery;
 mod locks;
 mod logs;
 mod management;
+mod migrate_check;
 mod overload;
 mod ownership;
 mod parse_errors;

@@ -116,9 +116,6 @@ impl EtcdData {
             .replay_with_checksums(rand::random(), &mut log_progress())
             .map_err(refuse)?;
         let (machine, warnings) = snapshot.machine(TokenKey(rand::random())).map_err(refuse)?;
-        let machine = machine
-            .into_new_cluster(0, false)
-            .expect("the revision is unchanged");
         (self.verified, self.checksums) = (Some((snapshot, machine)), Some(checksums));
         Ok(warnings)
     }
@@ -204,6 +201,24 @@ impl EtcdData {
         fence::fence(&self.data, self.entries())
     }
 
+    /// Writes verified data and an identity to a new directory.
+    pub(crate) fn write_node(
+        snapshot: &EtcdSnapshot,
+        machine: Machine,
+        builder: &DataDirBuilder,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<(), CommandError> {
+        let machine = machine
+            .into_new_cluster(0, false)
+            .expect("the revision is unchanged");
+        let (initial, dir) = (builder.initial_cluster(LogIndex(1)), builder.snapshot_dir());
+        let writer =
+            InitialSnapshotWriter::create_manifest(builder.disk(), &dir, &initial, machine);
+        let writer = writer.map_err(|fault| refuse(fault.into()))?;
+        snapshot.write(writer, progress).map_err(refuse)?;
+        builder.write_identity(&initial)
+    }
+
     /// Writes the files of the first node of a new cluster. The directory must be fenced.
     pub(super) fn convert(
         mut self,
@@ -224,14 +239,7 @@ impl EtcdData {
             cluster,
         };
         let builder = DataDirBuilder::create(&options, "the conversion", "of etcd's data")?;
-        let (initial, dir) = (builder.initial_cluster(LogIndex(1)), builder.snapshot_dir());
-        let writer =
-            InitialSnapshotWriter::create_manifest(builder.disk(), &dir, &initial, machine);
-        let writer = writer.map_err(|fault| refuse(fault.into()))?;
-        snapshot
-            .write(writer, &mut log_progress())
-            .map_err(refuse)?;
-        builder.write_identity(&initial)?;
+        EtcdData::write_node(&snapshot, machine, &builder, &mut log_progress())?;
         drop(builder);
         record.write(&self.data)?;
         // The identity completes the conversion.

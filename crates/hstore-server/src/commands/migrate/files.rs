@@ -1,4 +1,6 @@
-//! `migrate --check`: tells whether hstore can take over etcd's data, and changes nothing.
+//! Checks a snapshot, or the directory of a stopped member.
+
+use std::path::Path;
 
 use hstore_core::auth::TokenKey;
 use hstore_etcd_snapshot::{Contents, EtcdSnapshot, is_etcd_directory};
@@ -7,18 +9,18 @@ use hstore_telemetry::logging::{self, LogFormat};
 use hstore_term::{CommandError, Exit, command_error, escape, output};
 use serde_json::json;
 
-use super::restore_etcd::{file_error, is_etcd_file, progress_printer};
-use crate::args::{Migrate, Output};
+use crate::args::Output;
+use crate::commands::restore_etcd::{file_error, is_etcd_file, progress_printer};
 use crate::serve::{EtcdData, has_state};
 
 const SOURCE_HINT: &str =
     "as etcd's user, pass the --data-dir of a stopped member, or a file from etcdctl snapshot save";
 
-pub(super) fn run(args: &Migrate, output: Output) -> Result<Exit, CommandError> {
-    let source = &args.source;
-    if args.abort {
-        return abort(source, output);
-    }
+pub(super) fn run(
+    source: &Path,
+    wal_dir: Option<&Path>,
+    output: Output,
+) -> Result<Exit, CommandError> {
     if let Err(error) = std::fs::metadata(source) {
         return Err(
             command_error!(FileUnusable, "cannot read {}: {error}", source.display())
@@ -28,7 +30,7 @@ pub(super) fn run(args: &Migrate, output: Output) -> Result<Exit, CommandError> 
     if is_etcd_directory(source) {
         // The log shows the progress.
         logging::start("info", LogFormat::Text, None);
-        let mut etcd = EtcdData::open(source, args.wal_dir.as_deref())?;
+        let mut etcd = EtcdData::open(source, wal_dir)?;
         etcd.check_members()?;
         let warnings = etcd.verify()?;
         let voters = etcd
@@ -57,20 +59,6 @@ pub(super) fn run(args: &Migrate, output: Output) -> Result<Exit, CommandError> 
             "is neither a snapshot nor a directory with a readable member/"
         };
         return Err(command_error!(FileUnusable, "{} {cause}", source.display()).hint(SOURCE_HINT));
-    }
-    Ok(Exit::Ok)
-}
-
-fn abort(data: &std::path::Path, output: Output) -> Result<Exit, CommandError> {
-    let (result, text) = if crate::serve::abort_takeover(data)? {
-        ("aborted", "removed the fence")
-    } else {
-        ("not_fenced", "the directory is not fenced")
-    };
-    if output.is_json() {
-        output::print_line(json!({ "result": result }));
-    } else {
-        output::print_line(format_args!("{text}; put etcd's binary back and start it"));
     }
     Ok(Exit::Ok)
 }

@@ -1,0 +1,163 @@
+//! Converts a snapshot of the running etcd in a temporary directory, and compares the result.
+
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use hstore_core::auth::TokenKey;
+use hstore_etcd_snapshot::{Contents, EtcdSnapshot};
+use hstore_import::EtcdMember;
+use hstore_runtime::bootstrap::DataDirBuilder;
+use hstore_runtime::data_dir::DataDirOptions;
+use hstore_term::{CommandError, ErrorCode, IoContext as _, command_error, output, phrase};
+use serde_json::json;
+
+use super::report::Report;
+use crate::admin_credentials::env_var;
+use crate::commands::restore_etcd::{file_error, progress_printer};
+use crate::serve::EtcdData;
+
+/// The pause of a takeover, divided by the time that the rehearsal takes to verify, convert and
+/// load the data.
+const PAUSE_FACTOR: f64 = 2.0;
+
+const DIR_PREFIX: &str = "hstore-rehearsal-";
+const DIR_HINT: &str = "choose another directory with --temp-dir";
+
+pub(super) async fn run(
+    etcd: &EtcdMember,
+    parent: Option<PathBuf>,
+    quota_bytes: Option<u64>,
+    report: &mut Report,
+) -> Result<(), CommandError> {
+    // /tmp is often in memory.
+    let parent = parent.unwrap_or(env_var("TMPDIR").as_deref().unwrap_or("/var/tmp").into());
+    let dir = Scratch::create(&parent).io_context(parent.display());
+    let dir = dir.map_err(|error| error.hint(DIR_HINT))?;
+    let file = dir.path.join("etcd.db");
+    etcd.download(&file, |bytes| check_space(&parent, bytes))
+        .await?;
+    let options = DataDirOptions {
+        data: Some(dir.path.join("data")),
+        name: Some("rehearsal".to_owned()),
+        cluster: None,
+    };
+    let builder = DataDirBuilder::create(&options, "hstore-server migrate", "--check")?;
+    let started_at = Instant::now();
+    let converted = tokio::task::spawn_blocking(move || (convert(&file, &builder), builder)).await;
+    let (result, builder) = converted.map_err(|error| command_error!(Internal, "{error}"))?;
+    let ((contents, warnings), conversion_time) = (result?, started_at.elapsed());
+    let compared = etcd
+        .compare(&builder)
+        .await
+        .map_err(|error| match error.code {
+            ErrorCode::DataCorrupt => {
+                error.hint("restart etcd; if this persists, report it as a bug")
+            }
+            _ => error,
+        })?;
+
+    let (keys, revision) = (phrase::count(compared.keys, "key"), contents.revision);
+    report.pass(
+        "rehearsal",
+        format!("converted {keys}, equal to etcd's at revision {revision}"),
+    );
+    report.skip(
+        "rehearsal",
+        "history, leases and users were converted, but not compared",
+    );
+    for warning in warnings {
+        report.warn("rehearsal", warning);
+    }
+    let size = format!("the data takes {}", output::bytes(compared.stored_bytes));
+    if quota_bytes.is_some_and(|quota| compared.stored_bytes > quota) {
+        let hint = "raise --quota-backend-bytes, or compact etcd";
+        report.fail("limits", format!("{size}, which exceeds the quota"), hint);
+    } else {
+        report.pass(
+            "limits",
+            format!("{size}; values, leases and users are within limits"),
+        );
+    }
+    let time = conversion_time + compared.start_time;
+    report.expected_pause_ms = Some(time.mul_f64(PAUSE_FACTOR).as_millis() as u64);
+    report.rehearsal = json!({
+        "revision": revision.0,
+        "keys": compared.keys,
+        "leases": contents.leases,
+        "users": contents.users,
+        "roles": contents.roles,
+        "auth_enabled": contents.is_auth_enabled,
+        "snapshot_bytes": contents.len_bytes,
+        "duration_ms": time.as_millis() as u64,
+    });
+    Ok(())
+}
+
+/// The disk may be etcd's, so the rehearsal leaves at least half of its free space.
+fn check_space(dir: &Path, database_bytes: u64) -> Result<(), CommandError> {
+    let (disk, shown) = (rustix::fs::statvfs(dir), dir.display());
+    let disk = disk.map_err(std::io::Error::from).io_context(&shown)?;
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    let needed = EtcdData::needed_bytes(database_bytes).saturating_mul(2);
+    if free >= needed {
+        return Ok(());
+    }
+    let (free, needed) = (output::bytes(free), output::bytes(needed));
+    let message = format!("the rehearsal needs {needed}, but {shown} has {free} free");
+    Err(CommandError::new(ErrorCode::DiskFull, message).hint(DIR_HINT))
+}
+
+/// Converts and deletes `file`. Returns its contents, and warnings about what changes.
+fn convert(file: &Path, builder: &DataDirBuilder) -> Result<(Contents, Vec<String>), CommandError> {
+    let (disk, mut progress) = (builder.disk(), progress_printer());
+    let snapshot = EtcdSnapshot::open(&*disk, file, &mut progress).map_err(file_error)?;
+    let key = TokenKey(rand::random());
+    let (machine, warnings) = snapshot.machine(key).map_err(file_error)?;
+    EtcdData::write_node(&snapshot, machine, builder, &mut progress)?;
+    fs::remove_file(file).io_context(file.display())?;
+    Ok((snapshot.contents().clone(), warnings))
+}
+
+/// A private directory that is removed on drop, or by the next check if this process is killed.
+///
+/// Invariant: while its process lives, it is locked or empty.
+struct Scratch {
+    path: PathBuf,
+    lock: File,
+}
+
+impl Scratch {
+    fn create(parent: &Path) -> std::io::Result<Scratch> {
+        let user = rustix::process::geteuid().as_raw();
+        for entry in fs::read_dir(parent)?.flatten() {
+            let path = entry.path();
+            if entry.file_name().to_string_lossy().starts_with(DIR_PREFIX)
+                && entry
+                    .metadata()
+                    .is_ok_and(|it| it.is_dir() && it.uid() == user)
+                && fs::read_dir(&path).is_ok_and(|mut files| files.next().is_some())
+                && let Ok(lock) = File::open(&path)
+                && lock.try_lock().is_ok()
+            {
+                drop(Scratch { path, lock });
+            }
+        }
+        let path = parent.join(format!("{DIR_PREFIX}{:016x}", rand::random::<u64>()));
+        DirBuilder::new().mode(0o700).create(&path)?;
+        let lock = File::open(&path)?;
+        let scratch = Scratch { path, lock };
+        scratch.lock.lock()?;
+        Ok(scratch)
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        // After an interrupt, other threads may still create files.
+        if (0..10).all(|_attempt| fs::remove_dir_all(&self.path).is_err()) {
+            output::eprint_line(format!("warning: cannot remove {}", self.path.display()));
+        }
+    }
+}
