@@ -6,7 +6,8 @@
 //! Invariants:
 //! - A chunk is read only when the connection can accept it, so a stream buffers one chunk
 //!   regardless of the size of the range.
-//! - A chunk exceeds [`CHUNK_BYTES`] by at most one record.
+//! - A chunk exceeds [`CHUNK_BYTES`] by at most one record. The exception is a sort target
+//!   without an order, which etcd accepts: that range is one chunk, within the limits of Range.
 //! - All chunks are read at the revision of the first.
 
 use std::time::Duration;
@@ -151,7 +152,8 @@ struct RangeReader {
 
 impl RangeReader {
     async fn next(&mut self) -> Result<Chunk, Status> {
-        if self.range.count_only || matches!(self.range.keys, KeyRange::One(_)) {
+        let is_sorted = self.range.sort.target != SortTarget::Key;
+        if is_sorted || self.range.count_only || matches!(self.range.keys, KeyRange::One(_)) {
             return self.read_single_chunk().await;
         }
         let keys_max = match self.remaining {
@@ -214,13 +216,21 @@ impl RangeReader {
         }
     }
 
-    /// Reads a count-only or single-key range as one chunk.
+    /// Reads a sorted, count-only or single-key range as one chunk.
     async fn read_single_chunk(&mut self) -> Result<Chunk, Status> {
         let range = self.range.clone();
-        let read = self
-            .node
-            .range(&self.principal, range, self.consistency, self.deadline);
-        let (header, result) = read.await.map_err(node_error)?;
+        let permit = (range.sort.target != SortTarget::Key).then(|| self.node.response_permit());
+        let read = self.node.range_within(
+            &self.principal,
+            range,
+            self.consistency,
+            self.deadline,
+            permit.clone(),
+        );
+        let (header, result) = read.await.map_err(|error| {
+            let exceeded_limit = permit.as_ref().and_then(|held| held.exceeded_limit());
+            exceeded_limit.map_or_else(|| node_error(error), |_| unsupported(status::CUSTOM_SORT))
+        })?;
         let result = result.map_err(|refusal| status::refused_command(&refusal))?;
         Ok(Chunk {
             response: response::range(render::header(header), result),

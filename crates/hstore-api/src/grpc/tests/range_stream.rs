@@ -57,6 +57,7 @@ async fn merged_chunks_equal_range_response() {
         changed(|r| r.revision = 100),
         changed(|r| r.serializable = true),
         changed(|r| r.sort_order = SortOrder::Ascend.into()),
+        changed(|r| r.sort_target = SortTarget::Value.into()),
         changed(|r| r.key = text("key/290")),
         changed(|r| r.key = text("zzz")),
         range_request("key/1", "key/2"),
@@ -67,9 +68,6 @@ async fn merged_chunks_equal_range_response() {
     for request in requests {
         world.assert_matches_range(request).await;
     }
-    // Without a sort order, the sort target is ignored and results are in key order.
-    let unordered = changed(|r| r.sort_target = SortTarget::Mod.into());
-    assert_eq!(world.chunks(unordered).await.unwrap(), chunks);
 }
 
 #[tokio::test]
