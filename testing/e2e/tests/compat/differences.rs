@@ -2,7 +2,7 @@
 //!
 //! The table is between two markers in `docs/etcd-compatibility.md`. Its columns are:
 //! - the response field, such as `KV.Range kvs[].key`, or `KV.Range *` for all fields
-//! - the etcd version prefix, or `all`
+//! - the etcd version prefixes, separated by commas, or `all`
 //! - the case, or `any`
 //! - etcd's value, hstore's value and the reason
 //!
@@ -103,7 +103,7 @@ pub(super) struct KnownDifferences {
 struct Row {
     text: String,
     field: String,
-    /// The etcd version prefix. Empty matches every version.
+    /// The etcd version prefixes. Empty matches every version.
     version: String,
     case: String,
     theirs: Option<String>,
@@ -188,7 +188,9 @@ impl Row {
 
     fn applies_to(&self, oracle: &str) -> bool {
         let version = oracle.strip_prefix("etcd ").unwrap_or(oracle);
-        version.starts_with(&self.version)
+        self.version
+            .split(", ")
+            .any(|prefix| version.starts_with(prefix))
     }
 
     fn allows(&self, difference: &Difference) -> bool {
@@ -244,7 +246,7 @@ mod tests {
     #[test]
     fn row_matches_only_its_field_case_and_values() {
         let row =
-            Row::parse("| `KV.Range kvs[].key` | 3.5 | sorted | `1` | something | a reason |");
+            Row::parse("| `KV.Range kvs[].key` | 3.4, 3.5 | sorted | `1` | something | a reason |");
         assert!(row.allows(&difference("sorted", "kvs[12].key", "1")));
         assert!(!row.allows(&difference("sorted", "kvs[12].value", "1")));
         assert!(!row.allows(&difference("other", "kvs[0].key", "1")));

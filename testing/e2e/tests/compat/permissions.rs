@@ -20,6 +20,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::differences::DOC_PATH;
 use super::protos::Protos;
 use super::rpc::{self, Metadata, Next, Stream};
+use super::servers::selected_etcd;
 
 /// Root comes last, because its calls take effect.
 const CALLERS: [&str; 5] = ["anonymous", "roleless", "restricted", "deleted", "root"];
@@ -295,7 +296,7 @@ impl<'a> Server<'a> {
 
 #[test]
 fn hstore_allows_no_more_than_etcd_unless_it_is_listed() {
-    let etcd = match tools::find("etcd", "etcd") {
+    let etcd = match selected_etcd().map_or_else(|| tools::find("etcd", "etcd"), Ok) {
         Ok(etcd) => etcd,
         Err(error) => return tools::skip("comparison of permissions", &error.to_string()),
     };
@@ -329,5 +330,12 @@ fn hstore_allows_no_more_than_etcd_unless_it_is_listed() {
         .map(|(call, _)| call)
         .collect();
     let methods: BTreeSet<&str> = wider.iter().map(|(method, _)| method.as_str()).collect();
-    assert_eq!(methods, listed, "allowed only by hstore: {wider:#?}");
+    assert!(
+        methods.is_subset(&listed),
+        "allowed only by hstore: {wider:#?}"
+    );
+    // The table describes the reference. Another release may allow more.
+    if selected_etcd().is_none() {
+        assert_eq!(methods, listed, "a listed difference no longer occurs");
+    }
 }

@@ -21,6 +21,8 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(20);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+const RANGE_STREAM: &str = "KV.RangeStream";
+
 const ALL_KEYS: &str = r#"key: "\0" range_end: "\0""#;
 
 pub(super) async fn case(protos: &Protos, case: &Case, server: &Server) -> Transcript {
@@ -113,6 +115,10 @@ impl Run<'_> {
                     }
                 };
                 self.record(index, method, fields);
+                if method == "KV.Range" {
+                    let fields = self.stream_range(&metadata, &request).await;
+                    self.record(index, RANGE_STREAM, fields);
+                }
             }
             Action::Open {
                 stream,
@@ -200,6 +206,28 @@ impl Run<'_> {
         }
         let method = self.method_name(stream);
         self.record(index, &method, fields);
+    }
+
+    /// Merges the chunks, because each server chooses their sizes.
+    async fn stream_range(&self, metadata: &Metadata, request: &str) -> Fields {
+        let method = self.protos.method(RANGE_STREAM).expect("hstore serves it");
+        let mut stream = Stream::open(&self.server.channel, method.clone(), metadata);
+        stream.send(self.message(&method.input(), request)).await;
+        stream.half_close();
+        let mut merged = DynamicMessage::new(method.output());
+        loop {
+            let fields = self.normalizer.fields(&merged);
+            let is_complete = ["header", "count", "more"]
+                .iter()
+                .any(|name| fields.contains_key(&format!("range_response.{name}")));
+            match stream.next().await {
+                Next::Message(_) if is_complete => return response::marker("chunk after the last"),
+                Next::Message(chunk) => merged.transcode_from(&chunk).expect("the types are equal"),
+                Next::End => return fields,
+                Next::Failed(status) => return response::failure(&status),
+                Next::TimedOut => return response::marker("timed out"),
+            }
+        }
     }
 
     async fn drain(&mut self, index: usize, stream: &str) {

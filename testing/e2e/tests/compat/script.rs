@@ -23,6 +23,8 @@
 //! `set name` defines a reusable sequence of steps, and `do name` inserts it into a case. `fresh`
 //! starts new servers for the cases that follow.
 //!
+//! Every `KV.Range` request is also sent to `KV.RangeStream`, and the merged chunks are compared.
+//!
 //! In a request, `@3` is the third revision of the case. `<<3:x>>` repeats `x` three times, with
 //! `%d` replaced by 0, 1 and 2.
 //!

@@ -36,8 +36,16 @@ impl Oracle {
     }
 }
 
-/// Returns the etcd on `PATH` and the reference from `.ci/install-tools`, if they are installed.
+/// Returns the binary that `COMPAT_ETCD` names. A relative path starts at the workspace's root.
+pub(super) fn selected_etcd() -> Option<PathBuf> {
+    std::env::var_os("COMPAT_ETCD").map(|path| shell::root().join(path))
+}
+
+/// Returns the selected etcd, or else the one on `PATH` and the reference, if they are installed.
 pub(super) fn oracles() -> Vec<Oracle> {
+    if let Some(program) = selected_etcd() {
+        return vec![Oracle::new(program).expect("COMPAT_ETCD is the path of an etcd binary")];
+    }
     let report = |case, oracle: anyhow::Result<Oracle>| {
         oracle
             .inspect_err(|error| skip(case, &error.to_string()))
