@@ -139,7 +139,7 @@ impl Fleet {
         let addresses = Addresses::take(number, self.config.proxied)?;
         self.proxy.add_node(number, &addresses)?;
         let mut node = Node::new(number, addresses, &self.config, self.dir.path())?;
-        node.origins = Some(Arc::clone(self.proxy.origins()));
+        node.show_origin(&self.proxy);
         node.uses_tls = self.tls.is_some();
         self.nodes.push(Arc::new(Mutex::new(node)));
         self.connections

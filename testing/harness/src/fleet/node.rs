@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use hstore_links::{Addresses, Origins};
+use hstore_links::{Addresses, Origins, Proxy};
 
 use super::{Flavor, FleetConfig, POLL_INTERVAL, certificates};
 use crate::disk::Disk;
@@ -56,7 +56,7 @@ pub struct Node {
     /// The initial members, which etcd needs on its command line.
     pub(super) members: Vec<Addresses>,
     /// The registry that the proxy uses to map processes to nodes.
-    pub(super) origins: Option<Arc<Origins>>,
+    origins: Option<Arc<Origins>>,
     /// Whether the node uses the certificates in `dir`.
     pub(super) uses_tls: bool,
 }
@@ -116,6 +116,11 @@ impl Node {
     /// hidden, it does not scan `/proc` for each connection.
     pub fn hide_origin(&mut self) {
         self.origins = None;
+    }
+
+    /// Reverses `hide_origin`.
+    pub fn show_origin(&mut self, proxy: &Proxy) {
+        self.origins = Some(Arc::clone(proxy.origins()));
     }
 
     /// Starts the process without waiting for it to become ready.

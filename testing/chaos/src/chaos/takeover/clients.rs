@@ -29,8 +29,8 @@ use tokio::time::timeout;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use super::DEADLINE;
 use super::watcher::Watcher;
+use super::{DEADLINE, divergence};
 use crate::chaos::load::{KEYS, LEASED_KEYS, pinned};
 use crate::chaos::nemesis::World;
 use crate::chaos::users::Connector;
@@ -82,7 +82,9 @@ impl Clients {
             LeaseStub::new(nodes[0].channel()).lease_grant(LONG_LEASE),
         )
         .await??;
-        clients.put(0, LONG_LEASE_KEY, LONG_LEASE.id).await?;
+        clients
+            .put(0, LONG_LEASE_KEY, divergence::VALUE, LONG_LEASE.id)
+            .await?;
 
         let mut rng = StdRng::seed_from_u64(seed);
         let mut worker = || Worker::new(recorder, rng.random(), clients.stop.subscribe());
@@ -130,7 +132,7 @@ impl Clients {
 
     /// Checks that a member accepts a write, and delivers it to its watcher.
     pub(super) async fn check_member(&self, index: usize) -> Result<()> {
-        let revision = self.put(index, KEYS[index], 0).await?;
+        let revision = self.put(index, KEYS[index], "", 0).await?;
         self.wait_for_event(index, revision).await
     }
 
@@ -166,8 +168,14 @@ impl Clients {
             ttl == Some(expected),
             "etcd's lease was renewed for {ttl:?}"
         );
-        client.revoke_lease(LONG_LEASE.id).await?;
-        Ok(())
+        eventually(DEADLINE, || async {
+            // An attempt that timed out may have succeeded.
+            if client.renew_lease(LONG_LEASE.id).await?.is_some() {
+                client.revoke_lease(LONG_LEASE.id).await?;
+            }
+            anyhow::Ok(())
+        })
+        .await
     }
 
     /// Waits until every watcher has received every revision.
@@ -194,9 +202,16 @@ impl Clients {
             })
     }
 
-    async fn put(&self, index: usize, key: &'static str, lease: i64) -> Result<Revision> {
+    /// Writes a unique value that starts with `prefix`.
+    async fn put(
+        &self,
+        index: usize,
+        key: &'static str,
+        prefix: &str,
+        lease: i64,
+    ) -> Result<Revision> {
         eventually(DEADLINE, || async {
-            let mut put = kv::put(key, self.recorder.unique_value());
+            let mut put = kv::put(key, format!("{prefix}{}", self.recorder.unique_value()));
             put.lease = lease;
             let response = self.probes[index]
                 .record(&self.recorder, &Call::Put(put))

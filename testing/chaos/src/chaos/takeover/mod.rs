@@ -6,15 +6,19 @@
 //! Invariant: a round's plan depends only on its seed. The timing differs between runs.
 
 mod clients;
+mod divergence;
+mod member;
 mod operator;
 mod pause;
 mod plan;
+mod removed;
 mod round;
 mod watcher;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -37,7 +41,7 @@ pub(crate) struct Options {
     /// Number of rounds that run at the same time.
     #[arg(long, default_value = "3", conflicts_with = "pause")]
     jobs: NonZeroUsize,
-    /// Inject no faults, and measure the longest time without an acknowledged write.
+    /// Inject no faults, and measure the longest time without an acknowledged write and the peak memory.
     #[arg(long)]
     pause: bool,
     /// Size of the data for --pause.
@@ -46,6 +50,9 @@ pub(crate) struct Options {
     /// The server to test [default: a debug build of this tree, or an optimized one with --pause].
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
+    /// The etcd to replace [default: the one from .ci/install-tools].
+    #[arg(long, value_name = "PATH")]
+    etcd: Option<PathBuf>,
     /// Skip the build and use the server next to this executable.
     #[arg(long, hide = true)]
     built: bool,
@@ -68,12 +75,17 @@ impl Programs {
 
 /// Runs the rounds or the benchmark.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let etcd = tools::find("etcd", "etcd")?;
+    let etcd = options
+        .etcd
+        .clone()
+        .map_or_else(|| tools::find("etcd", "etcd"), Ok)?;
+    let version = shell::read(Command::new(&etcd).arg("--version"))?;
     let hstore = match options.server.as_deref() {
         None if options.built => shell::sibling_binary("hstore-server")?,
         None if options.pause => return shell::rebuild_and_exec("dist", true),
         server => shell::server_or_debug_build(server)?,
     };
+    eprintln!("takeover: {}", version.lines().next().unwrap_or_default());
     let programs = Programs { etcd, hstore };
     // Each port stays reserved by an open socket until this process exits.
     process::raise_open_file_limit()?;
@@ -102,15 +114,15 @@ fn run_rounds(programs: &Programs, options: &Options) -> Result<()> {
             .inspect(|outcome| println!("takeover: {outcome}"))
             .inspect_err(|_| is_aborted.store(true, Ordering::Relaxed))
     });
-    let (mut failed, mut kills) = (Vec::new(), BTreeMap::<_, u32>::new());
+    let (mut failed, mut counts) = (Vec::new(), BTreeMap::<_, u32>::new());
     for outcome in outcomes {
-        let round::Outcome { summary, killed_at } = outcome?;
+        let round::Outcome { summary, events } = outcome?;
         failed.extend((!summary.passed()).then_some(summary.seed));
-        for stage in killed_at {
-            *kills.entry(stage).or_default() += 1;
+        for event in events {
+            *counts.entry(event).or_default() += 1;
         }
     }
-    println!("takeover: kills of hstore by stage: {kills:?}");
+    println!("takeover: faults: {counts:?}");
     ensure!(
         failed.is_empty(),
         "seeds {failed:?} failed; repeat one with --rounds 1 --seed SEED"

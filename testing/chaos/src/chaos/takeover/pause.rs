@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use hstore_check::history::{Call, ClientId, Consistency};
 use hstore_core::command::Operation;
 use hstore_core::key::KeyRange;
@@ -15,7 +15,7 @@ use hstore_harness::fleet::{Fleet, FleetConfig, POLL_INTERVAL};
 use hstore_workload::kv;
 use tokio::time::sleep;
 
-use super::{DEADLINE, Options, Programs, is_healthy, operator};
+use super::{DEADLINE, Options, Programs, is_healthy, member};
 use crate::chaos::load::pinned;
 use crate::failover::load::{Load, WRITE_INTERVAL};
 
@@ -32,9 +32,10 @@ pub(super) async fn run(programs: &Programs, options: &Options) -> Result<()> {
     println!(
         "Longest time without an acknowledged write while each member restarts, in milliseconds. \
          {keys} random values of {VALUE_BYTES} bytes, and one small write every \
-         {WRITE_INTERVAL:?} sent round-robin.\n\n\
-         | new binary | initial leader | member 1 | member 2 | member 3 | max |\n\
-         | --- | --- | ---: | ---: | ---: | ---: |"
+         {WRITE_INTERVAL:?} sent round-robin. The memory is the peak resident size of each new \
+         process.\n\n\
+         | new binary | initial leader | member 1 | member 2 | member 3 | max | memory (MB) |\n\
+         | --- | --- | ---: | ---: | ---: | ---: | ---: |"
     );
     let config = FleetConfig {
         quiet: true,
@@ -45,9 +46,12 @@ pub(super) async fn run(programs: &Programs, options: &Options) -> Result<()> {
             let fleet = Fleet::start(&config).await?;
             fill(&fleet, keys).await?;
             let [first, second, third] = measure(&fleet, program, position).await?;
+            let memory = peak_megabytes(&fleet)?;
             check_count(&fleet, keys).await?;
             let (leader, max) = (position + 1, first.max(second).max(third));
-            println!("| {name} | member {leader} | {first} | {second} | {third} | {max} |");
+            println!(
+                "| {name} | member {leader} | {first} | {second} | {third} | {max} | {memory} |"
+            );
         }
     }
     Ok(())
@@ -77,7 +81,7 @@ async fn measure(fleet: &Fleet, program: &Path, position: usize) -> Result<[u128
     for (turn, gap) in gaps.iter_mut().enumerate() {
         let (index, start) = ((first + turn) % MEMBERS, Instant::now());
         fleet.node(index).stop_within(DEADLINE).await?;
-        operator::start(&mut fleet.node(index), program)?;
+        member::start(&mut fleet.node(index), program)?;
         let is_ready = async || is_healthy(fleet.endpoints[index]).await;
         fleet
             .wait_until(
@@ -96,6 +100,17 @@ async fn measure(fleet: &Fleet, program: &Path, position: usize) -> Result<[u128
         *gap = load.gap(start, Instant::now()).as_millis();
     }
     Ok(gaps)
+}
+
+/// Lists the peak resident memory of the members, highest first.
+fn peak_megabytes(fleet: &Fleet) -> Result<String> {
+    let mut peaks = [0; MEMBERS];
+    for (index, peak) in peaks.iter_mut().enumerate() {
+        let node = fleet.node(index);
+        *peak = node.process().context("a member is down")?.peak_bytes()? / 1_000_000;
+    }
+    peaks.sort_unstable_by(|a, b| b.cmp(a));
+    Ok(peaks.map(|peak| peak.to_string()).join(", "))
 }
 
 async fn check_count(fleet: &Fleet, keys: u64) -> Result<()> {

@@ -8,15 +8,17 @@ use std::{fmt, fs};
 
 use anyhow::{Result, ensure};
 use hstore_check::checker::{Report, check_history};
-use hstore_harness::fleet::Fleet;
+use hstore_harness::fleet::{Fleet, FleetConfig};
 use hstore_harness::shell;
 use hstore_proto::etcdserverpb::MemberListRequest;
 use hstore_proto::etcdserverpb::cluster_client::ClusterClient;
 use tokio::time::timeout;
 
 use super::clients::{Clients, STEP_REVISIONS};
-use super::operator::{Operator, check_etcd_refuses};
-use super::plan::{Plan, Stage};
+use super::member::check_etcd_refuses;
+use super::operator::{Event, Operator};
+use super::plan::{Fault, Plan};
+use super::removed::RemovedMember;
 use super::{DEADLINE, Programs};
 use crate::chaos::log_reader::LogReader;
 use crate::chaos::nemesis::World;
@@ -26,28 +28,26 @@ use crate::chaos::{load, recovery, write};
 
 pub(super) struct Outcome {
     pub(super) summary: Summary,
-    pub(super) killed_at: Vec<Stage>,
+    pub(super) events: Vec<Event>,
 }
 
 /// Runs a round, and saves its plan, history and logs if it fails.
 pub(super) async fn run(programs: &Programs, seed: u64) -> Result<Outcome> {
     let plan = Plan::new(seed);
-    let config = programs.etcd_fleet(plan.order.len());
-    let world = World::new(Fleet::prepare_with_tls(&config, plan.uses_tls)?);
+    let mut fleet = start_etcd(programs, &plan)?;
+    let removed = match plan.fault {
+        Some(Fault::Removed { was_down }) => Some(RemovedMember::take(&mut fleet, was_down).await?),
+        _ => None,
+    };
+    // The removed member's process must end before the fleet deletes its directory.
+    let (world, removed) = (World::new(fleet), removed);
     let fleet = &world.fleet;
-    for &index in &plan.order {
-        let flag = plan
-            .takes_snapshots
-            .then(|| "--snapshot-count=15".to_owned());
-        fleet.node(index).flags.extend(flag);
-        fleet.start_node(index)?;
-    }
     let mut summary = Summary {
         seed,
-        nodes: config.nodes,
+        nodes: plan.order.len() as u32,
         ..Summary::default()
     };
-    let mut killed_at = Vec::new();
+    let mut events = Vec::new();
     let takeover = async {
         fleet.wait_until_healthy(plan.order.len()).await?;
         let clients = Clients::start(&world, seed).await?;
@@ -57,7 +57,9 @@ pub(super) async fn run(programs: &Programs, seed: u64) -> Result<Outcome> {
             programs,
             plan: &plan,
             clients: &clients,
-            killed_at: &mut killed_at,
+            removed: removed.as_ref(),
+            events: &mut events,
+            faulty: None,
             clusters: BTreeSet::new(),
         };
         operator.run().await?;
@@ -78,7 +80,7 @@ pub(super) async fn run(programs: &Programs, seed: u64) -> Result<Outcome> {
         summary.report = check_history(&history);
     }
     if summary.passed() {
-        summary.check(check_coverage(&summary.report, &plan));
+        summary.check(check_coverage(&summary.report, &plan, &events));
     }
     if !summary.passed() {
         let dir = shell::target()?.join(format!("takeover/{seed}"));
@@ -92,7 +94,30 @@ pub(super) async fn run(programs: &Programs, seed: u64) -> Result<Outcome> {
             dir.display()
         );
     }
-    Ok(Outcome { summary, killed_at })
+    Ok(Outcome { summary, events })
+}
+
+fn start_etcd(programs: &Programs, plan: &Plan) -> Result<Fleet> {
+    let members = plan.order.len() + usize::from(matches!(plan.fault, Some(Fault::Removed { .. })));
+    let config = FleetConfig {
+        proxied: matches!(plan.fault, Some(Fault::NoIncoming | Fault::NoOutgoing)),
+        ..programs.etcd_fleet(members)
+    };
+    let mut fleet = Fleet::prepare_with_tls(&config, plan.uses_tls)?;
+    // Only peers use the proxy.
+    fleet.endpoints = fleet.addresses().iter().map(|node| node.client).collect();
+    for index in 0..members {
+        let mut node = fleet.node(index);
+        node.addresses.client_told = node.addresses.client;
+        node.hide_origin();
+        node.flags.extend(
+            plan.takes_snapshots
+                .then(|| "--snapshot-count=15".to_owned()),
+        );
+        drop(node);
+        fleet.start_node(index)?;
+    }
+    Ok(fleet)
 }
 
 /// Returns the name and the peer URLs of each member.
@@ -139,8 +164,10 @@ async fn check_directories(fleet: &Fleet, programs: &Programs) -> Result<()> {
 }
 
 /// Fails unless the checkers have verified the load of every step, and every watcher's events.
-fn check_coverage(report: &Report, plan: &Plan) -> Result<()> {
-    let revisions_min = u64::from(STEP_REVISIONS) * (plan.steps.len() as u64 + 1);
+fn check_coverage(report: &Report, plan: &Plan, events: &[Event]) -> Result<()> {
+    let lacks_quorum = |event: &&Event| matches!(event, Event::Blocked(_) | Event::HalfReplaced);
+    let steps = plan.steps.len() - events.iter().filter(lacks_quorum).count();
+    let revisions_min = u64::from(STEP_REVISIONS) * (steps as u64 + 1);
     ensure!(
         report.log_entries.min(report.answered) >= revisions_min
             && report.watch_events >= report.log_entries * (plan.order.len() as u64 + 1)
@@ -163,12 +190,8 @@ impl fmt::Display for Outcome {
         write!(
             f,
             "seed {seed}: {nodes} members, {duration:.0?}, {} responses, {} unknown, {} revisions, \
-             {} events, kills at {:?}",
-            report.answered,
-            report.unknown,
-            report.log_entries,
-            report.watch_events,
-            self.killed_at
+             {} events, faults {:?}",
+            report.answered, report.unknown, report.log_entries, report.watch_events, self.events
         )?;
         for finding in self.summary.findings() {
             // Further lines quote the logs.
