@@ -369,7 +369,11 @@ fn abort_returns_a_fenced_member_unless_a_cluster_may_depend_on_it() {
     assert_contains(&abort("b").ok(), "removed the fence");
     let b = cluster.start_etcd(&program, "b");
     put(&world, "b", "after-abort");
-    drop((b, c));
+    cluster.start("a").await_output("withdrew the vote");
+    abort("a").ok();
+    let a = cluster.start_etcd(&program, "a");
+    await_value(&world, "a", "after-abort");
+    drop((a, b, c));
     let nodes = NAMES.map(|name| cluster.start(name));
     assert_one_cluster_with(&world, "after-abort");
     drop(nodes);

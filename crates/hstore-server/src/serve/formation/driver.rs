@@ -14,7 +14,6 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
 use super::EtcdStart;
-use super::agreement::Agreement;
 use super::election::{self, Step};
 use super::etcd_data::removed_member;
 use super::etcd_peers::EtcdPeers;
@@ -134,6 +133,7 @@ impl Formation<'_> {
             self.member.vote(self.member.state.own.clone())?;
         }
         let must_listen = !self.start.members.is_empty() && !is_takeover;
+        let mut voted_at = Instant::now();
         loop {
             let peers = self.probes.peers(&self.member.record.listed);
             self.member.observe(&peers);
@@ -167,7 +167,13 @@ impl Formation<'_> {
                 Step::Wait(_) if etcd.is_some() && peers.is_empty() => {
                     reason = etcd.as_deref().map(beside_etcd)
                 }
-                Step::Vote(candidate) => block_in_place(|| self.member.vote(candidate))?,
+                Step::Vote(candidate) => {
+                    block_in_place(|| self.member.vote(candidate))?;
+                    voted_at = Instant::now();
+                }
+                Step::Wait(_) if self.founder_has_aborted(voted_at) => {
+                    block_in_place(|| self.member.withdraw())?
+                }
                 Step::Withdraw => block_in_place(|| self.member.withdraw())?,
                 Step::Wait(cause) => reason = Some(explain(cause, &self.probes, is_takeover)),
             }
@@ -180,6 +186,16 @@ impl Formation<'_> {
             }
             rounds.next(reason, probes::ELECTION_INTERVAL).await;
         }
+    }
+
+    /// Returns whether the candidate of this member's vote runs etcd again, and so cannot be elected.
+    fn founder_has_aborted(&self, voted_at: Instant) -> bool {
+        let record = &self.member.record;
+        let founder = record
+            .listed
+            .iter()
+            .find(|it| Some(&*it.name) == record.supported_founder());
+        founder.is_some_and(|it| self.etcd_peers.up_at(&it.address) > Some(voted_at))
     }
 
     /// Verifies etcd's files, and compares them with the voters that still run etcd.
@@ -218,7 +234,7 @@ impl Formation<'_> {
         if !own.is_takeover() {
             return;
         }
-        self.has_diverged |= Agreement::new(own, peers).has_diverged(own.etcd.member);
+        self.has_diverged |= own.etcd.data.diverged.contains(&own.etcd.member);
         let connection = self.connection_failure(peers).filter(|_| own.is_ready);
         let mut obstacle = Obstacle { reason, connection };
         if obstacle != self.obstacle.0 {
@@ -227,7 +243,7 @@ impl Formation<'_> {
         if self.obstacle.1.elapsed() < OBSTACLE_TIME {
             obstacle = Obstacle::default();
         }
-        let runs_etcd = |url: &str| self.etcd_peers.is_up(url);
+        let runs_etcd = |url: &str| self.etcd_peers.up_at(url).is_some();
         self.node.control.exchange.report(Some(report::waiting(
             own, peers, listed, runs_etcd, obstacle,
         )));
@@ -245,7 +261,7 @@ impl Formation<'_> {
                         || peer.state.reaches_majority
                         || peer.state.cluster.is_some()
                 }
-                None if self.etcd_peers.is_up(address) => is_dialed_by_etcd,
+                None if self.etcd_peers.up_at(address).is_some() => is_dialed_by_etcd,
                 None => {
                     return Some(format!(
                         "this member cannot connect to {name}: {}",

@@ -74,6 +74,14 @@ pub(super) fn observe(own: &mut State, peers: &[Peer], matches: impl Fn(&State) 
             }
         }
         own.etcd.compared = Some(compared);
+        let agreement = Agreement::new(own, peers);
+        own.etcd.data.diverged = own
+            .etcd
+            .voters
+            .iter()
+            .copied()
+            .filter(|it| agreement.has_diverged(*it))
+            .collect();
     }
     own.reaches_majority = reaches_majority(own, peers);
 }

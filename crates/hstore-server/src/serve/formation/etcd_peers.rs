@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 /// The time between the checks of a member, and the time that it has to respond to one.
@@ -37,8 +37,8 @@ struct Voter {
     url: String,
     cluster: u64,
     security: Security,
-    /// `None` until the first check has ended.
-    is_up: watch::Sender<Option<bool>>,
+    /// When the last completed check began, and whether etcd responded.
+    checked: watch::Sender<Option<(Instant, bool)>>,
 }
 
 /// A response to `HashKV`.
@@ -62,7 +62,7 @@ impl EtcdPeers {
                 url: member.peer_urls.first()?.clone(),
                 cluster: summary.cluster_id,
                 security: security.clone(),
-                is_up: watch::Sender::new(None),
+                checked: watch::Sender::new(None),
             }))
         });
         let voters: Vec<_> = voters.collect();
@@ -75,11 +75,15 @@ impl EtcdPeers {
         }
     }
 
-    /// Returns whether the member at `url` responded as etcd to its last check.
-    pub(super) fn is_up(&self, url: &str) -> bool {
-        self.voters
+    /// Returns when the last check of the member at `url` began, if it responded as etcd.
+    pub(super) fn up_at(&self, url: &str) -> Option<Instant> {
+        let (at, is_up) = (*self
+            .voters
             .iter()
-            .any(|it| it.url == url && *it.is_up.borrow() == Some(true))
+            .find(|it| it.url == url)?
+            .checked
+            .borrow())?;
+        is_up.then_some(at)
     }
 
     /// Starts asking for the hashes at the current revisions, by member ID.
@@ -118,25 +122,26 @@ impl EtcdPeers {
 impl Voter {
     async fn check(self: Arc<Voter>) {
         loop {
+            let began_at = Instant::now();
             let version = timeout(CHECK_INTERVAL, self.get("/version", String::new())).await;
             let is_up = version
                 .ok()
                 .flatten()
                 .is_some_and(|it| it["etcdserver"].is_string());
-            self.is_up.send_replace(Some(is_up));
+            self.checked.send_replace(Some((began_at, is_up)));
             sleep(CHECK_INTERVAL).await;
         }
     }
 
     async fn hash(&self, revision: Option<i64>) -> Option<Hash> {
-        let (mut is_up, request) = (
-            self.is_up.subscribe(),
+        let (mut checked, request) = (
+            self.checked.subscribe(),
             json!({ "revision": revision.unwrap_or(0) }),
         );
         let response = tokio::select! {
             // A frozen member must not prolong the pause.
             biased;
-            _down = is_up.wait_for(|is_up| *is_up == Some(false)) => return None,
+            _down = checked.wait_for(|it| matches!(it, Some((_, false)))) => return None,
             response = timeout(HASH_TIMEOUT, self.get("/members/hashkv", request.to_string())) => response.ok()??,
         };
         // Go omits the fields that are zero.

@@ -80,9 +80,13 @@ pub(crate) fn abort(data: &Path) -> Result<bool, CommandError> {
         }
     }
     if let Some(founder) = Record::read(data)?.unwrap_or_default().supported_founder() {
-        return Err(command_error!(Conflict, "this member has voted for {founder}, which may have founded the new cluster").hint(format!(
-            "start hstore here and on {founder} to finish the takeover. If etcd has a quorum again, \
-             you can instead remove this member from it, and add it with an empty directory"
+        return Err(command_error!(
+            Conflict,
+            "this member has voted for {founder}, which may have founded the new cluster"
+        )
+        .hint(format!(
+            "start hstore here again. To go back, abort {founder} and start etcd there; this \
+             member then withdraws its vote, and can be aborted too"
         )));
     }
     let (kept, copy) = (data.join(ETCD_KEPT), format!("{}.copy", record::FILE.name));

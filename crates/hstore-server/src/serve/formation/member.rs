@@ -144,7 +144,7 @@ impl Member {
                     .iter()
                     .map(|it| (it.id, it.name.clone()))
                     .collect(),
-                fingerprint: None,
+                ..EtcdContents::default()
             },
             compared: Some(BTreeSet::new()),
             ..EtcdLog::default()
@@ -257,7 +257,9 @@ impl Member {
 
     pub(super) fn withdraw(&mut self) -> Result<(), CommandError> {
         self.reset_candidacy();
-        self.record.write(&self.data)
+        self.record.write(&self.data)?;
+        tracing::info!("withdrew the vote, because its candidate cannot found the cluster");
+        Ok(())
     }
 
     fn reset_candidacy(&mut self) {
@@ -296,7 +298,9 @@ impl Member {
         }
         self.fence()?;
         match Member::matches(self.etcd.as_ref(), other) {
-            _ if has_diverged => mark_differing(&self.data)?,
+            _ if has_diverged || other.etcd.data.diverged.contains(&self.state.etcd.member) => {
+                mark_differing(&self.data)?
+            }
             Some(false) => mark_differing(&self.data)?,
             None if self.state.is_takeover() && self.state.vote.is_none() => {
                 tracing::warn!(

@@ -25,11 +25,16 @@ pub(super) fn waiting(
         own.majority().saturating_sub(replaced),
         responding.checked_sub(own.majority()),
     );
+    // A difference no longer stops a takeover that has a founder.
+    let has_founder = own.vote.is_some()
+        || peers
+            .iter()
+            .any(|it| it.state.is_elected() || it.state.cluster.is_some());
     let problem = Agreement::new(own, peers)
         .problem()
+        .filter(|_| !has_founder)
         .or_else(|| election::takeover_conflict(own, peers))
         .or(obstacle.connection);
-    let has_cluster = peers.iter().any(|peer| peer.state.cluster.is_some());
     let (phase, next_step) = match spare {
         _ if !own.is_ready => (
             TakeoverPhase::Verifying,
@@ -60,7 +65,7 @@ pub(super) fn waiting(
             TakeoverPhase::Paused,
             format!("resolve the problem, or {}", way_back(own)),
         ),
-        None if missing == 0 || has_cluster => (
+        None if missing == 0 || has_founder => (
             TakeoverPhase::Paused,
             obstacle
                 .reason

@@ -82,6 +82,8 @@ pub(super) struct EtcdContents {
     pub(super) members: BTreeMap<u64, String>,
     /// It is set once the data is verified.
     pub(super) fingerprint: Option<Fingerprint>,
+    /// The voters whose data differs from that of a majority.
+    pub(super) diverged: Vec<u64>,
 }
 
 impl EtcdContents {

@@ -281,15 +281,6 @@ impl Operator<'_> {
         } else {
             sleep(HOLD).await;
         }
-        if self
-            .plan
-            .order
-            .iter()
-            .any(|index| self.stage(*index) == Stage::Voted)
-        {
-            // A member waits for the candidate that has its vote, even if that one runs etcd again.
-            members.retain(|index| victims.contains(index));
-        }
         for &index in &members[..aborted] {
             self.switch(index, Stop::Kill, hstore).await?;
         }

@@ -105,6 +105,9 @@ impl World {
         if self.hosts[this].state.cluster.is_some() {
             return self.monitor(this, &peers);
         }
+        let vote = self.hosts[this].state.vote.as_ref();
+        let has_aborted = !self.hosts[other].runs_hstore
+            && vote.is_some_and(|it| it.name == self.hosts[other].state.own.name);
         let (seed, size) = (self.seed, self.hosts.len());
         let Host {
             state: own, log, ..
@@ -162,6 +165,7 @@ impl World {
                     self.clusters[target].joined.insert(this);
                 }
             }
+            Step::Wait(_) if has_aborted => (own.vote, own.own.id) = (None, self.rng.random()),
             Step::Wait(_) => {}
             Step::Refuse => panic!("seed {seed}: no member was removed"),
         }
