@@ -147,6 +147,11 @@ impl SegmentFile {
         written.map_err(|error| SnapshotError::io("write", &self.path, error))
     }
 
+    /// Starts writing the last `bytes` to the device.
+    pub(super) fn start_writeback(&self, bytes: u64) {
+        self.handle.start_writeback(self.len() - bytes, bytes);
+    }
+
     pub(super) fn sync(&self) -> Result<(), SnapshotError> {
         let synced = self.handle.sync_data();
         synced.map_err(|error| SnapshotError::io("sync", &self.path, error))

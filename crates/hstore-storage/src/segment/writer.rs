@@ -1,7 +1,8 @@
 //! Appends blocks to new segment files.
 //!
 //! Invariants:
-//! - The contents of a sealed segment are durable. Its name is once the directory is synced.
+//! - The contents of a sealed segment are durable when it is returned. Its name is once the
+//!   directory is synced.
 //! - After an error, the writer and all segments that it has not returned must be discarded.
 
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use hstore_core::record::Position;
 use super::outline::OutlineBuilder;
 use super::{LENGTH_BYTES, MAGIC, Segment, SegmentFiles, SegmentInfo, chain, put_frame};
 use crate::blocks::{Block, BlockInfo, Location};
+use crate::disk::WRITEBACK_BYTES;
 use crate::snapshot::{SnapshotError, chunked_len};
 
 const BUFFER_BYTES: usize = 256 * 1024;
@@ -25,6 +27,7 @@ pub(crate) struct SegmentWriter {
     files: Arc<SegmentFiles>,
     /// The file is synced after this many bytes, because more dirty pages would stall WAL syncs.
     pub(crate) sync_bytes: usize,
+    is_bulk: bool,
     active: Option<Segment>,
     outline: OutlineBuilder,
     buffer: Vec<u8>,
@@ -39,12 +42,22 @@ impl SegmentWriter {
         SegmentWriter {
             files,
             sync_bytes,
+            is_bulk: false,
             active: None,
             outline: OutlineBuilder::default(),
             buffer: Vec::new(),
             unsynced: 0,
             sealed: Vec::new(),
             last: None,
+        }
+    }
+
+    /// Returns a writer for a node that does not append to its WAL meanwhile. It keeps the device
+    /// busy, and waits for a segment only once the next one is complete.
+    pub(crate) fn bulk(files: Arc<SegmentFiles>) -> SegmentWriter {
+        SegmentWriter {
+            is_bulk: true,
+            ..SegmentWriter::new(files, WRITEBACK_BYTES as usize)
         }
     }
 
@@ -87,16 +100,21 @@ impl SegmentWriter {
     /// active one.
     pub(crate) fn take_segments(&mut self) -> Result<Vec<Segment>, SnapshotError> {
         self.write_buffer()?;
+        self.await_sealed()?;
         Ok(self.sealed.drain(..).chain(self.active.clone()).collect())
     }
 
     pub(crate) fn sync(&mut self) -> Result<(), SnapshotError> {
         self.write_buffer()?;
         if let Some(segment) = &self.active
-            && std::mem::take(&mut self.unsynced) > 0
+            && let bytes @ 1.. = std::mem::take(&mut self.unsynced)
             && !ExtensionBug::DataSegmentNotSynced.is_enabled()
         {
-            segment.file.sync()?;
+            if self.is_bulk {
+                segment.file.start_writeback(bytes as u64);
+            } else {
+                segment.file.sync()?;
+            }
         }
         Ok(())
     }
@@ -114,9 +132,18 @@ impl SegmentWriter {
         segment.is_active = false;
         self.unsynced += outline.len();
         self.sync()?;
+        self.await_sealed()?;
         self.sealed.extend(self.active.take());
         self.buffer = Vec::new();
         Ok(())
+    }
+
+    /// Makes the last sealed segment of a bulk writer durable.
+    fn await_sealed(&self) -> Result<(), SnapshotError> {
+        self.sealed
+            .last()
+            .filter(|_| self.is_bulk)
+            .map_or(Ok(()), |it| it.file.sync())
     }
 
     fn create(&mut self) -> Result<Segment, SnapshotError> {

@@ -17,7 +17,6 @@ use hstore_core::record::{Position, Record};
 use hstore_core::version::ClusterVersion;
 
 use super::checkpoint::Checkpoint;
-use super::install::SYNC_BYTES;
 use super::load::CatalogBuilder;
 use super::metadata::{AppliedState, MetadataError, encode_state};
 use super::snapshot_parts::{self, Part, PartReader, invalid_snapshot};
@@ -163,10 +162,7 @@ impl InitialSnapshotWriter {
             bytes,
             BTreeSet::new(),
         )?);
-        let (writer, dir) = (
-            Box::new(SegmentWriter::new(files.clone(), SYNC_BYTES)),
-            dir.to_owned(),
-        );
+        let (writer, dir) = (Box::new(SegmentWriter::bulk(files.clone())), dir.to_owned());
         Ok(InitialSnapshotWriter::new(
             Target::Manifest {
                 writer,

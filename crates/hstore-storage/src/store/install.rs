@@ -26,9 +26,6 @@ use crate::snapshot::{
     SnapshotError, SnapshotHeader, SnapshotReader, SnapshotWriter, StreamDecoder,
 };
 
-/// Large, because a node that unpacks a snapshot does not append to its WAL.
-pub(super) const SYNC_BYTES: usize = 8 << 20;
-
 /// A verified snapshot whose records are in the store's segment directory.
 #[non_exhaustive]
 pub struct UnpackedSnapshot {
@@ -102,7 +99,7 @@ struct Unpacker {
 
 impl Unpacker {
     fn new(segments: &Arc<SegmentFiles>) -> Unpacker {
-        let writer = SegmentWriter::new(segments.clone(), SYNC_BYTES);
+        let writer = SegmentWriter::bulk(segments.clone());
         Unpacker {
             writer,
             state: None,

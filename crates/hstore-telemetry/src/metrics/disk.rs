@@ -124,6 +124,10 @@ impl File for MeteredFile {
         self.file.link_count()
     }
 
+    fn start_writeback(&self, offset: u64, len: u64) {
+        self.file.start_writeback(offset, len);
+    }
+
     fn evict(&self, offset: u64, len: u64) {
         self.file.evict(offset, len);
     }

@@ -264,6 +264,34 @@ fn initial_snapshot_accepts_only_ordered_records() {
 }
 
 #[test]
+fn initial_manifest_and_all_its_segments_survive_a_power_loss() {
+    let machine = Machine::from_import(Revision(40), LeaseTime(0), []).unwrap();
+    let (disk, dir) = (Arc::new(MemoryDisk::new()), snapshot_dir());
+    let mut writer =
+        InitialSnapshotWriter::create_manifest(disk.clone(), &dir, &new_cluster(), machine)
+            .unwrap();
+    let noise = (0..1_u32 << 18).flat_map(|it| crc32c::crc32c(&it.to_le_bytes()).to_le_bytes());
+    let value: bytes::Bytes = noise.collect();
+    for revision in (1..=34).map(Revision) {
+        let meta = Meta {
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+            ..Meta::default()
+        };
+        let (key, value) = (revision.to_string().into(), value.clone());
+        writer.push(&Record { key, value, meta }).unwrap();
+    }
+    let (path, _header) = writer.finish().unwrap();
+    let store = open_store(Arc::new(disk.synced_copy()));
+    assert_eq!(store.segments.listed().len(), 2);
+    assert_eq!(
+        inspect(store.open_snapshot(&path).unwrap()).unwrap().keys,
+        34
+    );
+}
+
+#[test]
 fn state_of_newer_release_is_not_reported_as_corrupt() {
     let (disk, mut machine) = (Arc::new(MemoryDisk::new()), Machine::default());
     machine.raise_cluster_version(ClusterVersion(99));
