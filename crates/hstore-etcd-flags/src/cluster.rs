@@ -63,7 +63,7 @@ pub(crate) fn translate(
     match (listed.map(|member| &member.1), own_peer.as_ref()) {
         // With its scheme, the address outlasts a later start that has only the flag.
         (Some(listed), Some(own)) if !is_member && listed != own => {
-            out.set("advertise-peer", listed, list)
+            out.set("advertise-peer", listed, list);
         }
         (Some(listed), own)
             if own.is_none_or(|own| own.ip().is_some() && listed.ip().is_none()) =>

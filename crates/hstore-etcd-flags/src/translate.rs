@@ -58,7 +58,7 @@ impl Options {
                     return Err(Error::Refused { origin, reason });
                 }
                 Handling::Ignored | Handling::RefusedWithoutData => {
-                    out.warnings.push(format!("{origin} is ignored: {reason}"))
+                    out.warnings.push(format!("{origin} is ignored: {reason}"));
                 }
                 Handling::RefusedUnless(default) if value.text != default => {
                     return Err(Error::Refused { origin, reason });

@@ -56,7 +56,7 @@ impl Buckets {
         self
     }
 
-    fn with_lease(self, id: i64, ttl: i64, remaining_ttl: i64) -> Buckets {
+    pub(crate) fn with_lease(self, id: i64, ttl: i64, remaining_ttl: i64) -> Buckets {
         let lease = schema::Lease {
             id,
             ttl,

@@ -35,7 +35,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         {
             Some(same) => same.nodes.push(name.clone()),
             None => {
-                findings.push(severity.finding(Code::TakeoverUnfinished, &[name], message, help))
+                findings.push(severity.finding(Code::TakeoverUnfinished, &[name], message, help));
             }
         }
     }

@@ -1,18 +1,19 @@
-//! Compares the keys and history of two members without reading either member's files again.
+//! Compares the data of two members without reading either member's files again.
 //!
 //! A running etcd offers its `HashKV`. A member that runs hstore publishes a [`Fingerprint`], which
 //! unlike that hash can be compared after different compactions.
 //!
 //! Invariant: a difference counts only at a committed revision. Later entries may be overwritten.
 
-use std::collections::HashMap;
+use std::collections::BTreeSet;
 use std::hash::BuildHasher as _;
 
 use crc32c::{crc32c, crc32c_append};
 use hstore_core::record::Record;
+use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
-use crate::schema;
+use crate::{EtcdSnapshot, schema};
 
 /// How many revisions before the committed one a fingerprint has samples, for members that lag.
 const LAGS: [i64; 8] = [0, 1, 8, 64, 512, 4096, 32_768, 262_144];
@@ -23,13 +24,15 @@ const LAGS: [i64; 8] = [0, 1, 8, 64, 512, 4096, 32_768, 262_144];
 pub struct Checksums {
     records: Vec<Checksum>,
     /// The position in `records` of each live key, by a hash of the key, while records are added.
-    pub(super) live: HashMap<u64, usize>,
+    #[allow(clippy::disallowed_types, reason = "it is never iterated")]
+    pub(super) live: std::collections::HashMap<u64, usize>,
     /// The first and the last revision whose records are complete.
     pub(super) compacted: i64,
     pub(super) last: i64,
     /// The last entry that is known to be committed, and the revision after it.
     pub(super) commit_index: u64,
-    pub(super) committed: i64,
+    committed: i64,
+    accounts: (u64, u32),
 }
 
 struct Checksum {
@@ -47,6 +50,8 @@ struct Checksum {
 pub struct Fingerprint {
     commit_index: u64,
     revision: i64,
+    /// The auth revision, and a digest of the users, roles and permissions.
+    accounts: (u64, u32),
     /// A first and a last revision, and the digest of the records that are readable in between.
     samples: Vec<(i64, i64, u64)>,
 }
@@ -74,9 +79,34 @@ impl Checksums {
         });
     }
 
-    /// Returns the last revision that is known to be committed.
-    pub fn committed_revision(&self) -> i64 {
-        self.committed
+    /// Takes `state` as the last one that is known to be committed.
+    pub(super) fn commit(&mut self, state: &EtcdSnapshot) {
+        self.committed = state.contents.revision.0;
+        let accounts = &state.accounts;
+        if self.accounts.0 == accounts.revision {
+            return;
+        }
+        // Each member of etcd 3.4 salts the passwords itself, and the order of permissions varies.
+        let users = accounts.users.iter().map(|it| {
+            [it.name.clone(), it.roles.join("\0")]
+                .join("\0")
+                .into_bytes()
+        });
+        let permissions = accounts.roles.iter().flat_map(|role| {
+            role.permissions
+                .iter()
+                .map(|it| [role.name.as_bytes(), &it.encode_to_vec()].concat())
+        });
+        let items: BTreeSet<Vec<u8>> = users.chain(permissions).collect();
+        self.accounts = (
+            accounts.revision,
+            items.iter().fold(0, |crc, it| crc32c_append(crc, it)),
+        );
+    }
+
+    /// Returns the last revision that is known to be committed, and the revision at the log's end.
+    pub fn revisions(&self) -> (i64, i64) {
+        (self.committed, self.last)
     }
 
     /// Returns the digests that another member passes to [`Checksums::matches`].
@@ -88,6 +118,7 @@ impl Checksums {
         Fingerprint {
             commit_index: self.commit_index,
             revision: self.committed,
+            accounts: self.accounts,
             samples: samples.collect(),
         }
     }
@@ -97,6 +128,9 @@ impl Checksums {
         // A member that has skipped its last writes agrees at every revision that it has.
         let revisions = self.committed.cmp(&other.revision);
         if revisions.is_ne() && revisions != self.commit_index.cmp(&other.commit_index) {
+            return Some(false);
+        }
+        if self.accounts.0 == other.accounts.0 && self.accounts != other.accounts {
             return Some(false);
         }
         let mut samples = other.samples.iter();

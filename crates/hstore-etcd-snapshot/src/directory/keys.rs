@@ -8,6 +8,7 @@ use hstore_core::record::Meta;
 use hstore_proto::convert::keys;
 use hstore_proto::etcdserverpb::Compare;
 use hstore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use hstore_proto::etcdserverpb::request_op::Request as Op;
 
 use crate::Error;
 use crate::import::Stored;
@@ -17,9 +18,46 @@ pub(super) struct Keys {
     live: BTreeMap<Bytes, Stored>,
     /// The live keys that have a lease, by lease.
     leased: BTreeSet<(i64, Bytes)>,
+    /// The single keys that the log refers to.
+    wanted: BTreeSet<Bytes>,
+    /// The lowest start of the ranges that it refers to.
+    wanted_from: Option<Bytes>,
 }
 
 impl Keys {
+    /// Notes the keys on which the result of `op` may depend.
+    pub(super) fn want(&mut self, op: &Op) {
+        match op {
+            Op::RequestRange(_) => {}
+            Op::RequestPut(put) => self.want_range(&put.key, &Bytes::new()),
+            Op::RequestDeleteRange(delete) => self.want_range(&delete.key, &delete.range_end),
+            Op::RequestTxn(txn) => {
+                for compare in &txn.compare {
+                    self.want_range(&compare.key, &compare.range_end);
+                }
+                let ops = txn.success.iter().chain(&txn.failure);
+                ops.flat_map(|op| &op.request).for_each(|op| self.want(op));
+            }
+        }
+    }
+
+    fn want_range(&mut self, key: &[u8], end: &[u8]) {
+        let key = Bytes::copy_from_slice(key);
+        if end.is_empty() {
+            self.wanted.insert(key);
+        } else if self.wanted_from.as_ref().is_none_or(|from| key < *from) {
+            self.wanted_from = Some(key);
+        }
+    }
+
+    /// Returns whether the index needs a record of the database. Any lease may be revoked.
+    pub(super) fn needs(&self, key: &Bytes, meta: &Meta) -> bool {
+        meta.lease != 0
+            || self.wanted.contains(key)
+            || self.live.contains_key(key)
+            || self.wanted_from.as_ref().is_some_and(|from| key >= from)
+    }
+
     /// Records a put or a deletion. Returns a copy of `key`, which keeps no read buffer alive.
     pub(super) fn insert(&mut self, key: &[u8], stored: Stored) -> Bytes {
         let (key, lease) = (Bytes::copy_from_slice(key), stored.meta.lease);

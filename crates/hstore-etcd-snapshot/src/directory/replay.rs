@@ -5,7 +5,7 @@
 //! directory records only the minor version, so an entry whose result depends on the patch release
 //! is reported.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use hstore_core::id::Revision;
@@ -47,18 +47,25 @@ pub(super) fn run(
         alarms.insert((alarm.alarm(), alarm.member_id));
         Ok(())
     })?;
+    for entry in entries.clone() {
+        match entry.decode::<Request>()?.operation {
+            Some(Operation::Put(put)) => keys.want(&Op::RequestPut(put)),
+            Some(Operation::DeleteRange(delete)) => keys.want(&Op::RequestDeleteRange(delete)),
+            Some(Operation::Txn(txn)) => keys.want(&Op::RequestTxn(txn)),
+            _ => {}
+        }
+    }
     let mut checksums = Checksums::default();
     let state = EtcdSnapshot::verify(database, progress, &mut |record, pair| {
         checksums.push(record, pair.key, pair.value);
-        // A clean shutdown usually leaves nothing to replay, and then no index is needed.
-        if total_bytes > 0 {
+        if keys.needs(&record.key, &record.meta) {
             let (meta, value) = (record.meta, pair.extent.locate(pair.value, &record.value));
             keys.insert(&record.key, Stored { meta, value });
         }
     })?;
     checksums.compacted = state.contents.compacted.0;
-    (checksums.commit_index, checksums.committed) =
-        (summary.commit_index, state.contents.revision.0);
+    checksums.commit_index = summary.commit_index;
+    checksums.commit(&state);
     let mut replay = Replay {
         state,
         checksums,
@@ -74,10 +81,22 @@ pub(super) fn run(
     for entry in entries {
         replay.apply(entry)?;
         if entry.id.index <= summary.commit_index {
-            replay.checksums.committed = replay.state.contents.revision.0;
+            replay.checksums.commit(&replay.state);
         }
         advance(entry.data.len);
     }
+    if log.is_torn {
+        let index = summary.last_index;
+        replay.state.warnings.push(format!(
+            "the WAL ends in an incomplete record after entry {index}, which was ignored"
+        ));
+    }
+    replay.state.lock = Some(lock);
+    finish(replay)
+}
+
+/// Checks and summarizes the state after the last entry.
+fn finish(mut replay: Replay) -> Result<Replay, Error> {
     let Replay {
         state,
         checksums,
@@ -90,12 +109,6 @@ pub(super) fn run(
              and run etcdctl alarm disarm",
         ));
     }
-    if log.is_torn {
-        let index = summary.last_index;
-        state.warnings.push(format!(
-            "the WAL ends in an incomplete record after entry {index}, which was ignored"
-        ));
-    }
     for (key, stored) in &state.replayed {
         let record = Record {
             key: key.clone(),
@@ -105,8 +118,8 @@ pub(super) fn run(
         let (position, value) = schema::encode_record(record.clone());
         checksums.push(&record, &position, &value);
     }
-    (checksums.last, checksums.live) = (state.contents.revision.0, HashMap::new());
-    state.lock = Some(lock);
+    checksums.last = state.contents.revision.0;
+    drop(std::mem::take(&mut checksums.live));
     state.summarize();
     Ok(replay)
 }

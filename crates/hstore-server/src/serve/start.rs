@@ -57,7 +57,7 @@ pub(super) async fn start(
     if let Some(start) = &options.etcd {
         Box::pin(apply_force(options, registry, start.forces_new_cluster)).await?;
     }
-    let (plan, preflight, lock) = plan_and_lock(options, registry, OsDisk::new()).await?;
+    let (plan, preflight, lock) = Box::pin(plan_and_lock(options, registry, OsDisk::new())).await?;
     let (settings, location) = (&plan.settings, &plan.location);
     let data = location.data.clone();
     bootstrap::check_finished(&data)?;
@@ -201,7 +201,8 @@ async fn apply_force(
     }
     if is_forced {
         // A recovery cannot be undone, so the start that follows it must not fail.
-        let (plan, preflight, _lock) = plan_and_lock(options, registry, OsDisk::new()).await?;
+        let (plan, preflight, _lock) =
+            Box::pin(plan_and_lock(options, registry, OsDisk::new())).await?;
         bind(&plan, &preflight, registry)?;
     }
     let data = StartPlan::for_etcd(&options.sources)?.location.data;

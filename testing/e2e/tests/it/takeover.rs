@@ -224,7 +224,7 @@ fn start_with_marker<'a>(world: &'a World, program: &Path) -> (Members<'a>, [Pro
 }
 
 /// Renames a key in the database of a stopped member, which has no checksums.
-fn rename_key(world: &World, name: &str, from: &[u8; 6], to: &[u8; 6]) {
+fn rename_key(world: &World, name: &str, from: &[u8], to: &[u8]) {
     let path = world.data(name).join("member/snap/db");
     let mut bytes = fs::read(&path).unwrap();
     assert!(bytes.windows(6).any(|it| it == from));
@@ -284,11 +284,14 @@ fn running_etcd_and_late_member_are_compared_after_a_compaction() {
     drop(b);
     rename_key(&world, "b", b"marker", b"broken");
     let b = cluster.start("b");
-    a.await_output("disagree about etcd's data. Run etcd on all members");
+    a.await_output("disagree about etcd's data; if replacing");
     assert!(!is_fenced(&world, "a") && !is_fenced(&world, "b"));
     drop(b);
+    drop(c);
     rename_key(&world, "b", b"broken", b"marker");
     let _b = cluster.start("b");
+    a.await_output("recent enough to confirm the data of b");
+    let c = cluster.start_etcd(&program, "c");
     put(&world, "a", "k");
     drop(c);
     rename_key(&world, "c", b"marker", b"broken");

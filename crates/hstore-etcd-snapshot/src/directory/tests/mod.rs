@@ -500,6 +500,11 @@ fn members_are_compared_at_a_committed_revision_that_both_have() {
             "{keys}"
         );
     }
+    let with_root = Dir::new(&Segment::new(1)).db(&database("3.5.0", 1, 1).with_auth(None));
+    assert_eq!(
+        own.matches(&with_root.checksums().fingerprint()),
+        Some(false)
+    );
     let mut compacted = member("abac", 5);
     compacted.compacted = 4;
     assert_eq!(
@@ -507,6 +512,32 @@ fn members_are_compared_at_a_committed_revision_that_both_have() {
         Some(true)
     );
     assert_eq!(compacted.matches(&member("ab", 3).fingerprint()), None);
+}
+
+#[test]
+fn replay_finds_the_stored_keys_that_the_log_refers_to() {
+    let mut stored = puts(7, 1);
+    for (record, key) in stored.iter_mut().zip(["a", "b", "c", "d", "d", "e", "f"]) {
+        record.key = key.into();
+    }
+    (stored[2].meta.lease, stored[3].meta.lease) = (5, 5);
+    let delete = |key: &'static str, end: &'static str| pb::DeleteRangeRequest {
+        key: key.into(),
+        range_end: end.into(),
+        prev_kv: false,
+    };
+    let mut if_absent = txn([Op::RequestPut(put("x", ""))]);
+    if_absent.compare.push(pb::Compare {
+        key: "a".into(),
+        ..Default::default()
+    });
+    if_absent.failure = txn([Op::RequestDeleteRange(delete("b", ""))]).success;
+    let segment = Segment::new(1)
+        .request(Operation::Txn(if_absent))
+        .request(Operation::LeaseRevoke(pb::LeaseRevokeRequest { id: 5 }))
+        .request(Operation::DeleteRange(delete("e", "z")));
+    let buckets = applied(Buckets::new(&stored).with_lease(5, 60, 0), 1, 1);
+    assert_eq!(Dir::new(&segment).db(&buckets).keys(), "abcddefbcef");
 }
 
 #[test]

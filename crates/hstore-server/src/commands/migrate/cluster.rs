@@ -117,7 +117,10 @@ impl Cluster {
         let steps = before
             .chunks(1)
             .map(|one| (one, "wait until it is healthy"));
-        let steps = steps.chain([(deciding, note), (after, "replace immediately afterwards")]);
+        let steps = steps.chain([
+            (deciding, note),
+            (after, "replace as soon as writes resume"),
+        ]);
         for (members, note) in steps.filter(|step| !step.0.is_empty()) {
             let members = members.to_vec();
             report.order.push(Step { members, note });

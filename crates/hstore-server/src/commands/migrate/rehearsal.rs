@@ -65,7 +65,7 @@ pub(super) async fn run(
     );
     report.skip(
         "rehearsal",
-        "history, leases and users were converted, but not compared",
+        "whether leases and users are the same on all members, and after the conversion",
     );
     for warning in warnings {
         report.warn("rehearsal", warning);
@@ -115,7 +115,7 @@ fn convert(file: &Path, builder: &DataDirBuilder) -> Result<(Contents, Vec<Strin
     let snapshot = EtcdSnapshot::open(&*disk, file, &mut progress).map_err(file_error)?;
     let key = TokenKey(rand::random());
     let (machine, warnings) = snapshot.machine(key).map_err(file_error)?;
-    EtcdData::write_node(&snapshot, machine, builder, &mut progress)?;
+    EtcdData::write_node(&snapshot, machine, builder, None, &mut progress)?;
     fs::remove_file(file).io_context(file.display())?;
     Ok((snapshot.contents().clone(), warnings))
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::state::{Peer, State};
+use super::state::{EtcdLog, Peer, State};
 
 /// The results of all comparisons between etcd's voters that a member knows of.
 pub(super) struct Agreement<'a> {
@@ -50,11 +50,39 @@ impl Agreement<'_> {
                 < self.own.majority()
     }
 
-    /// Returns whether another voter was found to have the data of `member`.
-    pub(super) fn is_confirmed(&self, member: u64) -> bool {
-        self.verdicts
-            .iter()
-            .any(|&(id, _, is_same)| id == member && is_same)
+    /// Says why the newest data in `group`, a majority that agrees, still cannot be trusted.
+    pub(super) fn doubt(&self, group: &[&EtcdLog]) -> Option<String> {
+        let newest = group.iter().max_by_key(|it| (it.commit_index, it.member))?;
+        let end = group.iter().map(|it| it.revisions.1).max()?;
+        let name = |id| self.own.etcd.name(id);
+        // A majority's logs have every committed entry, so a higher revision is from a skipped write.
+        let mut applied = group.iter().flat_map(|it| &it.etcd_revisions);
+        if let Some((id, _)) =
+            applied.find(|(id, revision)| **revision > end && !self.has_diverged(**id))
+        {
+            return Some(undecided(name(*id), name(newest.member)));
+        }
+        let mut revisions = newest.etcd_revisions.clone();
+        revisions.extend(group.iter().map(|it| (it.member, it.revisions.1)));
+        let voters = self.own.etcd.voters.iter();
+        let silent: Vec<_> = voters
+            .filter(|id| !revisions.contains_key(id) && !self.has_diverged(**id))
+            .collect();
+        // A voter that is behind will do, unless the silent ones could be the only others to be current.
+        let suffices = |revision: i64| {
+            revision >= newest.revisions.0 || silent.len() + 1 < self.own.majority()
+        };
+        let is_confirmed = revisions.iter().any(|(id, revision)| {
+            self.verdicts.contains(&(newest.member, *id, true)) && suffices(*revision)
+        });
+        (group.len() > 1 && !is_confirmed).then(|| {
+            format!(
+                "no responding voter is recent enough to confirm the data of {}; start hstore on \
+                 {}, or run etcd on all others until they have caught up",
+                name(newest.member),
+                silent.first().map_or("another voter", |id| name(**id))
+            )
+        })
     }
 
     /// Describes a difference and its remedy, if there is one.
@@ -64,15 +92,11 @@ impl Agreement<'_> {
             .max_by_key(|(id, _)| self.has_diverged(*id))?;
         let (one, other) = (self.own.etcd.name(one), self.own.etcd.name(other));
         Some(if self.is_undecided() {
-            format!(
-                "{one} and {other} disagree about etcd's data. Run etcd on all members again, find \
-                 the diverged one with etcdctl endpoint hashkv --cluster, and remove and add it"
-            )
+            undecided(one, other)
         } else {
             format!(
                 "{one} and a majority of the voters disagree about etcd's data, so it does not \
-                 count. Replace {} other voters, and it joins with their data",
-                self.own.majority()
+                 count; it joins with their data once they have taken over"
             )
         })
     }
@@ -82,4 +106,12 @@ impl Agreement<'_> {
             .iter()
             .filter_map(|&(one, other, is_same)| (!is_same).then_some((one, other)))
     }
+}
+
+fn undecided(one: &str, other: &str) -> String {
+    format!(
+        "{one} and {other} disagree about etcd's data; if replacing the remaining voters does not \
+         settle that, run etcd on all members again, and remove the one that migrate --check finds \
+         to have diverged"
+    )
 }

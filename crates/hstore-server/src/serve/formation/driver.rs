@@ -1,6 +1,6 @@
 //! Takes the steps of the election, and serves the ports meanwhile.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::EtcdStart;
 use super::election::{self, Step};
 use super::etcd_data::removed_member;
-use super::etcd_peers::EtcdPeers;
+use super::etcd_peers::{EtcdPeers, Hash};
 use super::member::Member;
 use super::probes::{self, Probes};
 use super::report::{self, Obstacle};
@@ -50,6 +50,8 @@ pub(in crate::serve) struct Formation<'a> {
     api: WaitingApi,
     listeners: WaitingListeners,
     serves_clients: bool,
+    /// The addresses at which hstore has responded more recently than etcd.
+    replaced: BTreeSet<String>,
     /// Whether this member was found to differ from a majority of etcd's voters.
     has_diverged: bool,
     /// The current obstacle, and when it appeared.
@@ -104,15 +106,17 @@ impl Formation<'_> {
             member,
             api,
             serves_clients: false,
+            replaced: BTreeSet::new(),
             has_diverged: false,
             obstacle: (Obstacle::default(), Instant::now()),
         };
         let found = this.elect().await?;
         block_in_place(|| match &found {
             Some((peer, _view)) => this.member.prepare_join(&peer.state, this.has_diverged),
-            None => this
-                .member
-                .found(node.settings.cluster.clone().or(start.token.clone())),
+            None => this.member.found(
+                node.settings.cluster.clone().or(start.token.clone()),
+                node.ports,
+            ),
         })?;
         this.listeners.release().await;
         // Clients would not retry the errors of a learner, which a joining node is at first.
@@ -165,14 +169,14 @@ impl Formation<'_> {
                 Step::Fence => block_in_place(|| self.member.fence())?,
                 Step::Vote(_) if etcd.is_some() => reason = etcd.as_deref().map(beside_etcd),
                 Step::Wait(_) if etcd.is_some() && peers.is_empty() => {
-                    reason = etcd.as_deref().map(beside_etcd)
+                    reason = etcd.as_deref().map(beside_etcd);
                 }
                 Step::Vote(candidate) => {
                     block_in_place(|| self.member.vote(candidate))?;
                     voted_at = Instant::now();
                 }
                 Step::Wait(_) if self.founder_has_aborted(voted_at) => {
-                    block_in_place(|| self.member.withdraw())?
+                    block_in_place(|| self.member.withdraw())?;
                 }
                 Step::Withdraw => block_in_place(|| self.member.withdraw())?,
                 Step::Wait(cause) => reason = Some(explain(cause, &self.probes, is_takeover)),
@@ -184,6 +188,9 @@ impl Formation<'_> {
                     self.serve_clients().await?;
                 }
             }
+            self.compare(&BTreeMap::new()).await;
+            let reason =
+                reason.filter(|_| !is_takeover || self.obstacle.1.elapsed() > probes::INTERVAL);
             rounds.next(reason, probes::ELECTION_INTERVAL).await;
         }
     }
@@ -210,23 +217,17 @@ impl Formation<'_> {
             Some(hashes) => hashes.await.unwrap_or_default(),
             None => BTreeMap::new(),
         };
-        if let Some(own) = self
-            .member
-            .etcd
-            .as_ref()
-            .and_then(|it| it.checksums.as_ref())
-        {
-            let etcd = &mut self.member.state.etcd;
-            etcd.verdicts = self.etcd_peers.compare(own, &known).await;
-            for (id, is_same) in &etcd.verdicts {
-                tracing::info!(
-                    member = etcd.name(*id),
-                    is_same,
-                    "compared the data with etcd"
-                );
-            }
-        }
+        self.compare(&known).await;
         Ok(())
+    }
+
+    async fn compare(&mut self, known: &BTreeMap<u64, Hash>) {
+        let Member { etcd, state, .. } = &mut self.member;
+        if let Some(own) = etcd.as_ref().and_then(|it| it.checksums.as_ref())
+            && state.etcd.last.is_none()
+        {
+            self.etcd_peers.compare(own, known, &mut state.etcd).await;
+        }
     }
 
     fn report(&mut self, peers: &[Peer], reason: Option<String>) {
@@ -244,8 +245,16 @@ impl Formation<'_> {
             obstacle = Obstacle::default();
         }
         let runs_etcd = |url: &str| self.etcd_peers.up_at(url).is_some();
+        self.replaced.retain(|url| !runs_etcd(url));
+        self.replaced
+            .extend(peers.iter().map(|it| it.address.clone()));
         self.node.control.exchange.report(Some(report::waiting(
-            own, peers, listed, runs_etcd, obstacle,
+            own,
+            peers,
+            listed,
+            &self.replaced,
+            runs_etcd,
+            obstacle,
         )));
     }
 

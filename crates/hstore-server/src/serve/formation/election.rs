@@ -220,6 +220,8 @@ fn pending_vote(own: &State, peers: &[Peer]) -> Option<Step<'static>> {
     Some(
         if own.vote.is_some() && named.peek().is_some() && named.all(has_ended) {
             Step::Withdraw
+        } else if elected.is_some() {
+            Step::Wait(format!("waiting for {} to found the cluster", awaited.name))
         } else {
             Step::Wait(format!(
                 "waiting for {} to found the cluster; if it has lost its data, start it with an empty \
@@ -254,6 +256,11 @@ fn elect(own: &State, peers: &[Peer]) -> Step<'static> {
 
 /// Says why the member must not give up etcd yet.
 fn fence_obstacle(own: &State, peers: &[Peer]) -> Option<String> {
+    // Its data may contradict that of the others.
+    let is_verifying = |it: &&State| it.source == own.source && is_voter(it) && !it.is_ready;
+    if let Some(other) = waiting(peers).map(|peer| &peer.state).find(is_verifying) {
+        return Some(format!("waiting for {} to verify its data", other.own.name));
+    }
     let agreement = Agreement::new(own, peers);
     let counts =
         |state: &State| state.reaches_majority && !agreement.has_diverged(state.etcd.member);
@@ -269,22 +276,15 @@ fn fence_obstacle(own: &State, peers: &[Peer]) -> Option<String> {
                 .unwrap_or_else(|| wait_reason(own, peers)),
         );
     }
-    // Its data may contradict theirs.
-    let is_verifying = |it: &&State| it.source == own.source && is_voter(it) && !it.is_ready;
-    if let Some(other) = waiting(peers).map(|peer| &peer.state).find(is_verifying) {
-        return Some(format!("waiting for {} to verify its data", other.own.name));
-    }
-    let states = || group().map(|peer| &peer.state).chain([own]);
-    let newest = states().max_by_key(|it| (it.etcd.commit_index, it.etcd.member))?;
+    let logs: Vec<_> = group()
+        .map(|peer| &peer.state.etcd)
+        .chain([&own.etcd])
+        .collect();
     // A fenced member has passed this check, and release 0.2.0 fences without it.
-    let is_decided = states().any(|it| it.etcd.last.is_some() || it.etcd.compared.is_none());
-    (own.listed_voters > 1 && !is_decided && !agreement.is_confirmed(newest.etcd.member)).then(|| {
-        format!(
-            "no responding voter has a revision at which to compare the data of {}. Start hstore \
-             on another voter, or run etcd on these until they have caught up",
-            newest.own.name
-        )
-    })
+    let is_decided = logs
+        .iter()
+        .any(|it| it.last.is_some() || it.compared.is_none());
+    agreement.doubt(&logs).filter(|_| !is_decided)
 }
 
 /// Orders the candidates. With kubeadm, each member lists only those that were added before it, so

@@ -22,6 +22,7 @@ use hstore_term::{CommandError, IoContext as _, command_error, output};
 
 use super::fence::{self, MEMBER, STAGING, is_fenced};
 use super::record::move_entries;
+use crate::ports::Ports;
 use crate::serve::decision::Refusal;
 
 /// A node needs room for the data, for a snapshot that replaces it, and this much for its log.
@@ -206,12 +207,18 @@ impl EtcdData {
         snapshot: &EtcdSnapshot,
         machine: Machine,
         builder: &DataDirBuilder,
+        ports: Option<&Ports>,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(), CommandError> {
         let machine = machine
             .into_new_cluster(0, false)
             .expect("the revision is unchanged");
-        let (initial, dir) = (builder.initial_cluster(LogIndex(1)), builder.snapshot_dir());
+        let (mut initial, dir) = (builder.initial_cluster(LogIndex(1)), builder.snapshot_dir());
+        // A member that has installed this snapshot can then reach the founder at once.
+        for (member, ports) in initial.membership.members.values_mut().zip(ports) {
+            member.peer_address.clone_from(&ports.peer.advertised);
+            member.client_address.clone_from(&ports.client.advertised);
+        }
         let writer =
             InitialSnapshotWriter::create_manifest(builder.disk(), &dir, &initial, machine);
         let writer = writer.map_err(|fault| refuse(fault.into()))?;
@@ -224,6 +231,7 @@ impl EtcdData {
         mut self,
         record: &StartRecord,
         cluster: Option<String>,
+        ports: &Ports,
     ) -> Result<(), CommandError> {
         self.verify()?;
         let (snapshot, machine) = self.verified.take().expect("the data was verified");
@@ -239,7 +247,13 @@ impl EtcdData {
             cluster,
         };
         let builder = DataDirBuilder::create(&options, "the conversion", "of etcd's data")?;
-        EtcdData::write_node(&snapshot, machine, &builder, &mut log_progress())?;
+        EtcdData::write_node(
+            &snapshot,
+            machine,
+            &builder,
+            Some(ports),
+            &mut log_progress(),
+        )?;
         drop(builder);
         record.write(&self.data)?;
         // The identity completes the conversion.

@@ -2,7 +2,7 @@
 //!
 //! etcd answers both on its peer port, without a quorum or a user.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +20,8 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::state::EtcdLog;
+
 /// The time between the checks of a member, and the time that it has to respond to one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// etcd reads its whole database for a hash.
@@ -29,6 +31,8 @@ const RESPONSE_BYTES_MAX: usize = 4096;
 #[derive(Default)]
 pub(super) struct EtcdPeers {
     voters: Vec<Arc<Voter>>,
+    /// The voters that have stayed up during a comparison.
+    asked: BTreeSet<u64>,
     _checks: Vec<AbortOnDropHandle<()>>,
 }
 
@@ -47,6 +51,8 @@ pub(super) struct Hash {
     compacted: i64,
     revision: i64,
     value: u32,
+    /// The member's own revision.
+    current: i64,
 }
 
 impl EtcdPeers {
@@ -70,6 +76,7 @@ impl EtcdPeers {
             .iter()
             .map(|it| AbortOnDropHandle::new(tokio::spawn(Arc::clone(it).check())));
         EtcdPeers {
+            asked: BTreeSet::new(),
             _checks: checks.collect(),
             voters,
         }
@@ -99,23 +106,51 @@ impl EtcdPeers {
         }))
     }
 
-    /// Returns whether each voter that can be compared has the data of `own`. It asks for another
-    /// hash if the `known` one does not tell.
+    /// Compares `own` with each voter that is up and has not been asked, and adds the results to
+    /// `log`. It asks for another hash if the `known` one does not tell.
     pub(super) async fn compare(
-        &self,
+        &mut self,
         own: &Checksums,
         known: &BTreeMap<u64, Hash>,
-    ) -> BTreeMap<u64, bool> {
-        let matches =
-            |it: &Hash| block_in_place(|| own.matches_etcd(it.compacted, it.revision, it.value));
-        let verdicts = self.voters.iter().map(|voter| async {
-            let is_same = match known.get(&voter.id).and_then(matches) {
-                Some(is_same) => is_same,
-                None => matches(&voter.hash(Some(own.committed_revision())).await?)?,
-            };
-            Some((voter.id, is_same))
+        log: &mut EtcdLog,
+    ) {
+        let matches = |it: Hash| {
+            (
+                it.current,
+                block_in_place(|| own.matches_etcd(it.compacted, it.revision, it.value)),
+            )
+        };
+        let voters = self.voters.iter().filter(|it| !self.asked.contains(&it.id));
+        let results = voters.map(|voter| async move {
+            let mut result = known.get(&voter.id).copied().map(matches);
+            if result.is_none_or(|(_, verdict)| verdict.is_none()) {
+                result = voter
+                    .hash(Some(own.revisions().0))
+                    .await
+                    .map(matches)
+                    .or(result);
+            }
+            // etcd refuses a revision that it has compacted or not reached.
+            if result.is_none() {
+                result = voter.hash(None).await.map(matches);
+            }
+            // A member that has just stopped is asked again when it returns.
+            let is_final = result.is_some() || voter.is_up() && voter.responds().await;
+            is_final.then_some((voter.id, result))
         });
-        join_all(verdicts).await.into_iter().flatten().collect()
+        for (id, result) in join_all(results).await.into_iter().flatten() {
+            self.asked.insert(id);
+            if let Some((revision, is_same)) = result {
+                tracing::info!(
+                    member = log.name(id),
+                    revision,
+                    is_same,
+                    "compared the data with etcd"
+                );
+                log.etcd_revisions.insert(id, revision);
+                log.verdicts.extend(is_same.map(|it| (id, it)));
+            }
+        }
     }
 }
 
@@ -123,14 +158,22 @@ impl Voter {
     async fn check(self: Arc<Voter>) {
         loop {
             let began_at = Instant::now();
-            let version = timeout(CHECK_INTERVAL, self.get("/version", String::new())).await;
-            let is_up = version
-                .ok()
-                .flatten()
-                .is_some_and(|it| it["etcdserver"].is_string());
+            let is_up = self.responds().await;
             self.checked.send_replace(Some((began_at, is_up)));
             sleep(CHECK_INTERVAL).await;
         }
+    }
+
+    fn is_up(&self) -> bool {
+        matches!(*self.checked.borrow(), Some((_, true)))
+    }
+
+    async fn responds(&self) -> bool {
+        let version = timeout(CHECK_INTERVAL, self.get("/version", String::new())).await;
+        version
+            .ok()
+            .flatten()
+            .is_some_and(|it| it["etcdserver"].is_string())
     }
 
     async fn hash(&self, revision: Option<i64>) -> Option<Hash> {
@@ -144,10 +187,12 @@ impl Voter {
             _down = checked.wait_for(|it| matches!(it, Some((_, false)))) => return None,
             response = timeout(HASH_TIMEOUT, self.get("/members/hashkv", request.to_string())) => response.ok()??,
         };
+        let current = response["header"]["revision"].as_i64()?;
         // Go omits the fields that are zero.
         Some(Hash {
             compacted: response["compact_revision"].as_i64().unwrap_or(0),
-            revision: revision.unwrap_or(response["header"]["revision"].as_i64()?),
+            revision: revision.unwrap_or(current),
+            current,
             value: response["hash"].as_u64().unwrap_or(0).try_into().ok()?,
         })
     }

@@ -22,6 +22,7 @@ use super::fence::{is_fenced, mark_differing};
 use super::record::Record;
 use super::state::{Candidate, EtcdContents, EtcdLog, Listed, Peer, Source, State};
 use super::{EtcdStart, election};
+use crate::ports::Ports;
 use crate::serve::directory::Directory;
 
 /// Invariant: a change of `state` that others rely on is durable when the method returns.
@@ -185,6 +186,7 @@ impl Member {
             }
             let checksums = etcd.checksums.as_ref().filter(|_| !etcd.is_restored());
             self.state.etcd.data.fingerprint = checksums.map(Checksums::fingerprint);
+            self.state.etcd.revisions = checksums.map(Checksums::revisions).unwrap_or_default();
         }
         self.state.is_ready = true;
         Ok(())
@@ -268,10 +270,14 @@ impl Member {
     }
 
     /// Creates the first node of the cluster, unless a restore has.
-    pub(super) fn found(&mut self, cluster: Option<String>) -> Result<(), CommandError> {
+    pub(super) fn found(
+        &mut self,
+        cluster: Option<String>,
+        ports: &Ports,
+    ) -> Result<(), CommandError> {
         let record = self.start_record();
         if let Some(etcd) = self.etcd.take() {
-            etcd.convert(&record, cluster)?;
+            etcd.convert(&record, cluster, ports)?;
         } else if self.state.source == Source::Empty {
             let name = cluster.unwrap_or_else(random_cluster_name);
             let identity =
@@ -299,7 +305,7 @@ impl Member {
         self.fence()?;
         match Member::matches(self.etcd.as_ref(), other) {
             _ if has_diverged || other.etcd.data.diverged.contains(&self.state.etcd.member) => {
-                mark_differing(&self.data)?
+                mark_differing(&self.data)?;
             }
             Some(false) => mark_differing(&self.data)?,
             None if self.state.is_takeover() && self.state.vote.is_none() => {

@@ -1,5 +1,7 @@
 //! Describes a takeover for the log, the metrics, `status` and `doctor`. It does no I/O.
 
+use std::collections::BTreeSet;
+
 use hstore_api::{Takeover, TakeoverPhase};
 use hstore_runtime::data_dir::ETCD_KEPT;
 
@@ -7,82 +9,67 @@ use super::agreement::Agreement;
 use super::election;
 use super::state::{Cluster, Listed, Peer, State};
 
-/// Describes a member without a cluster. `runs_etcd` tells whether etcd responds at a peer URL.
+/// Describes a member without a cluster. `replaced` has the peer URLs at which hstore was seen last,
+/// and `runs_etcd` tells whether etcd responds at one.
 pub(super) fn waiting(
     own: &State,
     peers: &[Peer],
     listed: &[Listed],
+    replaced: &BTreeSet<String>,
     runs_etcd: impl Fn(&str) -> bool,
     obstacle: Obstacle,
 ) -> Takeover {
-    let is_replaced = |it: &Listed| peers.iter().any(|peer| peer.address == it.address);
-    let on_etcd: Vec<_> = listed.iter().filter(|it| !is_replaced(it)).collect();
-    let responding = on_etcd.iter().filter(|it| runs_etcd(&it.address)).count();
-    let replaced = own
-        .listed_voters
-        .saturating_sub(on_etcd.iter().filter(|it| !it.is_learner).count());
-    let (missing, spare) = (
-        own.majority().saturating_sub(replaced),
+    let on_etcd = || listed.iter().filter(|it| !replaced.contains(&it.address));
+    let responding = on_etcd().filter(|it| runs_etcd(&it.address)).count();
+    let (agreement, spare) = (
+        Agreement::new(own, peers),
         responding.checked_sub(own.majority()),
     );
-    // A difference no longer stops a takeover that has a founder.
-    let has_founder = own.vote.is_some()
-        || peers
+    let states = || {
+        peers
             .iter()
-            .any(|it| it.state.is_elected() || it.state.cluster.is_some());
-    let problem = Agreement::new(own, peers)
-        .problem()
-        .filter(|_| !has_founder)
-        .or_else(|| election::takeover_conflict(own, peers))
-        .or(obstacle.connection);
-    let (phase, next_step) = match spare {
-        _ if !own.is_ready => (
-            TakeoverPhase::Verifying,
-            "wait for this member to verify its data".into(),
-        ),
-        _ if own.etcd.last.is_some() && (missing == 0 || own.vote.is_some()) => (
-            TakeoverPhase::Converting,
-            obstacle
-                .reason
-                .unwrap_or("wait for the new cluster to start".into()),
-        ),
-        Some(_) if problem.is_some() => (
-            TakeoverPhase::Forwarding,
-            "resolve the problem before you replace another member".into(),
-        ),
-        Some(_) if missing == 1 => (
-            TakeoverPhase::Forwarding,
-            "replace one more voter; writes then pause until hstore has taken over".into(),
-        ),
-        Some(0) => (
-            TakeoverPhase::Forwarding,
-            format!(
-                "replace {missing} more voters together, because etcd loses its quorum with the first of them"
-            ),
-        ),
-        Some(_) => (TakeoverPhase::Forwarding, "replace the next member".into()),
-        None if problem.is_some() => (
-            TakeoverPhase::Paused,
-            format!("resolve the problem, or {}", way_back(own)),
-        ),
-        None if missing == 0 || has_founder => (
-            TakeoverPhase::Paused,
-            obstacle
-                .reason
-                .unwrap_or("wait for the other members".into()),
-        ),
-        None => (
-            TakeoverPhase::Paused,
-            format!(
-                "neither etcd nor hstore has a quorum: replace {missing} more of the voters now, or {}",
-                way_back(own)
-            ),
-        ),
+            .map(|peer| &peer.state)
+            .chain([own])
+            .filter(|it| it.source == own.source)
+    };
+    let counts = |id: &u64| own.etcd.voters.contains(id) && !agreement.has_diverged(*id);
+    let present: BTreeSet<u64> = states().map(|it| it.etcd.member).filter(counts).collect();
+    let missing = own.majority().saturating_sub(present.len());
+    // A difference no longer stops a takeover that has a founder.
+    let has_founder =
+        own.vote.is_some() || states().any(|it| it.is_elected() || it.cluster.is_some());
+    let difference = agreement.problem().filter(|_| !has_founder);
+    let conflict = election::takeover_conflict(own, peers).or(obstacle.connection);
+    let is_blocked = conflict.is_some() || difference.is_some() && agreement.is_undecided();
+    let (problem, back) = (difference.or(conflict), way_back(own));
+    let phase = match spare {
+        _ if !own.is_ready => TakeoverPhase::Verifying,
+        _ if own.etcd.last.is_some() && (missing == 0 || has_founder) => TakeoverPhase::Converting,
+        Some(_) => TakeoverPhase::Forwarding,
+        None => TakeoverPhase::Paused,
+    };
+    let next_step = match spare {
+        _ if !own.is_ready => "wait for this member to verify its data".into(),
+        None if is_blocked && missing == 0 && !has_founder => {
+            format!("resolve the problem, or {back}")
+        }
+        _ if missing == 0 || has_founder => obstacle
+            .reason
+            .unwrap_or("wait for the other members".into()),
+        Some(_) if is_blocked => "resolve the problem before you replace another member".into(),
+        Some(_) if missing == 1 => {
+            "replace one more voter; writes then pause until hstore has taken over".into()
+        }
+        Some(0) => format!("replace {missing} more voters together; etcd stops with the first"),
+        Some(_) => "replace the next member".into(),
+        None => {
+            format!("there is no quorum: start hstore on {missing} more of the voters, or {back}")
+        }
     };
     Takeover {
         phase,
         voters: own.listed_voters,
-        on_etcd: names(on_etcd),
+        on_etcd: names(on_etcd()),
         tolerated_failures: spare.unwrap_or(0),
         next_step,
         problem,
@@ -146,7 +133,8 @@ pub(super) fn running(
         (
             TakeoverPhase::Complete,
             format!(
-                "to inspect that data, run hstore-server restore on {ETCD_KEPT}/; then move that directory away"
+                "either copy may be the right one: inspect {ETCD_KEPT}/ with hstore-server restore, \
+                 and then move it away"
             ),
         )
     };

@@ -64,6 +64,10 @@ pub(super) struct EtcdLog {
     pub(super) compared: Option<BTreeSet<u64>>,
     /// Whether each member with a common revision has the same data, by etcd's ID.
     pub(super) verdicts: BTreeMap<u64, bool>,
+    /// Its revisions at `commit_index` and at the end of its log.
+    pub(super) revisions: (i64, i64),
+    /// The revision that each voter had applied when it sent a hash as etcd.
+    pub(super) etcd_revisions: BTreeMap<u64, i64>,
 }
 
 impl EtcdLog {

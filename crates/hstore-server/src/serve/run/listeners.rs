@@ -51,7 +51,6 @@ impl Listeners {
             sends_etcd_snapshots: settings.sends_etcd_snapshots,
             uses_bcrypt: settings.uses_bcrypt,
             is_plaintext_only: settings.urls.is_client_plain(),
-            ..ApiOptions::default()
         };
         let mut this = Listeners {
             clients: CancellationToken::new(),

@@ -269,7 +269,7 @@ impl Operator<'_> {
         if aborted == 0 {
             return Ok(());
         }
-        let mut members = self.running(etcd);
+        let members = self.running(etcd);
         if self.is_majority(members.len()) {
             // The members that remain fenced lack these writes.
             for &index in &members {

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
 use hstore_harness::fleet::{Fleet, SharedNode, eventually};
@@ -19,7 +19,7 @@ use super::clients::REQUEST_TIMEOUT;
 
 pub(super) struct RemovedMember {
     pub(super) node: SharedNode,
-    files: BTreeMap<PathBuf, SystemTime>,
+    files: BTreeMap<PathBuf, (i64, i64)>,
 }
 
 impl RemovedMember {
@@ -75,14 +75,15 @@ impl RemovedMember {
 }
 
 /// Omits the lock file, which hstore creates before it reads the directory.
-fn modification_times(dir: &Path) -> Result<BTreeMap<PathBuf, SystemTime>> {
+fn modification_times(dir: &Path) -> Result<BTreeMap<PathBuf, (i64, i64)>> {
     let mut times = BTreeMap::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
             times.extend(modification_times(&path)?);
         } else if !path.ends_with("LOCK") {
-            times.insert(path.clone(), path.metadata()?.modified()?);
+            let file = path.metadata()?;
+            times.insert(path, (file.mtime(), file.mtime_nsec()));
         }
     }
     Ok(times)

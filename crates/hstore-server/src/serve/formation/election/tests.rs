@@ -38,8 +38,22 @@ pub(super) fn peer(state: State) -> Peer {
 #[test]
 fn member_fences_only_with_confirmed_data_and_a_peer_that_reaches_it() {
     type Change = fn(&mut State, &mut State, &mut Vec<Peer>);
-    let cases: [(Change, &str); 8] = [
+    let cases: [(Change, &str); 11] = [
         (|_, _, _| {}, "Fence"),
+        (
+            |_, other, _| other.etcd.revisions = (5, 5),
+            "to confirm the data",
+        ),
+        (
+            |_, other, _| {
+                (other.etcd.revisions, other.etcd.etcd_revisions) = ((5, 5), [(2, 4)].into());
+            },
+            "Fence",
+        ),
+        (
+            |_, other, _| other.etcd.etcd_revisions.extend([(2, 1)]),
+            "disagree",
+        ),
         (
             |_, other, _| other.etcd.compared = Some([].into()),
             "1 of etcd's 3",
@@ -50,11 +64,11 @@ fn member_fences_only_with_confirmed_data_and_a_peer_that_reaches_it() {
         ),
         (
             |_, other, _| other.etcd.verdicts.clear(),
-            "at which to compare the data of m1",
+            "to confirm the data",
         ),
         (
             |_, other, _| other.etcd.verdicts.extend([(2, false)]),
-            "Run etcd on all members",
+            "run etcd on all members",
         ),
         (
             |_, other, _| other.etcd.verdicts.extend([(0, false), (2, false)]),
@@ -65,7 +79,7 @@ fn member_fences_only_with_confirmed_data_and_a_peer_that_reaches_it() {
                 more.push(peer(State {
                     is_ready: false,
                     ..member(2, 3, ETCD)
-                }))
+                }));
             },
             "m2 to verify",
         ),
@@ -102,7 +116,7 @@ fn member_waits_beside_a_peer_that_does_not_match() {
     let cases: [(Source, Source, Change, &str); 14] = [
         (ETCD, Source::Empty, supports, "1 of etcd's 3"),
         (ETCD, Source::Etcd { cluster: 8 }, |_| {}, "1 of etcd's 3"),
-        (ETCD, ETCD, |it| it.is_ready = false, "1 of etcd's 3"),
+        (ETCD, ETCD, |it| it.is_ready = false, "m1 to verify"),
         (ETCD, ETCD, |it| it.etcd.member = 0, "the same etcd member"),
         (ETCD, Source::Empty, runs, "a cluster with other data"),
         (ETCD, ETCD, |it| it.etcd.member = 9, "1 of etcd's 3"),
