@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use hstore_core::auth::{AUTH_BYTES_MAX, AuthRefusal, TokenKey};
@@ -27,6 +27,8 @@ use crate::{Error, schema};
 
 /// The size of sequential reads, and the interval of progress reports.
 pub(crate) const READ_BYTES: u64 = 256 << 10;
+/// The records that a conversion passes to its writing thread at once.
+const BATCH_BYTES: usize = 4 << 20;
 /// The newest value of etcd's schema version that is known.
 const STORAGE_VERSION_MAX: (u32, u32) = (3, 7);
 
@@ -210,13 +212,50 @@ impl EtcdSnapshot {
         )
     }
 
-    /// Like [`EtcdSnapshot::restore`], with any writer.
+    /// Like [`EtcdSnapshot::restore`], with any writer. That runs on a second thread, because a
+    /// takeover pauses writes meanwhile.
     #[doc(hidden)]
     pub fn write(
         &self,
         mut writer: InitialSnapshotWriter,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<PathBuf, Error> {
+        std::thread::scope(|scope| {
+            let (sender, batches) = mpsc::sync_channel::<Vec<Record>>(0);
+            let writing = scope.spawn(|| {
+                batches
+                    .into_iter()
+                    .flatten()
+                    .try_for_each(|it| writer.push(&it))
+            });
+            let (mut batch, mut bytes) = (Vec::new(), 0);
+            let send = move |batch| {
+                sender
+                    .send(batch)
+                    .map_err(|_| self.database.source.unsupported("the writer has failed"))
+            };
+            let read = self.read_records(progress, |record| {
+                bytes += size_of::<Record>() + record.key.len() + record.value.len();
+                batch.push(record);
+                if bytes < BATCH_BYTES {
+                    return Ok(());
+                }
+                bytes = 0;
+                send(std::mem::take(&mut batch))
+            });
+            let read = read.and_then(move |()| send(batch));
+            // The writer's error explains why sending has failed.
+            writing.join().expect("the writer does not panic")?;
+            read
+        })?;
+        Ok(writer.finish()?.0)
+    }
+
+    fn read_records(
+        &self,
+        progress: &mut dyn FnMut(Progress),
+        mut visit: impl FnMut(Record) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let compacted = self.contents.compacted;
         for_each_record(
             &self.database,
@@ -225,7 +264,7 @@ impl EtcdSnapshot {
             progress,
             |record, _pair| {
                 if !record.key.is_empty() {
-                    writer.push(record)?;
+                    visit(record.clone())?;
                 }
                 Ok(())
             },
@@ -238,10 +277,10 @@ impl EtcdSnapshot {
         let mut advance = reporter("converting the WAL", total_bytes, progress);
         for (key, stored) in &self.replayed {
             let (key, value, meta) = (key.clone(), stored.value.read()?, stored.meta);
-            writer.push(&Record { key, value, meta })?;
+            visit(Record { key, value, meta })?;
             advance(stored.value.len);
         }
-        Ok(writer.finish()?.0)
+        Ok(())
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::{join_all, try_join_all};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hstore_import::EtcdMember;
 use hstore_proto::etcdserverpb::{Member, StatusResponse};
 use hstore_term::{CommandError, ErrorCode, command_error, phrase};
@@ -139,8 +140,10 @@ impl Cluster {
             // These reads are linearizable and start later, so lag cannot explain a lower revision.
             let reached = revisions().await?.into_iter().map(|it| it.min(revision));
             self.require_equal("revision", reached)?;
-            let hashes = clients().map(|it| it.hash(if is_latest { 0 } else { revision }));
-            let hashes = match try_join_all(hashes).await {
+            // A hash delays the member's writes, so the others must stay free to serve them.
+            let hashes =
+                stream::iter(clients()).then(|it| it.hash(if is_latest { 0 } else { revision }));
+            let hashes: Vec<_> = match hashes.try_collect().await {
                 Err(error) if error.code == ErrorCode::Compacted => continue,
                 hashes => hashes?,
             };

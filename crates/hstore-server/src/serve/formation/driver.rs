@@ -188,9 +188,11 @@ impl Formation<'_> {
                     self.serve_clients().await?;
                 }
             }
-            self.compare(&BTreeMap::new()).await;
             let reason =
                 reason.filter(|_| !is_takeover || self.obstacle.1.elapsed() > probes::INTERVAL);
+            if reason.is_some() && self.member.state.reaches_majority {
+                self.compare(&BTreeMap::new()).await;
+            }
             rounds.next(reason, probes::ELECTION_INTERVAL).await;
         }
     }
@@ -209,15 +211,15 @@ impl Formation<'_> {
     async fn verify(&mut self, peers: &[Peer]) -> Result<(), CommandError> {
         self.report(peers, None);
         let own = &self.member.state;
-        // Once etcd has lost its quorum, its revision stays, and it can hash while this member reads.
-        let is_stopped = own.listed_voters.saturating_sub(peers.len() + 1) < own.majority();
+        let states = peers.iter().map(|it| &it.state).chain([own]);
+        let replaced = states.filter(|it| own.etcd.voters.contains(&it.etcd.member));
+        // A hash blocks etcd's writes, so it is requested only once etcd has lost its quorum.
+        let is_stopped = own.listed_voters.saturating_sub(replaced.count()) < own.majority();
         let hashes = is_stopped.then(|| self.etcd_peers.current_hashes());
         block_in_place(|| self.member.verify(self.start))?;
-        let known = match hashes {
-            Some(hashes) => hashes.await.unwrap_or_default(),
-            None => BTreeMap::new(),
-        };
-        self.compare(&known).await;
+        if let Some(hashes) = hashes {
+            self.compare(&hashes.await.unwrap_or_default()).await;
+        }
         Ok(())
     }
 
@@ -237,13 +239,16 @@ impl Formation<'_> {
         }
         self.has_diverged |= own.etcd.data.diverged.contains(&own.etcd.member);
         let connection = self.connection_failure(peers).filter(|_| own.is_ready);
-        let mut obstacle = Obstacle { reason, connection };
-        if obstacle != self.obstacle.0 {
-            self.obstacle = (obstacle.clone(), Instant::now());
+        let obstacle = Obstacle { reason, connection };
+        if !obstacle.is_like(&self.obstacle.0) {
+            self.obstacle = (obstacle, Instant::now());
         }
-        if self.obstacle.1.elapsed() < OBSTACLE_TIME {
-            obstacle = Obstacle::default();
-        }
+        let has_lasted = self.obstacle.1.elapsed() >= OBSTACLE_TIME;
+        let obstacle = if has_lasted {
+            self.obstacle.0.clone()
+        } else {
+            Obstacle::default()
+        };
         let runs_etcd = |url: &str| self.etcd_peers.up_at(url).is_some();
         self.replaced.retain(|url| !runs_etcd(url));
         self.replaced
@@ -267,7 +272,7 @@ impl Formation<'_> {
             let is_dialed = match peers.iter().find(|peer| peer.address == *address) {
                 Some(peer) => {
                     peer.lists_this_node
-                        || peer.state.reaches_majority
+                        || peer.state.has_compared(&self.member.state)
                         || peer.state.cluster.is_some()
                 }
                 None if self.etcd_peers.up_at(address).is_some() => is_dialed_by_etcd,
@@ -323,10 +328,7 @@ impl Formation<'_> {
             .settings
             .memory_bytes
             .or(node.options.sources.memory_bytes);
-        // A diverged member fails its health check, so that a rollout stops while etcd has a quorum.
-        if !self.has_diverged
-            && let Some(forwarder) = self.member.forwarder(node.security, memory_bytes)
-        {
+        if let Some(forwarder) = self.member.forwarder(node.security, memory_bytes) {
             api = api.with_forwarder(forwarder, node.settings.connections_max);
             tracing::info!("ready to serve client requests, by forwarding them to etcd");
             node.supervisor.forwarding().await;

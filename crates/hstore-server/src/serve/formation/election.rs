@@ -368,11 +368,7 @@ fn electorate<'a>(own: &'a State, peers: &'a [Peer]) -> impl Iterator<Item = &'a
         let is_same = if own.is_takeover() || state.is_takeover() {
             state.source == own.source
                 && state.etcd.voters == own.etcd.voters
-                && state
-                    .etcd
-                    .compared
-                    .as_ref()
-                    .is_none_or(|it| it.contains(&own.own.id))
+                && state.has_compared(own)
         } else {
             has_same_token(own, state)
         };

@@ -77,12 +77,21 @@ pub(super) fn waiting(
 }
 
 /// Why a member without a cluster makes no progress.
-#[derive(Clone, Default, PartialEq)]
+#[derive(Clone, Default)]
 pub(super) struct Obstacle {
     /// The election's reason for waiting.
     pub(super) reason: Option<String>,
     /// A connection between members that does not work.
     pub(super) connection: Option<String>,
+}
+
+impl Obstacle {
+    /// Ignores the error of the connection, which varies from one attempt to the next.
+    pub(super) fn is_like(&self, other: &Obstacle) -> bool {
+        let [own_link, other_link] =
+            [self, other].map(|it| it.connection.as_ref()?.split(": ").next());
+        self.reason == other.reason && own_link == other_link
+    }
 }
 
 fn way_back(own: &State) -> &'static str {

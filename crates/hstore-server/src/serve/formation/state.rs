@@ -144,6 +144,14 @@ impl State {
         matches!(self.source, Source::Etcd { .. })
     }
 
+    /// Returns whether this member has received the responses of `other`.
+    pub(super) fn has_compared(&self, other: &State) -> bool {
+        self.etcd
+            .compared
+            .as_ref()
+            .is_none_or(|it| it.contains(&other.own.id))
+    }
+
     pub(super) fn is_elected(&self) -> bool {
         self.vote.as_ref() == Some(&self.own)
     }

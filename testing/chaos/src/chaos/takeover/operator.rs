@@ -292,9 +292,7 @@ impl Operator<'_> {
         if self.is_majority(replaced.len() - usize::from(self.faulty.is_some())) {
             self.check_serving(replaced, Stage::Identified).await
         } else if self.is_majority(self.fleet.nodes.len() - replaced.len()) {
-            // A member that knows that it has diverged does not forward.
-            let mut members = self.plan.order.clone();
-            members.retain(|index| self.faulty != Some((*index, Fault::Diverged)));
+            let members = self.plan.order.clone();
             self.check_serving(members, Stage::Unchanged).await
         } else {
             self.check_waiting(&replaced).await

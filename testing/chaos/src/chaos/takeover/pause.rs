@@ -42,9 +42,9 @@ pub(super) async fn run(programs: &Programs, options: &Options) -> Result<()> {
         ..programs.etcd_fleet(MEMBERS)
     };
     for position in (0..MEMBERS).cycle().take(options.rounds as usize) {
-        for (name, program) in [("hstore", &programs.hstore), ("etcd", &programs.etcd)] {
-            let fleet = Fleet::start(&config).await?;
-            fill(&fleet, keys).await?;
+        let fleet = Fleet::start(&config).await?;
+        fill(&fleet, keys).await?;
+        for (name, program) in [("etcd", &programs.etcd), ("hstore", &programs.hstore)] {
             let [first, second, third] = measure(&fleet, program, position).await?;
             let memory = peak_megabytes(&fleet)?;
             check_count(&fleet, keys).await?;
@@ -59,12 +59,18 @@ pub(super) async fn run(programs: &Programs, options: &Options) -> Result<()> {
 
 async fn fill(fleet: &Fleet, keys: u64) -> Result<()> {
     let client = pinned(&fleet.connections[0], ClientId(0), DEADLINE);
+    // A value repeats only far beyond the block that hstore compresses.
+    let mut values = vec![0_u8; KEYS_PER_TXN as usize * VALUE_BYTES];
+    rand::fill(&mut values[..]);
     for batch in 0..keys / KEYS_PER_TXN {
-        let puts = (0..KEYS_PER_TXN).map(|number| {
-            let mut value = vec![0_u8; VALUE_BYTES];
-            rand::fill(&mut value[..]);
-            Operation::Put(kv::put(format!("{PREFIX}{batch:06}/{number:02}"), value))
-        });
+        let puts =
+            values
+                .chunks(VALUE_BYTES)
+                .map(<[u8]>::to_vec)
+                .zip(0..)
+                .map(|(value, number)| {
+                    Operation::Put(kv::put(format!("{PREFIX}{batch:06}/{number:02}"), value))
+                });
         client
             .send(Call::Txn(kv::unconditional(puts.collect())))
             .await?;

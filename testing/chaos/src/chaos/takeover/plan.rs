@@ -191,7 +191,11 @@ fn steps(rng: &mut StdRng, members: usize, kills_at_fence: bool) -> Vec<Step> {
 fn steps_with_faulty_member(rng: &mut StdRng, members: usize, fault: Fault) -> Vec<Step> {
     let (majority, is_diverged) = (members / 2 + 1, fault == Fault::Diverged);
     let faulty_at = rng.random_range(1..=if is_diverged { members } else { majority });
-    let healed_at = rng.random_range(majority..=members.min(majority + 1));
+    let mut healed_at = rng.random_range(majority..=members.min(majority + 1));
+    if (members, faulty_at) == (3, 2) {
+        // The first member is outdated, so only the faulty one can confirm the third's data.
+        healed_at = faulty_at;
+    }
     let (mut plan, mut sound) = (Vec::new(), 0);
     for replaced in 1..=members {
         let action = if replaced == faulty_at {

@@ -53,6 +53,8 @@ impl RemovedMember {
         .await?;
         let is_stopped = is_down || node.lock().await.exits_within(DEADLINE).await;
         ensure!(is_stopped, "the removed etcd member keeps running");
+        // The removed member may have been the leader.
+        fleet.healthy_leader(DEADLINE).await?;
         let files = modification_times(&node.lock().await.data())?;
         Ok(RemovedMember { node, files })
     }
