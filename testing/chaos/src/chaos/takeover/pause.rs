@@ -26,7 +26,7 @@ const KEYS_PER_TXN: u64 = 100;
 /// How long the load runs before the first member stops, and after each is healthy.
 const HOLD: Duration = Duration::from_secs(2);
 
-/// Prints a Markdown table with one row per cluster.
+/// Prints a Markdown table with two rows per cluster: the control, and then the takeover.
 pub(super) async fn run(programs: &Programs, options: &Options) -> Result<()> {
     let keys = u64::from(options.megabytes) * 1_000_000 / VALUE_BYTES as u64;
     println!(

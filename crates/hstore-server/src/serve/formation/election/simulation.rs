@@ -321,7 +321,7 @@ impl World {
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("SEEDS").map_or(300, |count| count.parse().unwrap())
+    0..std::env::var("SEEDS").map_or(500, |count| count.parse().unwrap())
 }
 
 #[test]
