@@ -20,7 +20,7 @@ use crate::serve::EtcdData;
 
 /// The pause of a takeover, divided by the time that the rehearsal takes to verify, convert and
 /// load the data.
-const PAUSE_FACTOR: f64 = 1.3;
+const PAUSE_FACTOR: f64 = 1.4;
 
 const DIR_PREFIX: &str = "hstore-rehearsal-";
 const DIR_HINT: &str = "choose another directory with --temp-dir";
