@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 
 use crate::connection_limit::InFlightGuard;
 use crate::memory::Charge;
-use crate::methods::{METHOD_COUNT, is_stream};
+use crate::methods::{METHODS, Method};
 use crate::usage::SharedMeter;
 
 /// The label values of the gRPC status codes, indexed by code.
@@ -46,8 +46,8 @@ const HANDLING_BOUNDS: [f64; 11] = [
 ];
 
 /// Indexed like the gRPC method table.
-pub(crate) static CALLS: [MethodMetrics; METHOD_COUNT] =
-    [const { MethodMetrics::new() }; METHOD_COUNT];
+pub(crate) static CALLS: [MethodMetrics; METHODS.len()] =
+    [const { MethodMetrics::new() }; METHODS.len()];
 
 #[derive(Debug)]
 pub(crate) struct MethodMetrics {
@@ -72,14 +72,14 @@ impl MethodMetrics {
     }
 }
 
-pub(crate) fn record_received(method: usize, bytes: usize) {
-    CALLS[method].received_bytes.add(bytes as u64);
+pub(crate) fn record_received(method: &'static Method, bytes: usize) {
+    CALLS[method.index].received_bytes.add(bytes as u64);
 }
 
 /// Records the metrics of an in-flight RPC. If dropped early, it counts the RPC as canceled.
 #[derive(Debug)]
 pub(crate) struct CallMeter {
-    method: usize,
+    method: &'static Method,
     /// `None` for a stream.
     started_at: Option<Instant>,
     ended: bool,
@@ -88,9 +88,9 @@ pub(crate) struct CallMeter {
 }
 
 impl CallMeter {
-    pub(crate) fn begin(method: usize, headers: &HeaderMap) -> CallMeter {
-        let is_stream = is_stream(method);
-        CALLS[method].started.add_one();
+    pub(crate) fn begin(method: &'static Method, headers: &HeaderMap) -> CallMeter {
+        let is_stream = method.streams_responses();
+        CALLS[method.index].started.add_one();
         versions::record(is_stream, headers);
         CallMeter {
             method,
@@ -109,7 +109,7 @@ impl CallMeter {
 
     /// Records the response size and status code.
     pub(crate) fn finish(mut self, bytes: usize, code: Code) {
-        CALLS[self.method].sent_bytes.add(bytes as u64);
+        CALLS[self.method.index].sent_bytes.add(bytes as u64);
         self.end(code);
     }
 
@@ -118,7 +118,7 @@ impl CallMeter {
             return;
         }
         self.ended = true;
-        let meter = &CALLS[self.method];
+        let meter = &CALLS[self.method.index];
         meter.handled[code as usize].add_one();
         if let Some(started_at) = self.started_at {
             meter.seconds.record(started_at.elapsed());
@@ -181,7 +181,7 @@ impl MeteredBody {
     /// Returns whether the whole response already occupies memory, as that of a unary RPC does.
     pub(crate) fn is_buffered(&self) -> bool {
         match &self.call {
-            Some(call) => !is_stream(call.method),
+            Some(call) => !call.method.streams_responses(),
             None => http_body::Body::size_hint(&self.body).lower() > 0,
         }
     }
@@ -231,7 +231,7 @@ impl http_body::Body for MeteredBody {
             match &frame {
                 Some(Ok(frame)) => {
                     if let Some(data) = frame.data_ref() {
-                        CALLS[call.method].sent_bytes.add(data.len() as u64);
+                        CALLS[call.method.index].sent_bytes.add(data.len() as u64);
                         if let Some(usage) = &this.usage {
                             usage.lock().sent(data.len());
                         }

@@ -12,7 +12,7 @@ use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Code, Status};
 
-use crate::grpc::{KEEP_ALIVE_PATH, WATCH_PATH};
+use crate::methods::Method;
 
 /// A longer detail is cut, because it travels in a header.
 const DETAIL_BYTES_MAX: usize = 2048;
@@ -20,7 +20,7 @@ const DETAIL_BYTES_MAX: usize = 2048;
 /// Returns the error of a node that will serve `path` soon. etcd's clients would give up their
 /// watches and keep-alives on the usual text, "no leader", and reconnect on any other.
 pub(crate) fn not_serving_yet(path: &str, reason: &str, takeover: Option<Takeover>) -> Status {
-    let text = if [WATCH_PATH, KEEP_ALIVE_PATH].contains(&path) {
+    let text = if Method::find(path).is_some_and(Method::streams_requests) {
         "hstore: the member is not ready"
     } else {
         status::text(ErrorCode::NoQuorum)

@@ -43,6 +43,8 @@ mod trace;
 mod watch;
 
 pub use client::ClientId;
+#[doc(hidden)]
+pub use concurrency::ClaimWriter;
 pub use concurrency::{Claim, ClaimError, ClaimKind, ClaimLease, GrantedClaim, Observation};
 pub use config::{KeepHistory, NodeConfig, ResponseLimits};
 pub use damage::Damage;

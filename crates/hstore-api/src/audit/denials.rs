@@ -17,7 +17,7 @@ use tonic::Status;
 use super::fields::{self, text};
 use super::files::Kind;
 use super::{AuditLog, Auditor};
-use crate::methods::input_type;
+use crate::methods::Method;
 
 /// The metadata in which the error of a keep-alive stream names its lease.
 const LEASE: &str = "hstore-lease";
@@ -29,16 +29,16 @@ pub(crate) type RequestSlot = Arc<OnceLock<Bytes>>;
 #[derive(Clone, Copy)]
 pub(crate) enum Target<'a> {
     Unknown,
-    /// The index of a method, and its encoded request.
-    Message(usize, &'a Bytes),
+    /// A method and its encoded request.
+    Message(&'static Method, &'a Bytes),
     /// The key and the range end of a watch.
     Keys(&'a [Bytes; 2]),
     /// The path of an HTTP request, without the query.
     Path(&'a str),
 }
 
-impl Target<'_> {
-    pub(crate) fn in_slot(method: usize, slot: &RequestSlot) -> Target<'_> {
+impl<'a> Target<'a> {
+    pub(crate) fn in_slot(method: &'static Method, slot: &'a RequestSlot) -> Target<'a> {
         slot.get()
             .map_or(Target::Unknown, |request| Target::Message(method, request))
     }
@@ -68,7 +68,7 @@ impl Auditor {
         let mut request: Map<_, _> = match target {
             Target::Unknown => Map::new(),
             Target::Message(method, request) => {
-                fields::of_request(input_type(method), request, false)
+                fields::of_request(&method.descriptor().input(), request, false)
             }
             Target::Keys([key, end]) => field("key", key)
                 .into_iter()

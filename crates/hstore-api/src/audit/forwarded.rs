@@ -13,16 +13,16 @@ use serde_json::Map;
 use tonic::{Code, Status};
 
 use super::files::Kind;
-use super::{ALARM, AUTHENTICATE, AuditLog, OK, fields, is_denial, is_recorded};
-use crate::auth::access::{ACCESS_TABLE, method_index};
+use super::{AuditLog, OK, fields, is_denial};
 use crate::grpc::framing::is_grpc;
+use crate::methods::{Audit, Method};
 
 /// A call that has been sent to etcd. It is recorded when it is dropped.
 pub(crate) struct ForwardedCall {
     log: Arc<AuditLog>,
     access: Access,
     address: SocketAddr,
-    method: Option<usize>,
+    method: Option<&'static Method>,
     error: Option<ErrorCode>,
 }
 
@@ -37,7 +37,7 @@ impl ForwardedCall {
             log: Arc::clone(log),
             access: caller.access.clone(),
             address,
-            method: method_index(method),
+            method: Method::find(method),
             error: Some(ErrorCode::OutcomeUnknown),
         }
     }
@@ -68,15 +68,17 @@ impl ForwardedCall {
 
 impl Drop for ForwardedCall {
     fn drop(&mut self) {
-        let Some(index) = self.method else { return };
-        let (path, _level) = ACCESS_TABLE[index];
+        let Some(&Method { path, audit, .. }) = self.method else {
+            return;
+        };
         // Health checks list the alarms, which only the request would tell from a change.
-        let is_wanted = is_recorded(index) && path != ALARM || self.error.is_some_and(is_denial);
+        let is_wanted =
+            !matches!(audit, Audit::Denials | Audit::Alarm) || self.error.is_some_and(is_denial);
         // Any failure may come from a caller without credentials.
         if !is_wanted || self.error.is_some() && !self.log.admit_failure() {
             return;
         }
-        let is_change = self.error.is_none() && path != AUTHENTICATE;
+        let is_change = self.error.is_none() && audit != Audit::Login;
         let kind = if is_change {
             Kind::Changes
         } else {

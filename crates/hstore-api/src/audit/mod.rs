@@ -33,19 +33,9 @@ pub(crate) use self::denials::{RequestSlot, Target, is_denial, name_lease};
 pub(crate) use self::files::AuditLog;
 use self::files::Kind;
 pub(crate) use self::forwarded::ForwardedCall;
-use crate::auth::access::{ACCESS_TABLE, AccessLevel, only_inspects};
+pub(crate) use self::writes::WriteAuditor;
 use crate::auth::identity::{identify, token_header, token_only};
-use crate::methods::input_type;
-
-const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
-const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
-const ENROLL: &str = "/hstore.v1.Discovery/Enroll";
-
-/// Frequent housekeeping, which would push the other changes out of the log.
-const HOUSEKEEPING: [&str; 2] = [
-    "/etcdserverpb.KV/Compact",
-    "/etcdserverpb.Maintenance/Defragment",
-];
+use crate::methods::{AccessLevel, Audit, Method};
 
 const OK: &str = "ok";
 
@@ -126,13 +116,17 @@ impl Auditor {
     }
 
     /// Starts to follow a gRPC call.
-    pub(crate) fn begin(self: &Arc<Auditor>, method: usize, headers: &HeaderMap) -> PendingCall {
+    pub(crate) fn begin(
+        self: &Arc<Auditor>,
+        method: &'static Method,
+        headers: &HeaderMap,
+    ) -> PendingCall {
         PendingCall {
             auditor: Arc::clone(self),
             method,
             token: token_header(headers).cloned(),
             // The call may end the credentials that it uses.
-            recorded: is_recorded(method).then(|| self.principal(headers)),
+            recorded: (method.audit != Audit::Denials).then(|| self.principal(headers)),
             request: Arc::default(),
         }
     }
@@ -159,16 +153,6 @@ impl Auditor {
     }
 }
 
-/// Returns whether every call of a method is recorded, and not only its denials.
-fn is_recorded(method: usize) -> bool {
-    match ACCESS_TABLE[method] {
-        (path, AccessLevel::Backup | AccessLevel::Root) => {
-            !only_inspects(path) && !HOUSEKEEPING.contains(&path)
-        }
-        (path, _) => [ALARM, AUTHENTICATE, ENROLL].contains(&path),
-    }
-}
-
 /// Returns the principal that a record names, which may be the user of a refused certificate.
 pub(crate) fn principal(
     caller: &Caller,
@@ -187,15 +171,18 @@ impl AuditLog {
     pub(crate) async fn record_in_standby(
         &self,
         caller: (&Principal, Option<SocketAddr>),
-        path: &str,
+        method: &Method,
         error: Option<&Status>,
     ) {
+        let path = method.path;
         match error.map(|error| status::read(error).code) {
             Some(code) if self.admit_failure() => {
                 self.record(Kind::Access, caller, path, code.as_str(), Map::new());
             }
             Some(_omitted) => {}
-            None if path == AUTHENTICATE => self.record(Kind::Access, caller, path, OK, Map::new()),
+            None if method.audit == Audit::Login => {
+                self.record(Kind::Access, caller, path, OK, Map::new())
+            }
             None => {
                 self.record(Kind::Changes, caller, path, OK, Map::new());
                 self.flush().await;
@@ -244,7 +231,7 @@ impl AuditLog {
 /// A gRPC call that has not returned. If it is dropped, its result is recorded as unknown.
 pub(crate) struct PendingCall {
     auditor: Arc<Auditor>,
-    method: usize,
+    method: &'static Method,
     token: Option<HeaderValue>,
     /// The caller, if every call of the method is recorded.
     recorded: Option<Principal>,
@@ -264,7 +251,7 @@ impl PendingCall {
             headers,
         ) && let Some(error) = error
         {
-            let (path, _) = ACCESS_TABLE[self.method];
+            let path = self.method.path;
             let target = Target::in_slot(self.method, &self.request);
             self.auditor
                 .denied(path, &token_only(self.token.take()), &error, target);
@@ -279,13 +266,19 @@ impl PendingCall {
         let Some(request) = self.request.get() else {
             return false;
         };
-        let (path, level) = ACCESS_TABLE[self.method];
-        let is_failure = error.is_some_and(|code| is_denial(code) || level == AccessLevel::Anyone);
+        let Method {
+            path,
+            access,
+            audit,
+            ..
+        } = *self.method;
+        let is_failure = error.is_some_and(|code| is_denial(code) || access == AccessLevel::Anyone);
         if is_failure && !self.auditor.log.admit_failure() {
             return true;
         }
-        let mut details = fields::of_request(input_type(self.method), request, !is_failure);
-        if path == ALARM && !is_failure && !details.contains_key("action") {
+        let mut details =
+            fields::of_request(&self.method.descriptor().input(), request, !is_failure);
+        if audit == Audit::Alarm && !is_failure && !details.contains_key("action") {
             // This lists the alarms.
             return true;
         }
@@ -293,14 +286,14 @@ impl PendingCall {
             // A rejected value may be a misplaced secret.
             details.clear();
         }
-        if path == AUTHENTICATE {
+        if audit == Audit::Login {
             let name = details
                 .remove("name")
                 .and_then(|name| name.as_str().map(Arc::from));
             let user = |name| Principal::User(Identity::new(name, Proof::OtherCertificate));
             principal = name.map_or(Principal::Nobody, user);
         }
-        let kind = if is_failure || path == AUTHENTICATE {
+        let kind = if is_failure || audit == Audit::Login {
             Kind::Access
         } else {
             Kind::Changes

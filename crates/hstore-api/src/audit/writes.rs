@@ -1,4 +1,4 @@
-//! Records the puts, deletes, transactions and changes that touch `audit-prefixes`.
+//! Records the writes that touch `audit-prefixes`.
 
 use std::sync::Arc;
 
@@ -16,9 +16,14 @@ use serde_json::{Map, Value, json};
 use super::fields::text;
 use super::files::Kind;
 use super::{Auditor, OK};
+use crate::methods::Method;
 
 /// Further writes of one transaction are only counted.
 const WRITES_MAX: usize = 256;
+
+/// Records the writes of one call.
+#[derive(Clone, Debug)]
+pub(crate) struct WriteAuditor(Arc<Auditor>, &'static Method);
 
 /// A write that has been submitted. If it is dropped, its result is recorded as unknown.
 pub(crate) struct PendingWrite {
@@ -39,49 +44,40 @@ enum Writes {
 }
 
 impl Auditor {
-    /// Returns whether any writes are recorded.
-    pub(crate) fn records_writes(&self) -> bool {
+    /// Returns `None` if no writes are recorded.
+    pub(crate) fn for_writes(self: &Arc<Auditor>, method: &'static Method) -> Option<WriteAuditor> {
         let settings = self.settings.borrow();
-        settings
-            .options()
-            .get(AUDIT_PREFIXES.name)
-            .is_some_and(|prefixes| prefixes != OFF)
+        let prefixes = settings.options().get(AUDIT_PREFIXES.name)?;
+        (prefixes != OFF).then(|| WriteAuditor(Arc::clone(self), method))
     }
+}
 
+impl WriteAuditor {
     /// Starts to follow a command, if it writes keys.
     pub(crate) fn begin_command(
-        self: Arc<Auditor>,
+        self,
         principal: &Principal,
         command: &Command,
     ) -> Option<PendingWrite> {
-        let (action, writes) = match command {
-            Command::Put(put) => ("KV/Put", Writes::Put(put.key.clone())),
-            Command::Delete(delete) => ("KV/DeleteRange", Writes::Delete(delete.keys.clone())),
-            Command::Txn(txn) => ("KV/Txn", Writes::of_txn(txn)),
+        let writes = match command.without_options() {
+            Command::Put(put) => Writes::Put(put.key.clone()),
+            Command::Delete(delete) => Writes::Delete(delete.keys.clone()),
+            Command::Txn(txn) => Writes::of_txn(txn),
             _ => return None,
         };
-        Some(self.begin_write(principal, action, writes))
+        Some(self.begin(principal, writes))
     }
 
     /// Starts to follow a change of `key`.
-    pub(crate) fn begin_change(
-        self: Arc<Auditor>,
-        principal: &Principal,
-        key: Bytes,
-    ) -> PendingWrite {
-        self.begin_write(principal, "Functions/Change", Writes::Put(key))
+    pub(crate) fn begin_change(self, principal: &Principal, key: Bytes) -> PendingWrite {
+        self.begin(principal, Writes::Put(key))
     }
 
-    fn begin_write(
-        self: Arc<Auditor>,
-        principal: &Principal,
-        action: &'static str,
-        writes: Writes,
-    ) -> PendingWrite {
+    fn begin(self, principal: &Principal, writes: Writes) -> PendingWrite {
         PendingWrite {
-            auditor: self,
+            auditor: self.0,
             principal: principal.clone(),
-            action,
+            action: self.1.path,
             writes: Some(writes),
         }
     }

@@ -14,6 +14,7 @@
 use std::time::Duration;
 
 use hstore_core::auth::{Auth, AuthRefusal, Principal};
+use hstore_core::id::ClusterId;
 use hstore_node::Node;
 use hstore_proto::status;
 use hstore_tls::Caller;
@@ -24,9 +25,9 @@ use tonic::codegen::http::HeaderMap;
 use super::identity::{
     TokenError, credential, has_newer_token, identify, identify_as, now_s, parse, token_header,
 };
-use crate::auth::access::{AccessLevel, is_diagnostic};
 use crate::deadline::{TIMEOUT_DEFAULT, deadlines};
 use crate::errors::node_error;
+use crate::methods::{AccessLevel, Method};
 
 /// How long to try catching up before a denial becomes final. Without quorum, it cannot succeed.
 const RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,19 +51,28 @@ pub(crate) enum Deferral {
     Denied(Status),
 }
 
+impl Deferral {
+    /// Returns the error of a request for which waiting did not help.
+    pub(crate) fn into_denial(self) -> Status {
+        match self {
+            Deferral::Denied(status) => status,
+            _ => TokenError::FutureRevision.status(),
+        }
+    }
+}
+
 /// Authorizes a gRPC call. Waiting for recovery comes first, because a call that was authorized
 /// before the node caught up could otherwise be served from the newer state.
 pub(crate) fn check_method(
     node: &Node,
-    path: &str,
-    level: AccessLevel,
+    method: &Method,
     caller: &Caller,
     headers: &HeaderMap,
 ) -> Verdict {
-    if level != AccessLevel::Anyone && !node.is_recovered() && !is_diagnostic(path) {
+    if method.needs_current_state() && !node.is_recovered() {
         return Verdict::Defer(Deferral::Recovering);
     }
-    check(node, level, caller, headers)
+    check(node, method.access, caller, headers)
 }
 
 /// Authorizes a request against the locally applied state.
@@ -88,20 +98,21 @@ pub(crate) fn check(
     if !auth.is_enabled() && has_newer_token(headers, &auth) {
         return Verdict::Defer(Deferral::NewerToken);
     }
-    match decide(node, &auth, level, caller, headers) {
+    match decide(node.cluster_id(), &auth, level, caller, headers) {
         Ok(()) => Verdict::Allow,
         Err(deferral) => Verdict::Defer(deferral),
     }
 }
 
-fn decide(
-    node: &Node,
+/// Identifies the caller in `auth`, and checks that it has `level`.
+pub(crate) fn decide(
+    cluster: ClusterId,
     auth: &Auth,
     level: AccessLevel,
     caller: &Caller,
     headers: &HeaderMap,
 ) -> Result<(), Deferral> {
-    match identify(caller, headers, node.cluster_id(), auth) {
+    match identify(caller, headers, cluster, auth) {
         Ok(principal) => check_level(auth, level, &principal)
             .map_err(|refusal| Deferral::Denied(auth_error(refusal))),
         Err(TokenError::FutureRevision) => Err(Deferral::NewerToken),
@@ -142,12 +153,7 @@ pub(crate) async fn recheck(
             Deferral::Denied(status) => status,
         });
     }
-    decide(node, &node.auth(), level, caller, headers).map_err(|deferral| match deferral {
-        Deferral::NewerToken | Deferral::Recovering | Deferral::RecoveringAuth => {
-            TokenError::FutureRevision.status()
-        }
-        Deferral::Denied(status) => status,
-    })
+    decide(node.cluster_id(), &node.auth(), level, caller, headers).map_err(Deferral::into_denial)
 }
 
 /// Catches up to the commit index and checks that `principal` has the root role. Membership changes

@@ -7,6 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use hstore_core::auth::Auth;
+use hyper::HeaderMap;
+use tonic::Status;
+
+use super::identity::{TokenError, now_s, parse, token_header};
 use super::token::Token;
 
 /// At this number of tokens, the half that was used least recently is forgotten.
@@ -27,8 +32,18 @@ impl IdleTokens {
         }
     }
 
-    /// Records the use of a token that has been verified. Returns `false` if it was idle too long.
-    pub(crate) fn touch(&self, token: &Token, now_s: u64) -> bool {
+    /// Records the use of a request's verified token, or rejects it if it was idle too long.
+    pub(crate) fn check(&self, auth: &Auth, headers: &HeaderMap) -> Result<(), Status> {
+        let token = token_header(headers)
+            .filter(|_| auth.is_enabled())
+            .and_then(parse);
+        match token {
+            Some(token) if !self.touch(&token, now_s()) => Err(TokenError::Invalid.status()),
+            _ => Ok(()),
+        }
+    }
+
+    fn touch(&self, token: &Token, now_s: u64) -> bool {
         let Some((issued_s, id)) = token.claimed_issue() else {
             return true;
         };

@@ -4,7 +4,6 @@
 //! `authorize` checks one against the other. Permissions on keys are checked later, against the
 //! state that the request sees: see `machine/authorize.rs` in `hstore-core`.
 
-pub(crate) mod access;
 pub(crate) mod authorize;
 pub(crate) mod identity;
 pub(crate) mod idle;

@@ -16,51 +16,35 @@ use hstore_proto::status;
 use hstore_tls::{Access, Caller, Port};
 use tonic::Status;
 
-use crate::auth::access::{AccessLevel, controls_access, is_diagnostic, only_inspects};
 use crate::errors::{not_enrolled, not_serving_yet, tls_required, with_remedy};
+use crate::methods::{AccessLevel, Class, Method, Ports};
 use crate::options::{ApiOptions, FORMING};
 
-const DISCOVERY: &str = "/hstore.v1.Discovery/";
-
-/// The methods that a joining node or a member in standby calls on the peer port.
-const PEER_METHODS: [&str; 4] = [
-    "/hstore.v1.Cluster/AddMember",
-    "/hstore.v1.Cluster/AllocateNode",
-    "/hstore.v1.Cluster/Describe",
-    "/hstore.v1.Standby/FollowCluster",
-];
-
-/// Rejects a call to `path` that `caller` on `port` may not make.
+/// Rejects a call of `method` that `caller` on `port` may not make.
 pub(super) fn check(
     port: Port,
     caller: &Caller,
     options: &ApiOptions,
-    (path, level): (&str, AccessLevel),
+    method: &Method,
 ) -> Result<(), Status> {
-    let access = &caller.access;
+    let (access, path) = (&caller.access, method.path);
     if matches!(access, Access::Plaintext) {
         return Err(tls_required());
     }
-    if caller.revocation_error().is_some()
-        && !(is_diagnostic(path) && (level == AccessLevel::User || only_inspects(path)))
-    {
-        check_revocation_list(caller, level)?;
+    if method.class != Class::Diagnostic {
+        check_revocation_list(caller, method.access)?;
     }
-    if path.starts_with(DISCOVERY) {
+    if method.ports == Ports::Open {
         return Ok(());
     }
-    if port == Port::Peer && !PEER_METHODS.contains(&path) {
+    if port == Port::Peer && method.ports == Ports::Client {
         let detail = format!("this is a peer port; send {path} to the client port");
         return Err(status::failure(ErrorCode::InvalidArgument, detail));
     }
     if matches!(access, Access::Enrolling { .. }) {
         return Err(not_enrolled());
     }
-    if port != Port::Peer
-        && options.is_forming()
-        && level != AccessLevel::Anyone
-        && !is_diagnostic(path)
-    {
+    if port != Port::Peer && options.is_forming() && method.needs_current_state() {
         return Err(not_serving_yet(path, FORMING, None));
     }
     Ok(())
@@ -91,14 +75,13 @@ pub(super) fn check_management(
     node: &Node,
     caller: &Caller,
     options: &ApiOptions,
-    (path, level): (&str, AccessLevel),
+    method: &Method,
 ) -> Result<(), Status> {
     let Access::User(name) = &caller.access else {
         return Ok(());
     };
     let security = &options.security;
-    if level != AccessLevel::Root
-        || !controls_access(path)
+    if method.class != Class::Security
         || security.trust().is_none()
         || !security.uses_tls(Port::Client)
     {

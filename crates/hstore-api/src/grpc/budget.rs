@@ -27,6 +27,7 @@ pub(super) use self::messages::{MessageBody, MessageLimits};
 pub(crate) use self::stream_buffer::StreamBuffer;
 use crate::call_metrics;
 use crate::memory::{Budget, Charge};
+use crate::methods::Method;
 use crate::request_body::{RequestBody, RequestBodyError};
 
 /// The amount by which an encoded message may exceed the request size limit, as in etcd.
@@ -73,8 +74,8 @@ pub(crate) enum BodySource {
 #[derive(Debug)]
 pub(super) struct BoundedBody {
     source: BodySource,
-    /// The index of the method whose metrics count the received bytes.
-    method: Option<usize>,
+    /// The method whose metrics count the received bytes.
+    method: Option<&'static Method>,
     /// `None` for a long-lived stream.
     limits: Option<BodyLimits>,
 }
@@ -105,7 +106,7 @@ impl BoundedBody {
     }
 
     /// Records received bytes in the metrics of `method`.
-    pub(super) fn metered(self, method: usize) -> BoundedBody {
+    pub(super) fn metered(self, method: &'static Method) -> BoundedBody {
         BoundedBody {
             method: Some(method),
             ..self

@@ -16,10 +16,11 @@ use tonic::codegen::http::{HeaderMap, HeaderName};
 use tonic::{Request, Response, Status};
 
 use super::RequestedOptions;
-use crate::audit::Auditor;
+use crate::audit::{Auditor, WriteAuditor};
 use crate::auth::identity::{TokenError, identify};
 use crate::deadline::{TIMEOUT_DEFAULT, deadlines};
 use crate::memory::Account;
+use crate::methods::Method;
 use crate::usage::Client;
 
 // Statics avoid parsing the header names for every RPC.
@@ -47,7 +48,7 @@ pub(super) struct CallContext {
     /// Whether to fail instead of waiting when there is no leader.
     pub(super) needs_leader: bool,
     /// Set while the audit log records writes.
-    pub(super) auditor: Option<Arc<Auditor>>,
+    pub(super) auditor: Option<WriteAuditor>,
 }
 
 impl CallContext {
@@ -70,11 +71,15 @@ impl CallContext {
             timeout,
         )?;
         call.options = request.extensions().get().cloned();
-        Ok(call.audited_by(&connection.auditor))
+        Ok(call.audited_by(&connection.auditor, attached::<_, &Method>(request)?))
     }
 
-    pub(super) fn audited_by(mut self, auditor: &Arc<Auditor>) -> CallContext {
-        self.auditor = auditor.records_writes().then(|| Arc::clone(auditor));
+    pub(super) fn audited_by(
+        mut self,
+        auditor: &Arc<Auditor>,
+        method: &'static Method,
+    ) -> CallContext {
+        self.auditor = auditor.for_writes(method);
         self
     }
 
@@ -149,8 +154,12 @@ pub(super) struct Connection {
 
 /// Returns the connection that the dispatcher attached to `request`.
 pub(super) fn connection<T>(request: &Request<T>) -> Result<&Arc<Connection>, Status> {
-    let connection = request.extensions().get();
-    connection.ok_or_else(|| status::failure(ErrorCode::Internal, "the request has no caller"))
+    attached(request)
+}
+
+fn attached<T, E: Send + Sync + 'static>(request: &Request<T>) -> Result<&E, Status> {
+    let found = request.extensions().get();
+    found.ok_or_else(|| status::failure(ErrorCode::Internal, "the request has no caller"))
 }
 
 /// Builds the request of a plaintext caller, for calling a service without the dispatcher.
@@ -165,6 +174,9 @@ pub(super) fn direct<T>(node: &Node, message: T) -> Request<T> {
     };
     let mut request = Request::new(message);
     request.extensions_mut().insert(Arc::new(connection));
+    request
+        .extensions_mut()
+        .insert(Method::find("/etcdserverpb.KV/Txn").unwrap());
     request
 }
 

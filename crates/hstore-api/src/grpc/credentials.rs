@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use hstore_core::auth::{CredentialsCommand, PasswordDigest, ROOT_USER, TokenKey};
 use hstore_core::error::ErrorCode;
-use hstore_core::proposal::{Command, Proposal};
 use hstore_core::version::ClusterVersion;
-use hstore_node::Node;
 use hstore_proto::hstore::v1::credentials_server::Credentials;
 use hstore_proto::hstore::v1::revoke_credentials_request::Target;
 use hstore_proto::hstore::v1::{
@@ -21,6 +19,7 @@ use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
 
 use super::call::{CallContext, RpcResult};
+use super::propose::propose_credentials;
 use super::trust::TrustService;
 use crate::audit::{AuditLog, name_credential};
 use crate::auth::authorize::require_root;
@@ -131,7 +130,7 @@ impl Credentials for CredentialsService {
                 ));
             }
         };
-        submit(&self.trust.node, &call, command).await?;
+        propose_credentials(&self.trust.node, &call, command).await?;
         Ok(Response::new(RevokeCredentialsResponse {}))
     }
 
@@ -145,7 +144,7 @@ impl Credentials for CredentialsService {
             return Err(status::failure(ErrorCode::AuthNotEnabled, detail));
         }
         let key = TokenKey(rand::random());
-        submit(node, &call, CredentialsCommand::RotateKey { key }).await?;
+        propose_credentials(node, &call, CredentialsCommand::RotateKey { key }).await?;
         Ok(Response::new(RotateSigningKeyResponse {}))
     }
 
@@ -172,22 +171,4 @@ impl Credentials for CredentialsService {
             audit_log_error: self.audit_log.error().unwrap_or_default(),
         }))
     }
-}
-
-/// Proposes a command. It has no request ID, because a repeated call generates other secrets.
-pub(super) async fn submit(
-    node: &Node,
-    call: &CallContext,
-    command: CredentialsCommand,
-) -> Result<(), Status> {
-    let proposal = Proposal::new(
-        call.principal.clone(),
-        Command::Credentials(Box::new(command)),
-    );
-    let submitted = Box::pin(node.submit(proposal, call.deadline)).await;
-    let (_header, outcome) = submitted.map_err(node_error)?;
-    outcome
-        .result
-        .map(drop)
-        .map_err(|refusal| status::refused(&refusal))
 }

@@ -22,20 +22,20 @@ use super::budget::{
 };
 use super::call::Connection;
 use super::kv::KvService;
+use super::metering::CallUsage;
 use super::response_future::ResponseFuture;
-use super::services::{ApiContext, REFLECTION_PATH, ServiceFuture, Services};
+use super::services::{ApiContext, ServiceFuture, Services};
 use super::stream_guard::guard;
-use super::{admission, cluster_id, gzip, metering};
+use super::{admission, cluster_id, gzip};
 use crate::audit::{AuditLog, Auditor, RequestSlot, Target, is_denial};
-use crate::auth::access::{self, AccessLevel};
 use crate::auth::authorize::{Verdict, access_lost, check, check_method, recheck};
-use crate::auth::identity::{self, TokenError};
+use crate::auth::identity;
 use crate::auth::idle::IdleTokens;
 use crate::call_metrics::CallMeter;
 use crate::memory::{
     Account, Budget, CALL_BYTES, Charge, Pools, Purpose, STREAM_BYTES, header_bytes,
 };
-use crate::methods::{elements_max, is_stream};
+use crate::methods::{AccessLevel, Audit, Method, ServedBy, Shape, elements_max};
 use crate::options::ApiOptions;
 use crate::stats::StatsHistory;
 use crate::usage::Client;
@@ -43,41 +43,12 @@ use crate::usage::Client;
 /// The amount by which a request body may exceed the message size limit.
 const BODY_OVERHEAD_BYTES: usize = 64 * 1024;
 
-/// Long-lived client streams. Each message is small and few are buffered at a time, so the total
-/// body size is not limited.
-const CLIENT_STREAMS: [&str; 4] = [
-    KEEP_ALIVE_PATH,
-    WATCH_PATH,
-    REFLECTION_PATH,
-    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
-];
-
-pub(crate) const KEEP_ALIVE_PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-
-pub(crate) const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
-
-/// The unary methods that wait for as long as the client likes.
-const WAITING_CALLS: [&str; 2] = ["/v3electionpb.Election/Campaign", "/v3lockpb.Lock/Lock"];
-
 /// The size and time limits for reading a denied request, which only the audit log needs.
 const DENIED_BYTES_MAX: usize = 16 * 1024;
 const DENIED_WAIT: Duration = Duration::from_millis(100);
 
-/// The method that never responds.
-const KILL_PATH: &str = "/hstore.v1.Node/Kill";
-
 /// The factor by which a text (JSON) request may exceed the protobuf body size limit.
 const TEXT_FACTOR: usize = 2;
-
-/// The etcd methods that a learner serves, as in etcd. Range must be serializable.
-const SERVED_BY_LEARNERS: [&str; 3] = [
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.Maintenance/Snapshot",
-    "/etcdserverpb.Maintenance/Status",
-];
-
-/// The path prefixes of etcd's services. Learners serve all other services without restriction.
-const ETCD_SERVICES: [&str; 3] = ["/etcdserverpb.", "/v3electionpb.", "/v3lockpb."];
 
 /// Routes the gRPC requests of one caller to services and charges them to the memory budget.
 #[derive(Clone)]
@@ -96,7 +67,7 @@ struct Shared {
     idle_tokens: Option<IdleTokens>,
     setting_descriptions: Vec<(&'static str, &'static str)>,
     message_bytes_max: usize,
-    /// The body size limit for all methods except `CLIENT_STREAMS`.
+    /// The body size limit for methods with one request. A stream buffers few at a time.
     body_bytes_max: usize,
 }
 
@@ -195,27 +166,26 @@ impl Dispatcher {
     /// and tracing, and makes a preliminary authorization decision.
     pub(super) fn start_call(
         &self,
-        method: usize,
+        method: &'static Method,
         headers: &HeaderMap,
     ) -> Result<StartedCall, Status> {
-        let (path, level) = access::ACCESS_TABLE[method];
         let caller = self.caller();
-        admission::check(self.port(), caller, self.options(), (path, level))?;
-        if !is_served_by_learners(path) && self.node().is_learner() {
+        admission::check(self.port(), caller, self.options(), method)?;
+        if method.served_by == ServedBy::Voters && self.node().is_learner() {
             let detail = "this node is a learner";
             return Err(status::failure(ErrorCode::NotForLearners, detail));
         }
         cluster_id::check(headers, self.node().cluster_id())?;
         // A node with a hung disk reports no leader, but still forwards renewals.
-        let is_forwarded = path == KEEP_ALIVE_PATH && self.node().disk_problem().is_some();
+        let is_forwarded = method.shape == Shape::Renewals && self.node().disk_problem().is_some();
         // The Watch service makes this check itself, after waiting out an election.
-        if path != WATCH_PATH && !is_forwarded {
+        if method.shape != Shape::Watches && !is_forwarded {
             super::call::check_leader(headers, self.node())?;
         }
         let mut call = CallMeter::begin(method, headers);
         let mut trace_mode = TraceMode::Off;
-        if let Some(traced) = otlp::begin(path, headers) {
-            trace_mode = if is_stream(method) {
+        if let Some(traced) = otlp::begin(method.path, headers) {
+            trace_mode = if method.streams_responses() {
                 let trace = traced.request_trace();
                 call = call.with_trace(traced);
                 TraceMode::Stream(trace)
@@ -223,7 +193,7 @@ impl Dispatcher {
                 TraceMode::Unary(traced)
             };
         }
-        let verdict = check_method(self.node(), path, level, caller, headers);
+        let verdict = check_method(self.node(), method, caller, headers);
         Ok(StartedCall {
             call,
             trace_mode,
@@ -257,12 +227,8 @@ impl Dispatcher {
         if level == AccessLevel::Anyone {
             return Ok(());
         }
-        if let Some(idle) = &self.shared.idle_tokens
-            && self.node().auth().is_enabled()
-            && let Some(token) = identity::token_header(headers).and_then(identity::parse)
-            && !idle.touch(&token, identity::now_s())
-        {
-            return Err(TokenError::Invalid.status());
+        if let Some(idle) = &self.shared.idle_tokens {
+            idle.check(&self.node().auth(), headers)?;
         }
         self.account().trust();
         Ok(())
@@ -354,7 +320,7 @@ impl Dispatcher {
 
     /// Authorizes and serves an RPC.
     pub(crate) fn handle(&self, request: http::Request<BodySource>) -> ResponseFuture {
-        let Some(method) = access::method_index(request.uri().path()) else {
+        let Some(method) = Method::find(request.uri().path()) else {
             return ResponseFuture::ready(unknown_method(request.uri().path()));
         };
         let StartedCall {
@@ -368,7 +334,7 @@ impl Dispatcher {
         let audit = self.auditor().begin(method, request.headers());
         let started = match verdict {
             Verdict::Allow => {
-                let accepted = self.accept(access::ACCESS_TABLE[method].1, request.headers());
+                let accepted = self.accept(method.access, request.headers());
                 self.dispatch(accepted, method, request, audit.request_slot())
             }
             Verdict::Defer(_) => {
@@ -383,16 +349,16 @@ impl Dispatcher {
     /// Dispatches an RPC once the node has caught up and authorized it.
     fn dispatch_deferred(
         &self,
-        method: usize,
+        method: &'static Method,
         request: http::Request<BodySource>,
         verdict: Verdict,
         request_slot: RequestSlot,
     ) -> Result<ServiceFuture, Status> {
         let charge = Charge::new(self.budget(), CALL_BYTES + header_bytes(request.headers()))?;
-        let (dispatcher, (_, level)) = (self.clone(), access::ACCESS_TABLE[method]);
+        let dispatcher = self.clone();
         Ok(Box::pin(async move {
             let authorized = dispatcher
-                .authorize(level, request.headers(), verdict)
+                .authorize(method.access, request.headers(), verdict)
                 .await;
             drop(charge);
             match dispatcher.dispatch(authorized, method, request, request_slot) {
@@ -406,12 +372,11 @@ impl Dispatcher {
     fn refuse(
         &self,
         error: Status,
-        method: usize,
+        method: &'static Method,
         source: BodySource,
         request_slot: RequestSlot,
     ) -> Result<ServiceFuture, Status> {
-        let (path, _) = access::ACCESS_TABLE[method];
-        if !is_denial(status::read(&error).code) || CLIENT_STREAMS.contains(&path) {
+        if !is_denial(status::read(&error).code) || method.streams_requests() {
             return Err(error);
         }
         let Ok(charge) = Charge::new(self.budget(), CALL_BYTES) else {
@@ -439,19 +404,19 @@ impl Dispatcher {
     fn dispatch(
         &self,
         authorized: Result<(), Status>,
-        method: usize,
+        method: &'static Method,
         mut request: http::Request<BodySource>,
         request_slot: RequestSlot,
     ) -> Result<ServiceFuture, Status> {
-        let (path, level) = access::ACCESS_TABLE[method];
+        let (path, level) = (method.path, method.access);
         let authorized = authorized.and_then(|()| {
-            admission::check_management(self.node(), self.caller(), self.options(), (path, level))
+            admission::check_management(self.node(), self.caller(), self.options(), method)
         });
         if let Err(error) = authorized {
             return self.refuse(error, method, request.into_body(), request_slot);
         }
-        let usage = metering::begin(self, method, &mut request)?;
-        let is_long = is_long(method);
+        let usage = CallUsage::begin(self.node(), &self.connection, method, &mut request)?;
+        let is_long = method.is_long();
         let (budget, base) = if is_long {
             (self.account().budget(Purpose::Stream), STREAM_BYTES)
         } else {
@@ -460,7 +425,7 @@ impl Dispatcher {
         let charge = Arc::new(Charge::new(budget, base + header_bytes(request.headers()))?);
         let token = || identity::token_only(identity::token_header(request.headers()).cloned());
         // A watch stream ends by itself, after it has canceled its watches.
-        let is_guarded = is_long && path != WATCH_PATH;
+        let is_guarded = is_long && method.shape != Shape::Watches;
         let guarded = is_guarded.then(|| {
             let lost = access_lost(self.node().clone(), level, self.caller().clone(), token());
             (
@@ -468,9 +433,9 @@ impl Dispatcher {
                 token(),
             )
         });
-        let exit = (path == KILL_PATH).then(|| (Arc::clone(self.auditor()), token()));
+        let exit = (method.audit == Audit::Exit).then(|| (Arc::clone(self.auditor()), token()));
 
-        let is_streaming = CLIENT_STREAMS.contains(&path);
+        let is_streaming = method.streams_requests();
         let messages = Arc::new(Charge::empty(if is_streaming {
             budget
         } else {
@@ -482,7 +447,11 @@ impl Dispatcher {
             body_bytes: (!is_streaming).then_some(self.shared.body_bytes_max),
             elements: self.elements_max(),
         };
-        let mut request = gzip::decompress(self, request);
+        let mut request =
+            gzip::decompress(request, self.budget(), self.message_bytes_max(), |source| {
+                self.buffer_stream(source)
+            });
+        request.extensions_mut().insert(method);
         request.extensions_mut().insert(Arc::clone(&messages));
         request
             .extensions_mut()
@@ -562,38 +531,7 @@ fn instrument(trace_mode: TraceMode, inner: ServiceFuture) -> ServiceFuture {
     }
 }
 
-/// Returns whether a call of `method` lasts as long as the client likes.
-pub(super) fn is_long(method: usize) -> bool {
-    is_stream(method) || WAITING_CALLS.contains(&access::ACCESS_TABLE[method].0)
-}
-
-fn is_served_by_learners(path: &str) -> bool {
-    SERVED_BY_LEARNERS.contains(&path) || !ETCD_SERVICES.iter().any(|name| path.starts_with(name))
-}
-
 fn unknown_method(path: &str) -> http::Response<Body> {
     let detail = format!("unknown method {path}");
     status::failure(ErrorCode::Unsupported, detail).into_http()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn learners_serve_etcd_subset_and_all_hstore_methods() {
-        let served = [
-            "/etcdserverpb.KV/Range",
-            "/etcdserverpb.Maintenance/Status",
-            "/hstore.v1.Cluster/Describe",
-        ];
-        for path in served {
-            assert!(is_served_by_learners(path), "{path}");
-        }
-        let paths = access::ACCESS_TABLE.iter().map(|(path, _)| *path);
-        for path in paths.filter(|path| ETCD_SERVICES.iter().any(|name| path.starts_with(name))) {
-            let is_served = SERVED_BY_LEARNERS.contains(&path);
-            assert_eq!(is_served_by_learners(path), is_served, "{path}");
-        }
-    }
 }

@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status};
 use super::call::{CallContext, RpcResult, leader_lost, until_error};
 use super::lock::{acquire, claim_error, claim_lease, request_reservation};
 use super::metering::CallUsage;
+use super::propose::claim_writer;
 use super::render;
 use crate::errors::{invalid_request, node_error};
 
@@ -96,7 +97,8 @@ impl Election for ElectionService {
         };
         validate::put(&put, &self.limits).map_err(invalid_request)?;
         let token = Revision(leader.rev);
-        let proclaimed = self.node.proclaim(
+        let writer = claim_writer(&self.node, &call);
+        let proclaimed = writer.proclaim(
             &call.principal,
             put.key,
             token,
@@ -165,8 +167,7 @@ impl Election for ElectionService {
         };
         validate::delete(&delete, &self.limits).map_err(invalid_request)?;
         let token = Revision(leader.rev);
-        let resigned = self
-            .node
+        let resigned = claim_writer(&self.node, &call)
             .resign(&call.principal, &leader.key, token, call.deadline)
             .await;
         let header = resigned.map_err(|error| election_error(&error))?;

@@ -11,7 +11,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use hstore_http2::RequestHead;
 use hstore_proto::etcdserverpb::request_op::Request as Op;
 use hstore_proto::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse};
@@ -23,22 +23,21 @@ use tonic::{Code, Status};
 use super::call::CallContext;
 use super::dispatch::{Dispatcher, StartedCall, TraceMode};
 use super::framing::{self, ENCODING, PREFIX_BYTES};
-use super::functions::{CHANGE_PATH, handle_change};
+use super::functions::handle_change;
 use super::kv::KvService;
 use super::metered_kv::keys_of;
-use super::metering::is_health_check;
+use super::metering;
 use crate::audit::Target;
-use crate::auth::access::{self, AccessLevel};
 use crate::call_metrics::{self, MeteredBody};
 use crate::deadline::TIMEOUT_DEFAULT;
 use crate::memory::{CALL_BYTES, Charge, FAST_CALL_BYTES, header_bytes};
-use crate::methods::{decoded_bytes, input_type};
+use crate::methods::{Method, decoded_bytes};
 use crate::usage::Meter;
 
 /// A decoded request that qualifies for the fast path.
 pub(crate) struct FastCall {
     dispatcher: Dispatcher,
-    method: usize,
+    method: &'static Method,
     head: Arc<RequestHead>,
     request: KvRequest,
     /// The request body, for the record of a denial.
@@ -76,9 +75,7 @@ impl FastCall {
         head: &Arc<RequestHead>,
         body: &Bytes,
     ) -> Option<FastCall> {
-        let path = head.uri.path();
-        let method = path.strip_prefix("/etcdserverpb.KV/");
-        let method = method.or_else(|| (path == CHANGE_PATH).then_some("Change"))?;
+        let method = Method::find(head.uri.path())?;
         let message_bytes = framing::declared_len(body)?;
         if !framing::is_grpc(&head.headers)
             || head.headers.contains_key(&ENCODING)
@@ -87,25 +84,29 @@ impl FastCall {
         {
             return None;
         }
-        let index = access::method_index(path)?;
         let mut bytes = FAST_CALL_BYTES + header_bytes(&head.headers) + body.len();
-        // The other requests have no lists.
-        if method == "Txn" {
-            bytes += decoded_bytes(
-                input_type(index),
-                &body[PREFIX_BYTES..],
-                dispatcher.elements_max(),
-            )
-            .ok()?;
-        }
+        let message = body.slice(PREFIX_BYTES..);
+        let etcd = |op: Op| (!keys_of(&op).1).then_some(KvRequest::Etcd(op));
+        // Key ranges are left to tonic, because the size of their response is unbounded.
+        let decode: &dyn Fn(Bytes) -> Option<KvRequest> = match method.path {
+            "/etcdserverpb.KV/DeleteRange" => &|it| etcd(Op::RequestDeleteRange(decoded(it)?)),
+            "/etcdserverpb.KV/Put" => &|it| etcd(Op::RequestPut(decoded(it)?)),
+            "/etcdserverpb.KV/Range" => &|it| etcd(Op::RequestRange(decoded(it)?)),
+            "/etcdserverpb.KV/Txn" => {
+                // The other requests have no lists.
+                let kind = method.descriptor().input();
+                bytes += decoded_bytes(&kind, &message, dispatcher.elements_max()).ok()?;
+                &|it| etcd(Op::RequestTxn(decoded(it)?))
+            }
+            "/hstore.v1.Functions/Change" => &|it| decoded(it).map(KvRequest::Change),
+            _other => return None,
+        };
         let charge = Charge::new(dispatcher.budget(), bytes).ok()?;
-        let mut message = body.clone();
-        message.advance(PREFIX_BYTES);
         Some(FastCall {
             dispatcher: dispatcher.clone(),
-            method: index,
+            method,
             head: Arc::clone(head),
-            request: decode(method, message)?,
+            request: decode(message)?,
             body: body.clone(),
             charge,
         })
@@ -142,7 +143,7 @@ impl FastCall {
             // Pin the future here, or each await site would reserve space for a copy of it.
             let handler = pin!(async {
                 dispatcher
-                    .authorize(AccessLevel::Keys, headers, verdict)
+                    .authorize(method.access, headers, verdict)
                     .await?;
                 let kv = dispatcher.kv();
                 let call =
@@ -150,7 +151,8 @@ impl FastCall {
                 // Moved, since a borrowed variable would keep its space in the future.
                 let (request, call, mut meter) = admit(&dispatcher, method, request, call)?;
                 meter.add_bytes(body.len());
-                let result = handle(request, kv, call.audited_by(dispatcher.auditor())).await;
+                let result =
+                    handle(request, kv, call.audited_by(dispatcher.auditor(), method)).await;
                 let bytes = result.as_ref().map_or(0, KvResponse::framed_len);
                 meter.add_bytes(bytes);
                 meter.finish(result.as_ref().map_or_else(Status::code, |_| Code::Ok));
@@ -242,41 +244,28 @@ impl FastResponse {
     }
 }
 
-/// Decodes a request. Returns `None` for other methods, malformed messages and key ranges, whose
-/// response size is unbounded.
-fn decode(method: &str, message: Bytes) -> Option<KvRequest> {
-    let request = match method {
-        "DeleteRange" => Op::RequestDeleteRange(Message::decode(message).ok()?),
-        "Put" => Op::RequestPut(Message::decode(message).ok()?),
-        "Range" => Op::RequestRange(Message::decode(message).ok()?),
-        "Txn" => Op::RequestTxn(Message::decode(message).ok()?),
-        "Change" => return Message::decode(message).ok().map(KvRequest::Change),
-        _other => return None,
-    };
-    let (_key, is_range) = keys_of(&request);
-    (!is_range).then_some(KvRequest::Etcd(request))
+fn decoded<M: Message + Default>(message: Bytes) -> Option<M> {
+    M::decode(message).ok()
 }
 
 /// Starts to measure a request, unless it exceeds its user's rate.
 fn admit(
     dispatcher: &Dispatcher,
-    method: usize,
+    method: &'static Method,
     request: KvRequest,
     call: CallContext,
 ) -> Result<(KvRequest, CallContext, Box<Meter>), Status> {
-    let path = Some(access::ACCESS_TABLE[method].0);
-    let mut meter = Box::new(Meter::new(
-        dispatcher.client(),
-        call.principal.clone(),
-        path,
-    ));
+    let principal = call.principal.clone();
+    let mut meter = Box::new(metering::meter(dispatcher.client(), method, principal));
     meter.key = match &request {
         KvRequest::Change(change) => change.key.clone(),
         KvRequest::Etcd(op) => keys_of(op).0.clone(),
     };
-    if !matches!(&request, KvRequest::Etcd(Op::RequestRange(range)) if is_health_check(range)) {
-        meter.admit()?;
-    }
+    let read = match &request {
+        KvRequest::Etcd(Op::RequestRange(range)) => Some(range),
+        _ => None,
+    };
+    metering::admit(&mut meter, method.cost, read)?;
     Ok((request, call, meter))
 }
 

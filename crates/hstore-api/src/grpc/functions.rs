@@ -12,7 +12,6 @@ use hstore_proto::hstore::v1::{
     ListFunctionsRequest, ListFunctionsResponse, RemoveFunctionRequest, RemoveFunctionResponse,
 };
 use hstore_proto::{convert, status};
-use hstore_telemetry::metrics::PROPOSALS_FAILED;
 use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
@@ -20,9 +19,8 @@ use tonic::{Request, Response, Status};
 use super::call::{CallContext, RpcResult};
 use super::idempotency;
 use super::metering::CallUsage;
+use super::propose::propose_change;
 use crate::errors::node_error;
-
-pub(super) const CHANGE_PATH: &str = "/hstore.v1.Functions/Change";
 
 /// The number of bytes that are hashed before other tasks may run.
 const DIGEST_CHUNK_BYTES: usize = 64 * 1024;
@@ -40,40 +38,18 @@ pub(super) async fn handle_change(
     call: CallContext,
     request: ChangeRequest,
 ) -> Result<ChangeResponse, Status> {
-    let (id, options) = idempotency::for_change(node, &call, &request).await?;
+    let options = idempotency::for_change(node, &call, &request).await?;
     let function = request.function.map(convert::change::function);
     let (Some(function), Some(query)) = (function, convert::change::query(request.query)) else {
         let cause = "the function is missing, or the function or the query is unknown";
         return Err(status::failure(ErrorCode::InvalidArgument, cause));
     };
-    let audit = call
-        .auditor
-        .map(|auditor| auditor.begin_change(&call.principal, request.key.clone()));
     let patch = match &function {
         Function::MergePatch(patch) | Function::JsonPatch(patch) => Some(patch.clone()),
         _ => None,
     };
     let change = Change::new(request.key, function, query);
-    let result = node
-        .change_with(&call.principal, change, id, options, limits, call.deadline)
-        .await;
-    let result = match result {
-        Ok(result) => result.map_err(|refusal| (refusal.code(), status::refused(&refusal))),
-        Err(error) => Err((error.code(), node_error(error))),
-    };
-    if let Some(audit) = audit {
-        match &result {
-            Ok((_, Ok(outcome))) if outcome.changed => audit.applied(outcome.revision, None),
-            Ok(_unchanged) => audit.failed(ErrorCode::Conflict),
-            Err((code, _)) => audit.failed(*code),
-        }
-    }
-    let (_header, outcome) = result.map_err(|(code, status)| {
-        if code.is_retryable() || !code.definitely_not_applied() {
-            PROPOSALS_FAILED.add_one();
-        }
-        status
-    })?;
+    let outcome = propose_change(node, limits, call, change, options).await?;
     let outcome = outcome.map_err(|failure| change_error(&with_position(failure, patch)))?;
     Ok(ChangeResponse {
         revision: outcome.revision.0,

@@ -19,7 +19,6 @@ use tonic::body::Body;
 use tonic::codegen::http::Request;
 
 use super::budget::{BodySource, Reservation, StreamBuffer, too_large};
-use super::dispatch::Dispatcher;
 use super::framing::{self, ENCODING, PREFIX_BYTES};
 use crate::memory::{Budget, Charge};
 
@@ -31,8 +30,10 @@ const DECODER_BYTES: usize = 48 * 1024;
 
 /// Turns a request with gzip encoding into an uncompressed one. Others pass through unchanged.
 pub(super) fn decompress(
-    dispatcher: &Dispatcher,
     mut request: Request<BodySource>,
+    budget: &Arc<Budget>,
+    bytes_max: usize,
+    buffer: impl FnOnce(BodySource) -> StreamBuffer,
 ) -> Request<BodySource> {
     let headers = request.headers_mut();
     if headers.get(&ENCODING).is_none_or(|name| name != "gzip") {
@@ -41,9 +42,9 @@ pub(super) fn decompress(
     headers.remove(&ENCODING);
     request.map(|source| {
         let messages = Messages {
-            input: dispatcher.buffer_stream(source),
-            budget: Arc::clone(dispatcher.budget()),
-            bytes_max: dispatcher.message_bytes_max(),
+            input: buffer(source),
+            budget: Arc::clone(budget),
+            bytes_max,
         };
         let frames = stream::try_unfold(messages, |mut messages| async {
             let message = messages.next().await?;

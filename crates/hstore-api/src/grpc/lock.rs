@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 use super::call::{CallContext, RpcResult};
 use super::lease::random_lease_id;
 use super::metering::CallUsage;
-use super::propose::propose;
+use super::propose::{claim_writer, propose};
 use super::render;
 use crate::errors::{invalid_request, node_error};
 use crate::memory::Charge;
@@ -85,7 +85,8 @@ pub(super) async fn acquire(
     };
     // The name is the start of several keys that the wait needs.
     let name_bytes = 4 * claim.name.len();
-    let pending = node.claim(claim, call.client_deadline, call.needs_leader);
+    let writer = claim_writer(node, &call);
+    let pending = node.claim_through(writer, claim, call.client_deadline, call.needs_leader);
     let mut pending = pending.map_err(node_error)?;
     pending.joined().await;
     if let Some(reservation) = reservation {

@@ -21,8 +21,9 @@ use tonic::Request;
 
 use super::call::RpcResult;
 use super::kv::KvService;
-use super::metering::{CallUsage, is_health_check};
-use crate::usage::{Continuation, Meter};
+use super::metering::{CallUsage, admit};
+use crate::methods::Cost;
+use crate::usage::Continuation;
 
 /// Bounds on counting the keys that one request scans.
 const COUNTED_RANGES_MAX: usize = 8;
@@ -40,8 +41,10 @@ impl Kv for MeteredKv {
     async fn range(&self, request: Request<RangeRequest>) -> RpcResult<RangeResponse> {
         let range = request.get_ref();
         let usage = CallUsage::of(&request, &range.key);
-        if !is_health_check(range) && request.extensions().get::<Continuation>().is_none() {
-            usage.with(Meter::admit).transpose()?;
+        if request.extensions().get::<Continuation>().is_none() {
+            usage
+                .with(|meter| admit(meter, Cost::Read, Some(range)))
+                .transpose()?;
         }
         let Some(scanned) = scanned_range(range) else {
             return self.0.range(request).await;

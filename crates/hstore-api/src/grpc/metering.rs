@@ -1,51 +1,39 @@
 //! Decides which calls are measured and limited, and gives handlers access to their meter.
 
+use std::sync::Arc;
+
+use hstore_core::auth::Principal;
+use hstore_node::Node;
 use hstore_proto::etcdserverpb::RangeRequest;
 use prost::Message;
 use tonic::codegen::http;
 use tonic::{Code, Request, Status};
 
-use super::budget::BodySource;
-use super::dispatch::{Dispatcher, KEEP_ALIVE_PATH, WATCH_PATH, is_long};
-use crate::auth::access::{ACCESS_TABLE, AccessLevel, is_diagnostic};
+use super::call::Connection;
 use crate::auth::identity::{TokenError, identify};
 use crate::call_metrics::grpc_code;
-use crate::usage::{Continuation, Meter, SharedMeter};
+use crate::methods::{AccessLevel, Cost, Method};
+use crate::usage::{Client, Continuation, Meter, SharedMeter};
 
-/// Attaches a meter to an authorized request, unless that exceeds a limit.
-pub(super) fn begin(
-    dispatcher: &Dispatcher,
-    method: usize,
-    request: &mut http::Request<BodySource>,
-) -> Result<CallUsage, Status> {
-    let (path, level) = ACCESS_TABLE[method];
-    // Each watch of a stream has a meter of its own.
-    if level == AccessLevel::Anyone || path == WATCH_PATH || is_diagnostic(path) {
-        return Ok(CallUsage(None));
+/// Starts to measure an authorized call.
+pub(super) fn meter(client: &Arc<Client>, method: &Method, principal: Principal) -> Meter {
+    let is_timed = method.access != AccessLevel::Root && !method.is_long();
+    Meter::new(client, principal, is_timed.then_some(method.path))
+}
+
+/// Counts a call against the limits of its user. A read is counted once `decoded` is known.
+pub(super) fn admit(
+    meter: &mut Meter,
+    cost: Cost,
+    decoded: Option<&RangeRequest>,
+) -> Result<(), Status> {
+    match cost {
+        Cost::Free | Cost::Exempt | Cost::PerWatch => {}
+        Cost::Read if decoded.is_none_or(is_health_check) => {}
+        Cost::Read | Cost::Request => meter.admit()?,
+        Cost::Watch => meter.open_watch().and_then(|()| meter.admit())?,
     }
-    let node = dispatcher.node();
-    let principal = identify(
-        dispatcher.caller(),
-        request.headers(),
-        node.cluster_id(),
-        &node.auth(),
-    );
-    let timed = (level != AccessLevel::Root && !is_long(method)).then_some(path);
-    let mut meter = Meter::new(
-        dispatcher.client(),
-        principal.map_err(TokenError::status)?,
-        timed,
-    );
-    match path {
-        // Health checks list the alarms and read a key, so a range is admitted once it is decoded.
-        KEEP_ALIVE_PATH | "/etcdserverpb.Maintenance/Alarm" | "/etcdserverpb.KV/Range" => {}
-        "/v3electionpb.Election/Observe" => meter.open_watch().and_then(|()| meter.admit())?,
-        _ if request.extensions().get::<Continuation>().is_some() => {}
-        _ => meter.admit()?,
-    }
-    let meter = SharedMeter::new(meter);
-    request.extensions_mut().insert(meter.clone());
-    Ok(CallUsage(Some(meter)))
+    Ok(())
 }
 
 /// Returns whether `request` is the read of `etcdctl endpoint health`.
@@ -57,6 +45,28 @@ pub(crate) fn is_health_check(request: &RangeRequest) -> bool {
 pub(super) struct CallUsage(Option<SharedMeter>);
 
 impl CallUsage {
+    /// Attaches a meter to an authorized request, unless that exceeds a limit.
+    pub(super) fn begin<B>(
+        node: &Node,
+        connection: &Connection,
+        method: &Method,
+        request: &mut http::Request<B>,
+    ) -> Result<CallUsage, Status> {
+        if matches!(method.cost, Cost::Free | Cost::PerWatch) {
+            return Ok(CallUsage(None));
+        }
+        let (caller, auth) = (&connection.caller, node.auth());
+        let principal = identify(caller, request.headers(), node.cluster_id(), &auth);
+        let principal = principal.map_err(TokenError::status)?;
+        let mut meter = meter(&connection.client, method, principal);
+        if request.extensions().get::<Continuation>().is_none() {
+            admit(&mut meter, method.cost, None)?;
+        }
+        let meter = SharedMeter::new(meter);
+        request.extensions_mut().insert(meter.clone());
+        Ok(CallUsage(Some(meter)))
+    }
+
     /// Records the size and the key of `request`.
     pub(super) fn of<T: Message>(request: &Request<T>, key: &[u8]) -> CallUsage {
         let usage = CallUsage(request.extensions().get().cloned());

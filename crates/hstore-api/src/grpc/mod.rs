@@ -9,7 +9,7 @@
 //! - Every RPC has a deadline.
 //! - Every error carries a stable error code.
 //! - An RPC never buffers more than one request of bounded size, regardless of client input.
-//! - A method that is missing from `ACCESS_TABLE` cannot be called.
+//! - A method that is missing from `METHODS` cannot be called.
 
 mod admission;
 mod allocation;
@@ -64,7 +64,7 @@ mod watch;
 
 pub(crate) use admission::check_revocation_list;
 pub(crate) use budget::{BODY_TIMEOUT, BodySource, BufferedBody, StreamBuffer, timed_out};
-pub(crate) use dispatch::{Dispatcher, KEEP_ALIVE_PATH, WATCH_PATH};
+pub(crate) use dispatch::Dispatcher;
 pub(crate) use fast_path::FastCall;
 pub(crate) use idempotency::{RequestedOptions, check_idempotency_key};
 pub(crate) use kv::response_too_large;

@@ -18,7 +18,7 @@ use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Response, Streaming};
 
 use super::call::RpcResult;
-use crate::methods::{DESCRIPTOR_POOL, methods};
+use crate::methods::{DESCRIPTOR_POOL, METHODS};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReflectionService;
@@ -60,7 +60,7 @@ fn respond(query: ServerReflectionRequest) -> ServerReflectionResponse {
 }
 
 fn list_services() -> MessageResponse {
-    let names: BTreeSet<&str> = methods().iter().map(|method| method.service).collect();
+    let names: BTreeSet<&str> = METHODS.iter().map(|method| method.names().0).collect();
     let service = names.into_iter().map(|name| ServiceResponse {
         name: name.to_owned(),
     });

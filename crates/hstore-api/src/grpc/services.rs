@@ -61,12 +61,11 @@ use super::trust::TrustService;
 use super::watch::WatchService;
 use crate::audit::AuditLog;
 use crate::host_probe::HostProbe;
-use crate::methods::methods;
+use crate::methods::Method;
 use crate::options::ApiOptions;
 use crate::stats::StatsHistory;
 
-pub(super) const REFLECTION_PATH: &str =
-    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
+const REFLECTION_PATH: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
 
 /// The amount by which a lock request may exceed the key size limit.
 const LOCK_OVERHEAD_BYTES: usize = 4 * 1024;
@@ -105,7 +104,7 @@ macro_rules! entry {
     };
 }
 
-/// The services and their message size limits, by name. Every method in `ACCESS_TABLE` belongs to
+/// The services and their message size limits, by name. Every method in `METHODS` belongs to
 /// one of them.
 pub(super) struct Services(BTreeMap<&'static str, (Handler, usize)>);
 
@@ -230,14 +229,14 @@ impl Services {
         ]))
     }
 
-    /// Passes `request` to the service of the method with this index.
-    pub(super) fn call(&self, method: usize, request: Request) -> ServiceFuture {
-        self.0[methods()[method].service].0(request)
+    /// Passes `request` to the service of `method`.
+    pub(super) fn call(&self, method: &Method, request: Request) -> ServiceFuture {
+        self.0[method.names().0].0(request)
     }
 
-    /// Returns the size limit of the request messages of the method with this index.
-    pub(super) fn message_bytes_max(&self, method: usize) -> usize {
-        self.0[methods()[method].service].1
+    /// Returns the size limit of the request messages of `method`.
+    pub(super) fn message_bytes_max(&self, method: &Method) -> usize {
+        self.0[method.names().0].1
     }
 }
 

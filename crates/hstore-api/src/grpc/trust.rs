@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::call::{CallContext, RpcResult, connection};
-use super::credentials::submit;
+use super::propose::{propose_credentials, submit};
 use crate::audit::{name_credential, name_join_token};
 use crate::auth::authorize::{auth_error, require_root};
 use crate::errors::node_error;
@@ -100,7 +100,8 @@ impl v1::trust_server::Trust for TrustService {
             // A removed member had the signing key too, with which it could fetch the new CA.
             if trust.is_some_and(|trust| trust.is_rotating() && trust.is_exposed()) {
                 let key = TokenKey(rand::random());
-                submit(&self.node, &call, CredentialsCommand::RotateKey { key }).await?;
+                propose_credentials(&self.node, &call, CredentialsCommand::RotateKey { key })
+                    .await?;
             }
         }
         let take_step = |state: &mut State| {
@@ -109,7 +110,7 @@ impl v1::trust_server::Trust for TrustService {
         };
         let (version, authority) = update(&self.node, &call, take_step).await?;
         if finishes {
-            submit(
+            propose_credentials(
                 &self.node,
                 &call,
                 CredentialsCommand::RevokeOtherAuthorities { authority },
@@ -199,7 +200,7 @@ impl TrustService {
                 trust.issue_credential(user, ttl).map_err(trust_error)?;
             credential.password = password;
             let (serial, user) = (credential.id, user.into());
-            submit(
+            propose_credentials(
                 &self.node,
                 &call,
                 CredentialsCommand::Add { user, credential },
@@ -390,7 +391,7 @@ pub async fn enable_authentication(node: &Node, deadline: Instant) -> Result<(),
     ];
     for command in commands {
         let proposal = Proposal::new(Principal::Node, Command::Auth(command));
-        let (_header, outcome) = Box::pin(node.submit(proposal, deadline)).await?;
+        let (_header, outcome) = Box::pin(submit(node, None, proposal, deadline)).await?;
         match outcome.result {
             Err(refusal) if refusal.code() != ErrorCode::UserExists => {
                 let (code, reason) = (refusal.code(), refusal.to_string());

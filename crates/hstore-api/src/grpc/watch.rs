@@ -44,16 +44,15 @@ use tonic_prost::ProstDecoder;
 use self::codec::{EventBatch, WatchMessage};
 use super::budget::{MESSAGE_OVERHEAD_BYTES, MessageBody};
 use super::call::{CallContext, Connection, Credentials, await_leader, connection, leader_lost};
-use super::dispatch::WATCH_PATH;
 use super::framing::{self, ENCODING};
 use super::render;
 use super::stream_guard::error_trailers;
 use crate::audit::Target;
-use crate::auth::access::AccessLevel;
 use crate::auth::authorize::{access_lost, auth_error};
 use crate::auth::identity::{TokenError, token_header, token_only};
 use crate::errors::{node_error, translate};
 use crate::memory::{Charge, Purpose};
+use crate::methods::AccessLevel;
 use crate::usage::Meter;
 
 /// The number of queued non-event responses at which a session stops reading requests.
@@ -297,7 +296,7 @@ impl WatchSession {
     fn audit(&self, error: &Status, target: Target<'_>) {
         self.connection
             .auditor
-            .denied(WATCH_PATH, &self.credentials.headers, error, target);
+            .denied("Watch/Watch", &self.credentials.headers, error, target);
     }
 
     /// Returns the error that ends the stream in place of `error`, if a new login may rescue its

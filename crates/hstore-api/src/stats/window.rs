@@ -11,7 +11,7 @@ use hstore_telemetry::process::Stat;
 use tokio::time::Instant;
 
 use crate::call_metrics::CALLS;
-use crate::methods::{Method, UNARY, methods};
+use crate::methods::METHODS;
 
 /// The number of samples in a full window.
 const SAMPLES_MAX: usize = 11;
@@ -130,12 +130,12 @@ impl Window {
         let rate = |(index, stats): (usize, CallStats)| {
             let total = last.and_then(|last| last.calls.get(&index));
             let total = total.map_or((0, 0), |total| (total.started, total.failed));
-            let method = methods()[index];
+            let method = &METHODS[index];
             CallRate {
-                call: format!("{}/{}", method.service, method.name),
+                call: method.path[1..].to_owned(),
                 per_second: self.per_second(stats.started),
                 failed_per_second: self.per_second(stats.failed),
-                timing: is_unary(method).then(|| timing(&stats.latencies)),
+                timing: (!method.streams_responses()).then(|| timing(&stats.latencies)),
                 total: total.0,
                 failed_total: total.1,
             }
@@ -190,13 +190,9 @@ impl Window {
     }
 }
 
-fn is_unary(method: Method) -> bool {
-    method.kind == UNARY
-}
-
 fn is_unary_kv(index: usize) -> bool {
-    let method = methods()[index];
-    is_unary(method) && KV_SERVICES.contains(&method.service)
+    let method = &METHODS[index];
+    !method.streams_responses() && KV_SERVICES.contains(&method.names().0)
 }
 
 fn timing(latencies: &Latencies) -> Timing {
@@ -212,7 +208,7 @@ mod tests {
     use super::*;
 
     fn sample(seconds: u64, started: u64, failed: u64) -> Sample {
-        let index = |name: &str| methods().iter().position(|method| method.name == name);
+        let index = |name: &str| METHODS.iter().position(|method| method.names().1 == name);
         let stats = CallStats {
             started,
             failed,

@@ -13,7 +13,7 @@ use super::problem::{PROBLEM_JSON, http_status};
 use super::response::json_response;
 use super::route::{Content, Endpoint, Route};
 use super::router::Router;
-use crate::auth::access::AccessLevel;
+use crate::methods::AccessLevel;
 
 /// Errors that any route may return.
 const COMMON_ERRORS: &[ErrorCode] = &[

@@ -17,7 +17,7 @@ use super::health::Check;
 use super::params::Param;
 use super::problem::HttpResult;
 use super::request::RequestContext;
-use crate::auth::access::AccessLevel;
+use crate::methods::AccessLevel;
 
 /// The HTTP method of a route. `HEAD` maps to `Get`, and every path supports `OPTIONS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

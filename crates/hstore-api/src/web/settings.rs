@@ -24,7 +24,7 @@ use super::request::RequestContext;
 use super::response::{JSON, json_response, ok_response};
 use super::route::{Content, Route, Success, Verb, handler};
 use super::service::{CHANGE_SETTINGS, Method};
-use crate::auth::access::AccessLevel;
+use crate::methods::AccessLevel;
 
 const GET: Method<GetSettingsRequest, GetSettingsResponse> = Method::new("/hstore.v1.Settings/Get");
 

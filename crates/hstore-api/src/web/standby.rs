@@ -16,7 +16,7 @@ use super::waiting::{alive, is_liveness_probe};
 use super::{PendingResponse, Problem, gateway, with_default_headers};
 use crate::errors::tls_required;
 use crate::grpc::framing::{is_grpc, ok_response};
-use crate::grpc::standby::stopped::{Method, StoppedNode};
+use crate::grpc::standby::stopped::{Handler, StoppedNode};
 use crate::request_body::RequestBody;
 
 /// The request handler of a listener, or of one of its connections.
@@ -58,7 +58,7 @@ impl StandbyPort {
             return tls_required().into_http();
         }
         let path = request.uri().path();
-        let Some(method) = Method::from_path(path).filter(|_| self.is_for_clients) else {
+        let Some(handler) = Handler::from_path(path).filter(|_| self.is_for_clients) else {
             // hstore's tools continue with `GetStandby`. Other clients must choose a member again.
             if !path.starts_with("/hstore.v1.") {
                 self.close.cancel();
@@ -67,7 +67,7 @@ impl StandbyPort {
         };
         let result = self
             .node
-            .call(method, (&self.caller, self.remote), request)
+            .call(handler, (&self.caller, self.remote), request)
             .await;
         result.map_or_else(Status::into_http, |message| {
             ok_response(std::iter::once(message))

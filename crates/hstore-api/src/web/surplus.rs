@@ -22,18 +22,13 @@ use crate::errors::with_remedy;
 use crate::grpc::framing::is_grpc;
 use crate::grpc::{BODY_TIMEOUT, BodySource, is_health_check};
 use crate::memory::{CALL_BYTES, Charge, header_bytes};
+use crate::methods::{Class, Method};
 use crate::request_body::RequestBody;
 
-/// The path prefixes of health checks and administration.
+/// The path prefixes of health checks and administration over HTTP.
 const SERVED: &[&str] = &[
     "/cluster/",
-    "/etcdserverpb.Auth/",
-    "/etcdserverpb.Cluster/",
-    "/etcdserverpb.KV/Compact",
-    "/etcdserverpb.Maintenance/",
-    "/grpc.health.v1.Health/Check",
     "/health",
-    "/hstore.v1.",
     "/livez",
     "/metrics",
     "/readyz",
@@ -43,17 +38,13 @@ const SERVED: &[&str] = &[
     "/version",
 ];
 
-const EXCEPTIONS: &[&str] = &[
-    "/cluster/events",
-    "/hstore.v1.Functions/Change",
-    "/hstore.v1.Kv/",
-];
-
 const HEALTH_READ_BYTES_MAX: usize = 64;
 
 pub(crate) fn is_served(path: &str) -> bool {
-    let matches = |prefix: &&str| path.starts_with(prefix);
-    SERVED.iter().any(matches) && !EXCEPTIONS.iter().any(matches)
+    match Method::find(path) {
+        Some(method) => method.class != Class::Data,
+        None => SERVED.iter().any(|it| path.starts_with(it)) && path != "/cluster/events",
+    }
 }
 
 pub(crate) fn refuse(request: &Request<RequestBody>, slot: &ConnectionSlot) -> PendingResponse {

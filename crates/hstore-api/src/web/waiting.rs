@@ -23,11 +23,11 @@ use super::problem::{HttpResult, Problem};
 use super::response::ok_response;
 use super::{HostGuard, PendingResponse, metrics, with_default_headers};
 use crate::audit::AuditLog;
-use crate::auth::access::AccessLevel;
 use crate::errors::{not_serving_yet, tls_required};
 use crate::grpc::framing::{self, framed, is_grpc};
 use crate::grpc::{Lifecycle, check_revocation_list, probe_metadata};
 use crate::memory::Account;
+use crate::methods::AccessLevel;
 use crate::request_body::RequestBody;
 
 pub(super) const PROBE: &str = "/hstore.v1.Discovery/Probe";

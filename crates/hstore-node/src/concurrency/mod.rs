@@ -19,8 +19,9 @@ mod observation;
 mod queue;
 mod types;
 mod waiter;
+mod writer;
 
 pub use observation::Observation;
-pub(crate) use queue::delete_txn;
 pub use types::{Claim, ClaimError, ClaimKind, ClaimLease, GrantedClaim};
 pub(crate) use waiter::Waiter;
+pub use writer::ClaimWriter;

@@ -2,12 +2,11 @@
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
-use hstore_core::command::{Compare, CompareTarget, Delete, Operation, Put, Relation, Txn};
+use hstore_core::command::{Compare, CompareTarget, Delete, Operation, Relation, Txn};
 use hstore_core::concurrency;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::Command;
 use hstore_core::range::{Range, Sort, SortTarget};
 use hstore_core::record::Record;
 use hstore_core::reply::{Outcome, Reply};
@@ -23,34 +22,6 @@ pub(super) const WRONG_REPLY: NodeError =
     NodeError::Invalid("the reply does not match the request type");
 
 impl Shared {
-    pub(crate) async fn proclaim(
-        &self,
-        principal: &Principal,
-        key: Bytes,
-        token: Revision,
-        value: Bytes,
-        lease: i64,
-        deadline: Instant,
-    ) -> Result<Header, ClaimError> {
-        let put = Put {
-            key: key.clone(),
-            value,
-            lease,
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: lease == 0,
-        };
-        let txn = Txn {
-            compare: vec![created_at(&key, token)],
-            then: vec![Operation::Put(put)],
-            otherwise: Vec::new(),
-        };
-        match self.run_txn(principal, txn, deadline).await? {
-            (header, true) => Ok(header),
-            (_header, false) => Err(ClaimError::Lost),
-        }
-    }
-
     pub(crate) async fn elected(
         &self,
         principal: &Principal,
@@ -60,18 +31,6 @@ impl Shared {
         let range = oldest_key(concurrency::queue_range(name));
         let (header, found) = self.read_queue(principal, range, deadline).await?;
         Ok((header, found.into_iter().next()))
-    }
-
-    pub(crate) async fn run_txn(
-        &self,
-        principal: &Principal,
-        txn: Txn,
-        deadline: Instant,
-    ) -> Result<(Header, bool), ClaimError> {
-        let command = Command::Txn(txn);
-        let (header, outcome) = self.propose_as(principal, command, deadline).await?;
-        let (succeeded, _replies) = txn_reply(outcome)?;
-        Ok((header, succeeded))
     }
 
     pub(super) async fn read_queue(
@@ -132,7 +91,7 @@ pub(super) fn txn_reply(outcome: Outcome) -> Result<(bool, Vec<Reply>), ClaimErr
 }
 
 /// Builds a transaction that deletes `key` if its create revision is still `token`.
-pub(crate) fn delete_txn(key: &Bytes, token: Revision) -> Txn {
+pub(super) fn delete_txn(key: &Bytes, token: Revision) -> Txn {
     let delete = Delete {
         keys: KeyRange::One(key.clone()),
         prev_kv: false,

@@ -20,6 +20,7 @@ use super::queue::{
     WRONG_REPLY, created_at, delete_txn, is_transient, oldest_key, txn_reply, watch_error,
 };
 use super::types::{Claim, ClaimError, ClaimKind, ClaimLease, GrantedClaim};
+use super::writer::ClaimWriter;
 use crate::error::NodeError;
 use crate::shared::Shared;
 use crate::status::Header;
@@ -42,6 +43,7 @@ const FRESH_TTL_S: i64 = 60;
 
 pub(crate) struct Waiter {
     pub(crate) shared: Arc<Shared>,
+    pub(crate) writer: ClaimWriter,
     pub(crate) claim: Claim,
     pub(crate) deadline: Option<Instant>,
     pub(crate) needs_leader: bool,
@@ -159,7 +161,7 @@ impl Waiter {
                 ttl: FRESH_TTL_S,
             };
             let grant = Command::GrantLease(grant);
-            let (_header, outcome) = self.shared.propose_as(author, grant, deadline).await?;
+            let (_header, outcome) = self.writer.propose_as(author, grant, deadline).await?;
             match outcome.result {
                 // The ID is unique to this claim, so an existing lease is from an earlier attempt.
                 Ok(_) | Err(Refusal::LeaseExists) => {}
@@ -179,7 +181,7 @@ impl Waiter {
             otherwise: vec![own, first],
         };
         let enqueue = Command::Txn(enqueue);
-        let (header, outcome) = self.shared.propose_as(author, enqueue, deadline).await?;
+        let (header, outcome) = self.writer.propose_as(author, enqueue, deadline).await?;
         let joined = outcome.revision;
         let (created, replies) = txn_reply(outcome)?;
         let mut found = replies.into_iter().map(|reply| match reply {
@@ -216,7 +218,7 @@ impl Waiter {
         let (key, token) = (own.key.clone(), own.meta.create_revision);
         let (author, lease) = (&self.claim.author, self.claim.lease.id());
         let proclaimed = self
-            .shared
+            .writer
             .proclaim(author, key, token, value.clone(), lease, deadline);
         proclaimed.await.map(drop)
     }
@@ -341,7 +343,7 @@ impl Waiter {
             // Runs as the node, so that a user whose permissions were revoked does not stay queued.
             // It only deletes the claim's own data.
             match self
-                .shared
+                .writer
                 .propose_as(&Principal::Node, command.clone(), deadline)
                 .await
             {

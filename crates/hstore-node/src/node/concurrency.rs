@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Node;
-use crate::concurrency::{Claim, ClaimError, GrantedClaim, Observation, Waiter, delete_txn};
+use crate::concurrency::{Claim, ClaimError, ClaimWriter, GrantedClaim, Observation, Waiter};
 use crate::error::NodeError;
 use crate::status::Header;
 
@@ -52,6 +52,26 @@ impl Node {
         deadline: Option<Instant>,
         needs_leader: bool,
     ) -> Result<PendingClaim, NodeError> {
+        self.claim_through(self.claim_writer(), claim, deadline, needs_leader)
+    }
+
+    fn claim_writer(&self) -> ClaimWriter {
+        let shared = self.shared.clone();
+        ClaimWriter(Box::new(move |proposal, deadline| {
+            let shared = shared.clone();
+            Box::pin(async move { shared.propose(proposal, deadline).await })
+        }))
+    }
+
+    /// Like [`Node::claim`], but all writes go through `writer`.
+    #[doc(hidden)]
+    pub fn claim_through(
+        &self,
+        writer: ClaimWriter,
+        claim: Claim,
+        deadline: Option<Instant>,
+        needs_leader: bool,
+    ) -> Result<PendingClaim, NodeError> {
         self.shared.check_serving()?;
         let shared = &self.shared;
         // The semaphore is never closed.
@@ -61,6 +81,7 @@ impl Node {
         let (granted, result) = oneshot::channel();
         let waiter = Waiter {
             shared: shared.clone(),
+            writer,
             claim,
             deadline,
             needs_leader,
@@ -86,8 +107,12 @@ impl Node {
         lease: i64,
         deadline: Instant,
     ) -> impl Future<Output = Result<Header, ClaimError>> {
-        self.shared
-            .proclaim(principal, key, token, value, lease, deadline)
+        let writer = self.claim_writer();
+        async move {
+            writer
+                .proclaim(principal, key, token, value, lease, deadline)
+                .await
+        }
     }
 
     /// Deletes a leader's or candidate's key if its create revision is still `token`. Otherwise
@@ -99,9 +124,9 @@ impl Node {
         token: Revision,
         deadline: Instant,
     ) -> Result<Header, ClaimError> {
-        let txn = delete_txn(key, token);
-        let (header, _deleted) = self.shared.run_txn(principal, txn, deadline).await?;
-        Ok(header)
+        self.claim_writer()
+            .resign(principal, key, token, deadline)
+            .await
     }
 
     /// Returns the leader key of an election, or `None` if there is no leader.

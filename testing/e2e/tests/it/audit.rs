@@ -24,6 +24,38 @@ fn await_line(node: &Node, file: &str, expected: &Value) -> Value {
 }
 
 #[test]
+fn every_method_that_writes_a_key_records_it() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    let address = node.address();
+    node.cli("config set audit-prefixes s/").ok();
+    let post = |route: &str, body: Value| {
+        let (status, text) = http(&address, &format!("POST /v3/{route}"), &body.to_string());
+        assert_eq!(status, 200, "{text}");
+        parse_json(&text)
+    };
+    let recorded = |action: &str, kind: &str| {
+        let line = json!({ "action": action, "writes": [{ kind: "s/db" }] });
+        await_line(&node, "writes.log", &line);
+    };
+    http_with(&address, "PUT /write/s/db", &["idempotency-key: 1"], "old");
+    recorded("KV/Put", "put");
+    // With this lease, the key of a claim on "s" is the ordinary key above.
+    post("lease/grant", json!({ "ID": 0xdb, "TTL": 600 }));
+    let campaign = json!({ "name": "cw==", "lease": 0xdb, "value": "bmV3" });
+    let leader = json!({ "leader": post("election/campaign", campaign)["leader"] });
+    recorded("Election/Campaign", "put");
+    post("election/proclaim", leader.clone());
+    recorded("Election/Proclaim", "put");
+    post("election/resign", leader);
+    recorded("Election/Resign", "delete");
+    let lock = post("lock/lock", json!({ "name": "cw==", "lease": 0xdb }));
+    recorded("Lock/Lock", "put");
+    post("lock/unlock", json!({ "key": lock["key"] }));
+    recorded("Lock/Unlock", "delete");
+}
+
+#[test]
 fn logins_denials_changes_and_chosen_writes_are_recorded_without_secrets() {
     let world = World::new();
     let node = world.start("n1", "");

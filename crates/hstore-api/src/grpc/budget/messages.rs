@@ -12,10 +12,9 @@ use http_body::{Body, Frame};
 use tonic::Status;
 
 use super::{BoundedBody, too_large};
-use crate::grpc::dispatch::is_long;
 use crate::grpc::framing::{PREFIX_BYTES, declared_len};
 use crate::memory::Charge;
-use crate::methods::{decoded_bytes, input_type};
+use crate::methods::{Method, decoded_bytes};
 
 /// A long-lived call releases the charge of its request, so the audit log keeps only the start.
 const KEPT_BYTES_MAX: usize = 1024;
@@ -23,8 +22,7 @@ const KEPT_BYTES_MAX: usize = 1024;
 /// The limits on the messages of one call.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::grpc) struct MessageLimits {
-    /// The index of the method.
-    pub(in crate::grpc) method: usize,
+    pub(in crate::grpc) method: &'static Method,
     /// The service's size limit, which tonic enforces.
     pub(in crate::grpc) message_bytes: usize,
     /// The limit on the whole body, or `None` for a long-lived stream.
@@ -108,14 +106,14 @@ impl MessageBody {
         }
         let message = framed.slice(PREFIX_BYTES..);
         let decoded = decoded_bytes(
-            input_type(self.limits.method),
+            &self.limits.method.descriptor().input(),
             &message,
             self.limits.elements,
         )?;
         self.charge.grow_to(framed.len() + decoded)?;
         if let Some(first) = self.first.take() {
             first.get_or_init(|| {
-                if is_long(self.limits.method) {
+                if self.limits.method.is_long() {
                     Bytes::copy_from_slice(&message[..message.len().min(KEPT_BYTES_MAX)])
                 } else {
                     message
@@ -161,7 +159,6 @@ mod tests {
     use http_body_util::{BodyExt as _, StreamBody};
 
     use super::*;
-    use crate::auth::access::method_index;
     use crate::grpc::BodySource;
     use crate::memory::Budget;
 
@@ -174,7 +171,7 @@ mod tests {
             stream::iter(frames).chain(stream::pending()),
         ));
         let limits = MessageLimits {
-            method: method_index("/etcdserverpb.KV/Txn").unwrap(),
+            method: Method::find("/etcdserverpb.KV/Txn").unwrap(),
             message_bytes: 1 << 20,
             body_bytes: None,
             elements: 1000,

@@ -32,9 +32,7 @@ use zeroize::Zeroizing;
 
 use super::{VERSION, mark, position};
 use crate::audit::{self, AuditLog};
-use crate::auth::access::{ACCESS_TABLE, AccessLevel, method_index};
-use crate::auth::authorize::{auth_error, check_level};
-use crate::auth::identity::{self, TokenError, identify};
+use crate::auth::authorize::{Deferral, decide};
 use crate::auth::idle::IdleTokens;
 use crate::auth::login::{Attempt, LOGIN_TIMEOUT, Logins};
 use crate::deadline::deadlines;
@@ -42,6 +40,7 @@ use crate::errors::with_remedy;
 use crate::grpc::framing::{PREFIX_BYTES, declared_len, framed};
 use crate::grpc::node_service::recent_logs;
 use crate::grpc::{Lifecycle, StartSettings, admission, cluster_id, render};
+use crate::methods::{AccessLevel, Audit, Method};
 use crate::options::ApiOptions;
 use crate::request_body::RequestBody;
 
@@ -53,23 +52,23 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RECHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy)]
-pub(crate) enum Method {
+pub(crate) enum Handler {
     Authenticate,
     Control(fn(&dyn Lifecycle)),
     GetStandby,
     Logs,
 }
 
-impl Method {
-    pub(crate) fn from_path(path: &str) -> Option<Method> {
+impl Handler {
+    pub(crate) fn from_path(path: &str) -> Option<Handler> {
         Some(match path {
-            "/etcdserverpb.Auth/Authenticate" => Method::Authenticate,
-            "/hstore.v1.Node/Kill" => Method::Control(|process| process.kill()),
-            "/hstore.v1.Node/Logs" => Method::Logs,
-            "/hstore.v1.Node/Restart" => Method::Control(|process| process.restart()),
-            "/hstore.v1.Node/Stop" => Method::Control(|process| process.stop(true)),
-            "/hstore.v1.Standby/EnterStandby" => Method::Control(|_process| ()),
-            "/hstore.v1.Standby/GetStandby" => Method::GetStandby,
+            "/etcdserverpb.Auth/Authenticate" => Handler::Authenticate,
+            "/hstore.v1.Node/Kill" => Handler::Control(|process| process.kill()),
+            "/hstore.v1.Node/Logs" => Handler::Logs,
+            "/hstore.v1.Node/Restart" => Handler::Control(|process| process.restart()),
+            "/hstore.v1.Node/Stop" => Handler::Control(|process| process.stop(true)),
+            "/hstore.v1.Standby/EnterStandby" => Handler::Control(|_process| ()),
+            "/hstore.v1.Standby/GetStandby" => Handler::GetStandby,
             _ => return None,
         })
     }
@@ -130,7 +129,7 @@ impl StoppedNode {
         Ok(())
     }
 
-    /// Returns the error for everything that is not a [`Method`].
+    /// Returns the error for everything that has no [`Handler`].
     pub(crate) fn refusal(&self) -> Status {
         let address = &self.last_status.member.client_address;
         let detail = format!(
@@ -146,27 +145,26 @@ impl StoppedNode {
     /// Serves a call, and returns its framed response.
     pub(crate) async fn call(
         &self,
-        method: Method,
+        handler: Handler,
         (caller, address): (&Caller, Option<SocketAddr>),
         request: Request<RequestBody>,
     ) -> Result<Bytes, Status> {
         let (head, body) = request.into_parts();
         let (headers, cluster) = (&head.headers, self.last_status.cluster);
-        let index = method_index(head.uri.path()).expect("every method has an access level");
-        let (path, level) = ACCESS_TABLE[index];
-        admission::check(Port::Client, caller, &ApiOptions::default(), (path, level))?;
+        let method = Method::find(head.uri.path()).expect("every handler has a row");
+        admission::check(Port::Client, caller, &ApiOptions::default(), method)?;
         cluster_id::check(headers, cluster)?;
         let message = read_message(body).await?;
-        let authorized = self.authorize(level, caller, headers).await;
-        if authorized.is_err() || matches!(method, Method::Control(_)) {
+        let authorized = self.authorize(method.access, caller, headers).await;
+        if authorized.is_err() || matches!(method.audit, Audit::Change | Audit::Exit) {
             let user = audit::principal(caller, headers, cluster, &self.auth());
             self.audit_log
-                .record_in_standby((&user, address), path, authorized.as_ref().err())
+                .record_in_standby((&user, address), method, authorized.as_ref().err())
                 .await;
         }
         authorized?;
-        Ok(match method {
-            Method::Authenticate => {
+        Ok(match handler {
+            Handler::Authenticate => {
                 let AuthenticateRequest { name, password } = decode(message)?;
                 let user =
                     Principal::User(Identity::new(name.as_str().into(), Proof::OtherCertificate));
@@ -182,7 +180,7 @@ impl StoppedNode {
                 let auth = self.auth();
                 let result = self.logins.log_in(&auth, attempt).await;
                 self.audit_log
-                    .record_in_standby((&user, address), path, result.as_ref().err())
+                    .record_in_standby((&user, address), method, result.as_ref().err())
                     .await;
                 let header = Some(render::header_without_revision(&self.last_status));
                 framed(&AuthenticateResponse {
@@ -190,12 +188,12 @@ impl StoppedNode {
                     token: result?.0,
                 })
             }
-            Method::Control(action) => {
+            Handler::Control(action) => {
                 action(&*self.lifecycle);
                 framed(&())
             }
-            Method::GetStandby => framed(&self.describe()),
-            Method::Logs => framed(&recent_logs(decode(message)?)),
+            Handler::GetStandby => framed(&self.describe()),
+            Handler::Logs => framed(&recent_logs(decode(message)?)),
         })
     }
 
@@ -214,20 +212,10 @@ impl StoppedNode {
     ) -> Result<(), Status> {
         let check = || {
             let auth = self.auth();
-            let principal = identify(caller, headers, self.last_status.cluster, &auth);
-            check_level(&auth, level, &principal.map_err(TokenError::status)?)
-                .map_err(auth_error)?;
-            let token = identity::token_header(headers).filter(|_| auth.is_enabled());
-            match self
-                .idle_tokens
-                .as_ref()
-                .zip(token.and_then(identity::parse))
-            {
-                Some((idle, token)) if !idle.touch(&token, identity::now_s()) => {
-                    Err(TokenError::Invalid.status())
-                }
-                _ => Ok(()),
-            }
+            decide(self.last_status.cluster, &auth, level, caller, headers)
+                .map_err(Deferral::into_denial)?;
+            let idle = self.idle_tokens.as_ref();
+            idle.map_or(Ok(()), |idle| idle.check(&auth, headers))
         };
         let mut changes = self.reported_auth.subscribe();
         if level == AccessLevel::Anyone || check().is_ok() {

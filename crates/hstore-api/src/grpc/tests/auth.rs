@@ -26,8 +26,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-use crate::auth::access::{ACCESS_TABLE, AccessLevel, method_index};
 use crate::auth::authorize::require_root;
+use crate::methods::{AccessLevel, METHODS, Method};
 use crate::testing::*;
 
 fn code(status: &Status) -> ErrorCode {
@@ -65,7 +65,12 @@ async fn every_method_enforces_its_access_level_for_every_caller() {
     let (world, root) = world_with_auth().await;
     let callers = world.callers(root).await;
     for (caller, token) in &callers {
-        for (path, level) in ACCESS_TABLE.iter().filter(|(path, _)| *path != DISABLE) {
+        for Method {
+            path,
+            access: level,
+            ..
+        } in METHODS.iter().filter(|it| it.path != DISABLE)
+        {
             if *caller == "root" && path.ends_with("/RotateSigningKey") {
                 // This would end root's token.
                 continue;
@@ -419,10 +424,8 @@ async fn advisory_authenticate_writes_nothing_and_retains_no_password() {
 /// etcd CVE-2026-33413: the member, alarm, lease and compaction APIs lacked authorization.
 #[test]
 fn advisory_only_login_discovery_health_and_reflection_are_public() {
-    let open = ACCESS_TABLE
-        .iter()
-        .filter(|(_, level)| *level == AccessLevel::Anyone);
-    let open: Vec<&str> = open.map(|(path, _)| *path).collect();
+    let open = METHODS.iter().filter(|it| it.access == AccessLevel::Anyone);
+    let open: Vec<&str> = open.map(|it| it.path).collect();
     for path in open {
         let known = [
             "/etcdserverpb.Auth/AuthStatus",
@@ -443,7 +446,7 @@ fn advisory_only_login_discovery_health_and_reflection_are_public() {
         ("/etcdserverpb.Lease/LeaseLeases", AccessLevel::User),
         ("/hstore.v1.Cluster/AllocateNode", AccessLevel::Root),
     ] {
-        let actual = method_index(path).map(|index| ACCESS_TABLE[index].1);
+        let actual = Method::find(path).map(|it| it.access);
         assert_eq!(actual, Some(level), "{path}");
     }
 }

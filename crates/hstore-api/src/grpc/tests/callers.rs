@@ -22,7 +22,7 @@ use tonic::Streaming;
 use tonic::transport::Channel;
 
 use super::auth::call;
-use crate::auth::access::{ACCESS_TABLE, AccessLevel, is_diagnostic};
+use crate::methods::{AccessLevel, METHODS, Method};
 use crate::testing::*;
 
 /// Calls `path` with an empty message, and returns the error code.
@@ -47,7 +47,12 @@ async fn caller_without_credentials_is_rejected_even_while_auth_is_disabled() {
         if is_enabled {
             secure.enable_auth().await;
         }
-        for (path, level) in ACCESS_TABLE {
+        for Method {
+            path,
+            access: level,
+            ..
+        } in METHODS
+        {
             let is_rejected = outcome(&anonymous, path).await == Some(ErrorCode::UserEmpty);
             assert_eq!(is_rejected, *level != AccessLevel::Anyone, "{path}");
         }
@@ -65,7 +70,7 @@ async fn plaintext_reaches_no_method_of_a_tls_port() {
     let secure = secure_world(TlsMode::Required).await;
     for address in [secure.world.address, secure.peer_address] {
         let plaintext = channel(address, None);
-        for (path, _level) in ACCESS_TABLE {
+        for Method { path, .. } in METHODS {
             let error = call(&plaintext, path, "", ()).await.unwrap();
             assert_eq!(status::read(&error).code, ErrorCode::TlsFailed, "{path}");
             assert!(error.message().contains("https://"), "{error:?}");
@@ -148,11 +153,17 @@ async fn connection_is_closed_when_its_caller_is_revoked() {
 async fn forming_cluster_serves_only_diagnostics() {
     let secure = secure_world(TlsMode::Required).await;
     secure.options.forming.store(true, Ordering::Relaxed);
-    for (path, level) in ACCESS_TABLE {
+    for Method {
+        path,
+        access: level,
+        ..
+    } in METHODS
+    {
         let error = call(&secure.world.channel, path, "", ()).await;
         let detail = error.map(|error| status::read(&error).detail);
         let is_waiting = detail.is_some_and(|detail| detail.contains("expected members"));
-        let is_served = *level == AccessLevel::Anyone || is_diagnostic(path);
+        let is_served =
+            *level == AccessLevel::Anyone || !Method::find(path).unwrap().needs_current_state();
         assert_eq!(is_waiting, !is_served, "{path}");
     }
     let early = secure.world.put_as("", "k").await;

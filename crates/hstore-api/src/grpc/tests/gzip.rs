@@ -14,10 +14,10 @@ use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::auth::access::ACCESS_TABLE;
 use crate::grpc::framing::{PREFIX_BYTES, framed};
 use crate::grpc::{BodySource, Dispatcher};
 use crate::memory::Charge;
+use crate::methods::{METHODS, Method};
 use crate::testing::*;
 
 const GZIP: (&str, &str) = ("grpc-encoding", "gzip");
@@ -67,7 +67,7 @@ async fn every_method_decompresses_its_request() {
     let intact = compressed(b"\x0f");
     let mut corrupt = intact.clone();
     *corrupt.last_mut().unwrap() ^= 1;
-    for (path, _) in ACCESS_TABLE {
+    for Method { path, .. } in METHODS {
         for (body, expected) in [
             (&intact, "it is malformed"),
             (&corrupt, "cannot decompress"),

@@ -12,7 +12,7 @@ use hstore_runtime::peer::PeerTransport;
 use hstore_tls::{Port, Security, TlsMode, Trust};
 
 use super::callers::outcome;
-use crate::auth::access::ACCESS_TABLE;
+use crate::methods::METHODS;
 use crate::testing::*;
 
 const TWO: NodeId = NodeId(2);
@@ -112,7 +112,7 @@ async fn peer_port_serves_a_join_to_nodes_and_only_discovery_to_others() {
         channel(secure.peer_address, Some(secret.clone())),
     ];
     let secret_on_client_port = secure.connect(secret);
-    let paths = ACCESS_TABLE.iter().map(|(path, _)| *path);
+    let paths = METHODS.iter().map(|it| it.path);
     for path in paths.filter(|path| !path.contains(".Discovery/")) {
         let join = ["/AddMember", "/AllocateNode", "/Describe"];
         let is_join = join.iter().any(|name| path.ends_with(name));

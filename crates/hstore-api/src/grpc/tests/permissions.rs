@@ -13,7 +13,7 @@ use hstore_proto::v3lockpb::{LockRequest, UnlockRequest};
 use tonic::Status;
 
 use super::auth::call;
-use crate::auth::access::{ACCESS_TABLE, AccessLevel};
+use crate::methods::{AccessLevel, METHODS};
 use crate::testing::*;
 
 /// Watch reports a denial inside the stream, so it is covered separately by
@@ -116,15 +116,9 @@ async fn user_without_permissions_is_denied_every_key_rpc() {
         before,
         "nothing is written"
     );
-    let covered: BTreeSet<&str> = results
-        .iter()
-        .map(|(path, _)| *path)
-        .chain([WATCH])
-        .collect();
-    let key_methods = ACCESS_TABLE
-        .iter()
-        .filter(|(_, level)| *level == AccessLevel::Keys);
-    let key_methods: BTreeSet<&str> = key_methods.map(|(path, _)| *path).collect();
+    let covered: BTreeSet<&str> = results.iter().map(|(path, _)| *path).chain([WATCH]).collect();
+    let key_methods = METHODS.iter().filter(|it| it.access == AccessLevel::Keys);
+    let key_methods: BTreeSet<&str> = key_methods.map(|it| it.path).collect();
     assert_eq!(covered, key_methods, "every key method must be covered");
 
     // Root may send the same requests, so the denials were caused by missing permissions.

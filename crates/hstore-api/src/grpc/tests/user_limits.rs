@@ -14,8 +14,7 @@ use tonic::transport::Channel;
 
 use super::auth::call;
 use super::callers::outcome;
-use crate::auth::access::{ACCESS_TABLE, AccessLevel, is_diagnostic};
-use crate::grpc::{KEEP_ALIVE_PATH, WATCH_PATH};
+use crate::methods::{AccessLevel, METHODS, Method};
 use crate::testing::*;
 use crate::usage::LEASES_REFUSED;
 
@@ -46,12 +45,21 @@ async fn limited(option: &str, value: &str) -> (SecureWorld, Channel, Client) {
 #[tokio::test]
 async fn rate_holds_for_every_method_except_renewals_and_health_checks() {
     let (_secure, channel, client) = limited("user-request-rate", "1").await;
-    for &(path, level) in ACCESS_TABLE {
-        if !matches!(level, AccessLevel::Keys | AccessLevel::User) || path == WATCH_PATH {
+    for &Method {
+        path,
+        access: level,
+        ..
+    } in METHODS
+    {
+        if !matches!(level, AccessLevel::Keys | AccessLevel::User) || path.ends_with("Watch/Watch")
+        {
             continue;
         }
         let is_refused = async || outcome(&channel, path).await == Some(ErrorCode::Overloaded);
-        if path == KEEP_ALIVE_PATH || path.ends_with("/Alarm") || is_diagnostic(path) {
+        if path.ends_with("/LeaseKeepAlive")
+            || path.ends_with("/Alarm")
+            || !Method::find(path).unwrap().needs_current_state()
+        {
             assert!(!is_refused().await && !is_refused().await, "{path}");
         } else {
             within(async { while !is_refused().await {} }).await;

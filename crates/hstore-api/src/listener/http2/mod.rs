@@ -40,7 +40,7 @@ use self::keepalive::Keepalive;
 use super::send_budget::SendBudget;
 use super::service::Service;
 use crate::connection_limit::ConnectionSlot;
-use crate::grpc::KEEP_ALIVE_PATH;
+use crate::methods::{self, Shape};
 use crate::options;
 use crate::request_body::{Http2Body, RequestBody};
 
@@ -151,7 +151,9 @@ where
                 crate::testing::TOOK_FAST_PATH.set(Some(call.is_some()));
                 match call {
                     Some(call) => calls.push(fast_path::serve(call, &client.budget, incoming)),
-                    None if incoming.head().uri.path() == KEEP_ALIVE_PATH => {
+                    None if methods::Method::find(incoming.head().uri.path())
+                        .is_some_and(|method| method.shape == Shape::Renewals) =>
+                    {
                         keep_alives.push(Box::pin(serve_call(&client, incoming)));
                     }
                     None => {

@@ -10,7 +10,7 @@ use super::members::{Action, CHECK_STOP, ENTER_STANDBY, check_stop, logs, perfor
 use super::schema;
 use super::snapshot::{BYTES, snapshot};
 use super::status::{BACKUP_STATUS, backup, health, node, nodes, status};
-use crate::auth::access::AccessLevel;
+use crate::methods::AccessLevel;
 use crate::web::params::{Kind, Param};
 use crate::web::request::TIMEOUT;
 use crate::web::response::JSON;

@@ -35,19 +35,11 @@ use crate::audit::ForwardedCall;
 use crate::auth::identity::has_token;
 use crate::grpc::error_trailers;
 use crate::memory::{Account, Charge, Pools, Purpose, STREAM_BYTES, header_bytes};
+use crate::methods::{Audit, Cost, Method, Shape};
 use crate::request_body::RequestBody;
 
 /// etcd ignores the client certificate of a call with this header, which its own gateway sets.
 const WITHOUT_CERTIFICATE: &str = "grpcgateway-accept";
-
-const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
-
-/// The reads that get [`Windows::LARGE`] while the memory budget allows.
-const LARGE_READS: [&str; 3] = [
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.KV/RangeStream",
-    "/etcdserverpb.Maintenance/Snapshot",
-];
 
 const NO_IDENTITY: &str = "this member forwards to etcd, and cannot pass on the identity in a \
     client certificate. Use another member until a majority runs hstore";
@@ -187,8 +179,8 @@ impl Forwarding {
                 Windows::LARGE.stream_bytes as usize,
             )
         };
-        let window = LARGE_READS
-            .contains(&method)
+        let window = Method::find(method)
+            .is_some_and(|it| it.cost == Cost::Read || it.shape == Shape::Download)
             .then(window)
             .and_then(Result::ok);
         let connecting = self.connect(is_rpc, window.is_some());
@@ -278,7 +270,7 @@ impl Forwarding {
         let (headers, path) = (request.headers(), request.uri().path());
         // With users and client certificates, etcd's gateway refuses any that has a common name.
         let needs_certificate = if is_rpc {
-            !has_token(headers) && path != AUTHENTICATE
+            !has_token(headers) && Method::find(path).is_none_or(|it| it.audit != Audit::Login)
         } else {
             path.starts_with("/v3")
         };

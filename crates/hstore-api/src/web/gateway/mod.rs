@@ -35,7 +35,6 @@ use http_body::Frame;
 use http_body_util::{Full, StreamBody};
 use hyper::http::uri::PathAndQuery;
 use hyper::{HeaderMap, Request, Response};
-use prost_reflect::MethodDescriptor;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::Status;
@@ -47,9 +46,8 @@ use self::splitter::Splitter;
 pub(super) use self::upgrade::is_websocket;
 pub(crate) use self::upgrade::{MESSAGE_BYTES_MAX, Upgrade};
 use super::local_call::{self, LocalCall};
-use crate::auth::access::{ACCESS_TABLE, AccessLevel, method_index};
 use crate::grpc::{BODY_TIMEOUT, BodySource, BufferedBody, Dispatcher, timed_out};
-use crate::methods::DESCRIPTOR_POOL;
+use crate::methods::Method;
 use crate::request_body::RequestBody;
 
 /// Requests of at least this size are parsed on a blocking thread to avoid stalling the runtime.
@@ -60,7 +58,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Gateway {
-    methods: Vec<Method>,
+    methods: Vec<&'static Method>,
     /// Ensures that large requests are parsed one at a time. A parsed message is not charged to
     /// the budget; the limit on its list elements bounds it.
     parse_lock: Arc<Mutex<()>>,
@@ -68,19 +66,11 @@ pub(super) struct Gateway {
     turns: Option<Arc<Semaphore>>,
 }
 
-/// A gRPC method exposed by the gateway.
-#[derive(Clone, Debug)]
-struct Method {
-    path: PathAndQuery,
-    access: AccessLevel,
-    descriptor: MethodDescriptor,
-}
-
 /// A call whose request body has not been read yet.
 #[derive(Clone)]
 struct Call {
     dispatcher: Dispatcher,
-    method: Method,
+    method: &'static Method,
     /// The headers that become gRPC metadata.
     headers: HeaderMap,
     peer: Option<SocketAddr>,
@@ -145,7 +135,7 @@ impl Gateway {
             return upgrade::accept(call, &request);
         }
         let source = BodySource::Network(request.into_body());
-        let response = if call.method.descriptor.is_client_streaming() {
+        let response = if call.method.streams_requests() {
             call.run_on_messages(source).await
         } else {
             call.run_on_body(source).await
@@ -177,7 +167,7 @@ impl Call {
             let mut splitter = Splitter::new(self.dispatcher.buffer_stream(source)).await?;
             Ok::<_, Status>((self.next_message(&mut splitter).await?, splitter))
         };
-        if !self.method.descriptor.is_client_streaming() {
+        if !self.method.streams_requests() {
             let started = timeout(BODY_TIMEOUT, start).await;
             let (first, _) = started.map_err(|_elapsed| timed_out())??;
             let body = Full::new(first.unwrap_or_default());
@@ -196,7 +186,7 @@ impl Call {
     async fn admit(&self) -> Result<Option<OwnedSemaphorePermit>, Status> {
         let level = self.method.access;
         self.dispatcher
-            .authorize_http(level, &self.headers, self.method.path.path())
+            .authorize_http(level, &self.headers, self.method.path)
             .await?;
         let Some(turns) = self.turns.clone() else {
             return Ok(None);
@@ -210,7 +200,7 @@ impl Call {
 
     /// Renders a refusal. As in etcd, a malformed request has the unary shape even for a stream.
     fn refusal(&self, status: &Status) -> Response<Body> {
-        if self.method.descriptor.is_server_streaming() {
+        if self.method.streams_responses() {
             render::refused_stream(status)
         } else {
             render::error(status)
@@ -230,7 +220,7 @@ impl Call {
         turn: Option<OwnedSemaphorePermit>,
     ) -> Result<Response<Body>, Status> {
         let request = local_call::build_request(LocalCall {
-            path: self.method.path.clone(),
+            path: PathAndQuery::from_static(self.method.path),
             headers: &self.headers,
             peer: self.peer,
             messages,
@@ -239,8 +229,8 @@ impl Call {
             Ok(response) => response,
             Err(status) => return Ok(self.refusal(&status)),
         };
-        let output = self.method.descriptor.output();
-        if self.method.descriptor.is_server_streaming() {
+        let output = self.method.descriptor().output();
+        if self.method.streams_responses() {
             Ok(render::stream(output, response, turn).await)
         } else {
             render::unary(output, response, self.dispatcher.node()).await
@@ -250,7 +240,7 @@ impl Call {
     /// Transcodes a JSON message to a framed protobuf message.
     async fn transcode(&self, buffered: BufferedBody) -> Result<Bytes, Status> {
         let (kind, elements_max) = (
-            self.method.descriptor.input(),
+            self.method.descriptor().input(),
             self.dispatcher.elements_max(),
         );
         if buffered.bytes().len() < LARGE_BYTES {
@@ -270,20 +260,5 @@ impl Call {
             Ok(result) => result,
             Err(_join_error) => Err(Status::cancelled("the node is shutting down")),
         }
-    }
-}
-
-impl Method {
-    /// Looks up a gRPC method path in the descriptor pool.
-    fn find(path: &'static str) -> Option<Method> {
-        let (service, name) = path.strip_prefix('/')?.split_once('/')?;
-        let service = DESCRIPTOR_POOL.get_service_by_name(service)?;
-        let descriptor = service.methods().find(|method| method.name() == name)?;
-        let (_, access) = ACCESS_TABLE[method_index(path)?];
-        Some(Method {
-            path: PathAndQuery::from_static(path),
-            access,
-            descriptor,
-        })
     }
 }

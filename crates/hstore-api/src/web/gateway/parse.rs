@@ -253,7 +253,7 @@ mod tests {
     #[test]
     fn requests_have_only_supported_field_types() {
         let methods = TABLE.iter().map(|(_, path)| Method::find(path).unwrap());
-        let mut kinds: Vec<_> = methods.map(|method| method.descriptor.input()).collect();
+        let mut kinds: Vec<_> = methods.map(|method| method.descriptor().input()).collect();
         let mut next = 0;
         while let Some(kind) = kinds.get(next).cloned() {
             next += 1;

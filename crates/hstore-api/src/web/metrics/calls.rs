@@ -4,11 +4,11 @@ use hstore_telemetry::metrics::versions::client_versions;
 
 use super::text::{Kind, TextEncoder};
 use crate::call_metrics::{CALLS, CODES, MethodMetrics};
-use crate::methods::{Method, UNARY, methods};
+use crate::methods::{METHODS, Method};
 
 /// Writes RPC counts, status codes, latencies and traffic.
 pub(super) fn write(text: &mut TextEncoder) {
-    let all = || methods().iter().zip(&CALLS);
+    let all = || METHODS.iter().zip(&CALLS);
     let name = "grpc_server_started_total";
     text.family(name, Kind::Counter, "RPCs started.");
     for (method, metrics) in all() {
@@ -28,7 +28,7 @@ pub(super) fn write(text: &mut TextEncoder) {
     }
     let name = "grpc_server_handling_seconds";
     text.family(name, Kind::Histogram, "Latency of unary RPCs.");
-    for (method, metrics) in all().filter(|(method, _)| method.kind == UNARY) {
+    for (method, metrics) in all().filter(|(method, _)| !method.streams_responses()) {
         let latency = metrics.seconds.snapshot();
         if latency.count > 0 {
             text.histogram(name, &labels(method), &latency);
@@ -77,11 +77,8 @@ pub(super) fn write(text: &mut TextEncoder) {
             "Transactions served by this node.",
         ),
     ] {
-        let is_kv = |it: &(&Method, &MethodMetrics)| {
-            it.0.service == "etcdserverpb.KV" && it.0.name == method
-        };
         let served: u64 = all()
-            .filter(is_kv)
+            .filter(|(it, _)| it.names() == ("etcdserverpb.KV", method))
             .map(|(_, metrics)| metrics.handled[0].get())
             .sum();
         text.counter(name, help, served);
@@ -89,9 +86,14 @@ pub(super) fn write(text: &mut TextEncoder) {
 }
 
 fn labels(method: &Method) -> [(&'static str, &'static str); 3] {
+    let kind = match (method.streams_requests(), method.streams_responses()) {
+        (true, _) => "bidi_stream",
+        (false, true) => "server_stream",
+        (false, false) => "unary",
+    };
     [
-        ("grpc_type", method.kind),
-        ("grpc_service", method.service),
-        ("grpc_method", method.name),
+        ("grpc_type", kind),
+        ("grpc_service", method.names().0),
+        ("grpc_method", method.names().1),
     ]
 }

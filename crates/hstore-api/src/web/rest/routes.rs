@@ -6,7 +6,7 @@ use hstore_core::limits::LEASE_TTL_MAX_S;
 use super::read::{self, BYTES, JSON_LINES, TEXT};
 use super::tree::{self, NAMES_MAX};
 use super::{base64_kv, change, document, functions, history, options, schema, watch, write};
-use crate::auth::access::AccessLevel;
+use crate::methods::AccessLevel;
 use crate::web::params::{Kind, Param};
 use crate::web::request::TIMEOUT;
 use crate::web::response::JSON;

@@ -4,7 +4,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 use super::{HttpReply, contains, read_until, send};
-use crate::auth::access::{ACCESS_TABLE, AccessLevel, method_index};
+use crate::methods::{AccessLevel, Method};
 use crate::testing::*;
 use crate::web::route::{Endpoint, Route, Verb};
 use crate::web::router::Router;
@@ -202,8 +202,8 @@ fn routes_declare_sufficient_access_and_side_effects() {
     };
     for route in TABLES.iter().flat_map(|table| table.iter()) {
         let ranks = route.calls.iter().map(|call| {
-            let index = method_index(call).unwrap_or_else(|| panic!("unknown method {call}"));
-            rank(ACCESS_TABLE[index].1)
+            let method = Method::find(call).unwrap_or_else(|| panic!("unknown method {call}"));
+            rank(method.access)
         });
         if let Some(strictest) = ranks.max() {
             assert!(rank(route.access) >= strictest, "{}", route.path);

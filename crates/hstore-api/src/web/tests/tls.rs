@@ -56,7 +56,7 @@ async fn routes_need_tls_and_credentials_even_while_auth_is_disabled() {
     for route in TABLES.concat() {
         let line = request_line(&route);
         let reply = https(address, &anonymous, &line, &[], "").await;
-        let is_public = route.access == crate::auth::access::AccessLevel::Anyone;
+        let is_public = route.access == crate::methods::AccessLevel::Anyone;
         assert_eq!(reply.status == 401, !is_public, "{line}: {reply:?}");
         let (method, path) = line.split_once(' ').unwrap();
         let reply = send(address, method, path, &[], b"").await;

@@ -1,0 +1,147 @@
+//! One row for each gRPC method. A method without a row cannot be called.
+//!
+//! Invariant: the rows are sorted by path, and match the definitions in `proto/`.
+
+use super::AccessLevel::{self, Anyone, Backup, Keys, Root, SelfOrRoot, User};
+use super::Audit::{self, Alarm, Change, Denials, Exit, Login};
+use super::Class::{self, Admin, Data, Diagnostic, Process, Security};
+use super::Cost::{self, Exempt, Free, PerWatch, Read, Request, Watch};
+use super::Method;
+use super::Ports::{self, Both, Client, Open};
+use super::ServedBy::{self, All, Voters};
+use super::Shape::{self, Blocking, Download, Duplex, Renewals, Unary, Updates, Watches};
+
+#[rustfmt::skip]
+pub(crate) static METHODS: &[Method] = &numbered([
+    //  access      class       ports   members shape     cost      audit
+    row(Root,       Security,   Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Auth/AuthDisable"),
+    row(Root,       Security,   Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Auth/AuthEnable"),
+    row(Anyone,     Admin,      Client, Voters, Unary,    Free,     Denials, "/etcdserverpb.Auth/AuthStatus"),
+    row(Anyone,     Admin,      Client, Voters, Unary,    Free,     Login,   "/etcdserverpb.Auth/Authenticate"),
+    row(Root,       Security,   Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Auth/RoleAdd"),
+    row(Root,       Security,   Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Auth/RoleDelete"),
+    row(SelfOrRoot, Admin,      Client, Voters, Unary,    Request,  Denials, "/etcdserverpb.Auth/RoleGet"),
+    row(Root,       Security,   Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Auth/RoleGrantPermission"),
+    row(Root,       Admin,      Client, Voters, Unary,    Request,  Denials, "/etcdserverpb.Auth/RoleList"),
+    row(Root,       Security,   Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Auth/RoleRevokePermission"),
+    row(Root,       Security,   Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Auth/UserAdd"),
+    row(Root,       Security,   Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Auth/UserChangePassword"),
+    row(Root,       Security,   Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Auth/UserDelete"),
+    row(SelfOrRoot, Admin,      Client, Voters, Unary,    Request,  Denials, "/etcdserverpb.Auth/UserGet"),
+    row(Root,       Security,   Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Auth/UserGrantRole"),
+    row(Root,       Admin,      Client, Voters, Unary,    Request,  Denials, "/etcdserverpb.Auth/UserList"),
+    row(Root,       Security,   Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Auth/UserRevokeRole"),
+    row(Root,       Security,   Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Cluster/MemberAdd"),
+    row(User,       Diagnostic, Client, Voters, Unary,    Free,     Denials, "/etcdserverpb.Cluster/MemberList"),
+    row(Root,       Security,   Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Cluster/MemberPromote"),
+    row(Root,       Security,   Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Cluster/MemberRemove"),
+    row(Root,       Security,   Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Cluster/MemberUpdate"),
+    row(Root,       Admin,      Client, Voters, Unary,    Request,  Denials, "/etcdserverpb.KV/Compact"),
+    row(Keys,       Data,       Client, Voters, Unary,    Request,  Denials, "/etcdserverpb.KV/DeleteRange"),
+    row(Keys,       Data,       Client, Voters, Unary,    Request,  Denials, "/etcdserverpb.KV/Put"),
+    // On a learner, the handler refuses a linearizable read.
+    row(Keys,       Data,       Client, All,    Unary,    Read,     Denials, "/etcdserverpb.KV/Range"),
+    row(Keys,       Data,       Client, Voters, Download, Request,  Denials, "/etcdserverpb.KV/RangeStream"),
+    row(Keys,       Data,       Client, Voters, Unary,    Request,  Denials, "/etcdserverpb.KV/Txn"),
+    row(User,       Data,       Client, Voters, Unary,    Request,  Denials, "/etcdserverpb.Lease/LeaseGrant"),
+    row(User,       Data,       Client, Voters, Renewals, Exempt,   Denials, "/etcdserverpb.Lease/LeaseKeepAlive"),
+    row(User,       Data,       Client, Voters, Unary,    Request,  Denials, "/etcdserverpb.Lease/LeaseLeases"),
+    row(Keys,       Data,       Client, Voters, Unary,    Request,  Denials, "/etcdserverpb.Lease/LeaseRevoke"),
+    row(Keys,       Data,       Client, Voters, Unary,    Request,  Denials, "/etcdserverpb.Lease/LeaseTimeToLive"),
+    row(User,       Admin,      Client, Voters, Unary,    Exempt,   Alarm,   "/etcdserverpb.Maintenance/Alarm"),
+    row(Root,       Admin,      Client, Voters, Unary,    Request,  Denials, "/etcdserverpb.Maintenance/Defragment"),
+    row(Root,       Admin,      Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Maintenance/Downgrade"),
+    row(Root,       Admin,      Client, Voters, Unary,    Request,  Denials, "/etcdserverpb.Maintenance/Hash"),
+    row(Root,       Admin,      Client, Voters, Unary,    Request,  Denials, "/etcdserverpb.Maintenance/HashKV"),
+    row(Root,       Admin,      Client, Voters, Unary,    Request,  Change,  "/etcdserverpb.Maintenance/MoveLeader"),
+    row(Backup,     Admin,      Client, All,    Download, Request,  Change,  "/etcdserverpb.Maintenance/Snapshot"),
+    row(User,       Diagnostic, Client, All,    Unary,    Free,     Denials, "/etcdserverpb.Maintenance/Status"),
+    row(Keys,       Data,       Client, Voters, Watches,  PerWatch, Denials, "/etcdserverpb.Watch/Watch"),
+    row(Anyone,     Admin,      Client, All,    Unary,    Free,     Denials, "/grpc.health.v1.Health/Check"),
+    row(Anyone,     Data,       Client, All,    Updates,  Free,     Denials, "/grpc.health.v1.Health/Watch"),
+    row(Anyone,     Data,       Client, All,    Duplex,   Free,     Denials, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"),
+    row(Anyone,     Data,       Client, All,    Duplex,   Free,     Denials, "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"),
+    row(User,       Diagnostic, Client, All,    Unary,    Free,     Denials, "/hstore.v1.Backup/GetBackupStatus"),
+    row(Root,       Security,   Both,   All,    Updates,  Request,  Change,  "/hstore.v1.Cluster/AddMember"),
+    row(Root,       Security,   Both,   All,    Unary,    Request,  Change,  "/hstore.v1.Cluster/AllocateNode"),
+    row(User,       Diagnostic, Both,   All,    Updates,  Free,     Denials, "/hstore.v1.Cluster/Describe"),
+    row(Root,       Security,   Client, All,    Unary,    Request,  Change,  "/hstore.v1.Cluster/RemoveMember"),
+    row(Root,       Security,   Client, All,    Unary,    Request,  Change,  "/hstore.v1.Cluster/TransferLeader"),
+    row(Root,       Security,   Client, All,    Unary,    Request,  Change,  "/hstore.v1.Credentials/CreateSingleUseToken"),
+    row(Root,       Diagnostic, Client, All,    Unary,    Free,     Denials, "/hstore.v1.Credentials/GetSecurityStatus"),
+    row(Root,       Security,   Client, All,    Unary,    Request,  Change,  "/hstore.v1.Credentials/IssueCredentials"),
+    row(Root,       Admin,      Client, All,    Unary,    Request,  Denials, "/hstore.v1.Credentials/ListCredentials"),
+    row(Root,       Security,   Client, All,    Unary,    Request,  Change,  "/hstore.v1.Credentials/RevokeCredentials"),
+    row(Root,       Security,   Client, All,    Unary,    Request,  Change,  "/hstore.v1.Credentials/RotateSigningKey"),
+    // The handler checks the join token, the pre-shared secret or the root role.
+    row(Anyone,     Admin,      Open,   All,    Unary,    Free,     Change,  "/hstore.v1.Discovery/Enroll"),
+    row(Anyone,     Admin,      Open,   All,    Unary,    Free,     Denials, "/hstore.v1.Discovery/Probe"),
+    row(Root,       Admin,      Client, All,    Unary,    Request,  Change,  "/hstore.v1.Functions/AddFunction"),
+    row(Keys,       Data,       Client, All,    Unary,    Request,  Denials, "/hstore.v1.Functions/Change"),
+    row(User,       Admin,      Client, All,    Unary,    Request,  Denials, "/hstore.v1.Functions/ListFunctions"),
+    row(Root,       Admin,      Client, All,    Unary,    Request,  Change,  "/hstore.v1.Functions/RemoveFunction"),
+    row(Keys,       Data,       Client, All,    Unary,    Request,  Denials, "/hstore.v1.Kv/History"),
+    row(Root,       Diagnostic, Client, All,    Unary,    Free,     Denials, "/hstore.v1.Load/GetLoad"),
+    row(Root,       Diagnostic, Client, All,    Unary,    Free,     Denials, "/hstore.v1.Node/Examine"),
+    row(Root,       Process,    Client, All,    Unary,    Free,     Exit,    "/hstore.v1.Node/Kill"),
+    row(Root,       Diagnostic, Client, All,    Unary,    Free,     Denials, "/hstore.v1.Node/Logs"),
+    row(User,       Diagnostic, Client, All,    Unary,    Free,     Denials, "/hstore.v1.Node/Past"),
+    row(Root,       Process,    Client, All,    Unary,    Free,     Change,  "/hstore.v1.Node/Restart"),
+    row(Root,       Process,    Client, All,    Unary,    Free,     Change,  "/hstore.v1.Node/Start"),
+    row(User,       Diagnostic, Client, All,    Unary,    Free,     Denials, "/hstore.v1.Node/Status"),
+    row(Root,       Process,    Client, All,    Unary,    Free,     Change,  "/hstore.v1.Node/Stop"),
+    row(User,       Diagnostic, Client, All,    Unary,    Free,     Denials, "/hstore.v1.Quorum/CheckStop"),
+    row(User,       Diagnostic, Client, All,    Unary,    Free,     Denials, "/hstore.v1.Scrub/GetScrub"),
+    row(Root,       Admin,      Client, All,    Unary,    Request,  Change,  "/hstore.v1.Scrub/StartScrub"),
+    row(Root,       Security,   Client, All,    Unary,    Request,  Change,  "/hstore.v1.Settings/Change"),
+    row(User,       Admin,      Client, All,    Unary,    Request,  Denials, "/hstore.v1.Settings/Get"),
+    row(Root,       Process,    Client, All,    Unary,    Free,     Change,  "/hstore.v1.Standby/EnterStandby"),
+    // The handler also requires the member's own peer connection.
+    row(Root,       Process,    Both,   All,    Updates,  Free,     Change,  "/hstore.v1.Standby/FollowCluster"),
+    row(User,       Diagnostic, Client, All,    Unary,    Free,     Denials, "/hstore.v1.Standby/GetStandby"),
+    row(Root,       Security,   Client, All,    Unary,    Request,  Change,  "/hstore.v1.Trust/ChangeTrust"),
+    row(Root,       Security,   Client, All,    Unary,    Request,  Change,  "/hstore.v1.Trust/CreateToken"),
+    row(Root,       Diagnostic, Client, All,    Unary,    Free,     Denials, "/hstore.v1.Trust/GetTrust"),
+    row(Root,       Security,   Client, All,    Unary,    Request,  Change,  "/hstore.v1.Trust/IssueCertificate"),
+    row(Root,       Security,   Client, All,    Unary,    Request,  Change,  "/hstore.v1.Trust/RevokeToken"),
+    row(Keys,       Data,       Client, Voters, Blocking, Request,  Denials, "/v3electionpb.Election/Campaign"),
+    row(Keys,       Data,       Client, Voters, Unary,    Request,  Denials, "/v3electionpb.Election/Leader"),
+    row(Keys,       Data,       Client, Voters, Updates,  Watch,    Denials, "/v3electionpb.Election/Observe"),
+    row(Keys,       Data,       Client, Voters, Unary,    Request,  Denials, "/v3electionpb.Election/Proclaim"),
+    row(Keys,       Data,       Client, Voters, Unary,    Request,  Denials, "/v3electionpb.Election/Resign"),
+    row(Keys,       Data,       Client, Voters, Blocking, Request,  Denials, "/v3lockpb.Lock/Lock"),
+    row(Keys,       Data,       Client, Voters, Unary,    Request,  Denials, "/v3lockpb.Lock/Unlock"),
+]);
+
+#[expect(clippy::too_many_arguments, reason = "each column has its own type")]
+const fn row(
+    access: AccessLevel,
+    class: Class,
+    ports: Ports,
+    served_by: ServedBy,
+    shape: Shape,
+    cost: Cost,
+    audit: Audit,
+    path: &'static str,
+) -> Method {
+    Method {
+        index: 0,
+        path,
+        access,
+        class,
+        ports,
+        served_by,
+        shape,
+        cost,
+        audit,
+    }
+}
+
+const fn numbered<const N: usize>(mut rows: [Method; N]) -> [Method; N] {
+    let mut index = 0;
+    while index < N {
+        rows[index].index = index;
+        index += 1;
+    }
+    rows
+}
