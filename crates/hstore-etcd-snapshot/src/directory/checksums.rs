@@ -13,6 +13,7 @@ use hstore_core::record::Record;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
+use super::groups::Groups;
 use crate::{EtcdSnapshot, schema};
 
 /// How many revisions before the committed one a fingerprint has samples, for members that lag.
@@ -33,6 +34,7 @@ pub struct Checksums {
     pub(super) commit_index: u64,
     committed: i64,
     accounts: (u64, u32),
+    pub(super) groups: Groups,
 }
 
 struct Checksum {
@@ -54,6 +56,8 @@ pub struct Fingerprint {
     accounts: (u64, u32),
     /// A first and a last revision, and the digest of the records that are readable in between.
     samples: Vec<(i64, i64, u64)>,
+    #[serde(default)]
+    groups: Groups,
 }
 
 impl Checksums {
@@ -120,6 +124,7 @@ impl Checksums {
             revision: self.committed,
             accounts: self.accounts,
             samples: samples.collect(),
+            groups: self.groups.clone(),
         }
     }
 
@@ -130,7 +135,10 @@ impl Checksums {
         if revisions.is_ne() && revisions != self.commit_index.cmp(&other.commit_index) {
             return Some(false);
         }
-        if self.accounts.0 == other.accounts.0 && self.accounts != other.accounts {
+        let common = self.commit_index.min(other.commit_index);
+        if self.accounts.0 == other.accounts.0 && self.accounts != other.accounts
+            || self.groups.differ(&other.groups, common)
+        {
             return Some(false);
         }
         let mut samples = other.samples.iter();

@@ -10,6 +10,7 @@
 mod accounts;
 mod checksums;
 mod cluster;
+mod groups;
 mod keys;
 mod replay;
 #[cfg(test)]

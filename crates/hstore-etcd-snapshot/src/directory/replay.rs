@@ -18,6 +18,7 @@ use hstore_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, PutReques
 use prost::Message as _;
 
 use super::accounts::Hasher;
+use super::groups::Groups;
 use super::keys::Keys;
 use super::wal::{Entry, Kind};
 use super::wire::{Caller, Operation, Request};
@@ -91,6 +92,7 @@ pub(super) fn run(
             "the WAL ends in an incomplete record after entry {index}, which was ignored"
         ));
     }
+    replay.checksums.groups = Groups::new(&log, &replay.state)?;
     replay.state.lock = Some(lock);
     finish(replay)
 }

@@ -515,6 +515,36 @@ fn members_are_compared_at_a_committed_revision_that_both_have() {
 }
 
 #[test]
+fn leases_and_users_are_compared_unless_a_later_entry_changes_them() {
+    let member = |items: &str, commit| {
+        let add = |log: Segment, item: char| {
+            log.request(match item.to_digit(10) {
+                Some(id) => Operation::LeaseGrant(pb::LeaseGrantRequest {
+                    id: id.into(),
+                    ttl: 9,
+                }),
+                None => Operation::UserAdd(pb::AuthUserAddRequest {
+                    name: item.into(),
+                    ..Default::default()
+                }),
+            })
+        };
+        Dir::new(&items.chars().fold(Segment::new(1), add).commit(commit)).checksums()
+    };
+    let own = member("1a2b", 5);
+    for (items, commit, is_same) in [
+        ("1a", 3, true),
+        ("1a3c", 3, true),
+        ("3a", 3, false),
+        ("1c", 3, false),
+    ] {
+        let other = member(items, commit);
+        assert_eq!(own.matches(&other.fingerprint()), Some(is_same), "{items}");
+        assert_eq!(other.matches(&own.fingerprint()), Some(is_same), "{items}");
+    }
+}
+
+#[test]
 fn replay_finds_the_stored_keys_that_the_log_refers_to() {
     let mut stored = puts(7, 1);
     for (record, key) in stored.iter_mut().zip(["a", "b", "c", "d", "d", "e", "f"]) {

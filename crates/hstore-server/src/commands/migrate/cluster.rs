@@ -177,8 +177,10 @@ impl Cluster {
             .map(|(value, names)| format!("{noun} {value} on {}", names.join(", ")));
         let groups = groups.collect::<Vec<_>>().join("; ");
         Err(
-            command_error!(DataCorrupt, "etcd's members have diverged: {groups}")
-                .hint("remove the member with the wrong data from etcd, and add it again empty"),
+            command_error!(DataCorrupt, "etcd's members have diverged: {groups}").hint(
+                "save a snapshot of each member, and compare their keys, since a majority may have \
+                 copied the wrong data. Then remove the wrong members, and add them again empty",
+            ),
         )
     }
 }

@@ -69,16 +69,21 @@ impl Agreement<'_> {
             .filter(|id| !revisions.contains_key(id) && !self.has_diverged(**id))
             .collect();
         // A voter that is behind will do, unless the silent ones could be the only others to be current.
-        let suffices = |revision: i64| {
-            revision >= newest.revisions.0 || silent.len() + 1 < self.own.majority()
+        let suffices = |id: u64, revision: i64| {
+            // Equal revisions are not enough, since the newest member may have skipped its writes.
+            let lacks_entries = |it: &&EtcdLog| {
+                it.member == id && it.commit_index + it.later_entries < newest.commit_index
+            };
+            let is_current = revision >= newest.revisions.0 && !group.iter().any(lacks_entries);
+            is_current || silent.len() + 1 < self.own.majority()
         };
         let is_confirmed = revisions.iter().any(|(id, revision)| {
-            self.verdicts.contains(&(newest.member, *id, true)) && suffices(*revision)
+            self.verdicts.contains(&(newest.member, *id, true)) && suffices(*id, *revision)
         });
         (group.len() > 1 && !is_confirmed).then(|| {
             format!(
                 "no responding voter is recent enough to confirm the data of {}; start hstore on \
-                 {}, or run etcd on all others until they have caught up",
+                 {} with etcd's files, or run etcd on all others until they have caught up",
                 name(newest.member),
                 silent.first().map_or("another voter", |id| name(**id))
             )
@@ -110,8 +115,8 @@ impl Agreement<'_> {
 
 fn undecided(one: &str, other: &str) -> String {
     format!(
-        "{one} and {other} disagree about etcd's data; if replacing the remaining voters does not \
-         settle that, run etcd on all members again, and remove the one that migrate --check finds \
-         to have diverged"
+        "{one} and {other} disagree about etcd's data; if replacing all voters does not settle \
+         that, copy both data directories, and run etcd on all members again. Compare the data of \
+         the two before you remove one, because a member that catches up may copy either"
     )
 }

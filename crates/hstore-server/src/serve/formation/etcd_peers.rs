@@ -130,9 +130,10 @@ impl EtcdPeers {
                     .map(matches)
                     .or(result);
             }
-            // etcd refuses a revision that it has compacted or not reached.
-            if result.is_none() {
-                result = voter.hash(None).await.map(matches);
+            // etcd refuses a revision that it has compacted or not reached. For the revision of a
+            // compaction, it returns a stored hash that includes the removed records.
+            if result.is_none_or(|(_, it)| it.is_none()) && !known.contains_key(&voter.id) {
+                result = voter.hash(None).await.map(matches).or(result);
             }
             // A member that has just stopped is asked again when it returns.
             let is_final = result.is_some() || voter.is_up() && voter.responds().await;

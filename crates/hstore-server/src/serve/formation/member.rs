@@ -138,6 +138,7 @@ impl Member {
             member: summary.member_id,
             voters: voters.map(|member| member.id).collect(),
             commit_index: summary.commit_index,
+            later_entries: summary.last_index - summary.commit_index,
             address: self.etcd_address(),
             data: EtcdContents {
                 members: summary

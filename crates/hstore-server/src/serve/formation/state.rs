@@ -55,6 +55,8 @@ pub(super) struct EtcdLog {
     /// The sorted IDs of etcd's voters.
     pub(super) voters: Vec<u64>,
     pub(super) commit_index: u64,
+    /// The number of entries after `commit_index`, which may be committed too.
+    pub(super) later_entries: u64,
     /// The term and index of the last entry. It is set only once the directory is fenced.
     pub(super) last: Option<(u64, u64)>,
     /// The host and port of its peer URL.

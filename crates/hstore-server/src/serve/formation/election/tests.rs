@@ -38,8 +38,12 @@ pub(super) fn peer(state: State) -> Peer {
 #[test]
 fn member_fences_only_with_confirmed_data_and_a_peer_that_reaches_it() {
     type Change = fn(&mut State, &mut State, &mut Vec<Peer>);
-    let cases: [(Change, &str); 11] = [
+    let cases: [(Change, &str); 12] = [
         (|_, _, _| {}, "Fence"),
+        (
+            |_, other, _| other.etcd.commit_index = 2,
+            "to confirm the data",
+        ),
         (
             |_, other, _| other.etcd.revisions = (5, 5),
             "to confirm the data",
@@ -95,6 +99,7 @@ fn member_fences_only_with_confirmed_data_and_a_peer_that_reaches_it() {
         let (mut own, mut other, mut peers) = (member(0, 3, ETCD), member(1, 3, ETCD), Vec::new());
         (other.etcd.compared, other.etcd.verdicts) = (Some([0].into()), [(0, true)].into());
         (other.reaches_majority, other.etcd.commit_index) = (true, 1);
+        own.etcd.later_entries = 1;
         change(&mut own, &mut other, &mut peers);
         peers.push(peer(other));
         observe(&mut own, &peers, |_| None);
