@@ -28,9 +28,12 @@ impl ClusterVersion {
     /// Lets a write have a TTL, and an idempotency key that lasts a fixed time (ADR 0030).
     pub const WRITE_OPTIONS: ClusterVersion = ClusterVersion(3);
 
+    /// Lets the limits of the state machine grow with the members' memory (ADR 0025).
+    pub const LIMITS: ClusterVersion = ClusterVersion(4);
+
     /// The highest version that this build supports. From version 2 on, every member stops at a
     /// committed command that it does not know.
-    pub const SUPPORTED: ClusterVersion = ClusterVersion(3);
+    pub const SUPPORTED: ClusterVersion = ClusterVersion(4);
 }
 
 impl fmt::Display for ClusterVersion {
