@@ -36,6 +36,7 @@ const BUFFER_BYTES_MAX: usize = 4 << 20;
 /// MiB step took 4 ms.
 const PREFILL_BYTES: u32 = 256 << 10;
 const PAGE_BYTES: u32 = 4 << 10;
+const FOLIO_BYTES_MAX: u32 = 2 << 20;
 /// The step size for evicting an old segment from the page cache. A smaller segment stays cached.
 pub(super) const EVICT_BYTES: u32 = 1 << 20;
 
@@ -53,6 +54,8 @@ pub(super) struct ActiveSegment {
     pub(super) prefilled: u32,
     /// Whether the file held an earlier segment.
     pub(super) is_recycled: bool,
+    /// Whether recovery has left the rest of the file cached in large folios.
+    pub(super) was_scanned: bool,
     /// The last record's checksum.
     pub(super) checksum: u32,
     /// Records that are not in the file yet.
@@ -129,6 +132,7 @@ impl ActiveSegment {
             synced: 0,
             prefilled,
             is_recycled: spare.is_some(),
+            was_scanned: false,
             checksum: params.previous,
             buffer: encode_preamble(tag.sequence()).to_vec(),
             has_seal: false,
@@ -211,21 +215,33 @@ impl ActiveSegment {
             return Ok(());
         }
         let end = self.end();
-        let prefill_to = if self.is_recycled {
-            // Include the seal, which may start a new page.
-            let page_end = (end + HEADER_BYTES).next_multiple_of(PAGE_BYTES);
-            let page_end = page_end.min(self.len);
-            (page_end > self.prefilled).then_some(page_end)
-        } else {
-            (end > self.prefilled).then(|| end.saturating_add(PREFILL_BYTES))
-        };
-        if let Some(prefill_to) = prefill_to {
-            self.prefilled = prefill_to.min(self.len).max(end);
-            self.buffer
-                .resize((self.prefilled - self.written) as usize, 0);
+        // Include the seal, which may start a new page.
+        let page_end = (end + HEADER_BYTES).next_multiple_of(PAGE_BYTES);
+        let page_end = page_end.min(self.len).max(end);
+        let mut zeros = 0..0;
+        if page_end > self.prefilled {
+            let ahead = if self.is_recycled { 0 } else { PREFILL_BYTES };
+            self.prefilled = page_end.saturating_add(ahead).min(self.len).max(end);
+            self.buffer.resize((page_end - self.written) as usize, 0);
+            zeros = page_end..self.prefilled;
         }
-        let write = self.file.write_at(self.written.into(), &self.buffer);
-        write.map_err(|error| WalError::io("write", &self.path, error))?;
+        if std::mem::take(&mut self.was_scanned) {
+            self.file.evict(
+                (self.written - self.written % FOLIO_BYTES_MAX).into(),
+                self.len.into(),
+            );
+        }
+        let write = |offset: u32, bytes: &[u8]| {
+            let written = self.file.write_at(offset.into(), bytes);
+            written.map_err(|error| WalError::io("write", &self.path, error))
+        };
+        write(self.written, &self.buffer)?;
+        // Linux caches one large write as one folio, and counts all of that as written whenever a
+        // record changes it.
+        for offset in zeros.step_by(PAGE_BYTES as usize) {
+            let len = PAGE_BYTES.min(self.prefilled - offset);
+            write(offset, &[0; PAGE_BYTES as usize][..len as usize])?;
+        }
         self.written = end;
         self.buffer.clear();
         self.buffer

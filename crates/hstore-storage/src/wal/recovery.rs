@@ -109,6 +109,7 @@ pub(super) fn open(
         synced: end,
         prefilled: end,
         is_recycled: false,
+        was_scanned: true,
         checksum: newest.scan.checksum,
         buffer: Vec::new(),
         has_seal: false,
