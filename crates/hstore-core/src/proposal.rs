@@ -138,6 +138,9 @@ commands! {
     PreparedTxn(Box<PreparedTxn>) since 3,
     /// Runs a write that has an idempotency key or a TTL. See [`Command::with_options`].
     WithOptions(Box<WithOptions>) since 3,
+    /// Sets the number of leases from which grants are refused, and replies like
+    /// [`Command::LogRenewals`]. Only the leader proposes this.
+    LimitLeases(u64) since 4,
 }
 
 impl Command {

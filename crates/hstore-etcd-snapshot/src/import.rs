@@ -12,7 +12,7 @@ use bytes::Bytes;
 use hstore_core::auth::{AUTH_BYTES_MAX, AuthRefusal, TokenKey};
 use hstore_core::id::{LeaseTime, Revision};
 use hstore_core::limits::{LEASE_TTL_MAX_S, LEASE_TTL_MIN_S};
-use hstore_core::machine::{Machine, STATE_BYTES_MAX};
+use hstore_core::machine::{LEASE_LIMIT_MAX, Machine};
 use hstore_core::outcome::LeaseState;
 use hstore_core::record::{Meta, Record};
 use hstore_storage::backup::{TRAILER_BYTES, UNIT_BYTES};
@@ -402,7 +402,7 @@ fn read_leases(database: &Database) -> Result<BTreeMap<i64, schema::Lease>, Erro
         let lease = lease.ok_or_else(|| source.damaged("invalid lease"))?;
         leases.insert(lease.id, lease);
         // This only bounds memory. The state machine enforces the exact limit.
-        if leases.len() * size_of::<schema::Lease>() > STATE_BYTES_MAX {
+        if leases.len() as u64 > LEASE_LIMIT_MAX {
             return Err(too_many_leases(source));
         }
         Ok(())

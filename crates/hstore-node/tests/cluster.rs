@@ -11,6 +11,8 @@ mod damage;
 mod fairness;
 #[path = "cluster/flush.rs"]
 mod flush;
+#[path = "cluster/leases.rs"]
+mod leases;
 #[path = "cluster/members.rs"]
 mod members;
 #[path = "cluster/quota.rs"]

@@ -100,7 +100,7 @@ impl<'a> Restorer<'a> {
             former_cluster,
             revision: machine.revision(),
             keys: stats.keys,
-            leases: machine.leases().count() as u64,
+            leases: machine.lease_count(),
             former_backup: former_backup.map(str::to_owned),
             needs_tls: needs_tls(machine.auth()),
         };

@@ -59,7 +59,7 @@ impl Outcome {
             Ok(Reply::Lease(RENEWALS))
                 if matches!(
                     command()?,
-                    Command::LogRenewals(_) | Command::TakeOverLeases(_)
+                    Command::LimitLeases(_) | Command::LogRenewals(_) | Command::TakeOverLeases(_)
                 ) =>
             {
                 Ok(Reply::Renewals)

@@ -228,6 +228,10 @@ impl Machine {
             Command::EvaluatedCall(call) => {
                 self.execute_call(view, *call, None)?.map(Reply::Change)
             }
+            Command::LimitLeases(limit) => {
+                self.leases.requested_limit = limit;
+                Ok(Reply::Renewals)
+            }
             Command::LogRenewals(command) => {
                 self.leases.log_renewals(&command);
                 Ok(Reply::Renewals)

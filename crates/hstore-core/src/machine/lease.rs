@@ -21,48 +21,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
 use super::View;
+use super::lease_table::{Lease, LeaseTable, Takeover};
 use super::writer::Writer;
 use crate::id::LeaseTime;
-use crate::injected_bugs::{self, Bug, ExtensionBug};
+use crate::injected_bugs::{self, Bug};
 use crate::limits::LEASE_TTL_MIN_S;
 use crate::outcome::LeaseState;
 use crate::renewals::{LeaderId, LogRenewals};
 use crate::reply::Refusal;
 
-/// Maximum number of leases. Further grants are rejected.
-pub(super) const LEASES_MAX: usize = 200_000;
+/// The limit on leases that the smallest node can hold, and the only one below cluster version 4.
+#[doc(hidden)]
+pub const LEASE_LIMIT_MIN: u64 = 200_000;
+
+/// The highest limit on leases. It bounds the size of the encoded state.
+#[doc(hidden)]
+pub const LEASE_LIMIT_MAX: u64 = 4_000_000;
 
 /// Maximum number of keys deleted by one `ExpireLeases`, unless a single lease has more.
 pub(super) const EXPIRED_KEYS_MAX: usize = 1024;
 
 /// Maximum number of leases removed by one `ExpireLeases`.
-pub(super) const EXPIRED_LEASES_MAX: usize = 1024;
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Lease {
-    pub(super) state: LeaseState,
-    /// Whether the lease was renewed since the last takeover. A grant starts no window, so a
-    /// takeover never extends a lease that is not being renewed.
-    pub(super) has_window: bool,
-    /// Identifies the user whose limit the lease counts against.
-    pub(super) owner: Option<NonZeroU64>,
-}
-
-impl Lease {
-    pub(super) fn new(state: LeaseState) -> Lease {
-        Lease {
-            state,
-            has_window: false,
-            owner: None,
-        }
-    }
-
-    /// Returns whether the lease has a window that ends after `time`.
-    pub(super) fn is_in_window(self, time: LeaseTime) -> bool {
-        let half_ttl_ms = self.state.ttl.unsigned_abs().saturating_mul(500);
-        self.has_window && time.0 < self.state.ends.0.saturating_sub(half_ttl_ms)
-    }
-}
+#[doc(hidden)]
+pub const EXPIRED_LEASES_MAX: usize = 1024;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leases {
@@ -71,8 +52,10 @@ pub(super) struct Leases {
     pub(super) leader: LeaderId,
     /// Every renewal before this time has been applied. At most `now`.
     pub(super) logged_through: LeaseTime,
-    pub(super) by_id: BTreeMap<i64, Lease>,
-    /// Contains exactly one entry per lease.
+    pub(super) by_id: LeaseTable,
+    /// The limit that the leader set last, or 0.
+    pub(super) requested_limit: u64,
+    /// Contains exactly one entry per lease, with the end that `by_id` has stored.
     by_expiry: BTreeSet<(LeaseTime, i64)>,
     /// The number of leases of each owner that has any.
     counts: BTreeMap<NonZeroU64, u32>,
@@ -84,12 +67,22 @@ impl Leases {
         let advanced = now > self.now;
         if advanced {
             self.now = now;
+            self.sweep();
         }
         advanced
     }
 
     pub(super) fn contains(&self, lease: i64) -> bool {
-        self.by_id.contains_key(&lease)
+        self.by_id.get(lease).is_some()
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.by_expiry.len() as u64
+    }
+
+    /// Returns the number of leases from which grants are refused.
+    pub(super) fn limit(&self) -> u64 {
+        self.requested_limit.clamp(LEASE_LIMIT_MIN, LEASE_LIMIT_MAX)
     }
 
     pub(super) fn count_of(&self, owner: NonZeroU64) -> u32 {
@@ -103,22 +96,21 @@ impl Leases {
         ttl: i64,
         owner: Option<NonZeroU64>,
     ) -> Result<i64, Refusal> {
-        if self.by_id.contains_key(&lease) {
+        if self.contains(lease) {
             return Err(Refusal::LeaseExists);
         }
-        if self.by_id.len() >= LEASES_MAX {
+        if self.count() >= self.limit() {
             return Err(Refusal::TooManyLeases);
         }
         let ttl = ttl.max(LEASE_TTL_MIN_S);
         let ends = self.now.after_seconds(ttl);
-        let unowned = Lease::new(LeaseState { ttl, ends });
-        self.insert(lease, Lease { owner, ..unowned });
+        self.insert(lease, Lease::new(LeaseState { ttl, ends }, owner));
         Ok(ttl)
     }
 
     /// Resets a lease to its full TTL. Returns the TTL in seconds.
     pub(super) fn renew(&mut self, lease: i64) -> Result<i64, Refusal> {
-        let Some(Lease { state, .. }) = self.by_id.get(&lease).copied() else {
+        let Some(Lease { state, .. }) = self.by_id.get(lease) else {
             return Err(Refusal::LeaseNotFound);
         };
         if state.ends <= self.now && !self.is_open(lease) {
@@ -132,18 +124,24 @@ impl Leases {
 
     /// Makes a lease end one TTL after `renewed_at`.
     fn reset(&mut self, id: i64, renewed_at: LeaseTime, has_window: bool) {
-        let Some(lease) = self.by_id.get_mut(&id) else {
+        let Some(mut lease) = self.by_id.get(id) else {
             return;
         };
-        self.by_expiry.remove(&(lease.state.ends, id));
         lease.state.ends = renewed_at.after_seconds(lease.state.ttl);
         lease.has_window = has_window;
+        self.store(id, lease);
+    }
+
+    fn store(&mut self, id: i64, lease: Lease) {
+        if let Some(old) = self.by_id.insert(id, lease) {
+            self.by_expiry.remove(&(old.state.ends, id));
+        }
         self.by_expiry.insert((lease.state.ends, id));
     }
 
     /// Returns whether the lease may have an acknowledged renewal that has not been applied.
     pub(super) fn is_open(&self, lease: i64) -> bool {
-        let lease = self.by_id.get(&lease);
+        let lease = self.by_id.get(lease);
         lease.is_some_and(|lease| lease.is_in_window(self.logged_through))
     }
 
@@ -152,20 +150,17 @@ impl Leases {
         if leader <= self.leader {
             return;
         }
-        let mut open = Vec::new();
-        for (id, lease) in &mut self.by_id {
-            if lease.is_in_window(self.logged_through) {
-                open.push(*id);
-            }
-            lease.has_window = false;
-        }
-        if ExtensionBug::TakeoverIgnoresOpenLeases.is_enabled() {
-            open.clear();
-        }
-        for lease in open {
-            self.reset(lease, self.now, false);
-        }
-        (self.leader, self.logged_through) = (leader, self.now);
+        let (at, logged_through) = (self.now, self.logged_through);
+        self.by_id.take_over(Takeover { at, logged_through });
+        self.sweep();
+        (self.leader, self.logged_through) = (leader, at);
+    }
+
+    fn sweep(&mut self) {
+        self.by_id.sweep(|id, old_end, new_end| {
+            self.by_expiry.remove(&(old_end, id));
+            self.by_expiry.insert((new_end, id));
+        });
     }
 
     pub(super) fn log_renewals(&mut self, command: &LogRenewals) {
@@ -176,8 +171,8 @@ impl Leases {
             let renewed_at = self.now.min(*renewed_at);
             // The log may hold a later renewal, or a later grant of the same ID.
             let is_latest =
-                |lease: &Lease| lease.state.ends < renewed_at.after_seconds(lease.state.ttl);
-            if self.by_id.get(id).is_some_and(is_latest) {
+                |lease: Lease| lease.state.ends < renewed_at.after_seconds(lease.state.ttl);
+            if self.by_id.get(*id).is_some_and(is_latest) {
                 self.reset(*id, renewed_at, true);
             }
         }
@@ -185,14 +180,22 @@ impl Leases {
     }
 
     /// Returns the next lease to remove. An open lease delays later ones until it is closed.
-    pub(super) fn first_expired(&self) -> Option<i64> {
-        let (ends, lease) = self.by_expiry.first()?;
+    pub(super) fn first_expired(&mut self) -> Option<i64> {
         let early = if injected_bugs::is_enabled(Bug::LeaseEndsEarly) {
             1000
         } else {
             0
         };
-        (ends.0 <= self.now.0 + early && !self.is_open(*lease)).then_some(*lease)
+        loop {
+            let first = self.by_expiry.first();
+            let (ends, id) = *first.filter(|(ends, _id)| ends.0 <= self.now.0 + early)?;
+            let lease = self.by_id.get(id)?;
+            if lease.state.ends == ends {
+                return (!lease.is_in_window(self.logged_through)).then_some(id);
+            }
+            // A takeover has extended it. Such leases come due only as fast as they were renewed.
+            self.store(id, lease);
+        }
     }
 
     pub(super) fn next_expiry(&self) -> Option<LeaseTime> {
@@ -200,15 +203,14 @@ impl Leases {
     }
 
     pub(super) fn insert(&mut self, id: i64, lease: Lease) {
-        self.by_expiry.insert((lease.state.ends, id));
-        self.by_id.insert(id, lease);
+        self.store(id, lease);
         if let Some(owner) = lease.owner {
             *self.counts.entry(owner).or_default() += 1;
         }
     }
 
     pub(super) fn remove(&mut self, id: i64) {
-        if let Some(lease) = self.by_id.remove(&id) {
+        if let Some(lease) = self.by_id.remove(id) {
             if let Some(owner) = lease.owner
                 && let Some(count @ 2..) = self.counts.remove(&owner)
             {

@@ -10,8 +10,8 @@
 //! - A rejected command changes neither records nor the revision.
 //! - The revision increases only when a command writes records, and then by one (one per lease for
 //!   `ExpireLeases`).
-//! - No client can grow the state beyond `STATE_BYTES_MAX` plus `CHUNKS_BYTES_MAX`, or a response
-//!   beyond `RESPONSE_BYTES_MAX`.
+//! - No client can grow the state beyond the sum of `STATE_BYTES_MAX`, `LEASES_BYTES_MAX` and
+//!   `CHUNKS_BYTES_MAX`, or a response beyond `RESPONSE_BYTES_MAX`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,10 +43,14 @@ use timeline::Timeline;
 
 pub use crate::deprecated::in_machine::*;
 pub use idempotency::CHUNKS_BYTES_MAX;
+#[doc(hidden)]
+pub use lease::{EXPIRED_LEASES_MAX, LEASE_LIMIT_MAX, LEASE_LIMIT_MIN};
 pub use node_ids::Reservation;
 pub use outcome_log::CHUNK_HEADER_BYTES;
 pub use read::read;
 pub use response_limit::{RECORD_BYTES, RESPONSE_BYTES_MAX};
+#[doc(hidden)]
+pub use state::{LEASES_BYTES_MAX, StateCopy};
 pub use state::{STATE_BYTES_MAX, join_state};
 pub use view::View;
 pub(crate) use writer::COPIED_BYTES_MAX;
@@ -63,8 +67,10 @@ mod hash;
 mod idempotency;
 mod lease;
 mod lease_limit;
+mod lease_table;
 mod node_ids;
 mod outcome_log;
+mod paged_map;
 mod put;
 mod read;
 mod response_limit;
@@ -207,19 +213,20 @@ impl Machine {
         self.leases.now
     }
 
-    /// Returns the earliest expiry time of any lease.
+    /// Returns the earliest expiry time of any lease. Soon after a takeover of many leases, it may
+    /// return an earlier time.
     pub fn next_lease_end(&self) -> Option<LeaseTime> {
         self.leases.next_expiry()
     }
 
     /// Returns the state of a lease, if it exists.
     pub fn lease(&self, lease: i64) -> Option<LeaseState> {
-        self.leases.by_id.get(&lease).map(|lease| lease.state)
+        self.leases.by_id.get(lease).map(|lease| lease.state)
     }
 
     /// Returns the state of a lease if the leader may renew it at `time` without waiting for the log.
     pub fn lease_in_window(&self, lease: i64, time: LeaseTime) -> Option<LeaseState> {
-        let lease = self.leases.by_id.get(&lease)?;
+        let lease = self.leases.by_id.get(lease)?;
         let time = time.max(self.leases.logged_through);
         lease.is_in_window(time).then_some(lease.state)
     }
@@ -236,7 +243,25 @@ impl Machine {
 
     /// Returns all lease IDs in ascending order.
     pub fn leases(&self) -> impl Iterator<Item = i64> {
-        self.leases.by_id.keys().copied()
+        self.leases.by_id.iter().map(|(id, _lease)| id)
+    }
+
+    /// Returns the number of leases.
+    #[doc(hidden)]
+    pub fn lease_count(&self) -> u64 {
+        self.leases.count()
+    }
+
+    /// Returns the number of leases from which grants are refused.
+    #[doc(hidden)]
+    pub fn lease_limit(&self) -> u64 {
+        self.leases.limit()
+    }
+
+    /// Copies the state without [`Machine::state_chunks`], much faster than it can be encoded.
+    #[doc(hidden)]
+    pub fn copy_state(&self) -> StateCopy {
+        state::copy(self)
     }
 
     /// Returns the current alarms and node ID allocations.
@@ -277,12 +302,12 @@ impl Machine {
 
     /// Encodes the state for a snapshot. All nodes produce the same bytes at the same index.
     pub fn encode_state(&self) -> Bytes {
-        state::encode(self, &self.auth, &self.trust, self.state_chunks())
+        self.copy_state().encode(self.state_chunks())
     }
 
     /// Like [`Machine::encode_state`], without [`Machine::state_chunks`]. [`join_state`] adds them.
     pub fn encode_state_without_chunks(&self) -> Bytes {
-        state::encode(self, &self.auth, &self.trust, Vec::new())
+        self.copy_state().encode(Vec::new())
     }
 
     /// Returns the idempotency keys without copying them. They are too large to store with every
@@ -299,12 +324,9 @@ impl Machine {
 
     /// Encodes the state for a backup, which has neither the CA's keys nor the signing key.
     pub fn encode_backup_state(&self) -> Bytes {
-        state::encode(
-            self,
-            &self.auth.for_backup(),
-            &TrustDocument::default(),
-            self.state_chunks(),
-        )
+        let mut copy = self.copy_state();
+        copy.remove_secrets();
+        copy.encode(self.state_chunks())
     }
 
     /// Decodes a state produced by [`Machine::encode_state`].

@@ -12,13 +12,15 @@ use std::sync::Arc;
 use super::Machine;
 use super::alarms::Alarms;
 use super::hash::StateHash;
-use super::lease::{LEASES_MAX, Lease};
+use super::lease::{LEASE_LIMIT_MAX, LEASE_LIMIT_MIN};
+use super::lease_table::Lease;
 use super::node_ids::NodeIds;
 use crate::auth::{AuthCommand, AuthRefusal, TokenKey};
 use crate::id::{AuthRevision, LeaseTime, NodeId, Revision};
 use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
 use crate::trust::TrustDocument;
+use crate::version::ClusterVersion;
 
 impl Machine {
     /// Converts a backed-up state into the initial state of a new cluster.
@@ -119,11 +121,16 @@ impl Machine {
         machine.leases.advance(now);
         for (lease, state) in leases {
             let duplicate = machine.leases.contains(lease);
-            let full = machine.leases.by_id.len() >= LEASES_MAX;
+            let full = machine.leases.count() >= LEASE_LIMIT_MAX;
             if duplicate || full || lease == 0 || state.ttl <= 0 {
                 return None;
             }
-            machine.leases.insert(lease, Lease::new(state));
+            machine.leases.insert(lease, Lease::new(state, None));
+        }
+        if machine.leases.count() > LEASE_LIMIT_MIN {
+            machine.raise_cluster_version(ClusterVersion::LIMITS);
+            // The first leader lowers the limit at once, whereas raising it needs every member.
+            machine.leases.requested_limit = LEASE_LIMIT_MAX;
         }
         Some(machine)
     }

@@ -12,7 +12,8 @@ use super::change::ChainWrite;
 use super::entry_work::EntryWork;
 use super::hash::StateHash;
 use super::idempotency::IdempotencyKeys;
-use super::lease::{LEASES_MAX, Lease, Leases};
+use super::lease::{LEASE_LIMIT_MAX, LEASE_LIMIT_MIN, Leases};
+use super::lease_table::{Lease, LeaseTable};
 use super::node_ids::{LEARNERS_MAX, NODES_MAX, NodeIds, RESERVED_MAX, Reservation};
 use super::session::{Session, SessionKey, Sessions};
 use super::timeline::{SAMPLES_MAX, Sample, Timeline};
@@ -23,28 +24,79 @@ use crate::id::{Incarnation, LeaseTime, LogIndex, NodeId, Revision};
 use crate::injected_bugs::{self, Bug};
 use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
-use crate::trust::TrustDocument;
 use crate::version::ClusterVersion;
 
 /// Upper bound on the encoded state, including sessions, cached outcomes, leases, node IDs, users,
-/// roles, settings, user functions and the trust document, but not idempotency keys.
+/// roles, settings, user functions and the trust document, but neither idempotency keys nor the
+/// leases beyond 200,000.
 pub const STATE_BYTES_MAX: usize = 24 * 1024 * 1024;
 
-pub(super) fn encode(
-    machine: &Machine,
-    auth: &Auth,
-    trust: &TrustDocument,
-    chunks: Vec<Bytes>,
-) -> Bytes {
+/// Upper bound on what the leases add to the encoded state.
+#[doc(hidden)]
+pub const LEASES_BYTES_MAX: usize = 45 * LEASE_LIMIT_MAX as usize;
+
+/// The state at one entry, which can be encoded while later entries are applied.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct StateCopy {
+    version: ClusterVersion,
+    auth: Arc<Auth>,
+    leases: LeaseTable,
+    lease_count: usize,
+    /// All other fields but the chunks.
+    rest: wire::State,
+}
+
+impl StateCopy {
+    /// Returns all lease IDs in ascending order.
+    pub fn leases(&self) -> Vec<i64> {
+        self.leases.iter().map(|(id, _lease)| id).collect()
+    }
+
+    /// Removes the CA's keys and the signing key, for a backup.
+    pub fn remove_secrets(&mut self) {
+        (self.auth, self.rest.trust) = (Arc::new(self.auth.for_backup()), None);
+    }
+
+    /// Encodes the state together with `chunks`.
+    pub fn encode(&self, chunks: Vec<Bytes>) -> Bytes {
+        let mut leases = Vec::with_capacity(self.lease_count);
+        if !injected_bugs::is_enabled(Bug::LeasesLostInSnapshot) {
+            leases.extend(self.leases.iter().map(|(id, lease)| wire::Lease {
+                id,
+                ttl: lease.state.ttl,
+                expires_at: lease.state.ends.0,
+                has_window: lease.has_window,
+                owner: lease.owner.map_or(0, NonZeroU64::get),
+            }));
+        }
+        let auth = if injected_bugs::is_enabled(Bug::UsersLostInSnapshot) {
+            wire::Auth::from_core(&Auth::default())
+        } else {
+            wire::Auth::from_core(&self.auth)
+        };
+        let state = wire::State {
+            leases,
+            auth,
+            chunks,
+            ..self.rest.clone()
+        };
+        // The format version is the cluster version, so a release that would ignore newer fields
+        // rejects the whole state.
+        frame::encode_as(format_version(self.version), &state)
+    }
+}
+
+pub(super) fn copy(machine: &Machine) -> StateCopy {
     let nodes = machine.nodes.by_incarnation.iter();
     let sessions = machine.sessions.by_key.iter();
-    let leases = machine.leases.by_id.iter();
     let lease_leader = machine.leases.leader;
-    // The format version is the cluster version, so a release that would ignore newer fields
-    // rejects the whole state.
-    frame::encode_as(
-        format_version(machine.cluster_version),
-        &wire::State {
+    StateCopy {
+        version: machine.cluster_version,
+        auth: Arc::clone(&machine.auth),
+        leases: machine.leases.by_id.clone(),
+        lease_count: machine.leases.count() as usize,
+        rest: wire::State {
             revision: machine.revision.0,
             compacted: machine.compacted.0,
             hash: machine.hash.value(),
@@ -61,16 +113,7 @@ pub(super) fn encode(
                 .map(|(key, session)| session_to_wire(key, session))
                 .collect(),
             lease_clock: machine.leases.now.0,
-            leases: leases
-                .filter(|_| !injected_bugs::is_enabled(Bug::LeasesLostInSnapshot))
-                .map(|(id, lease)| wire::Lease {
-                    id: *id,
-                    ttl: lease.state.ttl,
-                    expires_at: lease.state.ends.0,
-                    has_window: lease.has_window,
-                    owner: lease.owner.map_or(0, NonZeroU64::get),
-                })
-                .collect(),
+            leases: Vec::new(),
             alarms: machine
                 .alarms
                 .all()
@@ -90,24 +133,21 @@ pub(super) fn encode(
                 .map(reserved_to_wire)
                 .collect(),
             learners: machine.nodes.learners.iter().map(|node| node.0).collect(),
-            auth: if injected_bugs::is_enabled(Bug::UsersLostInSnapshot) {
-                wire::Auth::from_core(&Auth::default())
-            } else {
-                wire::Auth::from_core(auth)
-            },
+            auth: None,
             settings: if injected_bugs::is_enabled(Bug::SettingsLostInSnapshot) {
                 None
             } else {
                 wire::Settings::from_core(&machine.settings)
             },
-            trust: TrustMessage::from_core(trust),
+            trust: TrustMessage::from_core(&machine.trust),
             functions: FunctionsMessage::from_core(&machine.functions),
             chain_write: machine.chain_write.map(chain_write_to_wire),
             lease_leader: (lease_leader != LeaderId::default()).then(|| lease_leader.into()),
             renewals_logged_through: machine.leases.logged_through.0,
-            chunks,
+            chunks: Vec::new(),
+            lease_limit: machine.leases.requested_limit,
         },
-    )
+    }
 }
 
 /// Adds [`Machine::state_chunks`] to a state that was encoded without them.
@@ -183,7 +223,9 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
             .map_err(DecodeError::Malformed)?;
     }
     let nodes = nodes_from_wire(NodeId(state.last_node), state.nodes)?;
-    let mut leases = leases_from_wire(state.lease_clock, state.leases)?;
+    let cluster_version = ClusterVersion(format.into());
+    let mut leases = leases_from_wire(cluster_version, state.leases)?;
+    (leases.now, leases.requested_limit) = (LeaseTime(state.lease_clock), state.lease_limit);
     leases.leader = state.lease_leader.map(LeaderId::from).unwrap_or_default();
     leases.logged_through = LeaseTime(state.renewals_logged_through);
     Ok(Machine {
@@ -211,7 +253,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
             revision: Revision(write.revision),
         }),
         entry_work: EntryWork::default(),
-        cluster_version: ClusterVersion(format.into()),
+        cluster_version,
         notices_version: 0,
     })
 }
@@ -238,29 +280,28 @@ fn alarms_from_wire(alarms: Vec<wire::Alarm>) -> Result<Alarms, DecodeError> {
     Ok(all)
 }
 
-fn leases_from_wire(now: u64, leases: Vec<wire::Lease>) -> Result<Leases, DecodeError> {
-    if leases.len() > LEASES_MAX {
+fn leases_from_wire(
+    version: ClusterVersion,
+    leases: Vec<wire::Lease>,
+) -> Result<Leases, DecodeError> {
+    let leases_max = if version < ClusterVersion::LIMITS {
+        LEASE_LIMIT_MIN
+    } else {
+        LEASE_LIMIT_MAX
+    };
+    if leases.len() as u64 > leases_max {
         return Err(DecodeError::Malformed("too many leases"));
     }
     let mut all = Leases::default();
-    all.advance(LeaseTime(now));
     for lease in leases {
         let duplicate = all.contains(lease.id);
         if duplicate || lease.id == 0 || lease.ttl <= 0 {
             return Err(DecodeError::Malformed("invalid lease"));
         }
-        let ends = LeaseTime(lease.expires_at);
-        let (ttl, has_window) = (lease.ttl, lease.has_window);
-        let state = LeaseState { ttl, ends };
-        let owner = NonZeroU64::new(lease.owner);
-        all.insert(
-            lease.id,
-            Lease {
-                state,
-                has_window,
-                owner,
-            },
-        );
+        let (ttl, ends) = (lease.ttl, LeaseTime(lease.expires_at));
+        let mut decoded = Lease::new(LeaseState { ttl, ends }, NonZeroU64::new(lease.owner));
+        decoded.has_window = lease.has_window;
+        all.insert(lease.id, decoded);
     }
     Ok(all)
 }

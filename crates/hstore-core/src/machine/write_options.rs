@@ -83,7 +83,7 @@ impl Machine {
                 put.lease
             }
         };
-        let (revision, replaced) = (self.revision, self.leases.by_id.get(&lease).copied());
+        let (revision, replaced) = (self.revision, self.leases.by_id.get(lease));
         self.leases.remove(lease);
         let allowed = self.alarms.check(&command);
         let granted = allowed.and_then(|()| self.grant_lease(principal, GrantLease { lease, ttl }));

@@ -1,13 +1,16 @@
 //! Tests for lease commands, using a manually advanced clock.
 
 use bytes::Bytes;
+use hstore_core::auth::Principal;
 use hstore_core::command::{Command, Operation};
-use hstore_core::id::{LeaseTime, Revision};
+use hstore_core::id::{LeaseTime, LogIndex, Revision};
 use hstore_core::key::KeyRange;
 use hstore_core::limits::{LEASE_TTL_MAX_S, LEASE_TTL_MIN_S, Limits};
 use hstore_core::machine::{Machine, STATE_BYTES_MAX};
-use hstore_core::outcome::{LeaseReply, Refusal, Reply};
+use hstore_core::outcome::{LeaseReply, LeaseState, Refusal, Reply};
+use hstore_core::proposal::{self, Proposal};
 use hstore_core::validate::{self, Violation};
+use hstore_core::version::ClusterVersion;
 
 use crate::common::*;
 
@@ -204,4 +207,27 @@ fn lease_state_is_bounded_and_round_trips() {
     assert_eq!(decoded.lease(-1), store.machine.lease(-1));
     assert_eq!(decoded.lease_clock(), store.machine.lease_clock());
     assert_eq!(decoded.next_lease_end(), store.machine.next_lease_end());
+}
+
+#[test]
+fn large_import_starts_at_version_4_and_obeys_the_replicated_limit() {
+    let (ttl, ends) = (5, LeaseTime(5000));
+    let leases = (1..=200_001).map(|id| (id, LeaseState { ttl, ends }));
+    let machine = Machine::from_import(Revision(1), LeaseTime(0), leases).unwrap();
+    assert_eq!(machine.cluster_version(), ClusterVersion::LIMITS);
+    let mut store = Store {
+        machine,
+        ..Store::default()
+    };
+    store.grant(-1, ttl).unwrap();
+
+    let limit = Proposal::new(Principal::Nobody, proposal::Command::LimitLeases(200_003)).encode();
+    assert_eq!(limit[..], [1, 7, 0xb2, 0x04, 4, 8, 0xc3, 0x9a, 0x0c]);
+    let Ok(outcome) = store
+        .machine
+        .apply_proposal(&mut store.view, LogIndex(1), &limit);
+    outcome.result.unwrap();
+    store.restart();
+    store.grant(-2, ttl).unwrap();
+    assert_eq!(store.grant(-3, ttl), Err(Refusal::TooManyLeases));
 }

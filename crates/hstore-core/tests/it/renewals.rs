@@ -4,6 +4,7 @@ use hstore_core::auth::{AuthRefusal, Principal};
 use hstore_core::codec;
 use hstore_core::command::{Command, ExtensionCommand, ExtensionProposal};
 use hstore_core::id::{LeaseTime, NodeId, Term};
+use hstore_core::machine::Machine;
 use hstore_core::renewals::{LeaderId, LogRenewals};
 use hstore_core::version::ClusterVersion;
 
@@ -167,4 +168,41 @@ fn renewal_encoding_is_stable_and_round_trips() {
         golden::line("state", &store.restart()),
     ];
     golden::check("renewals.txt", lines);
+}
+
+/// A restart stores the effect of a takeover on all leases, while a running node does so gradually.
+#[test]
+fn takeovers_of_many_leases_have_the_same_effect_with_and_without_restarts() {
+    const LEASES: i64 = 4000;
+    // The IDs are in neither the order of the grants nor that of the expiries.
+    let id = |n: i64| n.wrapping_mul(0x5851_f42d_4c95_7f2d);
+    let ttl = |n: i64| 10 + n % 50;
+    let mut running = Store::default();
+    running.take_over(0, leader(1));
+    for n in 1..=LEASES {
+        running.run(grant_lease(id(n), ttl(n))).unwrap();
+        running.run(Command::RenewLease { lease: id(n) }).unwrap();
+    }
+    running.extend_when(8, log_renewals(1, 8, None));
+    let (copy, encoded) = (running.machine.copy_state(), running.machine.encode_state());
+    let end = |n: i64| secs(ttl(n).unsigned_abs() + if ttl(n) > 16 { 9 } else { 0 });
+
+    let mut restarted = running.clone();
+    for now in [9, 12, 20, 30, 40, 50, 60, 70] {
+        for store in [&mut running, &mut restarted] {
+            store.take_over(now, leader(now));
+            store.run(Command::ExpireLeases).unwrap();
+        }
+        assert_eq!(running.machine.encode_state(), restarted.restart());
+        for n in 1..=LEASES {
+            let ends = running.machine.lease(id(n)).map(|lease| lease.ends);
+            assert_eq!(ends, (end(n) > secs(now)).then_some(end(n)), "{n} at {now}");
+        }
+        if now == 20 {
+            let [lazy, exact] = [&running.machine, &restarted.machine].map(Machine::next_lease_end);
+            assert!(lazy < exact, "a takeover visited every lease");
+        }
+    }
+    assert_eq!(running.machine.lease_count(), 0);
+    assert_eq!(copy.encode(Vec::new()), encoded);
 }

@@ -18,14 +18,17 @@ use crate::sync::publish_if_changed;
 
 const FLUSH_POLL: Duration = Duration::from_millis(100);
 
-/// The maximum time that records stay in the write buffer, which limits replay after a process
-/// crash.
+/// The time that records stay in the write buffer, which limits replay after a process crash.
 const FLUSH_AFTER: Duration = Duration::from_secs(5);
 
 /// A buffer that fills a batch of the flush is written after this time already, because holding it
 /// longer costs memory and saves no work.
 const FLUSH_EARLY_AFTER: Duration = Duration::from_millis(500);
 const FLUSH_EARLY_BYTES_MIN: u64 = 1 << 20;
+
+/// The typical size of a lease in the state. Every flush writes all leases, so one that is due by
+/// age waits until the log or the buffer has grown by as much.
+const LEASE_BYTES: u64 = 24;
 
 /// The minimum pause between compaction steps.
 const COMPACT_PAUSE: Duration = Duration::from_millis(2);
@@ -44,6 +47,7 @@ const CHECKPOINT_POLL: Duration = Duration::from_millis(50);
 pub(crate) async fn flush(shared: Arc<Shared>, executor: Executor) {
     let mut flushed_at = Instant::now();
     let mut flushed: Option<LogId> = None;
+    let mut flushed_log_bytes = 0;
     loop {
         sleep(FLUSH_POLL).await;
         let store = shared.store().clone();
@@ -54,13 +58,16 @@ pub(crate) async fn flush(shared: Arc<Shared>, executor: Executor) {
             _ => FLUSH_AFTER,
         };
         let is_old = flushed_at.elapsed() >= age_max && stats.applied != flushed;
-        if !is_large && !is_old {
+        let log_bytes = shared.consensus.appended_bytes();
+        let new_bytes = stats.recent_bytes.max(log_bytes - flushed_log_bytes);
+        let is_due = is_old && new_bytes >= store.lease_count() * LEASE_BYTES;
+        if !is_large && !is_due {
             continue;
         }
         if let Ok(Err(fault)) = executor.run(move || store.flush()).await {
             shared.fail_stop(&fault);
         }
-        flushed = stats.applied;
+        (flushed, flushed_log_bytes) = (stats.applied, log_bytes);
         flushed_at = Instant::now();
     }
 }

@@ -109,7 +109,14 @@ impl Node {
     ) -> Result<(Header, Vec<i64>), NodeError> {
         let principal = principal.clone();
         let read = move |store: &Store| (store.revision(), store.leases_for(&principal));
-        let (revision, leases) = self.read_leases(deadline, read).await?;
+        let shared = &self.shared;
+        shared
+            .read_barrier(Consistency::Linearizable, deadline)
+            .await?;
+        let (revision, leases) = shared
+            .read_long(deadline, move |store| Ok(read(store)))
+            .await?;
+        shared.check_alive()?;
         Ok((self.shared.header(revision), leases?))
     }
 
@@ -118,6 +125,13 @@ impl Node {
         self.shared
             .read_short(deadline, |store| Ok(store.lease_count()))
             .await
+    }
+
+    /// Returns the number of leases, and the number from which the cluster refuses grants.
+    #[doc(hidden)]
+    pub fn lease_usage(&self) -> (u64, u64) {
+        let store = self.shared.store();
+        (store.lease_count(), store.lease_limit())
     }
 
     /// Runs a linearizable read of the lease table on the read pool.

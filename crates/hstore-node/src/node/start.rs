@@ -18,7 +18,7 @@ use crate::background::reconciler::Reconciler;
 use crate::background::replacement::{self, Progress};
 use crate::background::{
     auto_compaction, checkpoints, cluster_version, disk, duplicate, events, join_pacing,
-    leadership, lease_expiry, probe, quota, recovery, repair, storage,
+    leadership, lease_expiry, lease_limit, probe, quota, recovery, repair, storage,
 };
 use crate::config::NodeConfig;
 use crate::damage::{History, file};
@@ -238,6 +238,7 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
     }
     tasks.spawn_critical("fast failover", shared.fast_failover.clone().run());
     tasks.spawn_critical("lease expiry", lease_expiry::run(state()));
+    tasks.spawn_critical("lease limit", lease_limit::run(state()));
     tasks.spawn_critical("flusher", storage::flush(state(), flusher.clone()));
     tasks.spawn_critical(
         "auto compaction",

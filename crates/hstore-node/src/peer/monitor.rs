@@ -46,6 +46,9 @@ pub(crate) struct Report {
     /// The cluster's limit, for a member that cannot read its own settings. Absent before 0.3.0.
     #[prost(uint32, optional, tag = "21")]
     pub(crate) replacements_per_day: Option<u32>,
+    /// The number of leases that fit in its memory, or 0 if it does not know.
+    #[prost(uint64, tag = "30")]
+    pub(crate) lease_capacity: u64,
 }
 
 /// A member's use of its disk and its quota.
@@ -210,6 +213,13 @@ impl Monitor {
         let peers = self.peers.lock();
         let (report, _sent) = peers.get(&node)?.report.as_ref()?;
         Some(ClusterVersion(report.version))
+    }
+
+    /// Returns the number of leases that a peer can hold, if its latest probe succeeded.
+    pub(crate) fn lease_capacity(&self, node: NodeId) -> Option<u64> {
+        let peers = self.peers.lock();
+        let (report, _sent) = peers.get(&node)?.report.as_ref()?;
+        Some(report.lease_capacity)
     }
 
     /// Returns whether a peer is down or full, and will have to catch up.

@@ -41,9 +41,9 @@ use hstore_core::error::ErrorCode;
 /// The maximum key length. Callers must not exceed it.
 pub const KEY_BYTES_MAX: usize = 64;
 
-/// The maximum value length, ample for a block with one record at the 1.5 MiB limit. Callers must
+/// The maximum value length, ample for any block and for a state with the most leases. Callers must
 /// not exceed it.
-pub const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const VALUE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Receives each key-value pair of a scan and returns whether to continue.
 pub type Visitor<'v> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v;

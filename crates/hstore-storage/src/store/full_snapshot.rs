@@ -8,11 +8,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use hstore_core::machine::Machine;
+use hstore_core::machine::StateCopy;
 use hstore_core::record::Position;
 
 use super::snapshot_stream::SnapshotStream;
-use super::walk::{CompactionGuard, EncodeMachine};
+use super::walk::CompactionGuard;
 use super::{Store, StoreFault, fetch};
 use crate::blocks::Block;
 use crate::disk::Disk;
@@ -24,7 +24,7 @@ impl Store {
     /// Writes a full snapshot of the current state to the snapshot directory. Runs concurrently
     /// with all other operations.
     pub fn write_snapshot(&self) -> Result<(PathBuf, SnapshotHeader), StoreFault> {
-        let reader = self.full_snapshot(Machine::encode_state, &|| true)?;
+        let reader = self.full_snapshot(|_state| {}, &|| true)?;
         Ok(self.save_snapshot(reader, SnapshotWriter::create, &|_bytes| {})?)
     }
 
@@ -35,7 +35,7 @@ impl Store {
         &self,
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<SnapshotReader, StoreFault> {
-        self.full_snapshot(Machine::encode_backup_state, is_wanted)
+        self.full_snapshot(StateCopy::remove_secrets, is_wanted)
     }
 
     /// Pauses the sweep while it finds the dead records, but not while the result is read.
@@ -44,14 +44,13 @@ impl Store {
     /// Compaction can therefore rewrite the old ones for most of the time, to offset new writes.
     pub(super) fn full_snapshot(
         &self,
-        encode: EncodeMachine,
+        edit: fn(&mut StateCopy),
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<SnapshotReader, StoreFault> {
         let _guard = CompactionGuard::new(self);
         let (checkpoint, mut entries, tail, engine) = self.with_writer(|writer| {
             let mut capture = self.flush_locked(writer)?;
-            let machine = Machine::decode_state(capture.machine.clone());
-            capture.machine = encode(&machine.map_err(|it| StoreFault::damaged(it.to_string()))?);
+            edit(&mut capture.machine);
             let tail: Vec<_> = self.read().directory.engine_blocks().collect();
             let tail: Result<Vec<_>, _> = tail.into_iter().map(|it| self.load_block(it)).collect();
             let (entries, engine) = (self.read().directory.segments(), capture.engine);

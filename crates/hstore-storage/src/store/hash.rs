@@ -8,9 +8,8 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use hstore_core::id::Revision;
+use hstore_core::machine::Machine;
 use hstore_core::membership::Membership;
 use hstore_core::outcome::Refusal;
 use hstore_core::record::{Position, Record};
@@ -68,7 +67,7 @@ impl HashWalk {
             let capture = CapturedState {
                 applied: shared.applied,
                 membership: Membership::default(),
-                machine: Bytes::new(),
+                machine: Machine::default().copy_state(),
                 chunks: Vec::new(),
                 revision,
                 compacted,
@@ -144,7 +143,7 @@ impl Store {
                 hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
             }
         };
-        write(&capture.machine);
+        write(&capture.machine.encode(Vec::new()));
         for chunk in &capture.chunks {
             write(chunk);
         }

@@ -68,7 +68,7 @@ impl Summary {
         Ok(Summary {
             keys: index.live_keys(),
             records: index.records(),
-            leases: state.machine.leases().count() as u64,
+            leases: state.machine.lease_count(),
             state_hash: state.machine.state_hash(),
             header,
         })

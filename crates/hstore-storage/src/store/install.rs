@@ -247,9 +247,10 @@ impl Store {
         let number = loaded.active.number;
         *compactor = Compactor::default();
         *writer = SegmentWriter::new(self.segments.clone(), flush::STEP_BYTES);
+        let new_machine = loaded.state.machine.clone();
         // Lock only now, so that lease queries do not wait for the index to load.
         let mut machine = self.lock_machine();
-        *machine = loaded.state.machine.clone();
+        let old_machine = std::mem::replace(&mut *machine, new_machine);
         let old = {
             let mut shared = self.write();
             let guards = shared.compaction_guards;
@@ -261,7 +262,7 @@ impl Store {
         self.cache.clear();
         // Free the old index and engine without blocking readers.
         drop(machine);
-        drop(old);
+        drop((old, old_machine));
         open::remove_other_engines(self.setup.engines.as_ref(), number);
         Ok(header)
     }

@@ -16,9 +16,10 @@ use prost::Message;
 
 use hstore_core::codec::{self, DecodeError};
 use hstore_core::id::{LogId, Revision};
-use hstore_core::machine::{Machine, join_state};
+use hstore_core::machine::{LEASES_BYTES_MAX, Machine, STATE_BYTES_MAX, join_state};
 use hstore_core::membership::Membership;
 
+use crate::engine::VALUE_BYTES_MAX;
 use crate::segment::{Segment, SegmentInfo};
 
 /// The current format version.
@@ -32,6 +33,7 @@ pub(crate) const CHUNK_PREFIX: &[u8] = &[0, b'r'];
 
 /// The engine key of the [`AppliedState`].
 pub(crate) const STATE_KEY: &[u8] = &[0, b's'];
+const _: () = assert!(STATE_BYTES_MAX + LEASES_BYTES_MAX < VALUE_BYTES_MAX);
 
 /// The engine key of the [`BlockCounts`].
 pub(crate) const COUNTS_KEY: &[u8] = &[0, b't'];

@@ -136,8 +136,6 @@ pub struct Store {
     write_buffer_hits: AtomicU64,
     compresses: AtomicBool,
     was_closed_cleanly: bool,
-    /// The last result of `lease_count`.
-    lease_count: AtomicU64,
     /// The last result of `idempotency_usage_thousandths`.
     idempotency_usage: AtomicU64,
     loaded_bytes: AtomicU64,
@@ -185,6 +183,8 @@ struct Shared {
     state_hash: u64,
     recent_hashes: recent_hashes::RecentHashes,
     lease_clock: LeaseTime,
+    lease_count: u64,
+    lease_limit: u64,
     next_lease_end: Option<LeaseTime>,
     /// Refreshed when the state machine's `notices_version` changes.
     notices: Arc<Notices>,
@@ -324,15 +324,17 @@ impl Store {
 
     /// Returns all lease IDs in ascending order. Blocks while an entry is being applied.
     pub fn leases(&self) -> Vec<i64> {
-        self.lock_machine().leases().collect()
+        self.with_machine(Machine::copy_state).leases()
     }
 
     /// Like [`Store::leases`], but `principal` needs read permission for the keys of all leases, as
     /// in etcd.
     pub fn leases_for(&self, principal: &Principal) -> Result<Vec<i64>, AuthRefusal> {
-        let (auth, leases): (_, Vec<i64>) =
-            self.with_machine(|machine| (Arc::clone(machine.auth()), machine.leases().collect()));
+        let (auth, state) =
+            self.with_machine(|machine| (Arc::clone(machine.auth()), machine.copy_state()));
         auth.check_user(principal)?;
+        let leases = state.leases();
+        drop(state);
         if !auth.is_unlimited(principal) {
             let keys = leases.iter().flat_map(|lease| self.attached_keys(*lease));
             keys.map(KeyRange::One)
@@ -356,14 +358,15 @@ impl Store {
         keys.try_for_each(|key| auth.check_write(principal, &key))
     }
 
-    /// Returns the number of leases without blocking. While an entry is being applied, returns the
-    /// previous count.
+    /// Returns the number of leases as of the last applied entry.
     pub fn lease_count(&self) -> u64 {
-        if let Ok(machine) = self.machine.try_lock() {
-            let leases = machine.leases().count() as u64;
-            self.lease_count.store(leases, Ordering::Relaxed);
-        }
-        self.lease_count.load(Ordering::Relaxed)
+        self.read().lease_count
+    }
+
+    /// Returns the number of leases from which grants are refused.
+    #[doc(hidden)]
+    pub fn lease_limit(&self) -> u64 {
+        self.read().lease_limit
     }
 
     /// Returns [`Machine::idempotency_usage_thousandths`] without blocking. While an entry is being

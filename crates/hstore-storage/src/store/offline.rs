@@ -11,7 +11,7 @@ use bytes::Bytes;
 use hstore_core::codec::Batch;
 use hstore_core::id::{LogId, LogIndex, Revision};
 use hstore_core::key::KeyRange;
-use hstore_core::machine::{Machine, View};
+use hstore_core::machine::{EXPIRED_LEASES_MAX, Machine, View};
 use hstore_core::proposal::{Command, Proposal};
 use hstore_core::record::Meta;
 
@@ -95,7 +95,7 @@ impl Store {
             cluster.last,
             ApplyItem::Membership(cluster.membership.clone()),
         )?;
-        let reader = self.full_snapshot(Machine::encode_state, &|| true)?;
+        let reader = self.full_snapshot(|_state| {}, &|| true)?;
         let (path, header) =
             self.save_snapshot(reader, SnapshotWriter::create_offline, progress)?;
         self.close()?;
@@ -121,7 +121,9 @@ fn apply_proposals<V: View>(
                 | Command::RenewLease { .. }
                 | Command::TakeOverLeases(_),
             ) => 0,
-            Some(Command::ExpireLeases) => machine.leases().count() as i64,
+            Some(Command::ExpireLeases) => {
+                machine.lease_count().min(EXPIRED_LEASES_MAX as u64) as i64
+            }
             _ => 1,
         };
         if revisions > last.0 - machine.revision().0 {

@@ -2,12 +2,12 @@
 //! of segments. A large part is split into several chunks. The final one has the part's kind, and
 //! the others have the kind before it.
 //!
-//! Invariant: a reassembled part never exceeds `PART_BYTES_MAX`.
+//! Invariant: a reassembled part never exceeds `PART_BYTES_MAX`, apart from the leases in a state.
 //!
 //! See docs/formats.md for the chunk kinds.
 
 use bytes::{Bytes, BytesMut};
-use hstore_core::machine::{CHUNKS_BYTES_MAX, STATE_BYTES_MAX};
+use hstore_core::machine::{CHUNKS_BYTES_MAX, LEASES_BYTES_MAX, STATE_BYTES_MAX};
 
 use super::StoreFault;
 use crate::blocks;
@@ -56,17 +56,17 @@ pub(super) struct PartAssembler {
 impl PartAssembler {
     pub(super) fn push(&mut self, chunk: Chunk) -> Result<Option<Part>, &'static str> {
         let kind = chunk.kind.saturating_add(chunk.kind % 2);
-        let part = match kind {
-            KIND_BLOCK => Part::Block,
-            KIND_STATE => Part::State,
-            KIND_SEGMENTS => Part::Segments,
+        let (part, bytes_max): (fn(Bytes) -> Part, _) = match kind {
+            KIND_BLOCK => (Part::Block, PART_BYTES_MAX),
+            KIND_STATE => (Part::State, PART_BYTES_MAX + LEASES_BYTES_MAX),
+            KIND_SEGMENTS => (Part::Segments, PART_BYTES_MAX),
             _ => return Err("unknown chunk kind"),
         };
         if self
             .pending_kind
             .take()
             .is_some_and(|pending| pending != kind)
-            || self.part.len() + chunk.payload.len() > PART_BYTES_MAX
+            || self.part.len() + chunk.payload.len() > bytes_max
         {
             return Err("oversized or interleaved part");
         }

@@ -11,7 +11,7 @@ use std::ops::Deref;
 use bytes::Bytes;
 
 use hstore_core::id::{LogId, Revision};
-use hstore_core::machine::{Machine, join_state};
+use hstore_core::machine::StateCopy;
 use hstore_core::membership::Membership;
 use hstore_core::record::{Position, Record};
 
@@ -23,8 +23,6 @@ use crate::engine::EngineNumber;
 
 /// Bytes copied from the write buffer at a time.
 const COPY_STEP_BYTES: usize = 1024 * 1024;
-
-pub(super) type EncodeMachine = fn(&Machine) -> Bytes;
 
 /// Pauses compaction until dropped, so that all currently readable records remain available.
 pub(super) struct CompactionGuard<S: Deref<Target = Store>> {
@@ -52,8 +50,8 @@ impl<S: Deref<Target = Store>> Drop for CompactionGuard<S> {
 pub(super) struct CapturedState {
     pub(super) applied: Option<LogId>,
     pub(super) membership: Membership,
-    /// The encoded state machine, without `chunks`.
-    pub(super) machine: Bytes,
+    /// The state machine, without `chunks`.
+    pub(super) machine: StateCopy,
     pub(super) chunks: Vec<Bytes>,
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
@@ -64,14 +62,13 @@ pub(super) struct CapturedState {
 impl CapturedState {
     /// Encodes the complete state, for a snapshot.
     pub(super) fn encode(&self) -> Bytes {
-        let machine = join_state(self.machine.clone(), self.chunks.clone());
-        let machine = machine.expect("the state machine encoded this state");
+        let machine = self.machine.encode(self.chunks.clone());
         encode_state(self.applied, &self.membership, machine, self.revision, &[])
     }
 
     /// Encodes the state for the engine, which stores the chunks separately.
     pub(super) fn encode_without_chunks(&self) -> Bytes {
-        let (machine, chunks) = (self.machine.clone(), &self.chunks);
+        let (machine, chunks) = (self.machine.encode(Vec::new()), &self.chunks);
         encode_state(
             self.applied,
             &self.membership,
@@ -106,14 +103,9 @@ impl WalkChunk {
 }
 
 impl Store {
-    /// Captures the current state. Encoding the state machine blocks `apply` for at most a few
+    /// Captures the current state. Copying the state machine blocks `apply` for at most a few
     /// milliseconds.
     pub(super) fn capture(&self) -> Result<CapturedState, StoreFault> {
-        self.capture_with(Machine::encode_state_without_chunks)
-    }
-
-    /// Like `capture`, with the given encoding of the state machine.
-    pub(super) fn capture_with(&self, encode: EncodeMachine) -> Result<CapturedState, StoreFault> {
         let machine = self.lock_machine();
         // An entry may have failed partway while this thread waited for the lock.
         self.check_healthy()?;
@@ -122,7 +114,7 @@ impl Store {
         let capture = CapturedState {
             applied: shared.applied,
             membership: shared.membership.clone(),
-            machine: encode(&machine),
+            machine: machine.copy_state(),
             chunks: machine.state_chunks(),
             revision: shared.revision,
             compacted: shared.compacted,

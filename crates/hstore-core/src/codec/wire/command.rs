@@ -18,7 +18,7 @@ pub(crate) struct Proposal {
     pub(crate) request: Option<RequestId>,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 33, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 33, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 70"
     )]
     pub(crate) command: Option<Command>,
     /// Absent for an anonymous client.
@@ -92,6 +92,8 @@ pub(crate) enum Command {
     Credentials(Box<CredentialsMessage>),
     #[prost(message, tag = "60")]
     PreparedTxn(Box<PreparedTxnMessage>),
+    #[prost(message, tag = "70")]
+    LimitLeases(u64),
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

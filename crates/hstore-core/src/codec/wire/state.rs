@@ -56,6 +56,9 @@ pub(crate) struct State {
     pub(crate) renewals_logged_through: u64,
     #[prost(bytes = "bytes", repeated, tag = "46")]
     pub(crate) chunks: Vec<Bytes>,
+    /// 0 if no leader has set it.
+    #[prost(uint64, tag = "47")]
+    pub(crate) lease_limit: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -113,7 +113,7 @@ impl Store {
 
     /// Encodes this replica's records in `range`, for [`Store::provide_records`] on another one.
     pub fn export_records(&self, range: &RecordRange) -> Result<Bytes, StoreFault> {
-        let mut capture = self.capture_with(|_| Bytes::new())?;
+        let mut capture = self.capture()?;
         capture.compacted = Revision(range.compacted);
         let revision = Revision(range.first_revision);
         let mut cursor = match range.first_sub.checked_sub(1) {
