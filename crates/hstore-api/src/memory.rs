@@ -15,24 +15,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicUsize, Ordering};
 
 use hstore_core::error::ErrorCode;
-use hstore_node::NodeConfig;
+use hstore_node::MemoryPlan;
 use hstore_proto::status;
 use hyper::HeaderMap;
 use tonic::Status;
 
 const KIB: usize = 1024;
-const MIB: usize = 1024 * KIB;
-
-/// The memory that is assumed if the node has no limit.
-const MEMORY_BYTES_DEFAULT: u64 = 16 << 30;
-
-/// The pools on a node with enough memory. That of requests is twice the node's queue limit, plus
-/// headroom for requests that are not queued yet.
-const REQUESTS_BYTES: usize = 256 * MIB;
-const ANONYMOUS_BYTES: usize = 32 * MIB;
-
-/// Streams may use the node's memory divided by this value.
-const STREAMS_DIVISOR: u64 = 8;
 
 /// The amount of output that a connection buffers, on a node with enough memory.
 const OUTPUT_BYTES: usize = 512 * KIB;
@@ -209,15 +197,13 @@ pub(crate) struct Pools {
 
 impl Pools {
     pub(crate) fn new(memory_bytes: Option<u64>, call_bytes_max: usize) -> Pools {
-        let memory_bytes = memory_bytes.unwrap_or(MEMORY_BYTES_DEFAULT);
-        let memory_bytes = memory_bytes.max(NodeConfig::MEMORY_BYTES_MIN);
-        let scaled = |bytes| NodeConfig::share(bytes, memory_bytes);
+        let plan = MemoryPlan::new(memory_bytes);
         Pools {
-            anonymous: Arc::new(Budget::new(scaled(ANONYMOUS_BYTES))),
-            requests: Arc::new(Budget::new(scaled(REQUESTS_BYTES))),
-            streams: Arc::new(Budget::new((memory_bytes / STREAMS_DIVISOR) as usize)),
+            anonymous: Arc::new(Budget::new(plan.anonymous)),
+            requests: Arc::new(Budget::new(plan.requests)),
+            streams: Arc::new(Budget::new(plan.streams)),
             call_bytes_max,
-            output_bytes: scaled(OUTPUT_BYTES),
+            output_bytes: plan.scale_down(OUTPUT_BYTES),
         }
     }
 
@@ -271,6 +257,8 @@ impl Account {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const MIB: usize = 1024 * KIB;
 
     /// Charges all that the account can get, in steps of 1 KiB.
     fn exhaust(account: &Account, purpose: Purpose) -> Charge {

@@ -1,9 +1,13 @@
 //! Node configuration, including every tunable limit.
 
+use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use hstore_core::id::ClusterId;
 use hstore_storage::store::StoreOptions;
+
+use crate::memory_plan::{MEMORY_BYTES_MIN, MemoryPlan};
 
 /// The history retention policy. History beyond either limit is compacted. With neither set, all
 /// history is kept.
@@ -15,22 +19,74 @@ pub struct KeepHistory {
     pub revisions: Option<u64>,
 }
 
-/// The amount of memory at which the defaults of [`NodeConfig::new`] apply in full.
-const MEMORY_BYTES_FULL: u64 = 2 * 1024 * 1024 * 1024;
-
-/// The default cache size.
-const CACHE_BYTES: usize = 64 * 1024 * 1024;
-
 /// Limits, in bytes, on the range responses that a node holds in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResponseLimits {
-    /// The shared budget. One response may overflow it; further reads are rejected as overloaded.
+    /// The shared budget. One response may overflow it; further reads wait.
     pub all: usize,
     /// The limit for a single response. A read that exceeds it is rejected as too large.
     pub one: usize,
 }
 
-/// The configuration of a node.
+/// The configuration of a node. It converts from a [`NodeConfig`], and dereferences to its fields.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeOptions {
+    base: NodeConfig,
+    /// The largest proposal that this node has the memory to replicate and apply.
+    pub(crate) one_proposal_bytes_max: usize,
+    /// A quota below this size works as in etcd: new data counts with its uncompressed size, and an
+    /// alarm lasts until it is disarmed.
+    pub strict_quota_below_bytes: Option<u64>,
+    /// The clusters that this one has replaced. Their members are told that they were removed when
+    /// they connect. They then stop, instead of forming a second quorum.
+    pub replaced_clusters: Vec<ClusterId>,
+}
+
+impl NodeOptions {
+    /// Replaces the memory limits with those for `memory_bytes`, which is `None` if it is unknown.
+    #[must_use]
+    pub fn with_memory(mut self, memory_bytes: Option<u64>) -> NodeOptions {
+        let plan = MemoryPlan::new(memory_bytes);
+        self.cache_bytes = plan.cache as u64;
+        self.recent_bytes_max = plan.write_buffer;
+        self.proposal_bytes_max = plan.proposals;
+        self.one_proposal_bytes_max = plan.proposal_bytes_max;
+        self.answer_bytes_max.all = plan.responses;
+        self.answer_bytes_max.one = plan.response_bytes_max;
+        self.watches_max = plan.watches_max;
+        self.watch_bytes_max = plan.events;
+        self
+    }
+}
+
+impl From<NodeConfig> for NodeOptions {
+    fn from(base: NodeConfig) -> NodeOptions {
+        let largest = MemoryPlan::new(None).proposal_bytes_max;
+        NodeOptions {
+            one_proposal_bytes_max: largest.min(base.proposal_bytes_max),
+            base,
+            strict_quota_below_bytes: None,
+            replaced_clusters: Vec::new(),
+        }
+    }
+}
+
+impl Deref for NodeOptions {
+    type Target = NodeConfig;
+
+    fn deref(&self) -> &NodeConfig {
+        &self.base
+    }
+}
+
+impl DerefMut for NodeOptions {
+    fn deref_mut(&mut self) -> &mut NodeConfig {
+        &mut self.base
+    }
+}
+
+/// The part of a node's configuration whose fields are fixed. [`NodeOptions`] extends it.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// The data directory. It must contain an identity before the node starts.
@@ -95,9 +151,8 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// The smallest memory size that limits are scaled to. At this size the proposal queue just
-    /// fits the largest proposal, 8 MiB.
-    pub const MEMORY_BYTES_MIN: u64 = 256 * 1024 * 1024;
+    /// The smallest memory size that limits are scaled to.
+    pub const MEMORY_BYTES_MIN: u64 = MEMORY_BYTES_MIN;
 
     /// Returns the default configuration for the given name and addresses.
     pub fn new(
@@ -106,6 +161,7 @@ impl NodeConfig {
         peer_address: String,
         client_address: String,
     ) -> NodeConfig {
+        let plan = MemoryPlan::new(None);
         NodeConfig {
             data_dir,
             name,
@@ -115,8 +171,8 @@ impl NodeConfig {
             heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(500),
             election_max: Duration::from_secs(1),
-            cache_bytes: CACHE_BYTES as u64,
-            recent_bytes_max: 64 * 1024 * 1024,
+            cache_bytes: plan.cache as u64,
+            recent_bytes_max: plan.write_buffer,
             block_bytes: StoreOptions::default().block_bytes,
             segment_bytes: 32 * 1024 * 1024,
             log_tail_bytes_max: 8 * 1024 * 1024,
@@ -126,47 +182,18 @@ impl NodeConfig {
             quota_bytes: None,
             keep_history: KeepHistory::default(),
             proposals_max: 16 * 1024,
-            proposal_bytes_max: 64 * 1024 * 1024,
+            proposal_bytes_max: plan.proposals,
             reads_max: 64 * 1024,
             answer_bytes_max: ResponseLimits {
-                all: 256 * 1024 * 1024,
-                one: usize::MAX,
+                all: plan.responses,
+                one: plan.response_bytes_max,
             },
-            watches_max: 128 * 1024,
-            watch_bytes_max: 256 * 1024 * 1024,
+            watches_max: plan.watches_max,
+            watch_bytes_max: plan.events,
             lease_clock_runs: true,
             follows_requests: false,
             watch_progress_interval: Duration::from_mins(10),
         }
-    }
-
-    /// Scales the memory limits down to their share of `memory_bytes`. The remainder is left for
-    /// the index and connections.
-    pub fn fit(&mut self, memory_bytes: u64) {
-        self.cache_bytes = NodeConfig::cache_share(memory_bytes);
-        for bound in [
-            &mut self.recent_bytes_max,
-            &mut self.proposal_bytes_max,
-            &mut self.answer_bytes_max.all,
-            &mut self.watch_bytes_max,
-        ] {
-            *bound = NodeConfig::share(*bound, memory_bytes);
-        }
-        // A read of the whole keyspace must not exhaust the node's memory.
-        let memory_bytes = memory_bytes.max(NodeConfig::MEMORY_BYTES_MIN);
-        self.answer_bytes_max.one = (memory_bytes / 4) as usize;
-    }
-
-    /// Returns the cache size for a node with `memory_bytes` of memory.
-    pub fn cache_share(memory_bytes: u64) -> u64 {
-        NodeConfig::share(CACHE_BYTES, memory_bytes) as u64
-    }
-
-    /// Scales a default limit down for a node with `memory_bytes` of memory.
-    pub fn share(bound_bytes: usize, memory_bytes: u64) -> usize {
-        let memory_bytes = memory_bytes.clamp(NodeConfig::MEMORY_BYTES_MIN, MEMORY_BYTES_FULL);
-        // Memory is rounded to whole MiB to keep the result readable.
-        (bound_bytes as u64 * (memory_bytes >> 20) / (MEMORY_BYTES_FULL >> 20)) as usize
     }
 }
 
@@ -187,15 +214,14 @@ mod tests {
     #[test]
     fn limits_scale_with_memory_down_to_the_minimum() {
         for (memory_mib, expected_mib) in [
-            (65_536, [64, 64, 64, 256, 16_384, 256]),
+            (65_536, [64, 64, 64, 4224, 16_384, 4224]),
             (2048, [64, 64, 64, 256, 512, 256]),
             (1024, [32, 32, 32, 128, 256, 128]),
             (512, [16, 16, 16, 64, 128, 64]),
             (256, [8, 8, 8, 32, 64, 32]),
             (64, [8, 8, 8, 32, 64, 32]),
         ] {
-            let mut config = config();
-            config.fit(memory_mib << 20);
+            let config = NodeOptions::from(config()).with_memory(Some(memory_mib << 20));
             let bounds = [
                 config.cache_bytes as usize,
                 config.recent_bytes_max,

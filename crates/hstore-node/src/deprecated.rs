@@ -20,8 +20,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::{
-    ClaimError, Event, GrantedClaim, Header, Identity, LeaderState, Node, NodeError, PendingClaim,
-    RemoteTrace, RequestTrace, ResponsePermit, TraceTimestamps, WatchRequest, WatchStream,
+    ClaimError, Event, GrantedClaim, Header, Identity, LeaderState, MemoryPlan, Node, NodeConfig,
+    NodeError, PendingClaim, RemoteTrace, RequestTrace, ResponsePermit, TraceTimestamps,
+    WatchRequest, WatchStream,
 };
 
 #[deprecated(note = "renamed to `ResponsePermit`")]
@@ -128,6 +129,33 @@ fn released_outcome(
         Refusal::try_from(refusal.clone()).map_err(|later| NodeError::from_refusal(&later))?;
     }
     Ok((header, outcome.into()))
+}
+
+impl NodeConfig {
+    #[deprecated(note = "use `NodeOptions::with_memory`, which also raises limits")]
+    pub fn fit(&mut self, memory_bytes: u64) {
+        let plan = MemoryPlan::new(Some(memory_bytes));
+        self.cache_bytes = plan.cache as u64;
+        for bound in [
+            &mut self.recent_bytes_max,
+            &mut self.proposal_bytes_max,
+            &mut self.answer_bytes_max.all,
+            &mut self.watch_bytes_max,
+        ] {
+            *bound = plan.scale_down(*bound);
+        }
+        self.answer_bytes_max.one = plan.response_bytes_max;
+    }
+
+    #[deprecated(note = "use `NodeOptions::with_memory`")]
+    pub fn cache_share(memory_bytes: u64) -> u64 {
+        MemoryPlan::new(Some(memory_bytes)).cache as u64
+    }
+
+    #[deprecated(note = "use `NodeOptions::with_memory`")]
+    pub fn share(bound_bytes: usize, memory_bytes: u64) -> usize {
+        MemoryPlan::new(Some(memory_bytes)).scale_down(bound_bytes)
+    }
 }
 
 impl Node {

@@ -28,6 +28,7 @@ mod fuzz;
 mod identity;
 mod lease;
 mod membership;
+mod memory_plan;
 mod node;
 mod peer;
 mod propose;
@@ -46,7 +47,7 @@ pub use client::ClientId;
 #[doc(hidden)]
 pub use concurrency::ClaimWriter;
 pub use concurrency::{Claim, ClaimError, ClaimKind, ClaimLease, GrantedClaim, Observation};
-pub use config::{KeepHistory, NodeConfig, ResponseLimits};
+pub use config::{KeepHistory, NodeConfig, NodeOptions, ResponseLimits};
 pub use damage::Damage;
 #[doc(hidden)]
 pub use damage::{REPLACEMENTS_PER_DAY_MAX, Replacement};
@@ -61,6 +62,8 @@ pub use fuzz::fuzz_peer_frame;
 pub use identity::{Identity, IdentityError, Stage};
 #[doc(hidden)]
 pub use membership::departure::Leaving;
+#[doc(hidden)]
+pub use memory_plan::MemoryPlan;
 pub use node::{Backup, HealthStats, Node, PendingClaim, Roster};
 pub use peer::RoundTrips;
 pub use raft::CommittedEntry;

@@ -12,7 +12,7 @@ use hstore_core::settings::{
     SettingsVersion,
 };
 use hstore_core::user_limit::UserLimit;
-use hstore_node::{Node, NodeConfig};
+use hstore_node::{MemoryPlan, Node};
 use hstore_proto::hstore::v1::{
     self, ChangeSettingsRequest, ChangeSettingsResponse, EffectiveSetting, GetSettingsRequest,
     GetSettingsResponse,
@@ -104,11 +104,8 @@ impl StartSettings {
         self
     }
 
-    /// Scales `limit_bytes` down in proportion to the node's memory limit.
-    pub(crate) fn scale_to_memory(&self, limit_bytes: usize) -> usize {
-        self.memory_bytes.map_or(limit_bytes, |memory_bytes| {
-            NodeConfig::share(limit_bytes, memory_bytes)
-        })
+    pub(crate) fn memory_plan(&self) -> MemoryPlan {
+        MemoryPlan::new(self.memory_bytes)
     }
 }
 

@@ -71,9 +71,9 @@ impl Api {
         Api {
             node: context.node.clone(),
             data_dir: context.data_folder.clone(),
-            budget: SendBudget::new(context.settings.scale_to_memory(send_budget::BYTES_MAX)),
+            budget: SendBudget::new(context.settings.memory_plan().unsent),
             peer_limit: ConnectionSlots::with_capacity(Capacity::Peers(
-                context.settings.scale_to_memory(PEERS_MAX),
+                context.settings.memory_plan().scale_down(PEERS_MAX),
             )),
             metrics_limit: ConnectionSlots::with_capacity(Capacity::Metrics),
             port: ClientPort::new(context, options.clone(), Arc::clone(&history)),

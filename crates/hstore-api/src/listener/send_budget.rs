@@ -16,9 +16,6 @@ use tonic::Status;
 
 use crate::call_metrics::MeteredBody;
 
-/// The limit on hosts with enough memory. A response that would exceed it is aborted.
-pub(super) const BYTES_MAX: usize = 256 * 1024 * 1024;
-
 /// HTTP/1 chunks up to this size are not counted. It matches the default HTTP/2 flow-control
 /// window.
 const SMALL_BYTES: usize = 64 * 1024;

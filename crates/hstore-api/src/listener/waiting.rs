@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use hstore_node::NodeConfig;
+use hstore_node::MemoryPlan;
 use hstore_proto::hstore::v1::ProbeResponse;
 use hstore_tls::{Port, Security};
 use tokio::net::TcpListener;
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::Listen;
 use super::connections::Server;
 use super::handshake::Handshaker;
-use super::send_budget::{self, SendBudget};
+use super::send_budget::SendBudget;
 use super::service::Service;
 use crate::audit::AuditLog;
 use crate::connection_limit::{Capacity, ConnectionSlots};
@@ -73,8 +73,7 @@ impl WaitingApi {
     /// Forwards health checks, and the requests of up to `connections_max` clients.
     #[must_use]
     pub fn with_forwarder(mut self, forwarder: Forwarder, connections_max: usize) -> WaitingApi {
-        let scale = |memory_bytes| NodeConfig::share(send_budget::BYTES_MAX, memory_bytes);
-        self.budget = SendBudget::new(forwarder.memory_bytes.map_or(send_budget::BYTES_MAX, scale));
+        self.budget = SendBudget::new(MemoryPlan::new(forwarder.memory_bytes).unsent);
         self.client_limit =
             ConnectionSlots::with_capacity(Capacity::ForwardedClients(connections_max));
         self.port.forwarder = Some(Arc::new(forwarder));

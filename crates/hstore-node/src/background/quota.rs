@@ -36,6 +36,10 @@ const CLEAR_BELOW_TENTHS: u64 = 9;
 /// Runs until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>, flusher: Executor) {
     loop {
+        if let Some(below) = shared.config.strict_quota_below_bytes {
+            let quota = shared.effective().quota_bytes;
+            shared.set_strict_quota(quota.is_some_and(|bytes| bytes < below));
+        }
         let _elapsed = timeout(POLL_INTERVAL, shared.repair.disk_space_changed.notified()).await;
         // Waiting for the regular flush would delay the alarm by seconds.
         if is_over_quota_only_with_buffer(&shared) {

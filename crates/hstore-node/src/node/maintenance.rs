@@ -1,7 +1,6 @@
 //! Administrative operations: alarms, hashing and defragmentation.
 
 use std::ops::ControlFlow::{Break, Continue};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hstore_core::alarm::{Alarm, AlarmChange};
@@ -116,11 +115,9 @@ impl Node {
 
     /// Sets whether the quota works as in etcd: new data counts with its uncompressed size, and an
     /// alarm lasts until it is disarmed.
+    #[deprecated(note = "use `NodeOptions::strict_quota_below_bytes`")]
     pub fn set_strict_quota(&self, is_strict: bool) {
-        self.shared
-            .has_strict_quota
-            .store(is_strict, Ordering::Relaxed);
-        self.shared.store().set_compression(!is_strict);
+        self.shared.set_strict_quota(is_strict);
     }
 
     /// Waits until the history compacted up to `revision` has been removed from this node's disk.

@@ -107,8 +107,8 @@ impl Node {
         self.shared.directory.hint_address(node, address);
     }
 
-    /// Tells the members of `cluster`, which this cluster has replaced, that they were removed
-    /// when they connect. They then stop, instead of forming a second quorum.
+    /// Adds a cluster that this one has replaced.
+    #[deprecated(note = "use `NodeOptions::replaced_clusters`")]
     pub fn fence_cluster(&self, cluster: ClusterId) {
         self.shared.directory.fence_cluster(cluster);
     }

@@ -20,7 +20,7 @@ use crate::background::{
     auto_compaction, checkpoints, cluster_version, disk, duplicate, events, join_pacing,
     leadership, lease_expiry, lease_limit, probe, quota, recovery, repair, storage,
 };
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, NodeOptions};
 use crate::damage::{History, file};
 use crate::env::{Env, Executor, ReadPool};
 use crate::error::{NodeError, StartError, StopReason};
@@ -46,7 +46,12 @@ impl Node {
     /// Starts a node from a data directory that has an identity. At stage `Founding` it bootstraps
     /// its cluster; at stage `Joining` it waits to be added by a member.
     pub async fn start(config: NodeConfig, env: Env) -> Result<Node, StartError> {
-        let shared = start_boxed(config, env).await?;
+        Node::start_with(config.into(), env).await
+    }
+
+    /// Like [`Node::start`], with all options.
+    pub async fn start_with(options: NodeOptions, env: Env) -> Result<Node, StartError> {
+        let shared = start_boxed(options, env).await?;
         Ok(Node { shared })
     }
 
@@ -76,13 +81,13 @@ impl Node {
 /// node's tasks and openraft. Erasing its type compiles them once, in this crate.
 #[inline(never)]
 fn start_boxed(
-    config: NodeConfig,
+    config: NodeOptions,
     env: Env,
 ) -> Pin<Box<dyn Future<Output = Result<Arc<Shared>, StartError>> + Send>> {
     Box::pin(start(config, env))
 }
 
-async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> {
+async fn start(config: NodeOptions, env: Env) -> Result<Arc<Shared>, StartError> {
     validate_config(&config)?;
     let identity_executor = env.lanes.lane("identity");
     let (identity, replacement, history, mut storage) =
@@ -96,6 +101,9 @@ async fn start(config: NodeConfig, env: Env) -> Result<Arc<Shared>, StartError> 
     }
     let tasks = Tasks::new(shutdown.clone(), env.seed, env.gate.clone());
     let directory = Directory::new(identity.clone(), env.transport.clone(), shutdown.clone());
+    for cluster in &config.replaced_clusters {
+        directory.fence_cluster(*cluster);
+    }
     let rpc = RpcClient::new(directory.clone(), tasks.clone());
     let flusher = env.lanes.lane("flush");
     let builder = ConsensusBuilder {

@@ -28,7 +28,7 @@ use hstore_storage::store::{Store, StoreFault};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 
-use crate::config::NodeConfig;
+use crate::config::NodeOptions;
 use crate::damage::History;
 use crate::env::{Env, Executor, ReadPool};
 use crate::error::{NodeError, StopReason};
@@ -48,7 +48,7 @@ use crate::watch::Hub;
 
 /// State shared by all tasks of a node.
 pub(crate) struct Shared {
-    pub(crate) config: NodeConfig,
+    pub(crate) config: NodeOptions,
     /// The configured name, or its replacement if another member already had it.
     pub(crate) own_name: Mutex<Arc<str>>,
     pub(crate) env: Env,
@@ -73,7 +73,7 @@ pub(crate) struct Shared {
     pub(crate) leader_state: watch::Receiver<LeaderState>,
     pub(crate) started: Instant,
     pub(crate) stopping: AtomicBool,
-    /// See `Node::set_strict_quota`.
+    /// See `NodeOptions::strict_quota_below_bytes`.
     pub(crate) has_strict_quota: AtomicBool,
     pub(crate) failed_read_indexes: AtomicU64,
     /// Limits the number of incoming peer connections.
@@ -109,6 +109,11 @@ impl Shared {
 
     pub(crate) fn own_name(&self) -> Arc<str> {
         self.own_name.lock().clone()
+    }
+
+    pub(crate) fn set_strict_quota(&self, is_strict: bool) {
+        self.has_strict_quota.store(is_strict, Ordering::Relaxed);
+        self.store().set_compression(!is_strict);
     }
 
     /// Changes identity files in the data directory. On failure, stops the node and returns false.

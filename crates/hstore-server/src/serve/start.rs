@@ -7,7 +7,8 @@ use std::sync::Arc;
 use hstore_api::{ApiContext, HostProbe, StartSetting, StartSettings};
 use hstore_client::local::{Registry, RunningNode};
 use hstore_core::membership::Member;
-use hstore_node::{Identity, Node, NodeConfig, StartError};
+use hstore_core::settings::QUOTA_BYTES_MIN;
+use hstore_node::{Identity, Node, NodeConfig, NodeOptions, StartError};
 use hstore_runtime::data_dir::{self, StartMode, lock_error, read_identity};
 use hstore_runtime::{StartRecord, ThreadExecutors, abort_on_panic, bootstrap, node_env, peer};
 use hstore_storage::disk::is_out_of_descriptors;
@@ -103,13 +104,13 @@ pub(super) async fn start(
         incarnation: identity.incarnation,
     };
     let threads = ThreadExecutors::start().map_err(resource_error)?;
-    let node = start_node(options, &settings, &data, &member, &security, &threads).await?;
     let predecessors = hstore_runtime::recovery::predecessors(&data)?.into_iter();
     let predecessors = predecessors.map(|(cluster, _node)| cluster).collect();
     let split = Arc::new(SplitDetector::new(Arc::clone(&control.gate), predecessors));
-    for cluster in &split.predecessors {
-        node.fence_cluster(*cluster);
-    }
+    let node = start_node(
+        options, &settings, &data, &member, &security, &threads, &split,
+    )
+    .await?;
     if record.forming {
         control.gate.set(Cause::Forming, true);
         node.pause_leases(true);
@@ -393,22 +394,24 @@ async fn start_node(
     member: &Member,
     security: &Security,
     threads: &Arc<ThreadExecutors>,
+    split: &SplitDetector,
 ) -> Result<Node, CommandError> {
-    let mut config = NodeConfig::new(
+    let config = NodeConfig::new(
         data.to_owned(),
         member.name.clone(),
         member.peer_address.clone(),
         member.client_address.clone(),
     );
+    let mut config = NodeOptions::from(config).with_memory(memory_bytes(options, settings));
+    config.replaced_clusters.extend(&split.predecessors);
     config.heartbeat = settings.heartbeat;
     config.election_min = settings.election;
     config.election_max = settings.election * 5 / 4;
-    if let Some(bytes) = memory_bytes(options, settings) {
-        config.fit(bytes);
-    }
     config.cache_bytes = settings.cache_bytes;
     config.snapshot_log_bytes_min = settings.snapshot_log_bytes;
     config.quota_bytes = settings.quota_bytes;
+    // Such a quota tests etcd's alarm, typically with values that compress to nothing.
+    config.strict_quota_below_bytes = Some(QUOTA_BYTES_MIN);
     config.keep_history = settings.keep_history;
     config.watch_progress_interval = settings.watch_progress_interval;
     config.follows_requests = settings.otlp_endpoint.is_some();
@@ -416,7 +419,7 @@ async fn start_node(
     let transport = peer::PeerTransport::with_source(options.source_ip);
     let transport = transport.with_security(security.clone());
     let env = node_env(data, disk, transport, Arc::clone(threads))?;
-    let node = Node::start(config, env).await;
+    let node = Node::start_with(config, env).await;
     let node = node.map_err(|error| start_error(&error, data))?;
     if settings.timing == Timing::Adaptive {
         tokio::spawn(hstore_runtime::adapt_failover(node.clone()));

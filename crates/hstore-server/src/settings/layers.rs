@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use hstore_node::NodeConfig;
+use hstore_node::MemoryPlan;
 use hstore_term::text::{edit_distance, nearest, split_list};
 use hstore_term::units::format_bytes;
 
@@ -105,14 +105,12 @@ impl Layer {
 
     /// Returns the defaults, scaling the cache and the connections to the memory limit if there is one.
     pub(crate) fn defaults(memory_bytes: Option<u64>) -> Layer {
-        let mut layer = Layer::default();
+        let (mut layer, plan) = (Layer::default(), MemoryPlan::new(memory_bytes));
         for key in KEYS {
-            let value = match (key.name, memory_bytes) {
-                ("cache-bytes", Some(bytes)) => Some(format_bytes(NodeConfig::cache_share(bytes))),
-                ("max-connections", Some(bytes)) => {
-                    (key.default.and_then(|text| text.parse().ok()))
-                        .map(|count| NodeConfig::share(count, bytes).to_string())
-                }
+            let value = match key.name {
+                "cache-bytes" => Some(format_bytes(plan.cache as u64)),
+                "max-connections" => (key.default.and_then(|text| text.parse().ok()))
+                    .map(|count| plan.scale_down(count).to_string()),
                 _ => key.default.map(str::to_owned),
             };
             if let Some(value) = value {
@@ -126,7 +124,8 @@ impl Layer {
     /// no such limit. The ratio to memory is that of the default.
     pub(crate) fn raise_connections(&mut self, memory_bytes: u64, open_files_max: Option<u64>) {
         let by_files = open_files_max.unwrap_or(u64::MAX) / 3 * 2;
-        let allowed = (memory_bytes / (512 << 10)).min(by_files).min(1_000_000);
+        let by_memory = MemoryPlan::new(Some(memory_bytes)).connections_max as u64;
+        let allowed = by_memory.min(by_files).min(1_000_000);
         if let Some(entry) = self.0.get_mut("max-connections")
             && entry.value.parse().is_ok_and(|count: u64| count < allowed)
         {

@@ -80,7 +80,7 @@ fn assert_load_shed(outcomes: &BTreeMap<String, usize>) {
 #[test]
 fn leader_without_quorum_sheds_load_and_recovers() {
     let world = World::new();
-    let nodes = world.cluster(3, "");
+    let nodes = world.cluster(3, "--memory-bytes 2GiB");
     let leader = await_leader(&nodes);
     let others = || (0..3).filter(|n| *n != leader).map(|n| &nodes[n]);
     let leader = &nodes[leader];

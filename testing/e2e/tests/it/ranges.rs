@@ -45,7 +45,7 @@ const RESPONSE_BUDGET_BYTES: u64 = 256 * MIB;
 const RESPONSE_BYTES: u64 = (KEYS * VALUE_BYTES) as u64;
 
 fn populated_node(world: &World) -> Node {
-    let node = world.start("n1", "--cache-bytes 8MiB");
+    let node = world.start("n1", "--cache-bytes 8MiB --memory-bytes 2GiB");
     let mut kv = node.kv();
     let put = |n: usize| put_op(format!("big/{n:04}"), noise(n as u64, VALUE_BYTES));
     for first in (0..KEYS).step_by(KEYS_PER_TXN) {

@@ -1,11 +1,10 @@
-//! Applies the cluster settings that affect the process: the log level, the kind of quota and the
-//! node name. Keeps the name and the peers in the local registry current.
+//! Applies the cluster settings that affect the process: the log level and the node name. Keeps the
+//! name and the peers in the local registry current.
 //!
 //! The original name stays in the `StartRecord`, so the original command line still starts the
 //! node.
 
 use hstore_client::local::{Registry, RunningNode};
-use hstore_core::settings::QUOTA_BYTES_MIN;
 use hstore_telemetry::logging;
 
 use super::server::RunningServer;
@@ -23,11 +22,6 @@ pub(super) async fn apply_changes(
         settings.borrow_and_update();
         let effective = server.node.effective();
         logging::set_level(effective.log_level.as_deref());
-        // Such a quota tests etcd's alarm, typically with values that compress to nothing.
-        let is_tiny = effective
-            .quota_bytes
-            .is_some_and(|bytes| bytes < QUOTA_BYTES_MIN);
-        server.node.set_strict_quota(is_tiny);
         let name = effective.name.to_string();
         if record.current_name() != name {
             tracing::info!(former = record.current_name(), name, "node renamed");
