@@ -285,7 +285,7 @@ async fn handle(
             KvResponse::Put(kv.handle_put(call, request).await?)
         }
         KvRequest::Etcd(Op::RequestRange(request)) => {
-            KvResponse::Range(kv.handle_range(call, request).await?.0)
+            KvResponse::Range(kv.handle_range(call, request, None).await?.0)
         }
         KvRequest::Etcd(Op::RequestTxn(request)) => {
             KvResponse::Txn(kv.handle_txn(call, request).await?)

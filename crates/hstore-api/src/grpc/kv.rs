@@ -1,6 +1,7 @@
 //! etcd's KV service.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use hstore_core::error::ErrorCode;
 use hstore_core::key::KeyRange;
@@ -22,6 +23,15 @@ use super::call::{CallContext, RpcResult};
 use super::propose::propose_within;
 use super::{chunked_range, range_stream, render};
 use crate::errors::node_error;
+
+/// How much longer than other calls a list waits for memory if its client has set no deadline. By
+/// then, stalled responses have been aborted.
+const LIST_WAIT: Duration = Duration::from_mins(1);
+
+/// A request extension of a caller that will copy a list. It converts the size of a key or value to
+/// its charge, because a response that waited for more memory later could deadlock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ListCost(pub(crate) fn(usize) -> usize);
 
 #[derive(Clone, Debug)]
 pub(super) struct KvService {
@@ -47,6 +57,7 @@ impl KvService {
         &self,
         call: CallContext,
         request: RangeRequest,
+        cost: Option<ListCost>,
     ) -> Result<(RangeResponse, Option<Arc<ResponsePermit>>), Status> {
         let consistency = if request.serializable {
             Consistency::Serializable
@@ -60,7 +71,11 @@ impl KvService {
             .map_err(|error| status::refused_request(&error))?;
         // A single value needs no permit, because the request size limit bounds it.
         let is_single_key = matches!(range.keys, KeyRange::One(_));
-        let permit = (!is_single_key).then(|| self.node.response_permit());
+        let permit = (!is_single_key).then(|| {
+            let extension = call.client_deadline.map_or(LIST_WAIT, |_| Duration::ZERO);
+            self.node
+                .waiting_permit(call.deadline + extension, cost.map(|cost| cost.0))
+        });
         let held = permit.clone();
         let (header, result) = self
             .node
@@ -114,7 +129,8 @@ impl Kv for KvService {
 
     async fn range(&self, request: Request<RangeRequest>) -> RpcResult<RangeResponse> {
         let call = CallContext::new(&request, &self.node)?;
-        let (response, permit) = self.handle_range(call, request.into_inner()).await?;
+        let cost = request.extensions().get().copied();
+        let (response, permit) = self.handle_range(call, request.into_inner(), cost).await?;
         let mut response = chunked_range::respond(response)?;
         if let Some(permit) = permit {
             response.extensions_mut().insert(permit);
@@ -169,7 +185,7 @@ impl Kv for KvService {
 
 /// Returns the error for a range that exceeds the response size limit. It uses a status code that
 /// etcd clients do not retry.
-pub(crate) fn response_too_large(bytes_max: usize) -> Status {
+fn response_too_large(bytes_max: usize) -> Status {
     let code = ErrorCode::RequestTooLarge;
     let message = "hstore: response is too large: set a limit or use RangeStream";
     let detail = format!(

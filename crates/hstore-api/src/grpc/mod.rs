@@ -67,7 +67,7 @@ pub(crate) use budget::{BODY_TIMEOUT, BodySource, BufferedBody, StreamBuffer, ti
 pub(crate) use dispatch::Dispatcher;
 pub(crate) use fast_path::FastCall;
 pub(crate) use idempotency::{RequestedOptions, check_idempotency_key};
-pub(crate) use kv::response_too_large;
+pub(crate) use kv::ListCost;
 pub use lifecycle::Lifecycle;
 pub(crate) use lifecycle::probe_metadata;
 pub(crate) use maintenance::db_sizes;

@@ -219,7 +219,8 @@ impl RangeReader {
     /// Reads a sorted, count-only or single-key range as one chunk.
     async fn read_single_chunk(&mut self) -> Result<Chunk, Status> {
         let range = self.range.clone();
-        let permit = (range.sort.target != SortTarget::Key).then(|| self.node.response_permit());
+        let permit = (range.sort.target != SortTarget::Key)
+            .then(|| self.node.waiting_permit(self.deadline, None));
         let read = self.node.range_within(
             &self.principal,
             range,

@@ -39,6 +39,17 @@ impl Node {
         self.shared.responses.permit()
     }
 
+    /// Like [`Node::response_permit`], but a read waits for memory until `deadline`. If the response
+    /// will be copied, `cost` converts the size of a key or value to its charge.
+    #[doc(hidden)]
+    pub fn waiting_permit(
+        &self,
+        deadline: Instant,
+        cost: Option<fn(usize) -> usize>,
+    ) -> Arc<ResponsePermit> {
+        self.shared.responses.permit_with(Some(deadline), cost)
+    }
+
     /// Reads a range, charging the response to `permit` if there is one.
     pub fn range_within(
         &self,
@@ -81,18 +92,25 @@ impl Node {
         self.shared.read_barrier(consistency, deadline).await?;
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let (client, principal) = (ClientId::of(principal), principal.clone());
-        let permit = self.response_permit();
+        let permit = self.waiting_permit(deadline, None);
         let budget = Arc::clone(&permit);
-        let read =
-            move |store: &Store| store.history_within(&principal, &key, limit, before, &*budget);
-        let read = client.scope(self.shared.read_long(deadline, read)).await?;
+        let read = move |store: &Store| {
+            Ok(
+                match store.history_within(&principal, &key, limit, before, &*budget)? {
+                    Ok(history) => Some(Ok(history)),
+                    Err(HistoryRefusal::Denied(refusal)) => Some(Err(NodeError::Denied(refusal))),
+                    Err(HistoryRefusal::NoRoom) => None,
+                },
+            )
+        };
+        let attempt = |deadline| self.shared.read_long(deadline, read.clone());
+        let history = match client.scope(attempt(deadline)).await? {
+            Some(history) => history,
+            None => (client.scope(Box::pin(permit.retry(attempt))).await)
+                .map_err(|error| permit.exceeded_limit().map_or(error, history_too_large))?,
+        };
         self.shared.check_alive()?;
-        let (revision, records) = read.map_err(|error| match error {
-            HistoryRefusal::Denied(refusal) => NodeError::Denied(refusal),
-            HistoryRefusal::NoRoom => permit
-                .exceeded_limit()
-                .map_or(NodeError::Overloaded, history_too_large),
-        })?;
+        let (revision, records) = history?;
         Ok((self.shared.header(revision), records))
     }
 

@@ -48,7 +48,6 @@ impl Shared {
         };
         let read = match attempt.map_err(|fault| self.read_failed(&fault))? {
             Attempt::Read(read) => read,
-            Attempt::NoRoom => return Err(NodeError::Overloaded),
             // Boxed to keep the future small for the common case.
             deferred => {
                 let read = Box::pin(self.range_slow(deferred, principal, range, deadline, permit));
@@ -97,18 +96,19 @@ impl Shared {
             };
             attempt = self.read_short(deadline, read).await?;
         }
-        if attempt == Attempt::TakesLong {
-            let principal = principal.clone();
-            let read = move |store: &Store| {
-                store.range_within(&principal, &range, budget_of(permit.as_ref()))
-            };
-            let read = self.read_long(deadline, read).await?;
-            attempt = read.map_or(Attempt::NoRoom, Attempt::Read);
+        let (principal, budget) = (principal.clone(), permit.clone());
+        let read =
+            move |store: &Store| store.range_within(&principal, &range, budget_of(budget.as_ref()));
+        let outcome = match attempt {
+            Attempt::Read(outcome) => Some(outcome),
+            Attempt::TakesLong => self.read_long(deadline, read.clone()).await?,
+            _ => None,
+        };
+        if let Some(outcome) = outcome {
+            return Ok(outcome);
         }
-        match attempt {
-            Attempt::Read(read) => Ok(read),
-            _ => Err(NodeError::Overloaded),
-        }
+        let permit = permit.ok_or(NodeError::Overloaded)?;
+        Box::pin(permit.retry(|deadline| self.read_long(deadline, read.clone()))).await
     }
 
     pub(crate) fn watch(&self) -> Result<WatchStream, NodeError> {

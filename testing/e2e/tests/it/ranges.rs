@@ -1,6 +1,5 @@
 //! Memory stays bounded when many clients read a large range.
 
-use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -11,11 +10,9 @@ use futures::future::join_all;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
 use hstore_proto::etcdserverpb::{RangeRequest, RangeStreamResponse};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Request, Streaming};
 
-use crate::harness::{
-    Node, PeakMemory, World, assert_code, endpoint, noise, put_op, runtime, txn, wait_for,
-};
+use crate::harness::{Node, PeakMemory, World, endpoint, noise, put_op, runtime, txn};
 
 const MIB: u64 = 1 << 20;
 
@@ -38,17 +35,18 @@ const READER_BYTES: u64 = MIB;
 /// Memory shared by all readers: the cache and the blocks being loaded into it.
 const SHARED_BYTES: u64 = 64 * MIB;
 
-/// The budget for responses being built.
-const RESPONSE_BUDGET_BYTES: u64 = 256 * MIB;
-
-/// Size of the largest response before encoding.
-const RESPONSE_BYTES: u64 = (KEYS * VALUE_BYTES) as u64;
+/// The budget for responses on a node with 256 MiB.
+const RESPONSE_BUDGET_BYTES: u64 = 32 * MIB;
 
 fn populated_node(world: &World) -> Node {
-    let node = world.start("n1", "--cache-bytes 8MiB --memory-bytes 2GiB");
+    let node = world.start("n1", "--cache-bytes 8MiB");
+    populate(node, KEYS)
+}
+
+fn populate(node: Node, keys: usize) -> Node {
     let mut kv = node.kv();
     let put = |n: usize| put_op(format!("big/{n:04}"), noise(n as u64, VALUE_BYTES));
-    for first in (0..KEYS).step_by(KEYS_PER_TXN) {
+    for first in (0..keys).step_by(KEYS_PER_TXN) {
         kv.txn(txn((first..first + KEYS_PER_TXN).map(put).collect()))
             .unwrap();
     }
@@ -149,76 +147,44 @@ fn http_range_buffers_one_chunk_per_slow_reader() {
 }
 
 #[test]
-fn responses_over_the_budget_are_rejected() {
+fn lists_over_the_budget_wait_for_their_turn() {
+    const LIST_KEYS: usize = 80;
     let world = World::new();
-    let node = populated_node(&world);
+    let node = populate(world.start("n1", "--memory-bytes 256MiB"), LIST_KEYS);
     let peak = PeakMemory::track(&node);
-    let mut outcomes = BTreeMap::new();
-    runtime().block_on(async {
-        let calls = (0..READERS).map(|_| async {
-            let response = client(&node).range(full_range()).await;
-            response.map(|response| response.into_inner().kvs.len())
-        });
-        for response in join_all(calls).await {
-            *outcomes.entry(outcome(response)).or_insert(0) += 1;
-        }
-    });
-    assert!(
-        outcomes["whole"] > 0 && outcomes["refused"] > 0,
-        "{outcomes:?}"
-    );
-    // The budget, one response beyond it, and two that are being encoded.
-    peak.assert_growth_below(SHARED_BYTES + RESPONSE_BUDGET_BYTES + 3 * RESPONSE_BYTES);
-    let again = runtime().block_on(async { client(&node).range(full_range()).await });
-    assert_eq!(
-        outcome(again.map(|response| response.into_inner().kvs.len())),
-        "whole"
-    );
-}
-
-fn outcome(response: Result<usize, Status>) -> &'static str {
-    match response {
-        Ok(KEYS) => "whole",
-        Ok(keys) => panic!("{keys} of {KEYS} keys"),
-        Err(status) => {
-            assert_code(&status, Code::ResourceExhausted, "overloaded");
-            "refused"
-        }
-    }
+    runtime().block_on(join_all((0..150).map(|_| async {
+        // A small window makes the reader slow.
+        let channel = endpoint(&node.address()).initial_stream_window_size(64 * 1024);
+        let mut kv = KvClient::new(channel.connect_lazy()).max_decoding_message_size(usize::MAX);
+        let response = kv.range(full_range()).await.unwrap();
+        assert_eq!(response.into_inner().kvs.len(), LIST_KEYS);
+    })));
+    peak.assert_growth_below(SHARED_BYTES + RESPONSE_BUDGET_BYTES);
 }
 
 #[test]
-fn json_responses_to_slow_readers_count_against_the_budget() {
+fn json_lists_wait_for_slow_readers_and_small_ones_pass() {
     let world = World::new();
-    let node = populated_node(&world);
-    let peak = PeakMemory::track(&node);
-    let encoded = |bytes: &[u8]| base64::engine::general_purpose::STANDARD.encode(bytes);
-    let body = format!(
-        "{{\"key\":\"{}\",\"range_end\":\"{}\"}}",
-        encoded(b"big/"),
-        encoded(b"big0")
-    );
-    let request = format!(
-        "POST /v3/kv/range HTTP/1.1\r\nHost: localhost\r\nGrpc-Timeout: {}S\r\nContent-Length: \
-         {}\r\n\r\n{body}",
-        READ_TIMEOUT.as_secs(),
-        body.len()
-    );
-    let mut readers: Vec<_> = (0..READERS).map(|_| send_http(&node, &request)).collect();
-    let mut outcomes = BTreeMap::new();
-    for stream in &mut readers {
-        let received = read_up_to(stream, 16);
-        let received = String::from_utf8_lossy(&received).into_owned();
-        *outcomes.entry(received).or_insert(0) += 1;
-    }
-    let (ok, rejected) = ("HTTP/1.1 200 OK\r", "HTTP/1.1 429 Too");
-    assert!(outcomes[ok] > 0 && outcomes[rejected] > 0, "{outcomes:?}");
-    assert_eq!(outcomes.len(), 2, "{outcomes:?}");
-    // Allow for the raw response, its parts, and two copies of the JSON text as its buffer grows.
-    peak.assert_growth_below(SHARED_BYTES + RESPONSE_BUDGET_BYTES + 6 * RESPONSE_BYTES);
-    drop(readers);
-    wait_for("the budget is released", || {
-        let mut stream = send_http(&node, &request);
-        read_up_to(&mut stream, ok.len()) == ok.as_bytes()
-    });
+    let node = populate(world.start("n1", "--memory-bytes 256MiB"), 144);
+    node.put("small/1", "v");
+    let encoded = |text: String| base64::engine::general_purpose::STANDARD.encode(text);
+    let list = |name: &str, timeout: &str| {
+        let (key, end) = (encoded(format!("{name}/")), encoded(format!("{name}0")));
+        let body = format!(r#"{{"key":"{key}","range_end":"{end}"}}"#);
+        let request = format!(
+            "POST /v3/kv/range HTTP/1.1\r\nHost: localhost\r\nGrpc-Timeout: {timeout}\r\n\
+             Content-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        send_http(&node, &request)
+    };
+    let status = |stream: &mut TcpStream| String::from_utf8(read_up_to(stream, 12)).unwrap();
+    // As JSON, this list takes the whole budget until it has been read.
+    let mut slow = list("big", "10M");
+    assert_eq!(status(&mut slow), "HTTP/1.1 200");
+    let mut waiting = list("big", "10M");
+    assert_eq!(status(&mut list("big", "1S")), "HTTP/1.1 429");
+    assert_eq!(status(&mut list("small", "10S")), "HTTP/1.1 200");
+    drop(slow);
+    assert_eq!(status(&mut waiting), "HTTP/1.1 200");
 }

@@ -219,12 +219,13 @@ impl Call {
         messages: Body,
         turn: Option<OwnedSemaphorePermit>,
     ) -> Result<Response<Body>, Status> {
-        let request = local_call::build_request(LocalCall {
+        let mut request = local_call::build_request(LocalCall {
             path: PathAndQuery::from_static(self.method.path),
             headers: &self.headers,
             peer: self.peer,
             messages,
         });
+        request.extensions_mut().insert(render::LIST_COST);
         let response = match local_call::send(&self.dispatcher, request).await {
             Ok(response) => response,
             Err(status) => return Ok(self.refusal(&status)),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream;
 use hstore_core::error::ErrorCode;
+use hstore_core::machine::RECORD_BYTES;
 use hstore_node::{Node, ResponsePermit};
 use hstore_proto::{metadata, status};
 use hstore_storage::store::ResponseBudget as _;
@@ -22,7 +23,7 @@ use tonic::{Code, Status};
 
 use super::json;
 use crate::call_metrics::MeteredBody;
-use crate::grpc::response_too_large;
+use crate::grpc::ListCost;
 use crate::methods::decoded_bytes;
 use crate::web::local_call::MessageReader;
 use crate::web::problem::{Problem, set_retry_after};
@@ -34,6 +35,10 @@ const LARGE_BYTES: usize = 256 * 1024;
 /// Memory needed for a decoded message plus its JSON, as a multiple of the protobuf size.
 const JSON_FACTOR: usize = 3;
 
+/// The charge of a list that becomes JSON. The last term covers the decoded list element.
+pub(super) const LIST_COST: ListCost =
+    ListCost(|bytes| (1 + JSON_FACTOR) * bytes + bytes.min(RECORD_BYTES));
+
 /// How long the headers of a stream wait for its first message, which decides the HTTP status.
 const FIRST_MESSAGE_WAIT: Duration = Duration::from_secs(1);
 
@@ -44,24 +49,16 @@ pub(super) async fn unary(
     node: &Node,
 ) -> Result<Response<Body>, Status> {
     let body = response.into_body();
-    let permit = body.permit();
+    let mut permit = body.permit();
     let message = MessageReader::new(body).single().await?;
-    let is_read = permit.is_some();
-    let permit = permit.or_else(|| (message.len() > LARGE_BYTES).then(|| node.response_permit()));
-    if let Some(budget) = &permit
-        && !budget.take(JSON_FACTOR * message.len() + decoded_bytes(&kind, &message, usize::MAX)?)
-    {
-        if !is_read {
+    if permit.is_none() && message.len() > LARGE_BYTES {
+        let bytes = JSON_FACTOR * message.len() + decoded_bytes(&kind, &message, usize::MAX)?;
+        if !permit.insert(node.response_permit()).take(bytes) {
             // The call may have been a write, so the error must not invite a retry.
             let detail =
                 "the request was executed, but the node has no memory to return its result as JSON";
             return Err(status::failure(ErrorCode::AnswerUntold, detail));
         }
-        let detail = "the response budget has no capacity for JSON encoding";
-        let busy = || status::failure(ErrorCode::Overloaded, detail);
-        return Err(budget
-            .exceeded_limit()
-            .map_or_else(busy, response_too_large));
     }
     let text = write(kind, message, "", "").await?;
     let text = Bytes::from_owner(ChargedText {
