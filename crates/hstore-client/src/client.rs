@@ -31,7 +31,8 @@ use crate::txn::{self, Relation, Target};
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 /// A call fails after this long if it has not reached any node.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(1);
-pub(crate) const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// It fits an event with the largest value and previous value.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 65 * 1024 * 1024;
 
 /// Awaits `Service::method(request)` through the retry loop and evaluates to its result.
 macro_rules! rpc {

@@ -11,6 +11,14 @@ pub(crate) fn boolean(text: &str) -> Option<bool> {
 }
 
 pub(crate) fn integer(text: &str) -> Option<i64> {
+    wide_integer(text)?.try_into().ok()
+}
+
+pub(crate) fn unsigned(text: &str) -> Option<u64> {
+    wide_integer(text)?.try_into().ok()
+}
+
+fn wide_integer(text: &str) -> Option<i128> {
     let digits = text.replace('_', "");
     let radixes = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8)];
     let prefixed = radixes.into_iter().find_map(|(prefix, radix)| {
@@ -20,7 +28,7 @@ pub(crate) fn integer(text: &str) -> Option<i64> {
         Some((rest, radix))
     });
     let (digits, radix) = prefixed.unwrap_or((&digits, 10));
-    i64::from_str_radix(digits, radix).ok()
+    i128::from_str_radix(digits, radix).ok()
 }
 
 pub(crate) fn duration(text: &str) -> Option<Duration> {

@@ -73,7 +73,7 @@ pub(crate) const ROWS: &[Row] = &[
     row(Translated, "auto-compaction-mode=MODE auto-compaction-retention=HISTORY",
         "periodic or revision (default: no compaction)"),
     row(Translated, "max-request-bytes=N max-txn-ops=N",
-        "request limits; keys have no limit of their own"),
+        "request limits, up to 32 MiB and 65,536 operations; a key can have 8 MiB"),
     row(Translated, "max-concurrent-streams=N",
         "limits the calls of each connection, to at most 4096, and those of the whole gateway"),
     row(Translated, "[experimental-]watch-progress-notify-interval=DURATION",

@@ -10,6 +10,14 @@ use crate::input::{Options, Value};
 use crate::table::Handling;
 use crate::{Error, cluster, go, security};
 
+/// The ranges of hstore's settings. etcd accepts any value, so one outside is replaced.
+const REQUEST_BYTES: (u64, u64) = (1 << 10, 32 << 20);
+const KEY_BYTES_MAX: u64 = 8 << 20;
+const TXN_OPS: (u64, u64) = (1, 65_536);
+const TOKEN_SECONDS: (u64, u64) = (0, 3650 * 24 * 3600);
+const INTERVAL_MAX: Duration = Duration::from_hours(24);
+const RETENTION_HOURS_MAX: u64 = 99 * 365 * 24;
+
 /// The hstore equivalent of an etcd command line.
 #[derive(Debug, Default)]
 pub struct Translation {
@@ -120,22 +128,26 @@ impl Options {
             Some(bytes) => bytes.to_string(),
         };
         out.set("quota-bytes", quota, self.get("quota-backend-bytes"));
-        let request_bytes = self.integer("max-request-bytes")?.unwrap_or(3 << 19);
-        for key in ["max-request-bytes", "max-key-bytes"] {
-            out.set(key, request_bytes, self.get("max-request-bytes"));
-        }
-        if let Some(count) = self.integer("max-txn-ops")? {
+        let flag = "max-request-bytes";
+        let request_bytes = self.limit(flag, REQUEST_BYTES, out)?.unwrap_or(3 << 19);
+        out.set(flag, request_bytes, self.get(flag));
+        out.set(
+            "max-key-bytes",
+            request_bytes.min(KEY_BYTES_MAX),
+            self.get(flag),
+        );
+        if let Some(count) = self.limit("max-txn-ops", TXN_OPS, out)? {
             out.set("max-txn-ops", count, self.get("max-txn-ops"));
         }
         let flag = "max-concurrent-streams";
         // In etcd, both of these mean no limit.
         if let Some(count) = self
-            .integer(flag)?
-            .filter(|count| ![0, i64::from(u32::MAX)].contains(count))
+            .limit(flag, (0, u32::MAX.into()), out)?
+            .filter(|count| ![0, u64::from(u32::MAX)].contains(count))
         {
             out.set(flag, count, self.get(flag));
         }
-        if let Some(seconds) = self.integer("auth-token-ttl")? {
+        if let Some(seconds) = self.limit("auth-token-ttl", TOKEN_SECONDS, out)? {
             // As in etcd, 0 selects the default.
             let timeout = format!("{}s", if seconds == 0 { 300 } else { seconds });
             out.set(
@@ -162,7 +174,10 @@ impl Options {
         let history = match retention.text.parse::<u64>() {
             Ok(0) => "off".to_owned(),
             Ok(count) if by_revision => format!("{count} revisions"),
-            Ok(hours) => format!("{hours}h"),
+            Ok(hours) => format!(
+                "{}h",
+                out.clamp(hours, (0, RETENTION_HOURS_MAX), Some(retention))
+            ),
             Err(_) => match retention.parse(go::duration, "use a number, or a duration like 5m")? {
                 Duration::ZERO => "off".to_owned(),
                 // etcd keeps one revision per nanosecond of the duration, so it never compacts.
@@ -173,7 +188,13 @@ impl Options {
                     ));
                     "off".to_owned()
                 }
-                age => format_duration(age.max(Duration::from_secs(1))),
+                age => {
+                    let range = (Duration::ZERO, Duration::from_hours(RETENTION_HOURS_MAX));
+                    format_duration(
+                        out.clamp(age, range, Some(retention))
+                            .max(Duration::from_secs(1)),
+                    )
+                }
             },
         };
         out.set("auto-compaction", history, Some(retention));
@@ -183,6 +204,7 @@ impl Options {
     fn streams(&self, out: &mut Translation) -> Result<(), Error> {
         let flag = "watch-progress-notify-interval";
         if let Some(interval) = self.duration(flag)?.filter(|interval| !interval.is_zero()) {
+            let interval = out.clamp(interval, (Duration::ZERO, INTERVAL_MAX), self.get(flag));
             // etcd has the same minimum.
             let interval = format_duration(interval.max(Duration::from_millis(100)));
             out.set("watch-progress-interval", interval, self.get(flag));
@@ -199,6 +221,7 @@ impl Options {
         }
         for (key, flag) in keepalive {
             if let Some(duration) = self.duration(flag)? {
+                let duration = out.clamp(duration, (Duration::ZERO, INTERVAL_MAX), self.get(flag));
                 let duration = format_duration(duration.max(Duration::from_secs(1)));
                 out.set(key, duration, self.get(flag));
             }
@@ -264,6 +287,17 @@ impl Options {
         self.get(flag).map(parse).transpose()
     }
 
+    fn limit(
+        &self,
+        flag: &str,
+        range: (u64, u64),
+        out: &mut Translation,
+    ) -> Result<Option<u64>, Error> {
+        let parse = |value: &Value| value.parse(go::unsigned, "use a whole number, 0 or more");
+        let number = self.get(flag).map(parse).transpose()?;
+        Ok(number.map(|number| out.clamp(number, range, self.get(flag))))
+    }
+
     fn duration(&self, flag: &str) -> Result<Option<Duration>, Error> {
         let parse = |value: &Value| value.parse(go::duration, "use a duration such as 5s");
         self.get(flag).map(parse).transpose()
@@ -271,6 +305,23 @@ impl Options {
 }
 
 impl Translation {
+    /// Returns the nearest value in a range, and warns if that is another one.
+    fn clamp<T: Copy + Ord + std::fmt::Debug>(
+        &mut self,
+        value: T,
+        (min, max): (T, T),
+        from: Option<&Value>,
+    ) -> T {
+        let nearest = value.clamp(min, max);
+        if let Some(Value { origin, .. }) = from.filter(|_| nearest != value) {
+            let verb = if nearest < value { "lowered" } else { "raised" };
+            self.warnings.push(format!(
+                "{origin} is {verb} to {nearest:?}, the nearest value that hstore supports"
+            ));
+        }
+        nearest
+    }
+
     pub(crate) fn set(
         &mut self,
         key: &'static str,

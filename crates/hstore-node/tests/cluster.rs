@@ -63,6 +63,8 @@ struct Network {
     /// The number of snapshot connections opened so far, and the time that each frame takes.
     transfers: AtomicU64,
     transfer_delay: Option<Duration>,
+    /// The time that each MiB of a log entry takes.
+    append_delay: Option<Duration>,
     /// The frames of the delayed transfers.
     transfer_frames: Arc<Mutex<Vec<(Hello, Bytes)>>>,
     /// Determines the size of the store's segments too.
@@ -94,6 +96,19 @@ impl Transport for Network {
                     sleep(delay).await;
                     frames.lock().unwrap().push((hello, frame.clone()));
                     let _closed = tx.send(frame).await;
+                }
+            });
+        }
+        if let (Class::Append, Some(delay)) = (hello.class, self.append_delay) {
+            let (tx, rx) = tokio::sync::mpsc::channel(1);
+            let mut sent = std::mem::replace(&mut far.rx, rx);
+            #[allow(clippy::disallowed_methods, reason = "the link belongs to no node")]
+            tokio::spawn(async move {
+                while let Some(frame) = sent.recv().await {
+                    sleep(delay * (frame.len() >> 20) as u32).await;
+                    if sent.is_closed() || tx.send(frame).await.is_err() {
+                        break;
+                    }
                 }
             });
         }
@@ -311,6 +326,20 @@ async fn trust_document_reaches_followers_by_log_and_by_snapshot() {
     until(|| trust.borrow().version == 10).await;
     assert!(restarted.status().snapshot > stopped_at);
     assert!(restarted.snapshot_progress() > TRUST_BYTES_MAX as u64);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_entry_is_replicated_over_a_slow_link() {
+    let network = Network {
+        append_delay: Some(Duration::from_millis(500)),
+        ..Network::default()
+    };
+    let (_hosts, nodes) = cluster_on(network, 3).await;
+    let put = hstore_core::proposal::Command::Put(fairness::put(0, vec![0; 9 << 20]));
+    fairness::submit(&nodes[1], "writer", put)
+        .await
+        .result
+        .unwrap();
 }
 
 #[tokio::test(start_paused = true)]

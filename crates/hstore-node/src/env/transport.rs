@@ -16,9 +16,9 @@ use tokio::sync::mpsc;
 /// The maximum number of queued frames per direction. At the limit, the sender waits.
 pub const FRAMES_IN_FLIGHT_MAX: usize = 64;
 
-/// The maximum frame size; a larger frame closes the connection. It fits the largest append: one
-/// log read at its byte limit plus one more request.
-pub const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The maximum frame size; a larger frame closes the connection. It fits the largest proposal and
+/// the largest block. A member that does not support cluster version 4 accepts only 16 MiB.
+pub const FRAME_BYTES_MAX: usize = 48 * 1024 * 1024;
 
 /// The version byte at the start of an encoded [`Hello`].
 const HELLO_VERSION: u8 = 1;

@@ -49,6 +49,9 @@ pub(crate) struct Report {
     /// The number of leases that fit in its memory, or 0 if it does not know.
     #[prost(uint64, tag = "30")]
     pub(crate) lease_capacity: u64,
+    /// The largest proposal that it has memory for. A leader reports the least of all members.
+    #[prost(uint64, optional, tag = "30")]
+    pub(crate) proposal_bytes_max: Option<u64>,
 }
 
 /// A member's use of its disk and its quota.
@@ -104,6 +107,8 @@ struct Peer {
     report: Option<(Report, Instant)>,
     /// From the latest probe that succeeded.
     space: PeerSpace,
+    /// From the same probe, so it also counts while the peer is down.
+    proposal_bytes_max: Option<u64>,
 }
 
 impl Peer {
@@ -166,6 +171,7 @@ impl Monitor {
                 inbound: None,
                 report: None,
                 space: PeerSpace::Unknown,
+                proposal_bytes_max: None,
             });
         }
     }
@@ -177,6 +183,7 @@ impl Monitor {
                 peer.space = report
                     .space
                     .map_or(PeerSpace::Unreported, PeerSpace::Reported);
+                peer.proposal_bytes_max = report.proposal_bytes_max;
                 Streak::extend(&mut peer.outbound, self.timeout);
             }
             peer.report = report.map(|report| (report, sent));
@@ -220,6 +227,13 @@ impl Monitor {
         let peers = self.peers.lock();
         let (report, _sent) = peers.get(&node)?.report.as_ref()?;
         Some(report.lease_capacity)
+    }
+
+    /// Lowers `own` to the smallest limit on a proposal that a peer has reported.
+    pub(crate) fn proposal_bytes_max(&self, own: usize) -> usize {
+        let peers = self.peers.lock();
+        let limits = peers.values().filter_map(|peer| peer.proposal_bytes_max);
+        limits.fold(own as u64, u64::min) as usize
     }
 
     /// Returns whether a peer is down or full, and will have to catch up.

@@ -25,9 +25,6 @@ use crate::client::{ClientId, ClientSemaphores};
 use crate::error::NodeError;
 use crate::trace::{self, RequestTrace};
 
-/// The maximum size of a proposal. It must fit in an entry, which must fit in a frame.
-pub(crate) const PROPOSAL_BYTES_MAX: usize = 8 * 1024 * 1024;
-
 /// The upper limit on a proposal's timeout.
 const WAIT_MAX: Duration = Duration::from_mins(10);
 
@@ -266,7 +263,7 @@ impl Queue {
 
     fn checked_size(&self, bytes: &Bytes) -> Result<u32, NodeError> {
         let len = bytes.len();
-        if len > PROPOSAL_BYTES_MAX || len > self.limits.bytes_max {
+        if len > self.limits.bytes_max {
             return Err(NodeError::TooLarge);
         }
         Ok(u32::try_from(len).unwrap_or(u32::MAX))

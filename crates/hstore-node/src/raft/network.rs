@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //! - Every RPC completes within `soft_ttl`.
-//! - An append stream fails if a response takes longer than `append_timeout`.
+//! - An append stream fails if a response takes longer than `append_timeout`, plus the time to
+//!   transfer a large entry.
 //! - A stream's responses arrive in request order. A connection is never reused after an error or
 //!   an unexpected response.
 //! - A response never confirms a request sent after it; see `inflight_appends`.
@@ -36,7 +37,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::followers::Followers;
 use super::inflight_appends::{Ack, InflightAppends};
-use super::pacer::{Pace, Pacer};
+use super::pacer::{Pace, Pacer, entry_bytes};
 use super::snapshot::{Snapshot, SnapshotData, SnapshotFiles, send_snapshot};
 use super::types::{RpcError, TypeConfig, Vote, network_error, unreachable};
 use super::wire;
@@ -47,6 +48,17 @@ use crate::sync::{expired, or_pending};
 /// The maximum number of unacknowledged appends. It must be below a connection's buffer capacity,
 /// so that responses always fit and the two ends cannot deadlock.
 const APPENDS_IN_FLIGHT_MAX: usize = 32;
+
+/// Above this size, an entry extends the timeout by a second per MiB. On a slow link, it would
+/// otherwise be sent again forever.
+const LARGE_ENTRY_BYTES: usize = 2 << 20;
+
+/// Returns the time that the large entries of `request` may take to arrive.
+fn transfer_time(request: &AppendEntriesRequest<TypeConfig>) -> Duration {
+    let sizes = request.entries.iter().map(entry_bytes);
+    let bytes: usize = sizes.filter(|bytes| *bytes > LARGE_ENTRY_BYTES).sum();
+    Duration::from_secs(bytes as u64 >> 20)
+}
 
 type StreamItem = Result<wire::AppendResult, RpcError>;
 
@@ -211,6 +223,9 @@ struct AppendStream<'s, S> {
     input: Option<S>,
     in_flight: InflightAppends,
     pacer: Pacer,
+    /// The time allowed for the large entries in flight. No request is read until they are
+    /// acknowledged, which bounds the memory at both ends.
+    transfer_time: Duration,
 }
 
 enum Step {
@@ -230,6 +245,9 @@ where
     /// sent request. Only dropping the stream cancels it, which also closes the connection.
     async fn next(&mut self) -> Option<Result<wire::AppendResult, RpcError>> {
         loop {
+            if self.in_flight.len() == 0 {
+                self.transfer_time = Duration::ZERO;
+            }
             let wake_at = match self.send_due().await {
                 Ok(wake_at) => wake_at,
                 Err(error) => return Some(Err(error)),
@@ -237,7 +255,7 @@ where
             if self.input.is_none() && self.in_flight.len() == 0 {
                 return None;
             }
-            let timeout = self.client.network.append_timeout;
+            let timeout = self.timeout();
             match self.step(wake_at).await {
                 Step::Request(request) => self.push(request),
                 Step::Wake => {}
@@ -271,6 +289,10 @@ where
         }
     }
 
+    fn timeout(&self) -> Duration {
+        self.client.network.append_timeout + self.transfer_time
+    }
+
     fn push(&mut self, request: AppendEntriesRequest<TypeConfig>) {
         let server = self.client.network.server.get();
         let server = server.map(WatchReceiver::borrow_watched);
@@ -281,13 +303,14 @@ where
 
     /// Sends the requests that are due, and returns when the next one will be.
     async fn send_due(&mut self) -> Result<Option<Instant>, RpcError> {
-        let timeout = self.client.network.append_timeout;
         loop {
             let (request, must_sync) = match self.pacer.next() {
                 Pace::Sync(request) => (request, true),
                 Pace::Notify(request) => (request, false),
                 Pace::Wait(deadline) => return Ok(deadline),
             };
+            self.transfer_time += transfer_time(&request);
+            let timeout = self.timeout();
             let is_notice = !self.in_flight.on_send(&request, must_sync);
             for frame in wire::encode_append(&request, is_notice) {
                 let sending = self.connection.tx.send(frame);
@@ -302,8 +325,8 @@ where
 
     async fn step(&mut self, wake_at: Option<Instant>) -> Step {
         let oldest = self.in_flight.oldest();
-        let deadline = oldest.map(|sent| sent + self.client.network.append_timeout);
-        let may_send = self.in_flight.len() < APPENDS_IN_FLIGHT_MAX;
+        let deadline = oldest.map(|sent| sent + self.timeout());
+        let may_send = self.in_flight.len() < APPENDS_IN_FLIGHT_MAX && self.transfer_time.is_zero();
         let input = self.input.as_mut().filter(|_input| may_send);
         tokio::select! {
             // Responses first: they advance the commit index.
@@ -369,6 +392,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
                 connection,
                 input: Some(input),
                 in_flight: InflightAppends::default(),
+                transfer_time: Duration::ZERO,
             };
             let results = futures::stream::unfold(Some(appends), |appends| async move {
                 let mut appends = appends?;

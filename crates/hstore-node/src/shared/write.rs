@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Shared, injected_bugs};
 use crate::client::ClientId;
 use crate::error::{NodeError, StopReason};
+use crate::memory_plan::PROPOSAL_BYTES_BASE;
 use crate::propose::Share;
 use crate::status::Header;
 
@@ -65,6 +66,9 @@ impl Shared {
             let share = Share::new(&proposal, bytes.len(), keys);
             (bytes, share, is_idempotent(&proposal))
         };
+        if bytes.len() > PROPOSAL_BYTES_BASE {
+            Box::pin(self.check_large_proposal(bytes.len(), deadline)).await?;
+        }
         let proposed = loop {
             let kept = loads_records.then(|| bytes.clone());
             let proposed = match self
@@ -101,6 +105,33 @@ impl Shared {
             Err(NodeError::ShuttingDown) => Err(self.stop_error()),
             Err(error) => Err(error),
         }
+    }
+
+    /// Fails unless every member can receive and apply a proposal of `bytes`.
+    async fn check_large_proposal(&self, bytes: usize, deadline: Instant) -> Result<(), NodeError> {
+        let own = self.config.one_proposal_bytes_max;
+        if bytes > own {
+            return Err(NodeError::TooLarge);
+        }
+        let raised = self.wait_for_cluster_version(ClusterVersion::LIMITS, deadline);
+        let (bytes_max, remedy) = match raised.await {
+            Ok(()) => (
+                self.monitor.proposal_bytes_max(own),
+                "give every member more memory",
+            ),
+            Err(error) if error.code() == ErrorCode::Unsupported => {
+                (PROPOSAL_BYTES_BASE, "upgrade every member")
+            }
+            Err(error) => return Err(error),
+        };
+        if bytes <= bytes_max {
+            return Ok(());
+        }
+        let reason = format!(
+            "a member accepts writes of at most {} MiB; {remedy}",
+            bytes_max >> 20
+        );
+        Err(NodeError::refused(ErrorCode::RequestTooLarge, reason))
     }
 
     /// Fails unless the cluster has reached `version`.

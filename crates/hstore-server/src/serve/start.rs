@@ -134,7 +134,7 @@ pub(super) async fn start(
     start_tracing(&settings, &identity, &member.name, &node);
     let context = ApiContext {
         node: node.clone(),
-        limits: settings.limits,
+        limits: settings.limits_within(memory_bytes(options, &settings)),
         lifecycle: Arc::new(control),
         data_folder: data.display().to_string(),
         settings: start_settings(&plan.layer, options, &settings, &data),

@@ -8,7 +8,7 @@ use hstore_core::limits::Limits;
 use hstore_core::peer_url::{host_port, uses_tls};
 use hstore_core::settings::{CACHE_BYTES, HEARTBEAT_MS, NODE_NAME_BYTES_MAX, is_node_name};
 use hstore_etcd_snapshot::password::COST_MAX;
-use hstore_node::{KeepHistory, NodeConfig};
+use hstore_node::{KeepHistory, MemoryPlan, NodeConfig};
 use hstore_runtime::data_dir::DataDirOptions;
 use hstore_runtime::dynamic_settings;
 use hstore_telemetry::logging::{self, LogFile, LogFormat};
@@ -167,6 +167,39 @@ impl Settings {
             name: self.name.clone(),
             cluster: self.cluster.clone(),
         }
+    }
+
+    /// Returns the request limits that `memory_bytes` allows, and logs those that it lowers.
+    pub(crate) fn limits_within(&self, memory_bytes: Option<u64>) -> Limits {
+        let (mut limits, plan) = (self.limits, MemoryPlan::new(memory_bytes));
+        let lower = |name: &str, bytes: &mut usize, max: usize, reason: &str| {
+            if *bytes > max {
+                *bytes = max;
+                tracing::warn!(
+                    "{name} is lowered to {}, {reason}",
+                    format_bytes(max as u64)
+                );
+            }
+        };
+        let supported = "the most that hstore supports";
+        let reason = if plan.request_bytes_max < MemoryPlan::new(None).request_bytes_max {
+            "the most that this node's memory allows"
+        } else {
+            supported
+        };
+        lower(
+            "max-request-bytes",
+            &mut limits.request_bytes_max,
+            plan.request_bytes_max,
+            reason,
+        );
+        lower(
+            "max-key-bytes",
+            &mut limits.key_bytes_max,
+            plan.key_bytes_max,
+            supported,
+        );
+        limits
     }
 
     /// Starts the log, unless it has been started.

@@ -8,8 +8,8 @@ use std::time::Duration;
 use tonic::Code;
 
 use crate::harness::{
-    Disk, World, assert_code, closed_address, code_of, concurrently, parse_json, put_op, require,
-    server_binary, txn,
+    Disk, World, assert_code, assert_contains, closed_address, code_of, concurrently, parse_json,
+    put_op, require, server_binary, txn, wait_for,
 };
 
 #[test]
@@ -182,6 +182,32 @@ fn request_limits_are_configurable() {
         .expect_err("more than 16 bytes");
     assert_eq!(code_of(&status).1, "key_too_large");
     assert_eq!(kv.get("k").unwrap().map(|value| value.len()), Some(3 << 20));
+}
+
+#[test]
+fn largest_request_is_replicated_unless_a_member_lacks_the_memory() {
+    let world = World::new();
+    let flags = |memory| format!("--max-request-bytes 64MiB --memory-bytes {memory}");
+    let leader = world.start("n1", &flags("2GiB"));
+    let mut follower = world.join("n2", &leader, &flags("2GiB"));
+    assert_contains(&leader.output(), "max-request-bytes is lowered to 32MiB");
+    let value = bytes::Bytes::from(vec![7; (32 << 20) - 16]);
+    follower.put("k", value.clone());
+    follower.kill();
+    follower.restart();
+    wait_for("the value is read", || {
+        follower
+            .kv()
+            .get("k")
+            .is_ok_and(|it| it.as_ref() == Some(&value))
+    });
+
+    let small = world.join("n3", &leader, &flags("256MiB"));
+    assert_contains(&small.output(), "max-request-bytes is lowered to 8MiB");
+    wait_for("the small member's limit applies", || {
+        let result = leader.kv().put("k", value.slice(..9 << 20));
+        result.is_err_and(|status| code_of(&status).1 == "request_too_large")
+    });
 }
 
 #[test]

@@ -340,14 +340,29 @@ fn native_commands_refuse_etcd_data_until_it_is_imported() {
 }
 
 #[test]
+fn limits_out_of_range_are_replaced_with_a_warning() {
+    let world = World::new();
+    let flags = "--max-request-bytes=1 --max-txn-ops=18446744073709551615 \
+                 --auth-token-ttl=99999999999 --auto-compaction-retention=2000000 \
+                 --grpc-keepalive-interval=99h --watch-progress-notify-interval=99h";
+    let node = world.spawn("a", &mut etcd(&world, "a", "http", flags));
+    let address = world.addresses("a").client.to_string();
+    wait_for("the node serves", || {
+        Kv::connect(&address).put("k", "v").is_ok()
+    });
+    assert_contains(&node.output(), "--max-request-bytes is raised to 1024");
+    assert_contains(&node.output(), "--max-txn-ops is lowered to 65536");
+}
+
+#[test]
 fn messages_name_the_etcd_option() {
     let world = World::new();
     let run = |flags| world.run(&mut etcd(&world, "a", "http", flags));
     let version = run("--version").ok();
     assert!(version.starts_with("etcd Version: 3.6.0\n") && version.contains("hstore"));
-    run("--max-request-bytes 1")
+    run("--bcrypt-cost 31")
         .failed(2, "invalid_config")
-        .stderr_has("--max-request-bytes");
+        .stderr_has("--bcrypt-cost");
     run("--seeds a")
         .failed(2, "invalid_argument")
         .stderr_has("hstore-server start --seeds");

@@ -26,8 +26,8 @@ use tokio::time::Instant;
 
 use crate::env::{Env, Executor, Executors, WallClock};
 use crate::error::StopReason;
+use crate::memory_plan::PROPOSAL_BYTES_BASE;
 use crate::propose::batch::BATCH_BYTES_MAX;
-use crate::propose::queue::PROPOSAL_BYTES_MAX;
 use crate::runtime::{Shutdown, Tasks};
 use crate::sync::Mutex;
 
@@ -42,7 +42,7 @@ const AVERAGE_CALLS: u32 = 8;
 
 /// The maximum size of a call's value and result together. The remainder of the proposal holds the
 /// key, the principal and the guard.
-const EFFECT_BYTES_MAX: usize = PROPOSAL_BYTES_MAX - 64 * 1024;
+const EFFECT_BYTES_MAX: usize = PROPOSAL_BYTES_BASE - 64 * 1024;
 
 /// A decoded call.
 pub(super) struct Input {
