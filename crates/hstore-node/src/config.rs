@@ -33,8 +33,8 @@ pub struct ResponseLimits {
 #[non_exhaustive]
 pub struct NodeOptions {
     base: NodeConfig,
-    /// The largest proposal that this node has the memory to replicate and apply.
-    pub(crate) one_proposal_bytes_max: usize,
+    /// The source of the limits that have no field in `base`.
+    pub(crate) plan: MemoryPlan,
     /// A quota below this size works as in etcd: new data counts with its uncompressed size, and an
     /// alarm lasts until it is disarmed.
     pub strict_quota_below_bytes: Option<u64>,
@@ -51,21 +51,24 @@ impl NodeOptions {
         self.cache_bytes = plan.cache as u64;
         self.recent_bytes_max = plan.write_buffer;
         self.proposal_bytes_max = plan.proposals;
-        self.one_proposal_bytes_max = plan.proposal_bytes_max;
         self.answer_bytes_max.all = plan.responses;
         self.answer_bytes_max.one = plan.response_bytes_max;
         self.watches_max = plan.watches_max;
         self.watch_bytes_max = plan.events;
-        self
+        NodeOptions { plan, ..self }
+    }
+
+    /// Returns the largest proposal that this node has the memory to replicate and apply.
+    pub(crate) fn one_proposal_bytes_max(&self) -> usize {
+        self.plan.proposal_bytes_max.min(self.proposal_bytes_max)
     }
 }
 
 impl From<NodeConfig> for NodeOptions {
     fn from(base: NodeConfig) -> NodeOptions {
-        let largest = MemoryPlan::new(None).proposal_bytes_max;
         NodeOptions {
-            one_proposal_bytes_max: largest.min(base.proposal_bytes_max),
             base,
+            plan: MemoryPlan::new(None),
             strict_quota_below_bytes: None,
             replaced_clusters: Vec::new(),
         }

@@ -66,7 +66,7 @@ impl MemoryPlan {
         let base = memory.min(BASE_BYTES);
         let surplus = memory - base;
         let burst = base / 8 + surplus / 16;
-        let streams = (base / 8 + surplus / 2).min(memory / 4);
+        let streams = (base / 8 + surplus / 2).min(memory / 16 * 5);
         let request = (memory / 64 / MIB * MIB).clamp(PROPOSAL_BYTES_BASE, REQUEST_BYTES_MAX);
         MemoryPlan {
             memory,
@@ -84,7 +84,7 @@ impl MemoryPlan {
             // A proposal adds its author and options to the request.
             proposal_bytes_max: (request + MIB).min(base / 32),
             response_bytes_max: memory / 4,
-            watches_max: (streams / 768).max(128 * 1024),
+            watches_max: (streams / KIB).max(128 * 1024),
             connections_max: memory / (512 * KIB),
         }
     }
@@ -135,9 +135,10 @@ mod tests {
     }
 
     #[test]
-    fn four_gib_have_a_kib_for_each_of_a_million_watches_and_leases() {
+    fn four_gib_hold_a_million_watches_and_leases() {
         let plan = MemoryPlan::new(Some(4 << 30));
         assert!(plan.watches_max >= 1_000_000);
-        assert!(plan.streams.min(unassigned(&plan)) >= 1_000_000 * KIB);
+        assert!(plan.streams >= 1_000_000 * (KIB + 256));
+        assert!(unassigned(&plan) >= 1_000_000 * 768);
     }
 }

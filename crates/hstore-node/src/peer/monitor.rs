@@ -50,7 +50,7 @@ pub(crate) struct Report {
     #[prost(uint64, tag = "30")]
     pub(crate) lease_capacity: u64,
     /// The largest proposal that it has memory for. A leader reports the least of all members.
-    #[prost(uint64, optional, tag = "30")]
+    #[prost(uint64, optional, tag = "31")]
     pub(crate) proposal_bytes_max: Option<u64>,
 }
 

@@ -52,7 +52,7 @@ impl Shared {
             // Such a node must not attract leadership.
             links.clear();
         }
-        let mut proposal_bytes_max = self.config.one_proposal_bytes_max;
+        let mut proposal_bytes_max = self.config.one_proposal_bytes_max();
         if self.consensus.leader() == Some(self.identity.node) {
             // Only the leader probes every member.
             proposal_bytes_max = self.monitor.proposal_bytes_max(proposal_bytes_max);

@@ -109,7 +109,7 @@ impl Shared {
 
     /// Fails unless every member can receive and apply a proposal of `bytes`.
     async fn check_large_proposal(&self, bytes: usize, deadline: Instant) -> Result<(), NodeError> {
-        let own = self.config.one_proposal_bytes_max;
+        let own = self.config.one_proposal_bytes_max();
         if bytes > own {
             return Err(NodeError::TooLarge);
         }

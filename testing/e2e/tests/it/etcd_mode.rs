@@ -346,7 +346,7 @@ fn limits_out_of_range_are_replaced_with_a_warning() {
                  --auth-token-ttl=99999999999 --auto-compaction-retention=2000000 \
                  --grpc-keepalive-interval=99h --watch-progress-notify-interval=99h";
     let node = world.spawn("a", &mut etcd(&world, "a", "http", flags));
-    let address = world.addresses("a").client.to_string();
+    let address = client(&world, "a");
     wait_for("the node serves", || {
         Kv::connect(&address).put("k", "v").is_ok()
     });
