@@ -4,19 +4,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hstore_core::auth::{Auth, Credential, PasswordDigest, ROOT_USER};
+use hstore_core::auth::{Auth, Credential, PasswordDigest, PasswordHash, ROOT_USER};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::ClusterId;
 use hstore_core::version::ClusterVersion;
 use hstore_proto::status;
 use hstore_tls::JwtKey;
 use sha2::{Digest as _, Sha256};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 use zeroize::Zeroizing;
 
 use super::password::PasswordHasher;
-use super::throttle::Throttle;
+use super::throttle::{Guess, Throttle, Verdict};
 use super::token::{Claims, Origin};
 use super::{identity, jwt};
 
@@ -26,6 +26,9 @@ const TOKEN_TTL: Duration = Duration::from_hours(90 * 24);
 
 /// How long a login without a deadline may wait for its turn. It covers a full queue.
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// A login that failures would delay for longer is refused, so that it frees its memory.
+const DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The maximum password length. This bounds the hashing cost and is not a password policy.
 pub(crate) const PASSWORD_BYTES_MAX: usize = 4096;
@@ -99,12 +102,7 @@ impl Logins {
         client_ip: Option<IpAddr>,
         deadline: Instant,
     ) -> Result<Option<&'s Credential>, Status> {
-        let throttled = || {
-            let detail = "too many failed login attempts from this address";
-            status::failure(ErrorCode::Overloaded, detail)
-        };
-        let slot = self.throttle.reserve(name, client_ip, deadline);
-        slot.ok_or_else(throttled)?.wait().await;
+        // A generated password cannot be guessed, so it is never delayed.
         let digest = Some(PasswordDigest::new(
             Sha256::digest(password.as_bytes()).into(),
         ));
@@ -115,22 +113,38 @@ impl Logins {
         if let Some(credential) = credentials
             .find(|listed| listed.password == digest && listed.expires >= identity::now_s())
         {
-            self.throttle.record_success(name, client_ip);
             return Ok(Some(credential));
         }
-        let may_proceed = self.throttle.watch_burst(client_ip);
-        let admit = || may_proceed().then_some(()).ok_or_else(throttled);
         let hash_of = |name| state.user(name).and_then(|user| user.password());
         // An unknown user is checked against root's hash, so that the time does not reveal that the
         // user is unknown, whichever algorithm the cluster uses.
         let hash = hash_of(name).or(hash_of(ROOT_USER)).cloned();
-        let within_limit = password.len() <= PASSWORD_BYTES_MAX;
-        let is_valid = within_limit && self.hasher.verify(password, hash, deadline, admit).await?;
-        if is_valid && hash_of(name).is_some() {
-            self.throttle.record_success(name, client_ip);
-            return Ok(None);
+        let stored = hash_of(name).map_or("", PasswordHash::as_str);
+        let guess = Guess::new(client_ip, name, stored, &password);
+        let wait_end = deadline.min(Instant::now() + DELAY_MAX);
+        while password.len() <= PASSWORD_BYTES_MAX {
+            match self.throttle.check(guess) {
+                Verdict::Refuse => break,
+                Verdict::WaitUntil(end) if end < wait_end => sleep_until(end).await,
+                Verdict::WaitUntil(_) => {
+                    let detail = "too many failed login attempts from this address";
+                    return Err(status::failure(ErrorCode::Overloaded, detail));
+                }
+                Verdict::Verify => {
+                    // Other attempts may fail while this one is in the hasher's queue.
+                    let admit = || self.throttle.admit(guess);
+                    let (password, hash) = (password.clone(), hash.clone());
+                    let verified = self.hasher.verify(password, hash, deadline, admit).await?;
+                    let Some(is_match) = verified else { continue };
+                    let is_valid = is_match && hash_of(name).is_some();
+                    self.throttle.record(guess, is_valid);
+                    if is_valid {
+                        return Ok(None);
+                    }
+                    break;
+                }
+            }
         }
-        self.throttle.record_failure(name, client_ip);
         let detail = "invalid user name or password";
         Err(status::failure(ErrorCode::AuthFailed, detail))
     }

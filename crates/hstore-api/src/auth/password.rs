@@ -113,24 +113,27 @@ impl PasswordHasher {
     }
 
     /// Returns whether `password` matches `hash`. Without a valid hash, computes a dummy one to
-    /// take the same time and returns `false`. `admit` may reject the attempt when its turn comes.
+    /// take the same time and returns `false`. Returns `None` if `admit` refuses the attempt when
+    /// its turn comes.
     pub(crate) async fn verify(
         &self,
         password: Zeroizing<String>,
         hash: Option<PasswordHash>,
         deadline: Instant,
-        admit: impl FnOnce() -> Result<(), Status>,
-    ) -> Result<bool, Status> {
+        admit: impl FnOnce() -> bool,
+    ) -> Result<Option<bool>, Status> {
         let (verified, arrived_at) = (self.verified(), Instant::now());
         let permit = self.enqueue(deadline).await?;
-        admit()?;
+        if !admit() {
+            return Ok(None);
+        }
         // The replicas of a service start together, with one password and a short deadline.
         let stored = hash.as_ref().map_or("", PasswordHash::as_str);
         let digest = Sha256::new_with_prefix(Sha256::digest(stored));
         let digest: [u8; 32] = digest.chain_update(password.as_bytes()).finalize().into();
         let verified_at = lock(&verified).get(&digest).copied();
         if verified_at.is_some_and(|at| at > arrived_at) {
-            return Ok(true);
+            return Ok(Some(true));
         }
         let job = move |memory: &mut _| {
             let stored = hash.as_ref().map_or("", PasswordHash::as_str);
@@ -148,7 +151,7 @@ impl PasswordHasher {
             }
             is_valid
         };
-        self.run(permit, job, deadline).await
+        self.run(permit, job, deadline).await.map(Some)
     }
 
     fn verified(&self) -> Arc<Verified> {
@@ -315,12 +318,12 @@ mod tests {
         assert_ne!(hash, again, "each hash must have its own salt");
         for (password, expected) in [("secret", true), ("Secret", false), ("", false)] {
             let result = passwords
-                .verify(plain(password), Some(hash.clone()), deadline(), || Ok(()))
+                .verify(plain(password), Some(hash.clone()), deadline(), || true)
                 .await;
             assert_eq!(result.unwrap(), expected, "{password}");
         }
         let unknown_user = passwords
-            .verify(plain("secret"), None, deadline(), || Ok(()))
+            .verify(plain("secret"), None, deadline(), || true)
             .await;
         assert!(!unknown_user.unwrap());
         assert_eq!(lock(&passwords.verified).strong_count(), 0);
@@ -330,7 +333,7 @@ mod tests {
 
     async fn is_accepted(password: &str, hash: &PasswordHash) -> bool {
         let (passwords, hash) = (PasswordHasher::default(), Some(hash.clone()));
-        let result = passwords.verify(plain(password), hash, deadline(), || Ok(()));
+        let result = passwords.verify(plain(password), hash, deadline(), || true);
         result.await.unwrap()
     }
 

@@ -1,178 +1,132 @@
-//! Throttles login attempts to slow down password guessing.
-//!
-//! Failures delay later attempts with exponential backoff, per user and per client address.
-//! Attempts from one address are serialized. The per-user delay is at most one second, so an
-//! attacker at another address cannot lock a user out.
+//! Slows down password guessing. An address may be a proxy, so it does not stand for one client.
 //!
 //! Invariants:
-//! - The first few failures cause no delay, to allow for typos.
-//! - Tracked failures are bounded in both number and age.
-//! - An attempt that is rejected, or canceled while waiting, does not delay other attempts.
+//! - Repeating a password that was refused is not a guess, and delays no login.
+//! - Guesses delay their user at their address by up to `USER_DELAY_MAX`.
+//! - They delay other names at that address by up to `ADDRESS_DELAY_MAX`, which limits guessing
+//!   across names. A user whose last login from there succeeded is exempt.
+//! - Waiting reserves nothing, so an attempt that gives up does not delay others.
+//! - Unknown users are treated like all others, so that a delay does not reveal them.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use hstore_core::auth::NAME_BYTES_MAX;
-use tokio::time::{Instant, sleep_until};
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
 
-/// The number of failures that cause no delay.
+/// The number of failures that cause no delay, to allow for typos.
 const FREE_FAILURES: u32 = 3;
 
 /// The first nonzero delay. It doubles with each further failure.
 const INITIAL_DELAY: Duration = Duration::from_millis(100);
 
-const ADDRESS_DELAY_MAX: Duration = Duration::from_secs(5);
+const USER_DELAY_MAX: Duration = Duration::from_secs(5);
 
-const USER_DELAY_MAX: Duration = Duration::from_secs(1);
+/// Well below the 2 s in which etcdctl must connect and log in.
+const ADDRESS_DELAY_MAX: Duration = Duration::from_millis(500);
 
-/// An attempt that would wait longer is rejected immediately, regardless of its deadline. Otherwise
-/// a few attempts with long deadlines could block their address for hours.
-const WAIT_MAX: Duration = Duration::from_secs(10);
-
-/// A queued attempt is rejected once its address has failed this often since it arrived. Otherwise
-/// a burst of guesses would pass before the first failure causes a delay.
-const BURST_FAILURES_MAX: u32 = 64;
-
-/// An entry expires after this long without a new failure.
-const ENTRY_TTL: Duration = Duration::from_mins(10);
+/// Failures are forgotten after this long without a new one.
+const FAILURE_TTL: Duration = Duration::from_mins(10);
 
 /// The maximum number of entries. When full, the least recently updated one is evicted.
 const ENTRIES_MAX: usize = 4096;
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Key {
-    Address(IpAddr),
-    User(String),
-    /// A user at one address. An entry with no failures records a successful login, which exempts
-    /// the user from that address's delay.
-    UserAt(IpAddr, String),
-}
+/// The number of refused passwords that an entry recognizes. The oldest is dropped.
+const REFUSED_MAX: usize = 8;
 
-#[derive(Clone, Copy, Debug)]
-struct Entry {
-    failures: u32,
-    last: Instant,
-    /// The earliest time for the next attempt.
-    next: Instant,
-}
+/// An address, with the digest of a user name unless the entry covers all users.
+type Key = (Option<IpAddr>, Option<u64>);
 
-impl Entry {
-    fn is_expired(&self, now: Instant) -> bool {
-        now >= self.last + ENTRY_TTL
-    }
-}
-
-/// Login failure counts by user and address.
+/// The recent login failures of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle(Mutex<BTreeMap<Key, Entry>>);
 
-/// The time slot reserved for a login attempt. Dropping it early frees it for other attempts.
+/// Identifies a login attempt without retaining its name or password.
+#[derive(Clone, Copy)]
+pub(crate) struct Guess {
+    user: Key,
+    address: Key,
+    password: u64,
+}
+
+/// What to do with a login attempt.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Verify,
+    /// The password is known to be wrong.
+    Refuse,
+    WaitUntil(Instant),
+}
+
 #[derive(Debug)]
-pub(crate) struct Slot<'a> {
-    throttle: &'a Throttle,
-    ready_at: Instant,
-    address: Option<IpAddr>,
-    /// The delay that this slot adds to the next attempt from the same address.
-    delay: Duration,
-}
-
-impl Slot<'_> {
-    /// Waits until the attempt may proceed.
-    pub(crate) async fn wait(mut self) {
-        sleep_until(self.ready_at).await;
-        self.delay = Duration::ZERO;
-    }
-}
-
-impl Drop for Slot<'_> {
-    fn drop(&mut self) {
-        let mut entries = self.throttle.lock();
-        let entry = self.address.map(Key::Address);
-        if let Some(entry) = entry.and_then(|key| entries.get_mut(&key)) {
-            entry.next -= self.delay;
-        }
-    }
+struct Entry {
+    failures: u32,
+    updated_at: Instant,
+    /// Whether the last verification succeeded.
+    is_trusted: bool,
+    refused: Vec<u64>,
 }
 
 impl Throttle {
-    /// Reserves the next slot for a login attempt. Attempts from one address get consecutive slots.
-    /// Returns `None` if the wait would reach `deadline` or exceed `WAIT_MAX`.
-    pub(crate) fn reserve(
-        &self,
-        user: &str,
-        address: Option<IpAddr>,
-        deadline: Instant,
-    ) -> Option<Slot<'_>> {
-        let now = Instant::now();
-        let mut entries = self.lock();
-        let mut ready_at = now;
-        if let Some(entry) = entries.get(&Key::User(bounded(user))) {
-            ready_at = ready_at.max(entry.last + backoff(entry.failures, USER_DELAY_MAX));
+    pub(crate) fn check(&self, guess: Guess) -> Verdict {
+        let entries = self.lock();
+        let (user, address) = (entries.get(&guess.user), entries.get(&guess.address));
+        if user.is_some_and(|user| user.refused.contains(&guess.password)) {
+            return Verdict::Refuse;
         }
-        let is_trusted = address.is_some_and(|ip| {
-            let own = entries.get(&Key::UserAt(ip, bounded(user)));
-            own.is_some_and(|own| own.failures == 0 && !own.is_expired(now))
+        let address = address.filter(|_| !user.is_some_and(|user| user.is_trusted));
+        let own = user.and_then(|user| user.delayed_until(USER_DELAY_MAX));
+        let shared = address.and_then(|address| address.delayed_until(ADDRESS_DELAY_MAX));
+        own.max(shared).map_or(Verdict::Verify, Verdict::WaitUntil)
+    }
+
+    /// Returns whether a verification may start. It counts as a failure of the user until it
+    /// succeeds, so that concurrent and canceled guesses count too.
+    pub(crate) fn admit(&self, guess: Guess) -> bool {
+        let is_admitted = self.check(guess) == Verdict::Verify;
+        if is_admitted {
+            self.update(guess.user, Entry::add_failure);
+        }
+        is_admitted
+    }
+
+    /// Records the result of an admitted attempt. A success leaves the failures of the address, so
+    /// that a login to another account cannot reset them.
+    pub(crate) fn record(&self, guess: Guess, is_valid: bool) {
+        if is_valid {
+            return self.update(guess.user, |user| {
+                (user.failures, user.is_trusted) = (0, true)
+            });
+        }
+        self.update(guess.address, Entry::add_failure);
+        self.update(guess.user, |user| {
+            user.is_trusted = false;
+            user.refused.truncate(REFUSED_MAX - 1);
+            user.refused.insert(0, guess.password);
         });
-        let entry = address.and_then(|ip| entries.get_mut(&Key::Address(ip)));
-        let entry = entry.filter(|entry| !is_trusted && !entry.is_expired(now));
-        let slot = entry.as_ref().map_or(now, |entry| entry.next.max(now));
-        ready_at = ready_at.max(slot);
-        if ready_at >= deadline || ready_at > now + WAIT_MAX {
-            return None;
+    }
+
+    fn update(&self, key: Key, change: impl FnOnce(&mut Entry)) {
+        let (mut entries, now) = (self.lock(), Instant::now());
+        if entries.len() >= ENTRIES_MAX
+            && !entries.contains_key(&key)
+            && let Some((&oldest, _)) = entries.iter().min_by_key(|(_, entry)| entry.updated_at)
+        {
+            entries.remove(&oldest);
         }
-        let delay = entry.map_or(Duration::ZERO, |entry| {
-            let delay = backoff(entry.failures, ADDRESS_DELAY_MAX);
-            entry.next = slot + delay;
-            delay
+        let entry = entries.entry(key).or_insert(Entry {
+            failures: 0,
+            updated_at: now,
+            is_trusted: false,
+            refused: Vec::new(),
         });
-        Some(Slot {
-            throttle: self,
-            ready_at,
-            address,
-            delay,
-        })
-    }
-
-    /// Returns a function that tells whether an attempt that is queued now may still proceed.
-    pub(crate) fn watch_burst(&self, address: Option<IpAddr>) -> impl FnOnce() -> bool {
-        let failures = move || {
-            let entry = address.and_then(|ip| self.lock().get(&Key::Address(ip)).copied());
-            let entry = entry.filter(|entry| !entry.is_expired(Instant::now()));
-            entry.map_or(0, |entry| entry.failures)
-        };
-        let before = failures();
-        move || failures().saturating_sub(before) < BURST_FAILURES_MAX
-    }
-
-    pub(crate) fn record_failure(&self, user: &str, address: Option<IpAddr>) {
-        let mut entries = self.lock();
-        add_failure(&mut entries, Key::User(bounded(user)), USER_DELAY_MAX);
-        if let Some(ip) = address {
-            add_failure(
-                &mut entries,
-                Key::UserAt(ip, bounded(user)),
-                ADDRESS_DELAY_MAX,
-            );
-            add_failure(&mut entries, Key::Address(ip), ADDRESS_DELAY_MAX);
+        if now >= entry.updated_at + FAILURE_TTL {
+            entry.failures = 0;
         }
-    }
-
-    /// Clears the user's failures. The address's count drops only by this user's failures, so an
-    /// attacker cannot reset it by logging in to their own account between guesses.
-    pub(crate) fn record_success(&self, user: &str, address: Option<IpAddr>) {
-        let mut entries = self.lock();
-        entries.remove(&Key::User(bounded(user)));
-        let Some(ip) = address else {
-            return;
-        };
-        let own = get_or_insert(&mut entries, Key::UserAt(ip, bounded(user)));
-        let failures = std::mem::take(&mut own.failures);
-        own.last = Instant::now();
-        if let Some(total) = entries.get_mut(&Key::Address(ip)) {
-            total.failures = total.failures.saturating_sub(failures);
-        }
+        entry.updated_at = now;
+        change(entry);
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Entry>> {
@@ -180,188 +134,100 @@ impl Throttle {
     }
 }
 
-fn add_failure(entries: &mut BTreeMap<Key, Entry>, key: Key, delay_max: Duration) {
-    let now = Instant::now();
-    let entry = get_or_insert(entries, key);
-    entry.failures = entry.failures.saturating_add(1);
-    entry.last = now;
-    entry.next = entry.next.max(now + backoff(entry.failures, delay_max));
-}
-
-/// Returns the entry for `key`, which starts afresh if it is missing or expired.
-fn get_or_insert(entries: &mut BTreeMap<Key, Entry>, key: Key) -> &mut Entry {
-    let now = Instant::now();
-    if !entries.contains_key(&key) && entries.len() >= ENTRIES_MAX {
-        entries.retain(|_, entry| !entry.is_expired(now));
-        let oldest = entries.iter().min_by_key(|(_, entry)| entry.last);
-        let oldest = oldest.map(|(key, _)| key.clone());
-        if let Some(oldest) = oldest.filter(|_| entries.len() >= ENTRIES_MAX) {
-            entries.remove(&oldest);
+impl Guess {
+    /// `stored` is the user's password hash. Once it changes, a refused password is verified again.
+    pub(crate) fn new(address: Option<IpAddr>, name: &str, stored: &str, password: &str) -> Guess {
+        let digest = |salt: &str, text: &str| {
+            let hasher = Sha256::new_with_prefix(Sha256::digest(salt));
+            let bytes = hasher.chain_update(text).finalize();
+            u64::from_le_bytes(std::array::from_fn(|index| bytes[index]))
+        };
+        Guess {
+            user: (address, Some(digest("", name))),
+            address: (address, None),
+            password: digest(stored, password),
         }
     }
-    let fresh = Entry {
-        failures: 0,
-        last: now,
-        next: now,
-    };
-    let entry = entries.entry(key).or_insert(fresh);
-    if entry.is_expired(now) {
-        *entry = fresh;
+}
+
+impl Entry {
+    fn add_failure(&mut self) {
+        self.failures = self.failures.saturating_add(1);
     }
-    entry
+
+    fn delayed_until(&self, delay_max: Duration) -> Option<Instant> {
+        let exponent = self.failures.checked_sub(FREE_FAILURES + 1)?.min(16);
+        let end = self.updated_at + delay_max.min(INITIAL_DELAY * (1 << exponent));
+        (end > Instant::now()).then_some(end)
+    }
 }
 
-fn backoff(failures: u32, delay_max: Duration) -> Duration {
-    let Some(exponent) = failures.checked_sub(FREE_FAILURES + 1) else {
-        return Duration::ZERO;
-    };
-    INITIAL_DELAY
-        .saturating_mul(1 << exponent.min(16))
-        .min(delay_max)
-}
-
-/// Shortens a name that the client chose. A name that is too long for a user remains too long.
-fn bounded(user: &str) -> String {
-    user.chars().take(NAME_BYTES_MAX + 1).collect()
-}
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
-
     use super::*;
 
-    const ONE: Option<IpAddr> = Some(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)));
-    const TWO: Option<IpAddr> = Some(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2)));
+    fn guess(host: u8, name: &str, password: &str) -> Guess {
+        Guess::new(Some([192, 0, 2, host].into()), name, "hash", password)
+    }
 
-    /// Returns the delay of an attempt with a distant deadline.
-    fn wait(throttle: &Throttle, user: &str, address: Option<IpAddr>) -> Duration {
-        let now = Instant::now();
-        let mut slot = throttle.reserve(user, address, now + ENTRY_TTL).unwrap();
-        // Consume the slot, as `Slot::wait` would.
-        slot.delay = Duration::ZERO;
-        slot.ready_at - now
+    /// Logs in from host 1, and returns the delay in milliseconds.
+    async fn delay(throttle: &Throttle, name: &str, password: &str) -> u128 {
+        let (guess, start) = (guess(1, name, password), Instant::now());
+        if let Verdict::WaitUntil(end) = throttle.check(guess) {
+            tokio::time::advance(end - start).await;
+        }
+        if throttle.admit(guess) {
+            throttle.record(guess, password == "right");
+        }
+        start.elapsed().as_millis()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn delay_grows_after_free_failures_up_to_limit() {
+    async fn guesses_slow_their_user_at_their_address_until_they_expire() {
         let throttle = Throttle::default();
-        let mut waits = Vec::new();
-        for _ in 0..12 {
-            let delay = wait(&throttle, "u", ONE);
-            waits.push(delay);
-            tokio::time::advance(delay).await;
-            throttle.record_failure("u", ONE);
-        }
-        assert!(waits[..=3].iter().all(Duration::is_zero), "{waits:?}");
-        assert!(waits[4..].iter().all(|wait| !wait.is_zero()), "{waits:?}");
-        assert!(
-            waits.is_sorted() && waits[11] <= ADDRESS_DELAY_MAX,
-            "{waits:?}"
-        );
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn attempts_from_one_address_are_serialized() {
-        let throttle = Throttle::default();
-        for _ in 0..6 {
-            throttle.record_failure("u", ONE);
-        }
-        let first = wait(&throttle, "a", ONE);
-        let second = wait(&throttle, "b", ONE);
-        assert!(!first.is_zero() && second > first, "{first:?} {second:?}");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn failures_from_other_address_cannot_lock_user_out() {
-        let throttle = Throttle::default();
-        for _ in 0..100 {
-            throttle.record_failure("u", ONE);
-        }
-        assert!(wait(&throttle, "u", TWO) <= USER_DELAY_MAX);
-        assert_eq!(wait(&throttle, "v", TWO), Duration::ZERO);
-        throttle.record_success("u", TWO);
-        assert_eq!(wait(&throttle, "u", TWO), Duration::ZERO);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn expired_failures_cause_no_delay() {
-        let throttle = Throttle::default();
-        for _ in 0..20 {
-            throttle.record_failure("u", ONE);
-        }
-        tokio::time::advance(ENTRY_TTL).await;
-        for _ in 0..3 {
-            assert_eq!(wait(&throttle, "v", ONE), Duration::ZERO);
+        let delays = [0, 0, 0, 0, 100, 200, 400, 800, 1600, 3200, 5000, 5000];
+        for _ in 0..2 {
+            for (n, expected) in delays.into_iter().enumerate() {
+                assert_eq!(delay(&throttle, "u", &n.to_string()).await, expected);
+            }
+            assert_eq!(throttle.check(guess(2, "u", "right")), Verdict::Verify);
+            assert!(delay(&throttle, "other", "right").await <= 500);
+            tokio::time::advance(FAILURE_TTL).await;
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn rejected_attempt_does_not_delay_others() {
+    async fn guesses_across_names_are_slowed_despite_valid_logins_between_them() {
         let throttle = Throttle::default();
-        for _ in 0..20 {
-            throttle.record_failure("u", ONE);
-        }
-        for _ in 0..20 {
-            let deadline = Instant::now() + Duration::from_secs(1);
-            assert!(throttle.reserve("v", ONE, deadline).is_none());
-        }
-        assert_eq!(wait(&throttle, "v", ONE), ADDRESS_DELAY_MAX);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn wait_is_bounded_and_canceled_attempts_free_their_slots() {
-        let throttle = Throttle::default();
-        for _ in 0..20 {
-            throttle.record_failure("u", ONE);
-        }
-        let deadline = Instant::now() + ENTRY_TTL;
-        let next = || throttle.reserve("v", ONE, deadline);
-        let waiting: Vec<Slot<'_>> = std::iter::from_fn(next).collect();
-        assert_eq!(waiting.len(), 2, "{waiting:?}");
-        drop(waiting);
-        assert_eq!(wait(&throttle, "v", ONE), ADDRESS_DELAY_MAX);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn success_clears_only_own_failures() {
-        let throttle = Throttle::default();
-        for _ in 0..10 {
-            throttle.record_failure("victim", ONE);
-            throttle.record_success("own", ONE);
-        }
-        assert_eq!(wait(&throttle, "victim", ONE), ADDRESS_DELAY_MAX);
-        // A successful login exempts the user from the address's delay.
-        assert_eq!(wait(&throttle, "own", ONE), Duration::ZERO);
-        for _ in 0..10 {
-            throttle.record_failure("u", TWO);
-        }
-        throttle.record_success("u", TWO);
-        tokio::time::advance(ADDRESS_DELAY_MAX).await;
-        for _ in 0..3 {
-            assert_eq!(wait(&throttle, "v", TWO), Duration::ZERO);
+        for (n, expected) in [0, 0, 0, 0, 100, 200, 400, 500, 500]
+            .into_iter()
+            .enumerate()
+        {
+            assert_eq!(delay(&throttle, "own", "right").await, 0);
+            assert_eq!(delay(&throttle, &n.to_string(), "wrong").await, expected);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn entries_are_bounded_and_expire() {
+    async fn outdated_passwords_delay_nobody_and_are_verified_again_after_a_change() {
         let throttle = Throttle::default();
-        for n in 0..2 * ENTRIES_MAX {
-            throttle.record_failure(&format!("user {n}"), None);
+        for password in ["old", "older"].repeat(20).into_iter().chain(["right"]) {
+            assert_eq!(delay(&throttle, "u", password).await, 0);
+        }
+        assert_eq!(delay(&throttle, "other", "right").await, 0);
+        let old = guess(1, "u", "old");
+        assert_eq!(throttle.check(old), Verdict::Refuse);
+        assert!(throttle.admit(Guess::new(old.address.0, "u", "new hash", "old")));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unfinished_guesses_count_and_entries_are_bounded() {
+        let throttle = Throttle::default();
+        let admitted = (0..20).filter(|_| throttle.admit(guess(1, "u", "wrong")));
+        assert_eq!(admitted.count(), 4);
+        for n in 0..ENTRIES_MAX {
+            throttle.record(guess(1, &n.to_string(), "wrong"), false);
         }
         assert_eq!(throttle.lock().len(), ENTRIES_MAX);
-        for _ in 0..20 {
-            throttle.record_failure("u", None);
-        }
-        assert_eq!(wait(&throttle, "u", None), USER_DELAY_MAX);
-        tokio::time::advance(ENTRY_TTL).await;
-        throttle.record_failure("u", None);
-        assert_eq!(wait(&throttle, "u", None), Duration::ZERO);
-    }
-
-    #[test]
-    fn long_names_are_not_retained() {
-        let throttle = Throttle::default();
-        throttle.record_failure(&"u".repeat(60_000), ONE);
-        assert!(format!("{throttle:?}").len() < 2000);
     }
 }

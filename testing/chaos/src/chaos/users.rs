@@ -2,8 +2,7 @@
 //! permissions change.
 //!
 //! Like real applications, clients log in once and reuse the token. They never send a wrong
-//! password on purpose, because nodes throttle failed logins by address and all clients share one
-//! address.
+//! password on purpose, because nodes throttle failed logins and all clients share one address.
 //!
 //! Invariant: a restricted user's password is unavailable to clients while it is being changed.
 

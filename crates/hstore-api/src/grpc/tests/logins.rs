@@ -1,6 +1,7 @@
 //! Tests of login bursts, and of watches whose client must log in again.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use base64::Engine as _;
 use futures::future::join_all;
@@ -21,7 +22,7 @@ use crate::grpc::call::direct;
 use crate::testing::*;
 
 /// Logs in as root with all `passwords` at once, and returns the error of each attempt.
-async fn burst(passwords: impl Iterator<Item = &str>) -> Vec<Option<ErrorCode>> {
+async fn burst(passwords: impl Iterator<Item = &str>, timeout: Duration) -> Vec<Option<ErrorCode>> {
     let (world, _root) = world_with_auth().await;
     let service = AuthService::new(
         world.node.clone(),
@@ -33,6 +34,7 @@ async fn burst(passwords: impl Iterator<Item = &str>) -> Vec<Option<ErrorCode>> 
         let (name, password) = ("root".to_owned(), password.to_owned());
         let mut request = direct(&world.node, AuthenticateRequest { name, password });
         request.extensions_mut().insert::<SocketAddr>(world.address);
+        request.set_timeout(timeout);
         let result = service.authenticate(request).await;
         result.err().map(|error| status::read(&error).code)
     });
@@ -42,7 +44,7 @@ async fn burst(passwords: impl Iterator<Item = &str>) -> Vec<Option<ErrorCode>> 
 #[tokio::test]
 async fn burst_of_valid_logins_succeeds_and_admits_no_wrong_password() {
     let passwords = std::iter::repeat_n(ROOT_PASSWORD, 1000).chain(["wrong"]);
-    let mut errors = burst(passwords).await;
+    let mut errors = burst(passwords, TEST_TIMEOUT).await;
     assert_eq!(errors.pop().unwrap(), Some(ErrorCode::AuthFailed));
     assert!(errors.iter().all(Option::is_none), "{errors:?}");
 }
@@ -63,9 +65,18 @@ async fn password_of_root_does_not_admit_an_unknown_user() {
 
 #[tokio::test]
 async fn burst_of_wrong_passwords_is_cut_short() {
-    let mut errors = burst(std::iter::repeat_n("wrong", 200)).await;
+    let guesses: Vec<String> = (0..200).map(|n| format!("guess {n}")).collect();
+    let mut errors = burst(guesses.iter().map(String::as_str), Duration::from_secs(1)).await;
     errors.retain(|code| *code != Some(ErrorCode::Overloaded));
-    assert!(errors.len() < 150, "{} were verified", errors.len());
+    assert!(errors.len() < 9, "{} were verified", errors.len());
+}
+
+#[tokio::test]
+async fn outdated_password_does_not_block_the_current_one() {
+    let passwords = std::iter::repeat_n("outdated", 200).chain([ROOT_PASSWORD]);
+    let mut errors = burst(passwords, TEST_TIMEOUT).await;
+    assert_eq!(errors.pop().unwrap(), None);
+    assert_eq!(errors, [Some(ErrorCode::AuthFailed); 200]);
 }
 
 #[tokio::test]
