@@ -284,8 +284,10 @@ impl Archive {
         let message = format!("cannot {action}: {}", printable(&error.to_string()));
         match self.target.directory() {
             Some(_) => CommandError::new(ErrorCode::FileUnusable, message),
-            None => CommandError::new(ErrorCode::Unreachable, message)
-                .hint("check the URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
+            None => CommandError::new(ErrorCode::Unreachable, message).hint(
+                "check the URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; a private CA must \
+                 be in SSL_CERT_FILE",
+            ),
         }
     }
 

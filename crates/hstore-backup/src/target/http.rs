@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream;
+use hstore_net::tls::Failure;
+use hstore_net::x509::Verifier;
 use http::header::{HOST, HeaderValue};
 use http::{Method, Uri};
 use http_body_util::{BodyExt as _, StreamBody};
@@ -26,7 +28,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+use tokio_rustls::rustls::{ClientConfig, crypto};
 use tokio_util::task::AbortOnDropHandle;
 
 /// The time allowed for a response to begin, and for each part of its body.
@@ -162,7 +164,10 @@ impl Pool {
         }
         let connector = TlsConnector::from(self.tls.get_or_init(tls_config).clone());
         let name = ServerName::try_from(host.to_owned())?;
-        start(connector.connect(name, stream).await?).await
+        match connector.connect(name, stream).await {
+            Ok(stream) => start(stream).await,
+            Err(error) => Err(Failure::find(&error).map_or(error.into(), |it| it.cause.into())),
+        }
     }
 }
 
@@ -187,12 +192,14 @@ async fn start(
 
 /// Trusts the system's CAs, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`.
 fn tls_config() -> Arc<ClientConfig> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions();
     let builder = builder.expect("ring supports the default versions");
-    Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
+    let verifier = Arc::new(Verifier::system());
+    let builder = builder
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
+    Arc::new(builder.with_no_client_auth())
 }
 
 fn timed_out(_elapsed: tokio::time::error::Elapsed) -> HttpError {
