@@ -6,9 +6,12 @@ use std::sync::Arc;
 
 use hstore_storage::disk::{Disk as _, File, OpenMode};
 use hstore_storage::os::OsDisk;
-use hstore_term::{CommandError, IoContext as _};
+use hstore_term::{CommandError, IoContext as _, command_error};
 
 use crate::decrypt::{Identities, is_encrypted};
+
+/// The start of the output of `age --armor`. The library's decoder buffers lines without a limit.
+const ARMOR: &[u8] = b"-----BEGIN AGE ENCRYPTED";
 
 /// Creates a file in `dir` that has no name, so that a killed process leaves nothing behind.
 pub fn unnamed_file(dir: &Path) -> Result<Arc<dyn File>, CommandError> {
@@ -23,7 +26,15 @@ impl Identities {
     pub fn open(&self, name: &Path, file: Arc<dyn File>) -> Result<Arc<dyn File>, CommandError> {
         let mut start = [0; 32];
         // The caller reports a file that cannot be read.
-        if file.read_at(0, &mut start).is_err() || !is_encrypted(&start) {
+        let read = file.read_at(0, &mut start);
+        if start.starts_with(ARMOR) {
+            let name = name.display();
+            return Err(
+                command_error!(FileUnusable, "{name} was encrypted with age --armor")
+                    .hint("hstore reads only age's binary format; run age --decrypt on it first"),
+            );
+        }
+        if read.is_err() || !is_encrypted(&start) {
             return Ok(file);
         }
         let copy = unnamed_file(&std::env::temp_dir())?;

@@ -112,3 +112,12 @@ fn invalid_keys_are_rejected_without_being_repeated() {
         assert!(error.message().contains(reason) && !error.message().contains("hunter2"));
     }
 }
+
+#[test]
+fn armored_file_is_refused_with_its_cause() {
+    let file = unnamed_file(&std::env::temp_dir()).unwrap();
+    file.write_at(0, b"-----BEGIN AGE ENCRYPTED FILE-----\nYWdl\n")
+        .unwrap();
+    let error = key_pair().1.open("f".as_ref(), file).err().unwrap();
+    assert_eq!(error.message(), "f was encrypted with age --armor");
+}
