@@ -25,6 +25,10 @@ impl ClusterVersion {
     /// Lets a node's snapshots refer to its segment files, and peers repair those (ADR 0029).
     pub const MANIFESTS: ClusterVersion = ClusterVersion(3);
 
+    /// Refuses a change whose idempotency key was used for another request (ADR 0030).
+    #[doc(hidden)]
+    pub const CHANGE_KEYS: ClusterVersion = ClusterVersion(4);
+
     /// Lets a write have a TTL, and an idempotency key that lasts a fixed time (ADR 0030).
     pub const WRITE_OPTIONS: ClusterVersion = ClusterVersion(3);
 

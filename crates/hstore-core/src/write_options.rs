@@ -29,6 +29,8 @@ pub struct IdempotencyKey {
     pub(crate) fingerprint: [u8; 4],
     /// The ID under which a session has the request if it ran before cluster version 3.
     pub(crate) earlier: Option<RequestId>,
+    /// The digest and the fingerprint that a change had under cluster version 3.
+    pub(crate) former: Option<([u8; 12], [u8; 4])>,
 }
 
 /// A write with options. The write itself has none.
@@ -55,6 +57,18 @@ impl IdempotencyKey {
             digest: digest(&[key]),
             fingerprint: digest(&[&[key], request].concat()),
             earlier: None,
+            former: None,
+        }
+    }
+
+    /// Also recognizes an attempt that had the key `former`, or its request ID.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn or_key(self, former: IdempotencyKey) -> IdempotencyKey {
+        IdempotencyKey {
+            earlier: former.earlier,
+            former: Some((former.digest, former.fingerprint)),
+            ..self
         }
     }
 

@@ -84,22 +84,25 @@ pub(super) async fn for_change(
     }
     check_idempotency_key(key)?;
     let encoded = request.encode_to_vec();
-    // With another change, a key counts as new. The encoded request includes the key.
-    let bound = bind(&encoded, &[], ttl_s);
-    if ttl_s.is_some() {
-        return Ok((None, WriteOptions::new(Some(bound), ttl_s)));
-    }
-    if node.cluster_version() < ClusterVersion::WRITE_OPTIONS {
+    if node.cluster_version() < ClusterVersion::CHANGE_KEYS {
         Box::pin(learn_version(node, call))
             .await
             .map_err(node_error)?;
     }
-    let id = request_id(&node.auth(), &call.principal, key, &encoded);
-    Ok(if node.cluster_version() < ClusterVersion::WRITE_OPTIONS {
-        (Some(id), WriteOptions::default())
-    } else {
-        (None, WriteOptions::new(Some(bound.or_request(id)), None))
-    })
+    let version = node.cluster_version();
+    // Under version 3, the whole request, which includes the key, takes the place of the key.
+    let mut bound = bind(&encoded, &[], ttl_s);
+    if ttl_s.is_none() {
+        let id = request_id(&node.auth(), &call.principal, key, &encoded);
+        if version < ClusterVersion::WRITE_OPTIONS {
+            return Ok((Some(id), WriteOptions::default()));
+        }
+        bound = bound.or_request(id);
+    }
+    if version >= ClusterVersion::CHANGE_KEYS {
+        bound = bind(key, &encoded, ttl_s).or_key(bound);
+    }
+    Ok((None, WriteOptions::new(Some(bound), ttl_s)))
 }
 
 /// A node that lags behind a new cluster version would miss the keys that were used since.

@@ -16,13 +16,18 @@ pub(crate) struct WriteOptionsMessage {
     earlier: Option<wire::RequestId>,
     #[prost(uint64, tag = "3")]
     ttl_s: u64,
+    #[prost(bytes = "vec", optional, tag = "4")]
+    former_key: Option<Vec<u8>>,
 }
 
 impl From<WriteOptions> for WriteOptionsMessage {
     fn from(options: WriteOptions) -> Self {
         let key = options.idempotency_key;
+        let join =
+            |(digest, fingerprint): ([u8; 12], [u8; 4])| [&digest[..], &fingerprint].concat();
         WriteOptionsMessage {
-            idempotency_key: key.map(|key| [&key.digest[..], &key.fingerprint].concat()),
+            idempotency_key: key.map(|key| join((key.digest, key.fingerprint))),
+            former_key: key.and_then(|key| key.former).map(join),
             earlier: key.and_then(|key| key.earlier).map(Into::into),
             ttl_s: options.ttl_s.map_or(0, NonZeroU64::get),
         }
@@ -33,21 +38,20 @@ impl TryFrom<WriteOptionsMessage> for WriteOptions {
     type Error = DecodeError;
 
     fn try_from(message: WriteOptionsMessage) -> Result<Self, DecodeError> {
-        let parse = |bytes: &[u8]| {
-            let (digest, fingerprint) = bytes.split_first_chunk()?;
-            Some(IdempotencyKey {
-                digest: *digest,
-                fingerprint: fingerprint.try_into().ok()?,
-                earlier: message.earlier.map(Into::into),
-            })
+        let split = |bytes: Vec<u8>| {
+            let parts = bytes.split_first_chunk();
+            parts
+                .and_then(|(digest, fingerprint)| Some((*digest, fingerprint.try_into().ok()?)))
+                .ok_or(DecodeError::Malformed("invalid idempotency key"))
         };
-        let invalid = DecodeError::Malformed("invalid idempotency key");
-        let key = message
-            .idempotency_key
-            .map(|key| parse(&key).ok_or(invalid));
-        Ok(WriteOptions::new(
-            key.transpose()?,
-            NonZeroU64::new(message.ttl_s),
-        ))
+        let former = message.former_key.map(split).transpose()?;
+        let key = message.idempotency_key.map(split).transpose()?;
+        let key = key.map(|(digest, fingerprint)| IdempotencyKey {
+            digest,
+            fingerprint,
+            earlier: message.earlier.map(Into::into),
+            former,
+        });
+        Ok(WriteOptions::new(key, NonZeroU64::new(message.ttl_s)))
     }
 }

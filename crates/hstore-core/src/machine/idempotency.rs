@@ -56,7 +56,7 @@ impl Default for IdempotencyKeys {
     }
 }
 
-pub(super) fn label(key: &IdempotencyKey, principal: &Principal) -> Label {
+fn label(key: &IdempotencyKey, principal: &Principal) -> Label {
     Label {
         key: key.digest,
         fingerprint: key.fingerprint,
@@ -68,6 +68,24 @@ pub(super) fn label(key: &IdempotencyKey, principal: &Principal) -> Label {
 }
 
 impl IdempotencyKeys {
+    /// Returns the label of `key`, or its former label if an attempt is recorded under that.
+    pub(super) fn label_in_use(
+        &self,
+        key: &IdempotencyKey,
+        principal: &Principal,
+        now: LeaseTime,
+    ) -> Label {
+        let current = label(key, principal);
+        let former = key.former.map(|(key, fingerprint)| Label {
+            key,
+            fingerprint,
+            ..current
+        });
+        former
+            .filter(|former| self.keys.find(former.key, now).next().is_some())
+            .unwrap_or(current)
+    }
+
     /// Returns the first outcome of a repeated request and its encoded size, or `None` if the
     /// request is new and may run.
     pub(super) fn admit(

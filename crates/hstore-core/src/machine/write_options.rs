@@ -38,7 +38,7 @@ impl Machine {
             let outcome = Outcome::decode_without_proposal(earlier.clone());
             return Ok(outcome.unwrap_or_else(|_| self.respond(Err(Refusal::OutcomeForgotten))));
         }
-        let label = key.map(|key| idempotency::label(&key, principal));
+        let label = key.map(|key| self.idempotency.label_in_use(&key, principal, now));
         match label.map_or(Ok(None), |label| self.idempotency.admit(label, now)) {
             Ok(None) => {}
             Ok(Some((first, bytes))) => {
