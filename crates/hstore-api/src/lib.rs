@@ -16,6 +16,7 @@ mod call_metrics;
 mod clock;
 mod connection_limit;
 mod deadline;
+mod deprecated;
 mod descriptors;
 mod errors;
 mod grpc;
@@ -33,6 +34,7 @@ mod usage;
 mod web;
 
 pub use clock::monitor_clock;
+pub use deprecated::ApiOptions;
 pub use descriptors::budget_descriptors;
 pub use grpc::{
     ApiContext, Lifecycle, StartSetting, StartSettings, TLS_MIGRATION, enable_authentication,
@@ -44,5 +46,7 @@ pub use listener::{
     Api, Listen, StandbyApi, ThreadedListener, WaitingApi, serve_clients, serve_peers,
     serve_waiting,
 };
-pub use options::{ApiOptions, Keepalive};
+#[doc(hidden)]
+pub use options::ApiConfig;
+pub use options::Keepalive;
 pub use web::{Forwarder, HostGuard, Problem, check_origin};

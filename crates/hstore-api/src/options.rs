@@ -1,18 +1,20 @@
 //! The options of the API that concern security, bootstrap, keepalive and compatibility with etcd.
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hstore_tls::Security;
 
-/// The reason that a cluster rejects requests while [`ApiOptions::forming`] is set.
+/// The reason that a cluster rejects requests while [`ApiConfig::forming`] is set.
 pub(crate) const FORMING: &str =
     "the cluster is waiting for the expected members, or one of them belongs to another cluster";
 
 /// The options of an [`Api`](crate::Api). The default serves plaintext.
+#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
-pub struct ApiOptions {
+pub struct ApiConfig {
     /// The TLS configuration of all ports.
     pub security: Security,
     /// Whether the advertised client listener is an `http://` URL.
@@ -26,11 +28,21 @@ pub struct ApiOptions {
     pub keepalive: Keepalive,
     /// Whether the Snapshot RPC sends etcd's file format, unless the request asks for hstore's.
     pub sends_etcd_snapshots: bool,
-    /// Whether new passwords are hashed with bcrypt, which etcd can verify, instead of Argon2id.
-    pub uses_bcrypt: bool,
+    /// The cost of new bcrypt hashes, which etcd can verify. `None` selects Argon2id.
+    pub bcrypt_cost: Option<u32>,
+    /// How long a login token is valid. `None` selects the default.
+    pub token_lifetime: Option<Duration>,
+    /// How long a login token may go unused.
+    pub token_idle_timeout: Option<Duration>,
+    /// The directory and the size limit of the audit log.
+    pub audit_log: Option<(PathBuf, u64)>,
+    /// A limit on the concurrent calls of each client connection, and of the whole JSON gateway.
+    pub streams_max: Option<u32>,
+    /// The origins whose pages may use etcd's HTTP paths. `*` stands for any.
+    pub cors: Arc<[String]>,
 }
 
-impl ApiOptions {
+impl ApiConfig {
     pub(crate) fn is_forming(&self) -> bool {
         // Relaxed ordering suffices, because the flag guards no other memory.
         self.forming.load(Ordering::Relaxed)

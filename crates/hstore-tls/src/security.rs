@@ -69,9 +69,6 @@ pub struct Security {
     pub also_accepts_plaintext: bool,
     /// The key of the callers' login tokens, if the node uses JSON Web Tokens.
     pub jwt_key: Option<Arc<crate::JwtKey>>,
-    /// The origins whose pages may use etcd's HTTP paths. `*` stands for any.
-    #[doc(hidden)]
-    pub cors: Arc<[String]>,
 }
 
 impl Security {

@@ -18,13 +18,13 @@ use tonic::Status;
 
 use crate::errors::{not_enrolled, not_serving_yet, tls_required, with_remedy};
 use crate::methods::{AccessLevel, Class, Method, Ports};
-use crate::options::{ApiOptions, FORMING};
+use crate::options::{ApiConfig, FORMING};
 
 /// Rejects a call of `method` that `caller` on `port` may not make.
 pub(super) fn check(
     port: Port,
     caller: &Caller,
-    options: &ApiOptions,
+    options: &ApiConfig,
     method: &Method,
 ) -> Result<(), Status> {
     let (access, path) = (&caller.access, method.path);
@@ -74,7 +74,7 @@ pub(crate) fn check_revocation_list(caller: &Caller, level: AccessLevel) -> Resu
 pub(super) fn check_management(
     node: &Node,
     caller: &Caller,
-    options: &ApiOptions,
+    options: &ApiConfig,
     method: &Method,
 ) -> Result<(), Status> {
     let Access::User(name) = &caller.access else {

@@ -40,11 +40,11 @@ use zeroize::Zeroizing;
 use super::call::{CallContext, RpcResult, connection};
 use super::propose::propose;
 use super::render;
-use super::settings::StartSettings;
 use crate::auth::authorize::auth_error;
 use crate::auth::login::{Attempt, LOGIN_TIMEOUT, Logins, PASSWORD_BYTES_MAX};
 use crate::deadline::deadlines;
 use crate::errors::{invalid_request, node_error};
+use crate::options::ApiConfig;
 
 /// A hash that no password matches.
 const NO_LOGIN: &str = "!";
@@ -62,14 +62,14 @@ impl AuthService {
     pub(super) fn new(
         node: Node,
         limits: Limits,
-        uses_bcrypt: bool,
-        settings: &StartSettings,
+        config: &ApiConfig,
+        memory_bytes: Option<u64>,
     ) -> AuthService {
         AuthService {
             node,
             limits,
-            bcrypt_cost: uses_bcrypt.then_some(settings.bcrypt_cost.unwrap_or(bcrypt::COST)),
-            logins: Logins::new(settings.token_lifetime, settings.memory_bytes),
+            bcrypt_cost: config.bcrypt_cost,
+            logins: Logins::new(config.token_lifetime, memory_bytes),
         }
     }
 

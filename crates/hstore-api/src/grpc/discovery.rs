@@ -24,13 +24,13 @@ use super::lifecycle::{Lifecycle, probe_metadata};
 use super::trust::{State, update};
 use crate::auth::identity::has_token;
 use crate::errors::{node_error, tls_required, with_remedy};
-use crate::options::ApiOptions;
+use crate::options::ApiConfig;
 
 #[derive(Clone)]
 pub(super) struct DiscoveryService {
     pub(super) lifecycle: Arc<dyn Lifecycle>,
     pub(super) node: Node,
-    pub(super) options: ApiOptions,
+    pub(super) options: ApiConfig,
 }
 
 #[tonic::async_trait]

@@ -36,7 +36,7 @@ use crate::memory::{
     Account, Budget, CALL_BYTES, Charge, Pools, Purpose, STREAM_BYTES, header_bytes,
 };
 use crate::methods::{AccessLevel, Audit, Method, ServedBy, Shape, elements_max};
-use crate::options::ApiOptions;
+use crate::options::ApiConfig;
 use crate::stats::StatsHistory;
 use crate::usage::Client;
 
@@ -60,7 +60,7 @@ pub(crate) struct Dispatcher {
 }
 
 struct Shared {
-    options: ApiOptions,
+    options: ApiConfig,
     pools: Pools,
     services: Services,
     kv: KvService,
@@ -74,14 +74,14 @@ struct Shared {
 impl Dispatcher {
     pub(crate) fn new(
         context: ApiContext,
-        options: ApiOptions,
+        options: ApiConfig,
         stats_history: Arc<StatsHistory>,
     ) -> Dispatcher {
         let (node, limits, settings) = (context.node.clone(), context.limits, &context.settings);
         let message_bytes_max = limits.request_bytes_max + MESSAGE_OVERHEAD_BYTES;
         let body_bytes_max = message_bytes_max + BODY_OVERHEAD_BYTES;
         let pools = Pools::new(settings.memory_bytes, body_bytes_max + BODY_OVERHEAD_BYTES);
-        let audit_log = AuditLog::new(settings.audit_log.clone());
+        let audit_log = AuditLog::new(options.audit_log.clone());
         let connection = Connection {
             port: Port::Client,
             caller: Caller::default(),
@@ -100,7 +100,7 @@ impl Dispatcher {
             purpose: Purpose::Http,
             shared: Arc::new(Shared {
                 setting_descriptions: settings.descriptions.clone(),
-                idle_tokens: settings.token_idle_timeout.map(IdleTokens::new),
+                idle_tokens: options.token_idle_timeout.map(IdleTokens::new),
                 kv: KvService {
                     node,
                     limits,
@@ -293,7 +293,7 @@ impl Dispatcher {
         self.connection.port
     }
 
-    pub(crate) fn options(&self) -> &ApiOptions {
+    pub(crate) fn options(&self) -> &ApiConfig {
         &self.shared.options
     }
 

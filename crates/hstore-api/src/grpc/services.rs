@@ -62,7 +62,7 @@ use super::watch::WatchService;
 use crate::audit::AuditLog;
 use crate::host_probe::HostProbe;
 use crate::methods::Method;
-use crate::options::ApiOptions;
+use crate::options::ApiConfig;
 use crate::stats::StatsHistory;
 
 const REFLECTION_PATH: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
@@ -111,7 +111,7 @@ pub(super) struct Services(BTreeMap<&'static str, (Handler, usize)>);
 impl Services {
     pub(super) fn new(
         context: ApiContext,
-        options: &ApiOptions,
+        options: &ApiConfig,
         stats_history: Arc<StatsHistory>,
         audit_log: Arc<AuditLog>,
     ) -> Services {
@@ -119,8 +119,8 @@ impl Services {
         let auth = EtcdAuthServer::new(AuthService::new(
             node(),
             limits,
-            options.uses_bcrypt,
-            &context.settings,
+            options,
+            context.settings.memory_bytes,
         ));
         let kv = EtcdKvServer::new(MeteredKv(KvService {
             node: node(),

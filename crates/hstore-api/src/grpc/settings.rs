@@ -50,10 +50,7 @@ pub struct StartSettings {
     pub(crate) memory_bytes: Option<u64>,
     /// A limit on the concurrent calls of each client connection, and of the whole JSON gateway.
     pub streams_max: Option<u32>,
-    /// The cost of new bcrypt hashes. `None` selects the default.
-    #[doc(hidden)]
-    pub bcrypt_cost: Option<u32>,
-    /// `None` selects the default.
+    /// Like `streams_max`, these fields are only converted to an `ApiConfig`.
     pub(crate) token_lifetime: Option<Duration>,
     pub(crate) token_idle_timeout: Option<Duration>,
     /// The directory and the size limit of the audit log.
@@ -82,25 +79,6 @@ impl StartSettings {
         descriptions: Vec<(&'static str, &'static str)>,
     ) -> StartSettings {
         self.descriptions = descriptions;
-        self
-    }
-
-    /// Sets how long a login token is valid, and how long it may go unused. The defaults are 90
-    /// days and no limit.
-    #[must_use]
-    pub fn with_token_limits(
-        mut self,
-        lifetime: Duration,
-        idle_timeout: Option<Duration>,
-    ) -> StartSettings {
-        (self.token_lifetime, self.token_idle_timeout) = (Some(lifetime), idle_timeout);
-        self
-    }
-
-    /// Enables an audit log of at most `bytes_max` in the directory `dir`.
-    #[must_use]
-    pub fn with_audit_log(mut self, dir: PathBuf, bytes_max: u64) -> StartSettings {
-        self.audit_log = Some((dir, bytes_max));
         self
     }
 

@@ -56,6 +56,7 @@ pub(super) struct Server {
     /// The node that takes the connections of the peer protocol, on its peer port.
     pub(super) peers: Option<Node>,
     pub(super) keepalive: Keepalive,
+    pub(super) cors: Arc<[String]>,
     pub(super) budget: Arc<SendBudget>,
     pub(super) shutdown: CancellationToken,
 }
@@ -143,7 +144,7 @@ impl Server {
             is_http2,
             is_etcd_peer,
         } = established;
-        let cors = Cors::new(&self.handshaker.security.cors, &caller);
+        let cors = Cors::new(&self.cors, &caller);
         let port = self.handshaker.port;
         // A waiting node reads etcd's requests to learn that etcd still runs.
         let is_http = is_http2 || is_etcd_peer && matches!(self.service, Service::Waiting(_));
@@ -276,7 +277,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
     use super::*;
-    use crate::options::ApiOptions;
+    use crate::options::ApiConfig;
     use crate::testing::*;
     use crate::web::ClientPort;
 
@@ -284,7 +285,7 @@ mod tests {
     async fn rejected_client_can_finish_sending_and_read_response() {
         let (api, _lifecycle) = api_context_with(|_config| {}).await;
         let service = Http1Service {
-            service: Service::Node(ClientPort::new(api, ApiOptions::default(), Arc::default())),
+            service: Service::Node(ClientPort::new(api, ApiConfig::default(), Arc::default())),
             slot: Arc::new(ConnectionSlots::new().register()),
             budget: SendBudget::new(0),
             upgrade: Arc::default(),

@@ -41,7 +41,7 @@ pub use self::waiting::{WaitingApi, serve_waiting};
 use crate::connection_limit::{Capacity, ConnectionSlots};
 use crate::descriptors::PEERS_MAX;
 use crate::grpc::ApiContext;
-use crate::options::ApiOptions;
+use crate::options::ApiConfig;
 use crate::stats::{self, StatsHistory};
 use crate::web::ClientPort;
 
@@ -55,7 +55,7 @@ const HEAD_BYTES_MAX: usize = 16 * 1024;
 pub struct Api {
     node: Node,
     data_dir: String,
-    options: ApiOptions,
+    options: ApiConfig,
     port: ClientPort,
     history: Arc<StatsHistory>,
     budget: Arc<SendBudget>,
@@ -66,7 +66,8 @@ pub struct Api {
 
 impl Api {
     /// Creates the services. `connections_max` covers all client listeners together.
-    pub fn new(context: ApiContext, options: ApiOptions, connections_max: usize) -> Api {
+    #[doc(hidden)]
+    pub fn with_config(context: ApiContext, options: ApiConfig, connections_max: usize) -> Api {
         let history = Arc::new(StatsHistory::default());
         Api {
             node: context.node.clone(),
@@ -173,6 +174,7 @@ impl Api {
             service,
             peers: None,
             keepalive: self.options.keepalive,
+            cors: Arc::clone(&self.options.cors),
             budget: Arc::clone(&self.budget),
             shutdown,
         }
@@ -198,7 +200,7 @@ pub fn serve_clients(
     connections_max: usize,
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
-    let api = Api::new(api, ApiOptions::default(), connections_max);
+    let api = Api::new(api, crate::ApiOptions::default(), connections_max);
     let serving = api.serve_clients(listener, Port::Client, shutdown);
     let background = api.run_background();
     async move {

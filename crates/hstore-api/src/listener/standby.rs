@@ -23,7 +23,7 @@ use super::service::Service;
 use crate::connection_limit::{Capacity, ConnectionSlots};
 use crate::grpc::standby::stopped::StoppedNode;
 use crate::web::standby::StandbyPort;
-use crate::{Keepalive, Lifecycle, StartSettings};
+use crate::{ApiConfig, Keepalive, Lifecycle, StartSettings};
 
 /// The limits of each listener, which has no memory budget.
 const CONNECTIONS_MAX: usize = 128;
@@ -46,14 +46,16 @@ pub struct StandbyApi(Arc<StoppedNode>);
 
 impl StandbyApi {
     /// Copies the identity, members and users of a node that is about to stop.
-    pub fn new(
+    #[doc(hidden)]
+    pub fn with_config(
         node: &Node,
         settings: &StartSettings,
+        config: &ApiConfig,
         lifecycle: Arc<dyn Lifecycle>,
         data_dir: String,
     ) -> StandbyApi {
         StandbyApi(Arc::new(StoppedNode::new(
-            node, settings, lifecycle, data_dir,
+            node, settings, config, lifecycle, data_dir,
         )))
     }
 
@@ -88,6 +90,7 @@ impl StandbyApi {
             }),
             peers: None,
             keepalive: Keepalive::default(),
+            cors: Arc::clone(&self.0.cors),
             budget: SendBudget::new(SEND_BYTES_MAX),
             shutdown,
         };

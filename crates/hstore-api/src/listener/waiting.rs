@@ -1,6 +1,5 @@
 //! Serves the ports of a node that has no cluster yet.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -19,7 +18,7 @@ use super::service::Service;
 use crate::audit::AuditLog;
 use crate::connection_limit::{Capacity, ConnectionSlots};
 use crate::web::waiting::WaitingPort;
-use crate::{Forwarder, HostGuard, Keepalive, Lifecycle};
+use crate::{ApiConfig, Forwarder, HostGuard, Keepalive, Lifecycle};
 
 /// The limit of a port that has no memory budget.
 const CONNECTIONS_MAX: usize = 128;
@@ -31,6 +30,7 @@ pub struct WaitingApi {
     /// The TLS configuration of the listeners that are served next.
     pub security: Security,
     port: WaitingPort,
+    cors: Arc<[String]>,
     budget: Arc<SendBudget>,
     client_limit: Arc<ConnectionSlots>,
     peer_limit: Arc<ConnectionSlots>,
@@ -43,6 +43,7 @@ impl WaitingApi {
         WaitingApi {
             port: WaitingPort::new(identity, security.clone()),
             security,
+            cors: Arc::default(),
             budget: SendBudget::new(0),
             client_limit: ConnectionSlots::with_capacity(Capacity::Clients(CONNECTIONS_MAX)),
             peer_limit: ConnectionSlots::with_capacity(Capacity::Peers(CONNECTIONS_MAX)),
@@ -57,16 +58,13 @@ impl WaitingApi {
         self
     }
 
-    /// Sets the host names for `/metrics`, and the directory and the size limit of the audit log.
+    /// Sets the host names for `/metrics`, the audit log and the allowed origins.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_guards(
-        mut self,
-        hosts: HostGuard,
-        audit_log: Option<(PathBuf, u64)>,
-    ) -> WaitingApi {
+    pub fn with_guards(mut self, hosts: HostGuard, config: ApiConfig) -> WaitingApi {
         self.port.hosts = Arc::new(hosts);
-        self.port.audit_log = AuditLog::new(audit_log);
+        self.port.audit_log = AuditLog::new(config.audit_log);
+        self.cors = config.cors;
         self
     }
 
@@ -109,6 +107,7 @@ impl WaitingApi {
             service: Service::Waiting(self.port.for_listener(is_for_clients, shutdown.clone())),
             peers: None,
             keepalive: Keepalive::default(),
+            cors: Arc::clone(&self.cors),
             budget: Arc::clone(&self.budget),
             shutdown,
         }

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{CLUSTER, TEST_TIMEOUT, World, api_context_with};
-use crate::{Api, ApiOptions, enable_authentication};
+use crate::{Api, ApiConfig, enable_authentication};
 
 pub(crate) const HOUR: Duration = Duration::from_hours(1);
 
@@ -26,7 +26,7 @@ pub(crate) struct SecureWorld {
     /// A plaintext metrics listener.
     pub(crate) metrics_address: SocketAddr,
     pub(crate) trust: Trust,
-    pub(crate) options: ApiOptions,
+    pub(crate) options: ApiConfig,
 }
 
 /// Starts node 1 with a CA in `mode` and a pre-shared secret. Authentication is disabled, and the
@@ -38,12 +38,12 @@ pub(crate) async fn secure_world(mode: TlsMode) -> SecureWorld {
     let node = context.node.clone();
     let trust = Trust::new(mode).unwrap();
     let secret = SharedSecret::new(&"s".repeat(32)).unwrap();
-    let options = ApiOptions {
+    let options = ApiConfig {
         security: Security::new(Protocol::default(), Some(secret)),
-        ..ApiOptions::default()
+        ..ApiConfig::default()
     };
     set_trust(&options.security, &trust, NodeId(1));
-    let api = Api::new(context, options.clone(), 64);
+    let api = Api::with_config(context, options.clone(), 64);
     let never = CancellationToken::new;
     tokio::spawn(api.serve_clients(clients, Port::Client, never()));
     let (peers, peer_address) = bind().await;

@@ -21,7 +21,7 @@ use tonic::body::Body;
 
 use super::query;
 use super::response::{json_response, ok_response};
-use crate::options::{ApiOptions, FORMING};
+use crate::options::{ApiConfig, FORMING};
 
 /// Kept short because probes typically give up within a few seconds.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -70,7 +70,7 @@ impl Check {
         }
     }
 
-    async fn run(self, node: &Node, options: &ApiOptions) -> Result<(), String> {
+    async fn run(self, node: &Node, options: &ApiConfig) -> Result<(), String> {
         if self == Check::LinearizableRead
             && let Some(problem) = node.disk_problem()
         {
@@ -109,7 +109,7 @@ impl Check {
 }
 
 /// A restart would not help, so this affects only readiness.
-fn refuses_clients(options: &ApiOptions) -> bool {
+fn refuses_clients(options: &ApiConfig) -> bool {
     options
         .security
         .revocation_error(hstore_tls::Port::Client)
@@ -138,7 +138,7 @@ fn data_corruption(node: &Node) -> Result<(), String> {
 /// Handles `GET /health`.
 pub(super) async fn health(
     node: &Node,
-    options: &ApiOptions,
+    options: &ApiConfig,
     params: Option<&str>,
 ) -> Response<Body> {
     let serializable = query::values(params, "serializable").next() == Some("true");
@@ -181,7 +181,7 @@ pub(super) async fn health(
 /// Handles `GET /livez`, `GET /readyz` and their per-check subpaths.
 pub(super) async fn checks(
     node: &Node,
-    options: &ApiOptions,
+    options: &ApiConfig,
     checks: &'static [Check],
     params: Option<&str>,
 ) -> Response<Body> {

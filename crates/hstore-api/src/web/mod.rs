@@ -88,7 +88,7 @@ use crate::grpc::framing::is_grpc;
 use crate::grpc::{self, ApiContext, BodySource, Dispatcher};
 use crate::memory::{Account, CALL_BYTES, Charge, OverBudget, header_bytes};
 use crate::methods::AccessLevel;
-use crate::options::ApiOptions;
+use crate::options::ApiConfig;
 use crate::request_body::RequestBody;
 use crate::stats::StatsHistory;
 
@@ -136,7 +136,7 @@ struct WebState {
 impl ClientPort {
     pub(crate) fn new(
         context: ApiContext,
-        options: ApiOptions,
+        options: ApiConfig,
         history: Arc<StatsHistory>,
     ) -> ClientPort {
         let node = context.node.clone();
@@ -147,7 +147,7 @@ impl ClientPort {
             Arc::clone(&history),
         );
         let guard = HostGuard::new(&address, &context.allowed_hosts);
-        let streams_max = context.settings.streams_max;
+        let streams_max = options.streams_max;
         let dispatcher = Dispatcher::new(context, options, history);
         let (gateway, paths) = Gateway::new();
         let gateway = gateway.with_calls_max(streams_max);

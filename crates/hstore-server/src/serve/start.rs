@@ -137,7 +137,7 @@ pub(super) async fn start(
         limits: settings.limits_within(memory_bytes(options, &settings)),
         lifecycle: Arc::new(control),
         data_folder: data.display().to_string(),
-        settings: start_settings(&plan.layer, options, &settings, &data),
+        settings: start_settings(&plan.layer, options, &settings),
         allowed_hosts: settings.allowed_hosts.clone(),
         examiner: HostProbe::new(
             Arc::clone(&options.disk),
@@ -151,7 +151,7 @@ pub(super) async fn start(
     if !is_new && join.is_none() {
         register_resumed(registry, &member, &identity, &data);
     }
-    let mut listeners = Listeners::start(context, ports, &settings, &certificates, &split)?;
+    let mut listeners = Listeners::start(context, ports, &settings, &data, &certificates, &split)?;
     if let Some(monitor) = monitor {
         listeners.spawn(monitor.run(security.clone(), member.peer_address.clone()));
     }
@@ -357,29 +357,19 @@ fn configure_process(options: &ServeOptions, plan: &StartPlan) -> Result<(), Com
     Ok(())
 }
 
-fn start_settings(
-    layer: &Layer,
-    options: &ServeOptions,
-    settings: &Settings,
-    data: &Path,
-) -> StartSettings {
+fn start_settings(layer: &Layer, options: &ServeOptions, settings: &Settings) -> StartSettings {
     let keys = KEYS.iter().map(|key| key.name);
     let values = layer.iter().map(|(key, entry)| StartSetting {
         key: key.name,
         value: entry.value.clone(),
         origin: entry.origin.to_string(),
     });
-    let all = StartSettings::new(
+    StartSettings::new(
         keys.collect(),
         values.collect(),
         memory_bytes(options, settings),
     )
     .with_descriptions(KEYS.iter().map(|key| (key.name, key.help)).collect())
-    .with_token_limits(settings.token_lifetime, settings.token_idle_timeout);
-    match super::security::audit_log(settings, data) {
-        Some((dir, bytes)) => all.with_audit_log(dir, bytes),
-        None => all,
-    }
 }
 
 /// Returns the configured memory limit, falling back to the system's.

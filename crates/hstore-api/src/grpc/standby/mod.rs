@@ -31,7 +31,7 @@ use super::call::{CallContext, RpcResult, connection};
 use super::render::index_or_zero;
 use super::{ApiContext, Lifecycle};
 use crate::errors::{node_error, with_remedy};
-use crate::options::ApiOptions;
+use crate::options::ApiConfig;
 
 /// From this version on, every member serves `FollowCluster`.
 const VERSION: ClusterVersion = ClusterVersion(3);
@@ -47,11 +47,11 @@ static FOLLOWERS: Mutex<Vec<FollowClusterRequest>> = Mutex::new(Vec::new());
 pub(super) struct StandbyService {
     node: Node,
     lifecycle: Arc<dyn Lifecycle>,
-    options: ApiOptions,
+    options: ApiConfig,
 }
 
 impl StandbyService {
-    pub(super) fn new(context: &ApiContext, options: &ApiOptions) -> StandbyService {
+    pub(super) fn new(context: &ApiContext, options: &ApiConfig) -> StandbyService {
         StandbyService {
             node: context.node.clone(),
             lifecycle: Arc::clone(&context.lifecycle),

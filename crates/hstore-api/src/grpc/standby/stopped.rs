@@ -41,7 +41,7 @@ use crate::grpc::framing::{PREFIX_BYTES, declared_len, framed};
 use crate::grpc::node_service::recent_logs;
 use crate::grpc::{Lifecycle, StartSettings, admission, cluster_id, render};
 use crate::methods::{AccessLevel, Audit, Method};
-use crate::options::ApiOptions;
+use crate::options::ApiConfig;
 use crate::request_body::RequestBody;
 
 /// The limits for reading a request. The largest is a login.
@@ -86,12 +86,14 @@ pub(crate) struct StoppedNode {
     logins: Logins,
     idle_tokens: Option<IdleTokens>,
     pub(crate) audit_log: Arc<AuditLog>,
+    pub(crate) cors: Arc<[String]>,
 }
 
 impl StoppedNode {
     pub(crate) fn new(
         node: &Node,
         settings: &StartSettings,
+        config: &ApiConfig,
         lifecycle: Arc<dyn Lifecycle>,
         data_dir: String,
     ) -> StoppedNode {
@@ -104,9 +106,10 @@ impl StoppedNode {
             lifecycle,
             applied_auth: node.subscribe_auth(),
             reported_auth: watch::Sender::new(node.auth()),
-            logins: Logins::new(settings.token_lifetime, settings.memory_bytes),
-            idle_tokens: settings.token_idle_timeout.map(IdleTokens::new),
-            audit_log: AuditLog::new(settings.audit_log.clone()),
+            logins: Logins::new(config.token_lifetime, settings.memory_bytes),
+            idle_tokens: config.token_idle_timeout.map(IdleTokens::new),
+            audit_log: AuditLog::new(config.audit_log.clone()),
+            cors: Arc::clone(&config.cors),
         }
     }
 
@@ -152,7 +155,7 @@ impl StoppedNode {
         let (head, body) = request.into_parts();
         let (headers, cluster) = (&head.headers, self.last_status.cluster);
         let method = Method::find(head.uri.path()).expect("every handler has a row");
-        admission::check(Port::Client, caller, &ApiOptions::default(), method)?;
+        admission::check(Port::Client, caller, &ApiConfig::default(), method)?;
         cluster_id::check(headers, cluster)?;
         let message = read_message(body).await?;
         let authorized = self.authorize(method.access, caller, headers).await;
@@ -309,6 +312,7 @@ mod tests {
         let node = StoppedNode::new(
             &world.node,
             &StartSettings::default(),
+            &ApiConfig::default(),
             Arc::new(Unused),
             String::new(),
         );

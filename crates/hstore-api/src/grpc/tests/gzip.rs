@@ -31,7 +31,7 @@ fn compressed(message: &[u8]) -> Vec<u8> {
 
 async fn dispatcher() -> Dispatcher {
     let (context, _lifecycle) = api_context_with(|_config| {}).await;
-    Dispatcher::new(context, crate::ApiOptions::default(), Arc::default())
+    Dispatcher::new(context, crate::ApiConfig::default(), Arc::default())
 }
 
 /// Returns the status of a call, from its headers or its trailers.

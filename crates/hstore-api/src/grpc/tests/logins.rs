@@ -19,6 +19,7 @@ use tonic::transport::Endpoint;
 
 use crate::grpc::auth::AuthService;
 use crate::grpc::call::direct;
+use crate::options::ApiConfig;
 use crate::testing::*;
 
 /// Logs in as root with all `passwords` at once, and returns the error of each attempt.
@@ -27,8 +28,8 @@ async fn burst(passwords: impl Iterator<Item = &str>, timeout: Duration) -> Vec<
     let service = AuthService::new(
         world.node.clone(),
         Limits::default(),
-        false,
-        &crate::StartSettings::default(),
+        &ApiConfig::default(),
+        None,
     );
     let logins = passwords.map(async |password| {
         let (name, password) = ("root".to_owned(), password.to_owned());
@@ -55,8 +56,8 @@ async fn password_of_root_does_not_admit_an_unknown_user() {
     let service = AuthService::new(
         world.node.clone(),
         Limits::default(),
-        false,
-        &crate::StartSettings::default(),
+        &ApiConfig::default(),
+        None,
     );
     let (name, password) = ("unknown".to_owned(), ROOT_PASSWORD.to_owned());
     let login = service.authenticate(direct(&world.node, AuthenticateRequest { name, password }));

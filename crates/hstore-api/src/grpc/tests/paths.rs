@@ -224,7 +224,7 @@ async fn oversized_length_prefix_is_rejected_while_the_body_is_open() {
 #[tokio::test]
 async fn large_range_response_is_chunked_and_holds_its_memory_permit() {
     let (context, _lifecycle) = api_context_with(|_config| {}).await;
-    let dispatcher = Dispatcher::new(context, crate::ApiOptions::default(), Arc::default());
+    let dispatcher = Dispatcher::new(context, crate::ApiConfig::default(), Arc::default());
     let call = async |case: Case| {
         let body = BodySource::Internal(Body::new(Full::new(case.body)));
         let request = Request::post(format!("/etcdserverpb.KV/{}", case.method));

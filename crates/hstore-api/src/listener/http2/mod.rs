@@ -353,7 +353,7 @@ mod tests {
 
     use super::*;
     use crate::connection_limit::ConnectionSlots;
-    use crate::options::ApiOptions;
+    use crate::options::ApiConfig;
     use crate::testing::*;
     use crate::web::ClientPort;
 
@@ -363,7 +363,7 @@ mod tests {
     async fn spawn_server(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
         let (api, _lifecycle) = api_context_with(|_config| {}).await;
         let client = ClientContext {
-            service: Service::Node(ClientPort::new(api, ApiOptions::default(), Arc::default())),
+            service: Service::Node(ClientPort::new(api, ApiConfig::default(), Arc::default())),
             keepalive: options::Keepalive::default(),
             slot: Arc::new(ConnectionSlots::new().register()),
             budget: SendBudget::new(0),

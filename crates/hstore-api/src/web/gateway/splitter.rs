@@ -86,7 +86,7 @@ mod tests {
     #[tokio::test]
     async fn messages_do_not_depend_on_chunks_or_encoding() {
         let (context, _lifecycle) = api_context_with(|_config| {}).await;
-        let dispatcher = Dispatcher::new(context, crate::ApiOptions::default(), Arc::default());
+        let dispatcher = Dispatcher::new(context, crate::ApiConfig::default(), Arc::default());
         let expected = [r#"{"a":{"b":"}\"{\\"}}"#, "{}", "{\n}", "x", "{\"open"];
         let text = format!("\u{feff}{}\r\n{}", expected[0], expected[1..].concat());
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::ports::{Ports, Purpose};
-use crate::serve::security::audit_log;
+use crate::serve::security::api_config;
 use crate::serve::start::resource_error;
 use crate::settings::Settings;
 
@@ -34,7 +34,7 @@ impl WaitingListeners {
         is_wanted: impl Fn(&Purpose) -> bool,
     ) -> Result<WaitingListeners, CommandError> {
         let hosts = HostGuard::new(&ports.client.advertised, &settings.allowed_hosts);
-        let api = api.clone().with_guards(hosts, audit_log(settings, data));
+        let api = api.clone().with_guards(hosts, api_config(settings, data));
         let mut listeners = WaitingListeners::default();
         let sockets = ports.sockets(settings).map_err(resource_error)?;
         for (purpose, socket) in sockets

@@ -1,8 +1,9 @@
 //! Serves a started node's ports, and runs the tasks that keep it reachable.
 
+use std::path::Path;
 use std::sync::Arc;
 
-use hstore_api::{Api, ApiContext, ApiOptions, ThreadedListener};
+use hstore_api::{Api, ApiConfig, ApiContext, ThreadedListener};
 use hstore_discovery::Advertisement;
 use hstore_runtime::ConnectionThreads;
 use hstore_term::CommandError;
@@ -16,6 +17,7 @@ use super::split::SplitDetector;
 use super::standby::StandbyConfig;
 use crate::ports::{ListenAddress, Ports, Purpose};
 use crate::serve::plan::open_files::connection_threads;
+use crate::serve::security::api_config;
 use crate::serve::security::certificates::Certificates;
 use crate::serve::start::resource_error;
 use crate::settings::Settings;
@@ -33,9 +35,10 @@ pub(crate) struct Listeners {
 
 impl Listeners {
     pub(crate) fn start(
-        mut context: ApiContext,
+        context: ApiContext,
         ports: Ports,
         settings: &Settings,
+        data: &Path,
         certificates: &Certificates,
         split: &Arc<SplitDetector>,
     ) -> Result<Listeners, CommandError> {
@@ -43,25 +46,20 @@ impl Listeners {
         let gate = Arc::clone(&split.gate);
         let seeds = (!settings.seeds.is_empty())
             .then(|| seeds::monitor(node.clone(), security.clone(), settings, Arc::clone(split)));
-        let options = ApiOptions {
+        let options = ApiConfig {
             security: security.clone(),
             forming: Arc::clone(&gate.is_closed),
             foreign_seeds: Arc::clone(&split.published),
-            keepalive: settings.keepalive,
-            sends_etcd_snapshots: settings.sends_etcd_snapshots,
-            uses_bcrypt: settings.uses_bcrypt,
-            is_plaintext_only: settings.urls.is_client_plain(),
+            ..api_config(settings, data)
         };
         let mut this = Listeners {
             clients: CancellationToken::new(),
             peers: CancellationToken::new(),
             tasks: JoinSet::new(),
             gate,
-            standby: StandbyConfig::new(&context, certificates),
+            standby: StandbyConfig::new(&context, &options, certificates),
         };
-        context.settings.streams_max = settings.streams_max;
-        context.settings.bcrypt_cost = settings.bcrypt_cost;
-        let api = Api::new(context, options, settings.connections_max);
+        let api = Api::with_config(context, options, settings.connections_max);
         let threads = ConnectionThreads::start(connection_threads()).map_err(resource_error)?;
         for (purpose, socket) in ports.sockets(settings).map_err(resource_error)? {
             this.standby

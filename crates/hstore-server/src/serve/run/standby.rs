@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use hstore_api::{ApiContext, Lifecycle, StandbyApi, StartSettings};
+use hstore_api::{ApiConfig, ApiContext, Lifecycle, StandbyApi, StartSettings};
 use hstore_client::v1::FollowClusterRequest;
 use hstore_core::id::NodeId;
 use hstore_core::trust::TrustDocument;
@@ -36,15 +36,21 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(super) struct StandbyConfig {
     settings: StartSettings,
+    api: ApiConfig,
     lifecycle: Arc<dyn Lifecycle>,
     certificates: Certificates,
     ports: Vec<(Purpose, ListenAddress)>,
 }
 
 impl StandbyConfig {
-    pub(super) fn new(context: &ApiContext, certificates: &Certificates) -> StandbyConfig {
+    pub(super) fn new(
+        context: &ApiContext,
+        api: &ApiConfig,
+        certificates: &Certificates,
+    ) -> StandbyConfig {
         StandbyConfig {
             settings: context.settings.clone(),
+            api: api.clone(),
             lifecycle: Arc::clone(&context.lifecycle),
             certificates: certificates.clone(),
             ports: Vec::new(),
@@ -72,7 +78,13 @@ impl Standby {
         let (config, identity) = (server.listeners.standby.clone(), &server.identity);
         let (lifecycle, data) = (Arc::clone(&config.lifecycle), server.data.display());
         Standby {
-            api: StandbyApi::new(&server.node, &config.settings, lifecycle, data.to_string()),
+            api: StandbyApi::with_config(
+                &server.node,
+                &config.settings,
+                &config.api,
+                lifecycle,
+                data.to_string(),
+            ),
             config,
             member: FollowClusterRequest {
                 cluster_id: identity.cluster.0,

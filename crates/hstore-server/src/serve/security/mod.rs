@@ -9,9 +9,11 @@
 pub(super) mod certificates;
 
 use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use hstore_api::ApiConfig;
 use hstore_core::error::ErrorCode;
+use hstore_etcd_snapshot::password as bcrypt;
 use hstore_term::decode::Decoder;
 use hstore_term::{CommandError, command_error};
 use hstore_tls::{JoinToken, JwtKey, Port, Security, SecurityError, SharedSecret, TrustError};
@@ -39,7 +41,6 @@ pub(super) fn from_settings(settings: &Settings) -> Result<Security, CommandErro
         security = security.with_peer_urls(any_tls(&settings.urls.peer));
     }
     security.skips_server_verification = tls.skips_server_verification;
-    security.cors = settings.cors.as_slice().into();
     if let Some(method) = &tls.jwt_sign_method {
         let key = JwtKey::load(
             method,
@@ -63,9 +64,21 @@ pub(super) fn start_reloading(settings: &Settings, security: &Security) {
     }
 }
 
-/// Returns the directory and the size limit of the audit log, unless it is off.
-pub(super) fn audit_log(settings: &Settings, data: &Path) -> Option<(PathBuf, u64)> {
-    Some((data.join("audit"), settings.audit_log_bytes?))
+/// Returns the part of the API's configuration that the settings alone determine.
+pub(super) fn api_config(settings: &Settings, data: &Path) -> ApiConfig {
+    let cost = settings.bcrypt_cost.unwrap_or(bcrypt::COST);
+    ApiConfig {
+        is_plaintext_only: settings.urls.is_client_plain(),
+        keepalive: settings.keepalive,
+        sends_etcd_snapshots: settings.sends_etcd_snapshots,
+        bcrypt_cost: settings.uses_bcrypt.then_some(cost),
+        token_lifetime: Some(settings.token_lifetime),
+        token_idle_timeout: settings.token_idle_timeout,
+        audit_log: settings.audit_log_bytes.map(|it| (data.join("audit"), it)),
+        streams_max: settings.streams_max,
+        cors: settings.cors.as_slice().into(),
+        ..ApiConfig::default()
+    }
 }
 
 /// Returns the token of `--token`, `--token-file` or `HSTORE_TOKEN`.
