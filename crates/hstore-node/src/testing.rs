@@ -15,7 +15,7 @@ use hstore_core::proposal::{Command, Proposal};
 use hstore_storage::disk::Disk as _;
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
-use hstore_storage::store::{ApplyItem, LogRange, Store, StoreOptions, StoreSetup};
+use hstore_storage::store::{ApplyItem, LogRange, Store, StoreConfig};
 
 use crate::env::{
     Duplex, Executor, ExecutorClosed, Executors, Hello, InlineExecutors, Job, PeerAddress,
@@ -103,18 +103,18 @@ pub(crate) fn encode_command(command: Command) -> Bytes {
 pub(crate) fn open_store(disk: Arc<MemoryDisk>) -> Arc<Store> {
     let snapshots = PathBuf::from("/snapshots");
     disk.create_dir_all(&snapshots).unwrap();
-    let setup = StoreSetup {
-        options: StoreOptions {
-            block_bytes: 1000,
-            ..StoreOptions::default()
-        },
+    let setup = StoreConfig {
+        cache_bytes: 64 << 20,
+        recent_bytes_max: 16 << 20,
+        block_bytes: 1000,
+        segment_bytes: 125_000,
         cluster_id: ClusterId(1),
         engines: Arc::new(MemorySource::new()),
         disk,
         snapshots,
         log: LogRange::default(),
     };
-    Arc::new(Store::open(setup).unwrap().0)
+    Arc::new(Store::open_with(setup).unwrap().0)
 }
 
 pub(crate) fn batch(commands: impl IntoIterator<Item = Command>) -> ApplyItem {

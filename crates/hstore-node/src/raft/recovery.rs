@@ -16,7 +16,7 @@ use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
 use hstore_storage::scrub::keep_copy;
 use hstore_storage::snapshot::{self, Newest, SnapshotHeader};
-use hstore_storage::store::{LogRange, OpenOutcome, Store, StoreError, StoreOptions, StoreSetup};
+use hstore_storage::store::{LogRange, OpenOutcome, Store, StoreConfig, StoreError};
 use hstore_storage::wal::{Recovered, Salvage, Wal, WalError, WalOptions};
 
 use super::log_writer::wal_code;
@@ -37,7 +37,7 @@ pub(crate) struct Storage {
     pub(super) wal: Wal,
     pub(super) recovered: Recovered,
     pub(super) store: Store,
-    pub(super) setup: StoreSetup,
+    pub(super) setup: StoreConfig,
     pub(super) newest: Option<(PathBuf, SnapshotHeader)>,
     /// The damage that was repaired.
     pub(crate) repairs: Vec<Damage>,
@@ -54,7 +54,7 @@ enum FoundLog {
 struct Recovery<'a> {
     config: &'a NodeConfig,
     identity: &'a Identity,
-    setup: StoreSetup,
+    setup: StoreConfig,
     options: WalOptions,
     newest: Newest,
     repairs: Vec<Damage>,
@@ -93,12 +93,11 @@ impl<'a> Recovery<'a> {
         Recovery {
             config,
             identity,
-            setup: StoreSetup {
-                options: StoreOptions {
-                    cache_bytes: config.cache_bytes,
-                    recent_bytes_max: config.recent_bytes_max,
-                    block_bytes: config.block_bytes,
-                },
+            setup: StoreConfig {
+                cache_bytes: config.cache_bytes,
+                recent_bytes_max: config.recent_bytes_max,
+                block_bytes: config.block_bytes,
+                segment_bytes: (config.block_bytes as u64).clamp(256, 16 << 10).pow(2) / 8,
                 cluster_id: identity.cluster,
                 engines: env.engine.clone(),
                 disk: env.disk.clone(),
@@ -263,7 +262,7 @@ impl<'a> Recovery<'a> {
             purged: recovered.purged,
             last: recovered.last,
         };
-        let (store, opened) = Store::open(self.setup.clone()).map_err(store_error)?;
+        let (store, opened) = Store::open_with(self.setup.clone()).map_err(store_error)?;
         match opened {
             OpenOutcome::Empty => tracing::debug!("created a new store"),
             OpenOutcome::Reused => tracing::debug!("opened the existing store"),

@@ -19,7 +19,7 @@ use super::metadata::{decode_segments, encode_segments};
 use super::snapshot_parts::{self, Part, PartReader};
 use super::snapshot_stream::SnapshotStream;
 use super::walk::CapturedState;
-use super::{NOT_POISONED, Store, StoreFault, StoreSetup};
+use super::{NOT_POISONED, Store, StoreConfig, StoreFault};
 use crate::disk::{Disk, OpenMode};
 use crate::segment::{Segment, SegmentFile, SegmentFiles, SegmentInfo};
 use crate::snapshot::{self, SnapshotError, SnapshotHeader, SnapshotReader, SnapshotWriter};
@@ -82,7 +82,7 @@ pub(super) fn read_manifest(
 
 /// Opens the segment directory of a store. Also returns the last entry of the newest manifest.
 pub(super) fn open_segments(
-    setup: &StoreSetup,
+    setup: &StoreConfig,
 ) -> Result<(Arc<SegmentFiles>, Option<LogId>), SnapshotError> {
     let (disk, dir) = (setup.disk.clone(), &setup.snapshots);
     let (mut listed, mut newest) = (BTreeSet::new(), None);
@@ -109,7 +109,7 @@ pub(super) fn open_segments(
         disk.sync_dir(dir)
             .map_err(|error| SnapshotError::io("sync", dir, error))?;
     }
-    let files = SegmentFiles::open(disk, dir, setup.options.segment_bytes(), listed)?;
+    let files = SegmentFiles::open(disk, dir, setup.segment_bytes, listed)?;
     Ok((Arc::new(files), newest))
 }
 

@@ -20,7 +20,8 @@ use super::checkpoint::Checkpoint;
 use super::load::CatalogBuilder;
 use super::metadata::{AppliedState, MetadataError, encode_state};
 use super::snapshot_parts::{self, Part, PartReader, invalid_snapshot};
-use super::{StoreError, StoreFault, StoreOptions, end_of};
+use super::types::{BLOCK_BYTES, SEGMENT_BYTES};
+use super::{StoreError, StoreFault, end_of};
 use crate::blocks::{PackedBlock, Packer};
 use crate::disk::Disk;
 use crate::segment::{SegmentFiles, SegmentWriter};
@@ -155,7 +156,7 @@ impl InitialSnapshotWriter {
     ) -> Result<InitialSnapshotWriter, StoreFault> {
         machine.raise_cluster_version(ClusterVersion::MANIFESTS);
         let (header, state) = describe(cluster, &machine);
-        let bytes = StoreOptions::default().segment_bytes();
+        let bytes = SEGMENT_BYTES;
         let files = Arc::new(SegmentFiles::open(
             disk.clone(),
             dir,
@@ -176,7 +177,7 @@ impl InitialSnapshotWriter {
     }
 
     fn new(target: Target, header: SnapshotHeader) -> InitialSnapshotWriter {
-        let packer = Packer::new(StoreOptions::default().block_bytes);
+        let packer = Packer::new(BLOCK_BYTES);
         InitialSnapshotWriter {
             target,
             packer,

@@ -19,7 +19,9 @@ use super::initial_snapshot::decode_snapshot_state;
 use super::metadata::AppliedState;
 use super::snapshot_parts::{Part, PartAssembler, PartReader, UNEXPECTED_PART, invalid_snapshot};
 use super::snapshot_stream::SnapshotStream;
-use super::{NOT_POISONED, Shared, Store, StoreError, StoreFault, StoreSetup, end_of, flush, open};
+use super::{
+    NOT_POISONED, Shared, Store, StoreConfig, StoreError, StoreFault, end_of, flush, open,
+};
 use crate::blocks::Block;
 use crate::segment::{SegmentFiles, SegmentWriter};
 use crate::snapshot::{
@@ -46,7 +48,7 @@ impl UnpackedSnapshot {
 
     /// Reads one of the store's own snapshot files.
     pub(super) fn open(
-        setup: &StoreSetup,
+        setup: &StoreConfig,
         segments: &Arc<SegmentFiles>,
         path: &Path,
     ) -> Result<UnpackedSnapshot, StoreError> {
@@ -77,7 +79,7 @@ impl UnpackedSnapshot {
 }
 
 fn check_cluster(
-    setup: &StoreSetup,
+    setup: &StoreConfig,
     header: &SnapshotHeader,
     path: &Path,
 ) -> Result<(), StoreError> {

@@ -110,6 +110,8 @@ pub use types::{
     ApplyItem, LogRange, OpenOutcome, Progress, ReadOutcome, RebuildReason, StoreOptions,
     StoreSetup, StoreStats,
 };
+#[doc(hidden)]
+pub use types::{SEGMENT_BYTES, StoreConfig};
 
 /// The `expect` message for locks.
 const NOT_POISONED: &str = "locks are never poisoned because a panic ends the process";
@@ -130,7 +132,7 @@ fn end_of(revision: Revision) -> Position {
 
 /// A node's MVCC key-value store and state machine.
 pub struct Store {
-    setup: StoreSetup,
+    setup: StoreConfig,
     segments: Arc<SegmentFiles>,
     cache: Cache,
     write_buffer_hits: AtomicU64,
@@ -413,7 +415,7 @@ impl Store {
 
     /// Returns whether the caller must flush before applying more entries.
     pub fn needs_flush(&self) -> bool {
-        self.read().write_buffer.bytes() >= self.setup.options.recent_bytes_max
+        self.read().write_buffer.bytes() >= self.setup.recent_bytes_max
     }
 
     /// Returns the current statistics.
@@ -574,7 +576,7 @@ impl Store {
 
 /// Marks the engine as cleanly closed, or as in use if `clean` is `None`.
 fn save_marker(
-    setup: &StoreSetup,
+    setup: &StoreConfig,
     number: EngineNumber,
     clean: Option<CleanShutdown>,
 ) -> Result<(), StoreFault> {

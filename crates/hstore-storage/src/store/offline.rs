@@ -30,6 +30,7 @@ impl Store {
         base: Option<SnapshotReader>,
         progress: &dyn Fn(u64),
     ) -> Result<Store, StoreError> {
+        let setup = setup.into();
         let (segments, _manifest) = checkpoint::open_segments(&setup)?;
         // An earlier attempt may have left some.
         while segments.remove_unused()? {}

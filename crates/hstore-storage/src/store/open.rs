@@ -28,8 +28,8 @@ use super::metadata::{
 use super::recent_hashes::RecentHashes;
 use super::state_chunks::StoredChunks;
 use super::{
-    ActiveEngine, LogRange, OpenOutcome, RebuildReason, Shared, Store, StoreError, StoreFault,
-    StoreSetup, UnpackedSnapshot, checkpoint, end_of, flush, save_marker,
+    ActiveEngine, LogRange, OpenOutcome, RebuildReason, Shared, Store, StoreConfig, StoreError,
+    StoreFault, StoreSetup, UnpackedSnapshot, checkpoint, end_of, flush, save_marker,
 };
 use crate::blocks;
 use crate::cache::Cache;
@@ -50,6 +50,12 @@ impl Store {
     /// Opens the store. Reuses the existing engine if it can be trusted, and otherwise rebuilds it
     /// from the newest valid snapshot. The caller must replay the log after [`Store::applied`].
     pub fn open(setup: StoreSetup) -> Result<(Store, OpenOutcome), StoreError> {
+        Store::open_with(setup.into())
+    }
+
+    /// Like [`Store::open`], with every parameter.
+    #[doc(hidden)]
+    pub fn open_with(setup: StoreConfig) -> Result<(Store, OpenOutcome), StoreError> {
         let (segments, manifest) = checkpoint::open_segments(&setup)?;
         // The next checkpoint must supersede the manifest, so the store must not start behind it.
         let purged = setup
@@ -88,7 +94,7 @@ impl Store {
 
     /// Returns the last applied entry if the store was closed cleanly. It changes no file.
     #[doc(hidden)]
-    pub fn closed_at(setup: &StoreSetup) -> Result<Option<LogId>, StoreFault> {
+    pub fn closed_at(setup: &StoreConfig) -> Result<Option<LogId>, StoreFault> {
         let Ok(Some(number)) = setup.engines.current() else {
             return Ok(None);
         };
@@ -107,7 +113,7 @@ impl Store {
     /// engine cannot be trusted or is behind the newest manifest. It removes no segment.
     #[doc(hidden)]
     pub fn checkpoint_engine(
-        setup: StoreSetup,
+        setup: StoreConfig,
     ) -> Result<Option<(PathBuf, SnapshotHeader)>, StoreError> {
         let (segments, purged) = checkpoint::open_segments(&setup)?;
         let last = Some(LogId {
@@ -127,7 +133,7 @@ impl Store {
     /// Moves the blocks out of the engine of an earlier release. After a crash, this continues.
     fn migrate(&self) -> Result<(), StoreFault> {
         let bytes = self.read().directory.in_engine.bytes;
-        if bytes > self.setup.options.engine_bytes_max() {
+        if bytes > self.setup.engine_bytes_max() {
             info!(bytes, "moving the store's data to segment files");
             self.with_writer(|writer| {
                 writer.sync_bytes = usize::MAX;
@@ -139,13 +145,13 @@ impl Store {
     }
 
     pub(super) fn new(
-        setup: StoreSetup,
+        setup: StoreConfig,
         segments: Arc<SegmentFiles>,
         loaded: LoadedEngine,
     ) -> Store {
         let machine = loaded.state.machine.clone();
         Store {
-            cache: Cache::new(setup.options.cache_bytes),
+            cache: Cache::new(setup.cache_bytes),
             setup,
             write_buffer_hits: AtomicU64::new(0),
             compresses: AtomicBool::new(true),
@@ -213,7 +219,7 @@ impl Shared {
 
 /// Loads the existing engine, or returns the reason to rebuild it.
 fn reuse(
-    setup: &StoreSetup,
+    setup: &StoreConfig,
     segments: &SegmentFiles,
     log: LogRange,
 ) -> Result<Result<LoadedEngine, RebuildReason>, StoreError> {
@@ -257,7 +263,7 @@ fn reuse(
 
 /// Reads an engine's marker and checks that it allows reuse.
 fn check_marker(
-    setup: &StoreSetup,
+    setup: &StoreConfig,
     number: EngineNumber,
 ) -> Result<Result<Marker, RebuildReason>, StoreFault> {
     let engines = setup.engines.as_ref();
@@ -321,7 +327,7 @@ fn delete_leftover_blocks(
 
 /// Builds and activates a new engine from the newest valid snapshot.
 fn rebuild(
-    setup: &StoreSetup,
+    setup: &StoreConfig,
     segments: &Arc<SegmentFiles>,
     reason: RebuildReason,
 ) -> Result<LoadedEngine, StoreError> {
@@ -347,7 +353,7 @@ fn rebuild(
 /// Creates an engine for `snapshot`, or an empty one, and makes it the current engine. The next
 /// start may use it only if it `is_reusable` or has been closed.
 pub(super) fn build_engine(
-    setup: &StoreSetup,
+    setup: &StoreConfig,
     snapshot: Option<UnpackedSnapshot>,
     is_reusable: bool,
 ) -> Result<LoadedEngine, StoreFault> {

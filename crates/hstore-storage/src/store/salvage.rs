@@ -12,9 +12,9 @@ use bytes::Bytes;
 use hstore_core::id::Revision;
 use hstore_core::record::{Position, Record};
 
-use super::StoreOptions;
 use super::checkpoint::{open_beside, read_manifest};
 use super::snapshot_parts::{self, Part};
+use super::types::BLOCK_BYTES;
 use crate::blocks::{BlockInfo, Packer};
 use crate::disk::Disk;
 use crate::segment::Segment;
@@ -99,7 +99,7 @@ impl Output {
             if self.copy_block(segment, &info)? {
                 continue;
             }
-            let mut packer = Packer::new(StoreOptions::default().block_bytes);
+            let mut packer = Packer::new(BLOCK_BYTES);
             let full: Vec<_> = records.iter().filter_map(|it| packer.push(it)).collect();
             for packed in full.into_iter().chain(packer.finish()) {
                 self.write(packed.bytes, packed.first, packed.last)?;

@@ -14,7 +14,8 @@ use bytes::Bytes;
 
 use super::checkpoint::Checkpoint;
 use super::snapshot_parts::Part;
-use super::{NOT_POISONED, StoreFault, StoreOptions};
+use super::types::BLOCK_BYTES;
+use super::{NOT_POISONED, StoreFault};
 use crate::blocks::{Block, Packer};
 use crate::segment::{Segment, SegmentReader};
 use crate::snapshot::{SnapshotError, SnapshotReader, StreamEncoder, chunked_len};
@@ -127,7 +128,7 @@ impl Drop for SnapshotStream {
 }
 
 fn packer() -> Packer {
-    Packer::new(StoreOptions::default().block_bytes)
+    Packer::new(BLOCK_BYTES)
 }
 
 struct Pass {

@@ -13,6 +13,53 @@ use hstore_core::range::RangeResult;
 use crate::disk::Disk;
 use crate::engine::EngineSource;
 
+/// The default target size of a block before compression. With 64 KiB, writing a million records is
+/// 10% cheaper, but each disk read decodes four times as much.
+pub(crate) const BLOCK_BYTES: usize = 16 << 10;
+
+/// The default size at which a segment is sealed.
+#[doc(hidden)]
+pub const SEGMENT_BYTES: u64 = 32 << 20;
+
+/// The parameters for opening a store: those of [`StoreSetup`], which cannot grow, and later ones.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct StoreConfig {
+    pub cache_bytes: u64,
+    pub recent_bytes_max: usize,
+    pub block_bytes: usize,
+    /// The size at which a segment is sealed.
+    pub segment_bytes: u64,
+    pub cluster_id: ClusterId,
+    pub engines: Arc<dyn EngineSource>,
+    pub disk: Arc<dyn Disk>,
+    pub snapshots: PathBuf,
+    pub log: LogRange,
+}
+
+impl StoreConfig {
+    /// Returns the most block bytes that the engine holds: 1 MiB by default.
+    pub(super) fn engine_bytes_max(&self) -> u64 {
+        (self.segment_bytes / 32).max(4 * self.block_bytes as u64)
+    }
+}
+
+impl From<StoreSetup> for StoreConfig {
+    fn from(setup: StoreSetup) -> StoreConfig {
+        StoreConfig {
+            cache_bytes: setup.options.cache_bytes,
+            recent_bytes_max: setup.options.recent_bytes_max,
+            block_bytes: setup.options.block_bytes,
+            segment_bytes: SEGMENT_BYTES,
+            cluster_id: setup.cluster_id,
+            engines: setup.engines,
+            disk: setup.disk,
+            snapshots: setup.snapshots,
+            log: setup.log,
+        }
+    }
+}
+
 /// Memory limits and block size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreOptions {
@@ -21,8 +68,7 @@ pub struct StoreOptions {
     /// Write buffer size at which [`super::Store::needs_flush`] returns true. The caller must then
     /// flush before applying more entries.
     pub recent_bytes_max: usize,
-    /// Target block size before compression. Defaults to 16 KiB: with 64 KiB, writing a million
-    /// records is 10% cheaper, but each disk read decodes four times as much.
+    /// Target block size before compression. Defaults to 16 KiB.
     pub block_bytes: usize,
 }
 
@@ -31,21 +77,8 @@ impl Default for StoreOptions {
         StoreOptions {
             cache_bytes: 64 * 1024 * 1024,
             recent_bytes_max: 16 * 1024 * 1024,
-            block_bytes: 16 * 1024,
+            block_bytes: BLOCK_BYTES,
         }
-    }
-}
-
-impl StoreOptions {
-    /// Returns the size at which a segment is sealed: 32 MiB by default. It shrinks faster than the
-    /// block size, so that small blocks exercise segments with little data.
-    pub(super) fn segment_bytes(self) -> u64 {
-        (self.block_bytes as u64).clamp(256, 16 * 1024).pow(2) / 8
-    }
-
-    /// Returns the most block bytes that the engine holds: 1 MiB by default.
-    pub(super) fn engine_bytes_max(self) -> u64 {
-        (self.segment_bytes() / 32).max(4 * self.block_bytes as u64)
     }
 }
 

@@ -184,7 +184,8 @@ impl Sources {
             disk: target.disk,
             snapshots: view.join("snapshots"),
             log: LogRange::default(),
-        };
+        }
+        .into();
         let failed = |error: StoreError| damaged(&store, &error.into());
         if let Some(closed) = Store::closed_at(&setup).map_err(|it| failed(it.into()))? {
             self.extend_to(closed.index);

@@ -81,7 +81,7 @@ fn new_cluster() -> NewCluster {
 fn open_store(disk: Arc<MemoryDisk>) -> Store {
     let mut setup = setup(small_options(), Arc::new(MemorySource::new()), disk);
     setup.cluster_id = new_cluster().cluster_id;
-    let (store, outcome) = Store::open(setup).unwrap();
+    let (store, outcome) = Store::open_with(setup).unwrap();
     assert_eq!(outcome, rebuilt(RebuildReason::Missing));
     store
 }

@@ -145,7 +145,7 @@ fn damaged_extent_is_never_returned() {
             Arc::new(engines),
             World::new().disk,
         );
-        let (store, _outcome) = Store::open(setup).unwrap();
+        let (store, _outcome) = Store::open_with(setup).unwrap();
         apply(&store, 0, (0..3).map(|key| put(&[key], &value(key))));
         store.flush().unwrap();
         assert_eq!(read(&store, &get(&[0])).records[0].value, value(0));

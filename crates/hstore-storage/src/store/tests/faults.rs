@@ -118,7 +118,7 @@ fn interrupted_installation_leaves_the_old_or_the_new_store() {
     world.disk.fail(SyncFolder, 2, Fault::Broken);
     install(world.store(), &bytes).unwrap_err();
     world.store = None;
-    let (store, _) = Store::open(world.setup()).unwrap();
+    let (store, _) = Store::open_with(world.setup()).unwrap();
     assert_eq!(store.applied().0, leader.model.applied);
 }
 
@@ -174,11 +174,11 @@ fn released_engine_is_migrated_despite_interruptions() {
         assert!(world.store().engine_file_bytes() < 1024);
         assert_eq!(world.file_sizes().len(), world.segments().len());
     };
-    interrupt(released, |it| Store::open(it.setup()), assert_migrated);
+    interrupt(released, |it| Store::open_with(it.setup()), assert_migrated);
     for accesses in 0..30 {
         let mut world = released();
         world.disk.cut_power_after(accesses);
-        drop(Store::open(world.setup()));
+        drop(Store::open_with(world.setup()));
         assert_eq!(world.crash(), OpenOutcome::Reused);
         assert_migrated(&world);
         world.check_keys();

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use super::super::{LogRange, OpenOutcome, RebuildReason, Store, StoreOptions, StoreSetup};
+use super::super::{LogRange, OpenOutcome, RebuildReason, Store, StoreConfig, StoreOptions};
 use super::world::*;
 use crate::engine::contract::copy_dir;
 use crate::engine::directory::DirectorySource;
@@ -38,7 +38,7 @@ impl Fixture {
         assert_matches_model(store, &self.world.model);
     }
 
-    fn setup_in(&self, dir: &Path, log: LogRange) -> StoreSetup {
+    fn setup_in(&self, dir: &Path, log: LogRange) -> StoreConfig {
         let boot_id = Arc::clone(&self.boot_id);
         let engines = DirectorySource::open(dir, move || boot_id.lock().unwrap().clone()).unwrap();
         let options = StoreOptions {
@@ -46,12 +46,13 @@ impl Fixture {
             ..StoreOptions::default()
         };
         let setup = setup(options, Arc::new(engines), self.world.disk.clone());
-        StoreSetup { log, ..setup }
+        StoreConfig { log, ..setup }
     }
 
     /// Opens the store, replays the log and compares the result with the model.
     fn open_in(&self, dir: &Path) -> (Store, OpenOutcome) {
-        let (store, outcome) = Store::open(self.setup_in(dir, self.world.log_range())).unwrap();
+        let (store, outcome) =
+            Store::open_with(self.setup_in(dir, self.world.log_range())).unwrap();
         self.world.replay(&store);
         self.check(&store);
         (store, outcome)
@@ -150,7 +151,7 @@ fn snapshot_installs_into_another_sled_store() {
     let (store, _) = fixture.open();
     let (path, header) = store.write_snapshot().unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let (other, _) = Store::open(fixture.setup_in(dir.path(), LogRange::default())).unwrap();
+    let (other, _) = Store::open_with(fixture.setup_in(dir.path(), LogRange::default())).unwrap();
     // Opening already loaded the snapshot from the shared disk. Install it again anyway.
     assert_eq!(other.install_snapshot(&path).unwrap(), header);
     fixture.check(&other);

@@ -17,8 +17,8 @@ use hstore_core::reply::Outcome;
 use hstore_core::version::ClusterVersion;
 
 use super::super::{
-    ApplyItem, LogRange, OpenOutcome, Progress, RebuildReason, Store, StoreFault, StoreOptions,
-    StoreSetup,
+    ApplyItem, LogRange, OpenOutcome, Progress, RebuildReason, Store, StoreConfig, StoreFault,
+    StoreOptions,
 };
 use super::model::Model;
 use crate::disk::memory::MemoryDisk;
@@ -216,8 +216,8 @@ impl World {
         names.iter().map(|it| open(it).len().unwrap()).collect()
     }
 
-    pub(super) fn setup(&self) -> StoreSetup {
-        StoreSetup {
+    pub(super) fn setup(&self) -> StoreConfig {
+        StoreConfig {
             log: self.log_range(),
             ..setup(self.options, self.engines.clone(), self.disk.clone())
         }
@@ -235,7 +235,7 @@ impl World {
 
     /// Opens the store and replays the unapplied entries, as a node does.
     pub(super) fn open(&mut self) -> OpenOutcome {
-        let (store, outcome) = Store::open(self.setup()).unwrap();
+        let (store, outcome) = Store::open_with(self.setup()).unwrap();
         self.replay(&store);
         self.store = Some(store);
         outcome
@@ -345,9 +345,13 @@ pub(super) fn setup(
     options: StoreOptions,
     engines: Arc<dyn EngineSource>,
     disk: Arc<dyn Disk>,
-) -> StoreSetup {
-    StoreSetup {
-        options,
+) -> StoreConfig {
+    StoreConfig {
+        cache_bytes: options.cache_bytes,
+        recent_bytes_max: options.recent_bytes_max,
+        block_bytes: options.block_bytes,
+        // Tests with small blocks fill several segments with little data.
+        segment_bytes: (options.block_bytes as u64).clamp(256, 16 << 10).pow(2) / 8,
         cluster_id: CLUSTER,
         engines,
         disk,
