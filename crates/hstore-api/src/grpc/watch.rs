@@ -9,6 +9,7 @@
 //! - A session ends with an explanatory error, unless the client resets the stream.
 //! - Once its user has lost access, a session sends only the cancellations of its watches, and ends.
 
+mod accounting;
 mod codec;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -41,6 +42,7 @@ use tonic::codegen::http;
 use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstDecoder;
 
+use self::accounting::Accounting;
 use self::codec::{EventBatch, WatchMessage};
 use super::budget::{MESSAGE_OVERHEAD_BYTES, MessageBody};
 use super::call::{CallContext, Connection, Credentials, await_leader, connection, leader_lost};
@@ -177,11 +179,10 @@ struct WatchSession {
     ready: VecDeque<WatchMessage>,
 }
 
-/// The memory charge and the meter of one watch.
-struct Accounting {
-    _charge: Charge,
-    meter: Box<Meter>,
-    start: Revision,
+impl Drop for WatchSession {
+    fn drop(&mut self) {
+        accounting::release(std::mem::take(&mut self.created));
+    }
 }
 
 impl WatchSession {
@@ -196,6 +197,8 @@ impl WatchSession {
 
     /// Returns the next response, handling client requests while it waits.
     async fn next(&mut self) -> Result<WatchMessage, Status> {
+        // A long backlog must not keep the thread from other calls.
+        tokio::task::consume_budget().await;
         loop {
             if let Some(response) = self.ready.pop_front() {
                 return Ok(response);

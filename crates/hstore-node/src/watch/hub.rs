@@ -2,8 +2,8 @@
 //!
 //! All operations are short and in memory. The tail and catch-up tasks read history and pass it in.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, MutexGuard};
 
 use hstore_core::id::Revision;
 use hstore_core::injected_bugs::{self, Bug};
@@ -18,9 +18,14 @@ use crate::error::NodeError;
 use crate::status::WatchStatus;
 use crate::sync::Mutex;
 
+/// The number of watchers that closing a stream removes at once. Many streams may close together.
+const CLOSE_SLICE_LEN: usize = 8;
+
 /// The watches of a node.
 pub(crate) struct Hub {
     state: Mutex<State>,
+    /// Held while waiting for `state`, so that a sweep cannot retake it ahead of another thread.
+    queue: Mutex<()>,
     store: Arc<Store>,
     limits: WatchLimits,
     queued_bytes: Arc<AtomicUsize>,
@@ -32,12 +37,18 @@ impl Hub {
     pub(crate) fn new(store: Arc<Store>, limits: WatchLimits) -> Hub {
         Hub {
             state: Mutex::default(),
+            queue: Mutex::default(),
             store,
             limits,
             queued_bytes: Arc::default(),
             wake_tail: Notify::new(),
             wake_catch_up: Notify::new(),
         }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        let _next = self.queue.lock();
+        self.state.lock()
     }
 
     pub(super) fn limits(&self) -> &WatchLimits {
@@ -51,7 +62,7 @@ impl Hub {
 
     /// Opens a stream and returns its ID and outbox. Fails if there are too many streams.
     pub(super) fn open_stream(&self) -> Result<(u64, Arc<Outbox>), NodeError> {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         if state.streams.len() >= self.limits.streams_max {
             return Err(NodeError::Overloaded);
         }
@@ -65,28 +76,31 @@ impl Hub {
         Ok((id, outbox))
     }
 
-    /// Closes a stream and removes its watches.
+    /// Closes a stream and begins to remove its watches.
     pub(super) fn close_stream(&self, stream: u64) {
-        let mut state = self.state.lock();
-        let Some(ids) = state.streams.get(&stream).map(|stream| stream.ids.clone()) else {
-            return;
-        };
-        for key in ids.into_values() {
-            state.remove(key);
-        }
+        let mut state = self.lock();
         state.progress_requests.remove(&stream);
-        if let Some(stream) = state.streams.remove(&stream) {
+        let closed = state.streams.remove(&stream);
+        state.sweeps.closed.insert(stream);
+        state.sweep_closed(CLOSE_SLICE_LEN);
+        if !state.sweeps.closed.is_empty() {
+            self.wake_tail.notify_one();
+        }
+        drop(state);
+        if let Some(stream) = closed {
             stream.outbox.close();
         }
     }
 
     /// Creates a watch and queues the confirmation or rejection on its stream.
     pub(super) fn create(&self, stream: u64, request: WatchRequest) {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         self.recheck_permissions(&mut state);
         // Read under the lock, so that no later revision is missed.
         let revision = self.store.revision();
         let compacted = self.store.compacted();
+        // The old watches of a client that reconnects must not count against its new ones.
+        state.sweep_closed(1);
         let watches = state.watchers.len();
         let auth = state.auth.clone();
         let Some(entry) = state.streams.get_mut(&stream) else {
@@ -128,7 +142,7 @@ impl Hub {
 
     /// Cancels a watch, if it exists.
     pub(super) fn cancel(&self, stream: u64, id: WatchId) {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         let entry = state.streams.get(&stream);
         if let Some(&key) = entry.and_then(|entry| entry.ids.get(&id)) {
             state.cancel(key, CancelReason::Requested, self.store.revision());
@@ -138,7 +152,7 @@ impl Hub {
     /// Requests a progress notification, which is sent once all of the stream's watches have caught
     /// up.
     pub(super) fn request_progress(&self, stream: u64) {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         // Without a watch there is no progress, as in etcd.
         let entry = state.streams.get(&stream);
         if entry.is_some_and(|entry| !entry.ids.is_empty()) {
@@ -151,7 +165,7 @@ impl Hub {
 
     /// Resumes blocked watchers whose queues have capacity again.
     pub(super) fn resume(&self, watchers: &[WatcherKey]) {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         let revision = self.store.revision();
         for key in watchers {
             state.resume(*key, revision);
@@ -162,7 +176,7 @@ impl Hub {
     }
 
     pub(crate) fn has_watchers(&self) -> bool {
-        !self.state.lock().watchers.is_empty()
+        !self.lock().watchers.is_empty()
     }
 
     /// Cancels watches that lost read permission, if permissions have changed since the last call.
@@ -176,19 +190,38 @@ impl Hub {
             return;
         }
         let revision = self.store.revision();
+        state.auth = Some(auth);
         if !injected_bugs::is_enabled(Bug::WatchOutlivesItsRights) {
-            for (key, refusal) in state.denied(&auth) {
-                state.cancel(key, CancelReason::Denied(refusal), revision);
+            state.sweeps.permissions = Some(WatcherKey::default());
+            state.sweep_permissions(self.limits.slice_len, revision);
+            if state.sweeps.permissions.is_some() {
+                self.wake_tail.notify_one();
             }
         }
-        state.auth = Some(auth);
+    }
+
+    pub(super) fn has_sweeps(&self) -> bool {
+        !self.lock().sweeps.is_empty()
+    }
+
+    /// Advances the unfinished sweeps by one slice. Returns false if there were none.
+    pub(super) fn sweep(&self) -> bool {
+        let mut state = self.lock();
+        let has_sweeps = !state.sweeps.is_empty();
+        if has_sweeps {
+            state.sweep(self.limits.slice_len, self.store.revision());
+        }
+        has_sweeps
     }
 
     /// Returns the revision that the tail must read next, or `None` if all live watchers are up to
-    /// date.
+    /// date or the last chunk is still being published.
     pub(super) fn next_tail_revision(&self) -> Option<Revision> {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         self.recheck_permissions(&mut state);
+        if state.sweeps.is_publishing() {
+            return None;
+        }
         let next = self.store.revision().next();
         if state.live.is_empty() {
             state.cursor = next;
@@ -202,7 +235,7 @@ impl Hub {
 
     /// Delivers the history that the tail read at `from` to the live watchers.
     pub(super) fn publish(&self, from: Revision, history: HistoryRead) {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         self.recheck_permissions(&mut state);
         // All live watchers left during the read, and the cursor skipped ahead.
         if state.cursor != from {
@@ -210,30 +243,28 @@ impl Hub {
         }
         match history {
             HistoryRead::Stretch(chunk) => state.publish(chunk),
-            HistoryRead::Compacted(compacted) => {
-                state.skip_compacted(compacted, self.store.revision());
-            }
+            HistoryRead::Compacted(compacted) => state.skip_compacted(compacted),
         }
-        state.report_progress();
+        state.sweep(self.limits.slice_len, self.store.revision());
     }
 
     /// Returns the largest number of watchers of one event in the last chunk, and resets it.
     pub(super) fn take_fan_out(&self) -> usize {
-        std::mem::take(&mut self.state.lock().fan_out)
+        std::mem::take(&mut self.lock().fan_out)
     }
 
     pub(super) fn next_catch_up(&self) -> Option<CatchUpBatch> {
-        self.state.lock().next_catch_up()
+        self.lock().next_catch_up()
     }
 
     /// Gives the next watcher its turn after the read for `batch` has failed.
     pub(super) fn postpone(&self, batch: &CatchUpBatch) {
-        self.state.lock().postpone(batch);
+        self.lock().postpone(batch);
     }
 
     /// Delivers the history read for a catch-up batch.
     pub(super) fn deliver(&self, batch: &CatchUpBatch, history: HistoryRead) {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         self.recheck_permissions(&mut state);
         let revision = self.store.revision();
         match history {
@@ -246,12 +277,14 @@ impl Hub {
 
     /// Sends periodic progress notifications to watchers that have been idle since the last call.
     pub(super) fn tick(&self) {
-        self.state.lock().tick();
+        let mut state = self.lock();
+        state.sweeps.tick.get_or_insert_default();
+        state.sweep(self.limits.slice_len, self.store.revision());
     }
 
     /// Closes all current and future streams.
     pub(crate) fn close(&self) {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         state.is_closed = true;
         for stream in state.streams.values() {
             stream.outbox.close();
@@ -260,7 +293,7 @@ impl Hub {
 
     /// Returns the number of streams, watches and queued bytes.
     pub(crate) fn stats(&self) -> WatchStatus {
-        let state = self.state.lock();
+        let state = self.lock();
         WatchStatus {
             streams: state.streams.len(),
             watches: state.watchers.len(),
@@ -271,6 +304,6 @@ impl Hub {
     /// Returns the number of index nodes visited to match events to watchers.
     #[cfg(test)]
     pub(super) fn nodes_visited(&self) -> u64 {
-        self.state.lock().nodes_visited
+        self.lock().nodes_visited
     }
 }

@@ -18,7 +18,9 @@ use super::types::WatcherKey;
 pub(super) struct WatcherIndex {
     single: BTreeMap<Bytes, u64>,
     spans: IntervalTree,
-    watchers: BTreeMap<u64, BTreeSet<WatcherKey>>,
+    /// One set for all ranges, because most have a single watcher.
+    watchers: BTreeSet<(u64, WatcherKey)>,
+    counts: BTreeMap<u64, usize>,
     next_id: u64,
 }
 
@@ -34,7 +36,7 @@ impl WatcherIndex {
             Some((start, end)) => self.spans.insert(start, end, new_id),
         };
         self.next_id += u64::from(id == new_id);
-        self.watchers.entry(id).or_default().insert(watcher);
+        *self.counts.entry(id).or_default() += usize::from(self.watchers.insert((id, watcher)));
     }
 
     pub(super) fn remove(&mut self, keys: &KeyRange, watcher: WatcherKey) {
@@ -46,14 +48,14 @@ impl WatcherIndex {
         let Some(id) = id else {
             return;
         };
-        let Some(watchers) = self.watchers.get_mut(&id) else {
+        let Some(count) = self.counts.get_mut(&id) else {
             return;
         };
-        watchers.remove(&watcher);
-        if !watchers.is_empty() {
+        *count -= usize::from(self.watchers.remove(&(id, watcher)));
+        if *count > 0 {
             return;
         }
-        self.watchers.remove(&id);
+        self.counts.remove(&id);
         match span {
             None => {
                 self.single.remove(keys.start());
@@ -73,11 +75,16 @@ impl WatcherIndex {
 
     /// Returns the number of watchers of a range.
     pub(super) fn watcher_count(&self, id: u64) -> usize {
-        self.watchers.get(&id).map_or(0, BTreeSet::len)
+        self.counts.get(&id).copied().unwrap_or(0)
     }
 
-    /// Returns the watchers of a range.
-    pub(super) fn watchers(&self, id: u64) -> impl Iterator<Item = WatcherKey> + '_ {
-        self.watchers.get(&id).into_iter().flatten().copied()
+    /// Returns the watchers of a range, starting at `first`.
+    pub(super) fn watchers(
+        &self,
+        id: u64,
+        first: WatcherKey,
+    ) -> impl Iterator<Item = WatcherKey> + '_ {
+        let rest = self.watchers.range((id, first)..);
+        rest.map_while(move |(range, key)| (*range == id).then_some(*key))
     }
 }

@@ -6,8 +6,6 @@ pub(crate) struct WatchLimits {
     pub(crate) streams_max: usize,
     /// Watches per node. Further ones are rejected.
     pub(crate) watches_max: usize,
-    /// Watches per stream. Further ones are rejected.
-    pub(crate) stream_watches_max: usize,
     /// Queued event bytes per watcher. At the limit, the watcher is blocked.
     pub(crate) watch_bytes_max: usize,
     /// Queued deliveries per watcher. At the limit, the watcher is blocked.
@@ -18,21 +16,24 @@ pub(crate) struct WatchLimits {
     pub(crate) node_bytes_max: usize,
     /// The approximate amount of history read at a time.
     pub(crate) chunk_bytes: usize,
+    /// The number of watchers that a sweep visits before it yields.
+    pub(crate) slice_len: usize,
 }
 
 impl WatchLimits {
-    /// Returns the defaults with the given node-wide limits.
+    /// Derives the limits from the node-wide ones.
     pub(crate) fn new(watches_max: usize, node_bytes_max: usize) -> WatchLimits {
         WatchLimits {
-            streams_max: 16 * 1024,
+            // Waits for locks use streams too, so a small node keeps the minimum.
+            streams_max: (watches_max / 8).max(16 * 1024),
             watches_max,
-            stream_watches_max: 32 * 1024,
             watch_bytes_max: 1024 * 1024,
             watch_batches_max: 1024,
-            stream_bytes_max: 8 * 1024 * 1024,
+            stream_bytes_max: (node_bytes_max / 32).max(8 * 1024 * 1024),
             node_bytes_max,
             // Reading more than can be queued would be wasted work.
             chunk_bytes: (256 * 1024).min(node_bytes_max),
+            slice_len: 512,
         }
     }
 }

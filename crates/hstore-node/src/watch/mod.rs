@@ -12,8 +12,8 @@
 //!
 //! Invariants:
 //! - Apply never waits for watches; the tail follows the store.
-//! - A live watcher has received every event below the tail's cursor, and one that is behind every
-//!   event below its own revision.
+//! - Between fan-outs, a live watcher has received every event below the tail's cursor. One that is
+//!   behind has received every event below its own revision.
 //! - All events of a revision are in one delivery, unless the previous values are large, and the
 //!   watch allows fragments or the node's budget runs low.
 //! - Queued events are bounded per watcher, stream and node. A slow watcher only costs a later read
@@ -31,6 +31,7 @@ mod outbox;
 mod prev_kv;
 mod state;
 mod stream;
+mod sweep;
 mod tail;
 
 #[cfg(test)]

@@ -16,11 +16,18 @@ use hstore_core::record::Record;
 use tokio::sync::Notify;
 
 use super::limits::WatchLimits;
+use super::sweep::slice;
 use super::types::{Delivery, Event, WatcherKey};
 use crate::sync::Mutex;
 
 /// The memory used by an event in addition to its key and value.
 const EVENT_OVERHEAD_BYTES: usize = size_of::<Event>() + 64;
+
+/// The number of watchers that are unblocked together. If all were, most would be blocked again.
+const UNBLOCK_LEN: usize = 256;
+
+/// The capacity that an empty queue retains.
+const IDLE_QUEUE_LEN: usize = 64;
 
 pub(super) fn batch_bytes(events: &[Arc<Event>]) -> usize {
     events.iter().map(|event| event_bytes(event)).sum()
@@ -77,6 +84,10 @@ struct State {
     blocked: BTreeSet<WatcherKey>,
     /// Whether a watcher is blocked by the stream or node limit rather than its own.
     was_full: bool,
+    /// The round-robin position in `blocked`.
+    unblock_next: WatcherKey,
+    /// The number of deliveries to remove before more watchers are unblocked.
+    unblock_after: usize,
     /// The number of queued control messages.
     control_len: usize,
     is_closed: bool,
@@ -93,6 +104,8 @@ pub(super) struct Outbox {
 pub(super) enum PopResult {
     /// A delivery, and the watchers that its removal unblocked.
     Delivery(Delivery, Vec<WatcherKey>),
+    /// The queue is empty, and these watchers may now fill it.
+    Unblocked(Vec<WatcherKey>),
     Empty,
     Closed,
 }
@@ -133,8 +146,9 @@ impl Outbox {
         bytes: usize,
     ) -> bool {
         let mut state = self.state.lock();
-        if !self.has_capacity(&state, watcher) {
-            state.was_full |= !self.has_shared_capacity(&state);
+        let is_full = !self.has_shared_capacity(&state);
+        if is_full || !self.has_own_capacity(&state, watcher) {
+            state.was_full |= is_full;
             state.blocked.insert(watcher);
             return false;
         }
@@ -158,6 +172,10 @@ impl Outbox {
             return PopResult::Closed;
         }
         let Some(QueuedDelivery { delivery, charge }) = state.queue.pop_front() else {
+            if state.was_full && !state.blocked.is_empty() {
+                return PopResult::Unblocked(self.unblock_slice(&mut state));
+            }
+            state.queue.shrink_to(IDLE_QUEUE_LEN);
             return PopResult::Empty;
         };
         let mut unblocked = Vec::new();
@@ -179,14 +197,10 @@ impl Outbox {
             return Vec::new();
         }
         let is_half_empty = state.bytes <= self.limits.stream_bytes_max / 2;
-        if state.was_full && is_half_empty && self.has_shared_capacity(state) {
-            state.was_full = false;
-            let fits = |watcher: &WatcherKey| self.has_capacity(state, *watcher);
-            let unblocked: Vec<_> = state.blocked.iter().copied().filter(fits).collect();
-            for watcher in &unblocked {
-                state.blocked.remove(watcher);
-            }
-            return unblocked;
+        state.unblock_after = state.unblock_after.saturating_sub(1);
+        let is_due = state.was_full && state.unblock_after == 0;
+        if is_due && is_half_empty && self.has_shared_capacity(state) {
+            return self.unblock_slice(state);
         }
         let usage = state.usage.get(&watcher).copied().unwrap_or_default();
         let drained = usage.bytes <= self.limits.watch_bytes_max / 2
@@ -203,11 +217,24 @@ impl Outbox {
         vec![watcher]
     }
 
-    fn has_capacity(&self, state: &State, watcher: WatcherKey) -> bool {
+    /// Unblocks and returns the next watchers that only the shared limits had blocked.
+    fn unblock_slice(&self, state: &mut State) -> Vec<WatcherKey> {
+        let (blocked, first) = (&state.blocked, state.unblock_next);
+        let in_turn = blocked.range(first..).chain(blocked.range(..first));
+        let fits = |watcher: &WatcherKey| self.has_own_capacity(state, *watcher);
+        let (unblocked, next) = slice(in_turn.copied().filter(fits), UNBLOCK_LEN);
+        for watcher in &unblocked {
+            state.blocked.remove(watcher);
+        }
+        state.was_full = next.is_some();
+        state.unblock_next = next.unwrap_or_default();
+        state.unblock_after = next.map_or(0, |_| UNBLOCK_LEN / 2);
+        unblocked
+    }
+
+    fn has_own_capacity(&self, state: &State, watcher: WatcherKey) -> bool {
         let usage = state.usage.get(&watcher).copied().unwrap_or_default();
-        let own = usage.bytes < self.limits.watch_bytes_max
-            && usage.batches < self.limits.watch_batches_max;
-        own && self.has_shared_capacity(state)
+        usage.bytes < self.limits.watch_bytes_max && usage.batches < self.limits.watch_batches_max
     }
 
     fn has_shared_capacity(&self, state: &State) -> bool {

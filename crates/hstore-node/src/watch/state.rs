@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A watcher is in exactly one state: in `live` (all events below `max(cursor, from)` were
 //!   queued), in `behind` (all events below `from` were queued), or blocked (like behind, but
-//!   tracked by its outbox).
+//!   tracked by its outbox). For a live watcher, an unfinished sweep counts as done.
 //! - `cursor` never exceeds the store's next revision.
 //! - A removed watcher is in none of these sets.
 //! - A stream's `lagging` is the number of its watchers that are not live.
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use hstore_core::auth::{Auth, AuthRefusal};
+use hstore_core::auth::Auth;
 use hstore_core::id::Revision;
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::key::KeyRange;
@@ -22,6 +22,7 @@ use hstore_storage::store::{HistoryChunk, detach};
 use super::index::WatcherIndex;
 use super::limits::WatchLimits;
 use super::outbox::{Outbox, batch_bytes};
+use super::sweep::{FanOut, Sweeps};
 use super::types::{
     CancelReason, Delivery, Event, WatchId, WatchRefusal, WatchRequest, WatcherKey,
 };
@@ -30,10 +31,10 @@ use super::types::{
 const BATCH_WATCHERS_MAX: usize = 64;
 
 /// A batch of events that watchers can share.
-type Events = Arc<[Arc<Event>]>;
+pub(super) type Events = Arc<[Arc<Event>]>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Status {
+pub(super) enum Status {
     Live,
     Behind,
     Blocked,
@@ -41,13 +42,13 @@ enum Status {
 
 #[derive(Debug)]
 pub(super) struct Watcher {
-    id: WatchId,
+    pub(super) id: WatchId,
     request: WatchRequest,
     /// Events below this revision were already queued or were not requested.
-    from: Revision,
-    status: Status,
+    pub(super) from: Revision,
+    pub(super) status: Status,
     /// Whether the watcher has had no events since the last tick.
-    is_idle: bool,
+    pub(super) is_idle: bool,
 }
 
 pub(super) struct Stream {
@@ -56,8 +57,9 @@ pub(super) struct Stream {
     next_id: WatchId,
     /// The number of watchers that are not live.
     lagging: usize,
-    /// Progress notifications wait until the cursor reaches this revision, where a watch starts.
-    not_before: Revision,
+    /// The starts of the watchers that became live ahead of the cursor. Progress notifications wait
+    /// until it reaches them.
+    ahead: BTreeSet<(Revision, WatcherKey)>,
 }
 
 /// All streams and watchers of a node.
@@ -72,11 +74,12 @@ pub(super) struct State {
     /// The round-robin position in `behind` where the next catch-up batch starts.
     catch_up_cursor: Option<(Revision, WatcherKey)>,
     /// Watchers that requested periodic progress notifications.
-    periodic: BTreeSet<WatcherKey>,
+    pub(super) periodic: BTreeSet<WatcherKey>,
+    pub(super) sweeps: Sweeps,
     /// Streams that requested progress, with the revision that the notification must cover.
     pub(super) progress_requests: BTreeMap<u64, Revision>,
     next_number: u64,
-    /// The permissions that the watchers were last checked against, if any.
+    /// The permissions that the watchers are checked against, if any.
     pub(super) auth: Option<Arc<Auth>>,
     pub(super) is_closed: bool,
     pub(super) nodes_visited: u64,
@@ -101,7 +104,7 @@ impl Stream {
             ids: BTreeMap::new(),
             next_id: 0,
             lagging: 0,
-            not_before: Revision(0),
+            ahead: BTreeSet::new(),
         }
     }
 
@@ -117,10 +120,6 @@ impl Stream {
         }
         if matches!(&request.keys, KeyRange::Span { start, end } if end <= start) {
             return Err(WatchRefusal::EmptyRange);
-        }
-        let max = limits.stream_watches_max;
-        if self.ids.len() >= max {
-            return Err(WatchRefusal::TooMany { max });
         }
         let max = limits.watches_max;
         if watches >= max {
@@ -176,14 +175,12 @@ impl State {
         self.attach(key, revision);
     }
 
-    /// Returns the watchers that lack read permission, with the reason.
-    pub(super) fn denied(&self, auth: &Auth) -> Vec<(WatcherKey, AuthRefusal)> {
-        let denied = self.watchers.iter().filter_map(|(key, watcher)| {
-            let WatchRequest { author, keys, .. } = &watcher.request;
-            let refusal = auth.check_read(author, keys).err()?;
-            Some((*key, refusal))
-        });
-        denied.collect()
+    pub(super) fn cancel_if_denied(&mut self, key: WatcherKey, revision: Revision) {
+        if let (Some(auth), Some(Watcher { request, .. })) = (&self.auth, self.watchers.get(&key))
+            && let Err(refusal) = auth.check_read(&request.author, &request.keys)
+        {
+            self.cancel(key, CancelReason::Denied(refusal), revision);
+        }
     }
 
     /// Resumes a watcher if it is blocked.
@@ -194,17 +191,9 @@ impl State {
         }
     }
 
-    /// Moves the cursor past compacted history, canceling the live watchers that still needed it.
-    pub(super) fn skip_compacted(&mut self, compacted: Revision, revision: Revision) {
-        let lost: Vec<WatcherKey> = self
-            .watchers
-            .iter()
-            .filter(|(_, watcher)| watcher.status == Status::Live && watcher.from < compacted)
-            .map(|(key, _)| *key)
-            .collect();
-        for key in lost {
-            self.cancel(key, CancelReason::Compacted { compacted }, revision);
-        }
+    /// Moves the cursor past compacted history. A sweep cancels the live watchers that needed it.
+    pub(super) fn skip_compacted(&mut self, compacted: Revision) {
+        self.sweeps.compaction = Some((compacted, WatcherKey::default()));
         self.cursor = compacted;
     }
 
@@ -223,33 +212,6 @@ impl State {
         }
     }
 
-    /// Sends periodic progress notifications to watchers that have been idle since the last call.
-    pub(super) fn tick(&mut self) {
-        let revision = Revision(self.cursor.0 - 1);
-        // A stream that is not being read gets nothing, to bound its queue. That is decided once
-        // per stream, before this call adds to the queue.
-        let mut is_drained = BTreeMap::new();
-        for key in &self.periodic {
-            let Some(watcher) = self.watchers.get_mut(key) else {
-                continue;
-            };
-            let is_current = watcher.status == Status::Live && watcher.from <= self.cursor;
-            if watcher.is_idle
-                && is_current
-                && let Some(stream) = self.streams.get(&key.stream)
-                && *is_drained
-                    .entry(key.stream)
-                    .or_insert_with(|| stream.outbox.control_len() == 0)
-            {
-                let id = Some(watcher.id);
-                stream
-                    .outbox
-                    .push_control(Delivery::Progress { id, revision });
-            }
-            watcher.is_idle = true;
-        }
-    }
-
     /// Moves a blocked watcher to `live` or `behind`, depending on its revision.
     fn attach(&mut self, key: WatcherKey, revision: Revision) {
         let Some(watcher) = self.watchers.get_mut(&key) else {
@@ -265,6 +227,9 @@ impl State {
             self.live.insert(&watcher.request.keys, key);
             if let Some(stream) = self.streams.get_mut(&key.stream) {
                 stream.lagging -= 1;
+                if watcher.from > self.cursor {
+                    stream.ahead.insert((watcher.from, key));
+                }
             }
         } else {
             watcher.status = Status::Behind;
@@ -273,7 +238,7 @@ impl State {
     }
 
     /// Removes a watcher from `live` or `behind`. It is blocked until it is attached again.
-    fn detach(&mut self, key: WatcherKey) {
+    pub(super) fn detach(&mut self, key: WatcherKey) {
         let Some(watcher) = self.watchers.get_mut(&key) else {
             return;
         };
@@ -282,6 +247,7 @@ impl State {
                 self.live.remove(&watcher.request.keys, key);
                 if let Some(stream) = self.streams.get_mut(&key.stream) {
                     stream.lagging += 1;
+                    stream.ahead.remove(&(watcher.from, key));
                 }
             }
             Status::Behind => {
@@ -298,7 +264,6 @@ impl State {
         let watcher = self.watchers.remove(&key)?;
         if let Some(stream) = self.streams.get_mut(&key.stream) {
             stream.lagging -= 1;
-            stream.not_before = Revision(0);
             stream.ids.remove(&watcher.id);
             stream.outbox.forget(key);
         }
@@ -323,7 +288,7 @@ impl State {
         }
     }
 
-    /// Fans out a chunk that starts at the cursor to the live watchers, and advances the cursor.
+    /// Begins the fan-out of a chunk that starts at the cursor, and advances the cursor.
     pub(super) fn publish(&mut self, chunk: HistoryChunk) {
         let from = self.cursor;
         let up_to = Revision(chunk.next.0 - 1);
@@ -345,28 +310,27 @@ impl State {
         }
         let lost = injected_bugs::is_enabled(Bug::WatchBlockedEventLost);
         let resume_at = if lost { chunk.next } else { from };
-        let mut blocked = Vec::new();
-        for (id, events) in by_range {
-            let events: Events = events.into();
-            let bytes = batch_bytes(&events);
-            let keys: Vec<WatcherKey> = self.live.watchers(id).collect();
-            for key in keys {
-                if !self.enqueue(key, &events, bytes, up_to) {
-                    blocked.push(key);
-                }
-            }
-        }
-        for key in blocked {
-            self.detach(key);
-            if let Some(watcher) = self.watchers.get_mut(&key) {
-                watcher.from = watcher.from.max(resume_at);
-            }
-        }
+        let ranges = by_range.into_iter().map(|(id, events)| (id, events.into()));
+        self.sweeps.fan_out = Some(FanOut {
+            ranges: ranges.collect(),
+            next: WatcherKey::default(),
+            up_to,
+            resume_at,
+        });
         self.cursor = chunk.next;
     }
 
     /// Queues the events that pass a watcher's filters. Returns false if there is no capacity.
-    fn enqueue(&mut self, key: WatcherKey, events: &Events, bytes: usize, up_to: Revision) -> bool {
+    pub(super) fn enqueue(
+        &mut self,
+        key: WatcherKey,
+        events: &Events,
+        bytes: usize,
+        up_to: Revision,
+    ) -> bool {
+        if self.sweeps.permissions.is_some() {
+            self.cancel_if_denied(key, up_to);
+        }
         let (Some(watcher), Some(stream)) =
             (self.watchers.get_mut(&key), self.streams.get(&key.stream))
         else {
@@ -485,10 +449,13 @@ impl State {
 
     /// Responds to the progress requests of streams that have caught up.
     pub(super) fn report_progress(&mut self) {
+        if self.sweeps.is_publishing() {
+            return;
+        }
         let cursor = self.cursor;
         // Retains the requests that cannot be served yet.
         self.progress_requests.retain(|number, requested_at| {
-            let Some(stream) = self.streams.get_mut(number) else {
+            let Some(stream) = self.streams.get(number) else {
                 return true;
             };
             if stream.ids.is_empty() {
@@ -496,13 +463,8 @@ impl State {
             }
             let is_lagging =
                 stream.lagging > 0 && !injected_bugs::is_enabled(Bug::WatchProgressTooEarly);
-            if is_lagging || cursor < stream.not_before || cursor <= *requested_at {
-                return true;
-            }
-            let watchers = stream.ids.values().filter_map(|key| self.watchers.get(key));
-            let latest_start = watchers.map(|watcher| watcher.from).max();
-            stream.not_before = latest_start.unwrap_or(cursor);
-            if stream.not_before > cursor {
+            let is_ahead = stream.ahead.last().is_some_and(|(from, _)| *from > cursor);
+            if is_lagging || is_ahead || cursor <= *requested_at {
                 return true;
             }
             stream.outbox.push_control(Delivery::Progress {

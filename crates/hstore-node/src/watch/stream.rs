@@ -91,6 +91,10 @@ impl WatchStream {
             match self.outbox.pop() {
                 PopResult::Closed => return Err(NodeError::ShuttingDown),
                 PopResult::Empty => self.outbox.notified().await,
+                PopResult::Unblocked(watchers) => {
+                    self.hub.resume(&watchers);
+                    tokio::task::yield_now().await;
+                }
                 PopResult::Delivery(delivery, unblocked) => {
                     if !unblocked.is_empty() {
                         self.hub.resume(&unblocked);

@@ -39,7 +39,8 @@ pub(crate) async fn run_tail(
     let mut tick = pin!(sleep_until(Instant::now() + progress_interval));
     loop {
         applied.mark_unchanged();
-        while tail_step(&hub, &history).await && hub.next_tail_revision().is_some() {
+        let has_work = || hub.has_sweeps() || hub.next_tail_revision().is_some();
+        while tail_step(&hub, &history).await && has_work() {
             tokio::task::yield_now().await;
         }
         let has_watchers = hub.has_watchers();
@@ -103,10 +104,11 @@ async fn read_ahead(
     }
 }
 
-/// Publishes one chunk of history. Returns false if the live watchers are up to date.
+/// Advances the sweeps and publishes one chunk of history. Returns false if there was no work.
 pub(super) async fn tail_step(hub: &Hub, history: &HistorySource) -> bool {
+    let has_swept = hub.sweep();
     let Some(from) = hub.next_tail_revision() else {
-        return false;
+        return has_swept;
     };
     let bytes = hub.limits().chunk_bytes;
     let read = move |store: &Store| store.changes_from(&[KeyRange::all()], from, bytes);

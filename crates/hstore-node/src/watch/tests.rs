@@ -6,6 +6,7 @@ mod limits;
 mod prev_kv;
 mod protocol;
 mod random;
+mod sweeps;
 
 use super::catch_up::catch_up_step;
 use super::tail::tail_step;

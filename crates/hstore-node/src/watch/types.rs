@@ -118,7 +118,7 @@ pub enum WatchRefusal {
     /// The start revision is negative.
     #[error("the start revision {0} is negative")]
     NegativeStart(Revision),
-    /// The stream or node has reached its watch limit.
+    /// The node has reached its watch limit.
     #[error("too many watches; the limit is {max}")]
     TooMany {
         /// The limit that was reached.
@@ -190,7 +190,7 @@ pub enum Delivery {
 }
 
 /// Identifies a watcher and its stream within the node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WatcherKey {
     pub(super) stream: u64,
     pub(super) number: u64,

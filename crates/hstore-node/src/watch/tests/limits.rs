@@ -7,14 +7,12 @@ fn rejects_streams_and_watches_over_the_limit() {
     let fixture = Fixture::with_limits(WatchLimits {
         streams_max: 2,
         watches_max: 3,
-        stream_watches_max: 2,
         ..test_limits()
     });
-    let mut first = fixture.watch(vec![live(one("a")); 3]);
+    let first = fixture.watch(vec![live(one("a")); 2]);
     let mut second = fixture.watch(vec![live(one("a")); 3]);
     assert!(WatchStream::open(&fixture.hub, fixture.history()).is_err());
     let refused = |max| format!("refused: too many watches; the limit is {max}");
-    assert_eq!(drain_text(&mut first)[2], refused(2));
     assert_eq!(drain_text(&mut second)[1..], [refused(3), refused(3)]);
     drop(first);
     second.create(live(one("a")));

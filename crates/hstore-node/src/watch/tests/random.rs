@@ -182,6 +182,7 @@ proptest! {
             stream_bytes_max: 4000,
             node_bytes_max: 8000,
             chunk_bytes: 700,
+            slice_len: 2,
             ..test_limits()
         });
         let mut clients: Vec<TestClient> = (0..3).map(|_| TestClient::new(&fixture)).collect();
