@@ -320,6 +320,11 @@ impl ConnectionSlot {
         self.state.account.get_or_init(|| Arc::clone(account));
     }
 
+    /// Returns whether the connection has an open watch stream, in any protocol.
+    pub(crate) fn is_watching(&self) -> bool {
+        self.state.account.get().is_some_and(|it| it.is_watching())
+    }
+
     /// Returns whether a request is in flight that an eviction must not interrupt.
     pub(crate) fn is_busy(&self) -> bool {
         self.state.unused_since_ms().is_none()

@@ -217,6 +217,7 @@ impl Pools {
             calls: Budget::child(&self.requests, calls, 24 * KIB),
             http: Budget::child(&self.requests, share(&self.requests, 1), 48 * KIB),
             streams: Budget::child(&self.streams, share(&self.streams, 2), 0),
+            watch_streams: Arc::default(),
             output_bytes: self.output_bytes,
         }
     }
@@ -230,6 +231,8 @@ pub(crate) struct Account {
     calls: Arc<Budget>,
     http: Arc<Budget>,
     streams: Arc<Budget>,
+    /// Each open watch stream holds a clone.
+    pub(crate) watch_streams: Arc<()>,
     /// The amount of output at which the connection's responses wait.
     pub(crate) output_bytes: usize,
 }
@@ -238,6 +241,15 @@ impl Account {
     /// Records that a request which needs credentials has been authorized.
     pub(crate) fn trust(&self) {
         self.is_trusted.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_watching(&self) -> bool {
+        Arc::strong_count(&self.watch_streams) > 1
+    }
+
+    /// Returns the number of long-lived streams at which the connection's share is used up.
+    pub(crate) fn streams_max(&self) -> u32 {
+        u32::try_from(self.streams.limit as usize / STREAM_BYTES).unwrap_or(u32::MAX)
     }
 
     pub(crate) fn is_trusted(&self) -> bool {

@@ -178,6 +178,7 @@ impl Server {
         if is_http2 {
             let client = http2::ClientContext {
                 service,
+                remote,
                 keepalive: self.keepalive,
                 slot,
                 budget,

@@ -6,13 +6,14 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use hstore_client::rustls::{self, AlertDescription, CertificateError};
 use hstore_tls::{Caller, Port, Security, Stream};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
+
+use super::warnings::Warnings;
 
 /// The HTTP/2 client preface (RFC 9113, section 3.4).
 pub(super) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -22,14 +23,11 @@ pub(super) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Each listener logs at most one failed handshake in this time.
-const WARNING_INTERVAL: Duration = Duration::from_secs(5);
-
 /// Performs the handshakes of one listener.
 pub(super) struct Handshaker {
     pub(super) security: Security,
     pub(super) port: Port,
-    warnings: Mutex<Warnings>,
+    warnings: Warnings,
 }
 
 /// A connection that is ready for its protocol.
@@ -46,7 +44,7 @@ impl Handshaker {
         Handshaker {
             security,
             port,
-            warnings: Mutex::default(),
+            warnings: Warnings::new(),
         }
     }
 
@@ -80,8 +78,7 @@ impl Handshaker {
         if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) {
             return;
         }
-        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(suppressed) = warnings.admit() {
+        if let Some(suppressed) = self.warnings.admit() {
             let port = match self.port {
                 Port::Client | Port::PlainClient => "client",
                 Port::Peer => "peer",
@@ -118,28 +115,9 @@ pub(super) fn describe(error: &io::Error) -> String {
     }
 }
 
-#[derive(Default)]
-struct Warnings {
-    last: Option<Instant>,
-    suppressed: u64,
-}
-
-impl Warnings {
-    /// Returns how many warnings were suppressed since the last one, or `None` to suppress it.
-    fn admit(&mut self) -> Option<u64> {
-        if self.last.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
-            self.suppressed += 1;
-            return None;
-        }
-        self.last = Some(Instant::now());
-        Some(std::mem::take(&mut self.suppressed))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncWriteExt as _, duplex};
-    use tokio::time::advance;
 
     use super::*;
 
@@ -170,13 +148,5 @@ mod tests {
         assert!(ours.contains("this node's certificate"), "{ours}");
         let theirs = text(CertificateError::UnknownIssuer.into());
         assert!(theirs.contains("remote end's certificate"), "{theirs}");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn warnings_are_rate_limited_and_counted() {
-        let mut warnings = Warnings::default();
-        assert_eq!([(); 3].map(|()| warnings.admit()), [Some(0), None, None]);
-        advance(WARNING_INTERVAL).await;
-        assert_eq!([(); 2].map(|()| warnings.admit()), [Some(2), None]);
     }
 }

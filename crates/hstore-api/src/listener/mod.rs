@@ -16,6 +16,7 @@ mod service;
 mod standby;
 mod unix;
 mod waiting;
+mod warnings;
 mod websocket;
 
 use std::future::Future;

@@ -20,6 +20,7 @@ mod response;
 use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -77,6 +78,7 @@ const IDLE_BUFFER_BYTES_MAX: usize = 32 * 1024;
 /// The request handler and resource accounting of one connection.
 pub(super) struct ClientContext {
     pub(super) service: Service,
+    pub(super) remote: SocketAddr,
     pub(super) keepalive: options::Keepalive,
     pub(super) slot: Arc<ConnectionSlot>,
     pub(super) budget: Arc<SendBudget>,
@@ -364,6 +366,7 @@ mod tests {
         let (api, _lifecycle) = api_context_with(|_config| {}).await;
         let client = ClientContext {
             service: Service::Node(ClientPort::new(api, ApiConfig::default(), Arc::default())),
+            remote: ([127, 0, 0, 1], 1).into(),
             keepalive: options::Keepalive::default(),
             slot: Arc::new(ConnectionSlots::new().register()),
             budget: SendBudget::new(0),
