@@ -9,6 +9,7 @@ use crate::core::{Core, Limits};
 use crate::reason::Reason;
 use crate::shared::Shared;
 use crate::stream::IncomingRequest;
+use crate::{frame, settings};
 
 /// The server side of an HTTP/2 connection.
 #[derive(Debug)]
@@ -77,6 +78,23 @@ impl Connection {
     /// Returns the size of the request data that has been received but not read.
     pub fn unread_bytes(&self) -> usize {
         self.shared.lock().unread_bytes()
+    }
+
+    /// Returns the number of streams that count against [`Limits::streams_max`].
+    #[doc(hidden)]
+    pub fn open_streams(&self) -> u32 {
+        self.shared.lock().open
+    }
+
+    /// Changes [`Limits::streams_max`], and informs the client.
+    #[doc(hidden)]
+    pub fn set_streams_max(&mut self, streams_max: u32) {
+        let mut core = self.shared.lock();
+        core.limits.streams_max = streams_max;
+        frame::put_settings(
+            &mut core.out,
+            &[(settings::MAX_CONCURRENT_STREAMS, streams_max)],
+        );
     }
 
     /// Sends a keepalive `PING`.

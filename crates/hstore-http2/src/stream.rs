@@ -185,6 +185,14 @@ impl Responder {
         }
     }
 
+    /// Returns a counter that grows while this stream only waits for its turn on the connection, or
+    /// `None` if its own window is closed.
+    #[doc(hidden)]
+    pub fn connection_progress(&self) -> Option<u64> {
+        let mut core = self.0.shared.lock();
+        (core.streams.get(self.0.stream)?.send.window > 0).then_some(core.streamed_bytes)
+    }
+
     /// Ends the response without trailers.
     pub fn send_end(&mut self) {
         let stream = self.0.stream;

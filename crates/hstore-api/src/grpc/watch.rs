@@ -134,6 +134,7 @@ impl WatchService {
         Ok(WatchSession {
             node: self.node.clone(),
             limits: self.limits,
+            _counted: Arc::clone(&connection.account.watch_streams),
             connection,
             credentials,
             requests: Streaming::new_request(ProstDecoder::default(), body, None, bytes_max),
@@ -156,6 +157,8 @@ struct WatchSession {
     node: Node,
     limits: Limits,
     connection: Arc<Connection>,
+    /// Gives the connection the write timeout of watchers.
+    _counted: Arc<()>,
     /// Retained so that the token can be verified again for each new watch.
     credentials: Credentials,
     requests: Streaming<WatchRequest>,

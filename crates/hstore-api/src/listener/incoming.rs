@@ -7,6 +7,7 @@
 //! - Unused connections cannot hold on to slots. A connection is closed if the remote end stops
 //!   reading, or if it has been idle the longest when slots run out.
 
+use std::any::Any;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -23,6 +24,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::unix;
+use super::warnings::Warnings;
 use crate::connection_limit::{ConnectionSlot, ConnectionSlots};
 use crate::descriptors::SHORTAGE;
 
@@ -34,6 +36,10 @@ const ATTEMPTS_PER_WARNING: u64 = 100;
 
 /// A connection is closed when a write has been blocked for this long.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// The same for a watcher. Its reads become visible only when they reopen a receive window, which
+/// can take megabytes.
+pub(super) const WATCH_WRITE_TIMEOUT: Duration = Duration::from_mins(10);
 
 const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -117,6 +123,8 @@ pub(super) struct Connection<S> {
     write_deadline: Option<Pin<Box<Sleep>>>,
     /// Whether the last write blocked.
     stalled: bool,
+    /// Whether the write timeout has passed, and the socket has taken every write since.
+    is_overdue: bool,
     slot: Arc<ConnectionSlot>,
     thread: ConnectionThread,
 }
@@ -168,6 +176,7 @@ async fn accept_next<L: Listen>(
                     remote,
                     write_deadline: None,
                     stalled: false,
+                    is_overdue: false,
                     slot: Arc::new(slots.register()),
                     thread,
                 };
@@ -207,39 +216,67 @@ impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
     }
 }
 
-impl<S> Connection<S> {
-    /// Turns a write that has been pending for `WRITE_TIMEOUT` into an error.
+impl<S: 'static> Connection<S> {
+    /// Turns a pending write of `bytes` into an error if the remote end has stopped reading.
     fn check_write_timeout(
         &mut self,
         written: Poll<io::Result<usize>>,
+        bytes: &[u8],
         context: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
+        static WARNINGS: Warnings = Warnings::new();
         if written.is_ready() {
-            self.stalled = false;
+            (self.stalled, self.is_overdue) = (false, false);
             return written;
         }
+        let is_watching = self.slot.is_watching();
+        let timeout = if is_watching {
+            WATCH_WRITE_TIMEOUT
+        } else {
+            WRITE_TIMEOUT
+        };
         let deadline = self
             .write_deadline
-            .get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
+            .get_or_insert_with(|| Box::pin(sleep(timeout)));
         if !self.stalled {
             self.stalled = true;
-            deadline.as_mut().reset(Instant::now() + WRITE_TIMEOUT);
+            deadline.as_mut().reset(Instant::now() + timeout);
         }
-        deadline.as_mut().poll(context).map(|()| {
-            tracing::debug!(from = %self.remote, "write timed out: remote end is not reading");
-            Err(io::ErrorKind::TimedOut.into())
-        })
+        let has_expired = deadline.as_mut().poll(context).is_ready();
+        if is_watching
+            && (has_expired || self.is_overdue)
+            && let Some(written) = self.write_unready(bytes)
+        {
+            (self.stalled, self.is_overdue) = (false, true);
+            return Poll::Ready(Ok(written));
+        }
+        self.is_overdue = false;
+        if !has_expired {
+            return Poll::Pending;
+        }
+        if let Some(suppressed) = WARNINGS.admit() {
+            let remote = self.remote;
+            tracing::warn!(%remote, ?timeout, suppressed, "closing a connection that is not read");
+        }
+        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+    }
+
+    /// Writes into the space that acknowledged bytes have freed. The kernel reports a socket as
+    /// writable only once a third of its buffer is free.
+    fn write_unready(&self, bytes: &[u8]) -> Option<usize> {
+        let socket: &TcpStream = (&self.stream as &dyn Any).downcast_ref()?;
+        rustix::io::write(socket, bytes).ok()
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
+impl<S: AsyncWrite + Unpin + 'static> AsyncWrite for Connection<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.check_write_timeout(written, context)
+        self.check_write_timeout(written, bytes, context)
     }
 
     fn poll_write_vectored(
@@ -248,7 +285,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        self.check_write_timeout(written, context)
+        let first = slices.iter().find(|slice| !slice.is_empty());
+        self.check_write_timeout(written, first.map_or(&[], |slice| slice), context)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -274,6 +312,7 @@ mod tests {
 
     use super::*;
     use crate::connection_limit::Capacity;
+    use crate::memory::Pools;
     use crate::testing::{bind, within};
 
     #[tokio::test]
@@ -303,6 +342,7 @@ mod tests {
             remote: SocketAddr::from(([127, 0, 0, 1], 1)),
             write_deadline: None,
             stalled: false,
+            is_overdue: false,
             slot: Arc::new(ConnectionSlots::new().register()),
             thread: ConnectionThread::current(),
         };
@@ -316,6 +356,29 @@ mod tests {
         let error = connection.write_all(&[0; 9]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         assert_eq!(started_at.elapsed().as_secs(), WRITE_TIMEOUT.as_secs());
+    }
+
+    #[tokio::test]
+    async fn watcher_is_served_while_it_frees_any_of_the_socket_buffer() {
+        // Unlike TCP, a Unix socket frees its buffer at the moment of the read.
+        let (server, mut client) = std::os::unix::net::UnixStream::pair().unwrap();
+        server.set_nonblocking(true).unwrap();
+        let (listener, address) = bind().await;
+        let _replaced = TcpStream::connect(address).await.unwrap();
+        let mut connection = accept_next(&listener, &ConnectionSlots::new()).await;
+        connection.stream = TcpStream::from_std(std::os::fd::OwnedFd::from(server).into()).unwrap();
+        let account = Arc::new(Pools::new(None, 0).account());
+        connection.slot.set_account(&account);
+        let _watch = Arc::clone(&account.watch_streams);
+        tokio::time::pause();
+        let mut writing = pin!(async { while connection.write_all(&[0; 1024]).await.is_ok() {} });
+        for _ in 0..8 {
+            timeout(WATCH_WRITE_TIMEOUT / 2, &mut writing)
+                .await
+                .unwrap_err();
+            io::Read::read_exact(&mut client, &mut [0; 2048]).unwrap();
+        }
+        timeout(3 * WATCH_WRITE_TIMEOUT, writing).await.unwrap();
     }
 
     #[tokio::test]

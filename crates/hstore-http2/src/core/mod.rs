@@ -64,7 +64,7 @@ pub(crate) struct Core {
     block: Option<PartialBlock>,
     pub(crate) streams: StreamTable,
     /// The number of streams that are not closed.
-    open: u32,
+    pub(crate) open: u32,
     /// The highest stream ID that the client has opened.
     last_stream: u32,
     /// The stream ID sent in the final `GOAWAY`. Higher streams are ignored.
@@ -84,6 +84,8 @@ pub(crate) struct Core {
     recv_window: i64,
     consumed: u32,
     pub(crate) send_window: i64,
+    /// The total size of the streamed response data.
+    pub(crate) streamed_bytes: u64,
     /// Streams waiting for connection-level send capacity, in FIFO order.
     pub(crate) waiting: VecDeque<u32>,
     /// The number of streams that were woken for send capacity and have not polled since.
@@ -146,6 +148,7 @@ impl Core {
             recv_window: i64::from(settings::WINDOW_BYTES + increment),
             consumed: 0,
             send_window: i64::from(settings::WINDOW_BYTES),
+            streamed_bytes: 0,
             waiting: VecDeque::new(),
             notified: 0,
             out,

@@ -159,6 +159,7 @@ impl Core {
         entry.send.is_ended = end_stream;
         entry.send.window -= data.len() as i64;
         self.send_window -= data.len() as i64;
+        self.streamed_bytes += data.len() as u64;
         loop {
             let len = data.len().min(bytes_max);
             let is_end = end_stream && len == data.len();

@@ -27,3 +27,4 @@ mod traces;
 mod user_limits;
 mod watch;
 mod watch_errors;
+mod watch_streams;

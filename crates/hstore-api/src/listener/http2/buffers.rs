@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::listener::warnings::Warnings;
 use crate::memory::{Account, Charge, Purpose};
 
 /// How often a paused connection tries again, and for how long.
@@ -88,7 +89,12 @@ impl Buffers {
 }
 
 fn over_budget() -> io::Error {
-    io::Error::other("the connection's buffers exceed the memory budget")
+    static WARNINGS: Warnings = Warnings::new();
+    let cause = "the connection's buffers exceed the memory budget";
+    if let Some(suppressed) = WARNINGS.admit() {
+        tracing::warn!(cause, suppressed, "closing a connection");
+    }
+    io::Error::other(cause)
 }
 
 #[cfg(test)]

@@ -9,9 +9,8 @@ use std::task::Poll;
 use bytes::Bytes;
 use hstore_http2::{IncomingRequest, encode_headers};
 
-use super::response;
+use super::{ClientContext, response};
 use crate::grpc::framing::{ok_headers, ok_trailers};
-use crate::listener::send_budget::SendBudget;
 use crate::web::FastCall;
 
 /// The encoded headers of a successful response.
@@ -23,10 +22,10 @@ static OK_TRAILERS: LazyLock<Bytes> = LazyLock::new(|| encode_headers(None, &ok_
 /// Runs the call and sends its response, unless the client cancels it.
 pub(super) fn serve(
     call: FastCall,
-    budget: &Arc<SendBudget>,
+    client: &Arc<ClientContext>,
     request: IncomingRequest,
 ) -> impl Future<Output = ()> + use<> {
-    let budget = Arc::clone(budget);
+    let client = Arc::clone(client);
     let mut responder = request.into_responder();
     async move {
         let result = {
@@ -53,6 +52,6 @@ pub(super) fn serve(
             return outcome.record_sent(bytes);
         }
         // Errors and responses blocked by flow control are sent frame by frame.
-        response::send(outcome.into_response(), responder, false, budget).await;
+        response::send(outcome.into_response(), responder, false, client).await;
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use hstore_http2::Connection;
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::listener::incoming::WATCH_WRITE_TIMEOUT;
 use crate::options;
 
 /// A timer for the next ping or, while a ping is pending, for its timeout.
@@ -14,6 +15,8 @@ pub(super) struct Keepalive {
     interval: Duration,
     timeout: Duration,
     ping_pending: bool,
+    /// Until this time, a ping may be queued behind the events that a watcher is reading.
+    backlog_until: Option<Instant>,
     timer: Pin<Box<Sleep>>,
 }
 
@@ -25,6 +28,7 @@ impl Keepalive {
             interval,
             timeout: settings.timeout,
             ping_pending: false,
+            backlog_until: None,
             timer: Box::pin(sleep(interval)),
         })
     }
@@ -35,7 +39,8 @@ impl Keepalive {
     }
 
     /// Restarts the timer. While writes are blocked, the client cannot receive a ping.
-    pub(super) fn postpone(&mut self) {
+    pub(super) fn postpone(&mut self, is_watching: bool) {
+        self.backlog_until = is_watching.then(|| Instant::now() + WATCH_WRITE_TIMEOUT);
         self.reset_timer(if self.ping_pending {
             self.timeout
         } else {
@@ -56,7 +61,11 @@ impl Keepalive {
         }
         while self.timer.as_mut().poll(context).is_ready() {
             if self.ping_pending {
-                return Poll::Ready(());
+                let Some(deadline) = self.backlog_until.take() else {
+                    return Poll::Ready(());
+                };
+                self.timer.as_mut().reset(deadline);
+                continue;
             }
             connection.send_keepalive();
             self.ping_pending = true;
@@ -82,6 +91,16 @@ mod tests {
 
     const INTERVAL: Duration = Duration::from_secs(7);
     const TIMEOUT: Duration = Duration::from_secs(3);
+
+    #[tokio::test(start_paused = true)]
+    async fn watcher_with_a_backlog_has_longer_to_respond() {
+        let mut connection = Connection::new(LIMITS);
+        let mut keepalive = Keepalive::new(options::Keepalive::default()).unwrap();
+        let started_at = Instant::now();
+        keepalive.postpone(true);
+        poll_fn(|context| keepalive.poll_expired(&mut connection, context)).await;
+        assert_eq!(started_at.elapsed(), WATCH_WRITE_TIMEOUT);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn expires_unless_client_sends_any_frame() {

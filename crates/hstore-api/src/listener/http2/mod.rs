@@ -16,6 +16,7 @@ mod fast_path;
 mod future_pool;
 mod keepalive;
 mod response;
+mod stream_limit;
 
 use std::future::poll_fn;
 use std::io;
@@ -38,6 +39,7 @@ use tokio_util::task::TaskTracker;
 use self::buffers::Buffers;
 use self::future_pool::FuturePool;
 use self::keepalive::Keepalive;
+use self::stream_limit::StreamLimit;
 use super::send_budget::SendBudget;
 use super::service::Service;
 use crate::connection_limit::ConnectionSlot;
@@ -95,15 +97,9 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut socket = BufferedSocket::new(stream);
-    let account = client.service.account().cloned();
-    let streams_max = client.service.streams_max().unwrap_or(u32::MAX);
-    let limits = account.as_ref().map(|account| Limits {
-        out_bytes_max: account.output_bytes,
-        streams_max: streams_max.min(LIMITS.streams_max),
-        ..LIMITS
-    });
-    let mut connection = Connection::new(limits.unwrap_or(WAITING_LIMITS));
-    let mut buffers = Buffers::new(account);
+    let client = Arc::new(client);
+    let (mut connection, mut stream_limit) = StreamLimit::connect(&client);
+    let mut buffers = Buffers::new(client.service.account().cloned());
     let mut keepalive = Keepalive::new(client.keepalive);
     let mut calls = FuturePool::new();
     let mut keep_alives = FuturePool::new();
@@ -134,7 +130,7 @@ where
             if let Some(timer) = &mut keepalive {
                 // The write timeout covers a client that is not reading.
                 if socket.is_write_blocked() || !has_room {
-                    timer.postpone();
+                    timer.postpone(client.slot.is_watching());
                 }
                 if timer.is_ping_pending() {
                     calls.shrink();
@@ -152,7 +148,7 @@ where
                 #[cfg(test)]
                 crate::testing::TOOK_FAST_PATH.set(Some(call.is_some()));
                 match call {
-                    Some(call) => calls.push(fast_path::serve(call, &client.budget, incoming)),
+                    Some(call) => calls.push(fast_path::serve(call, &client, incoming)),
                     None if methods::Method::find(incoming.head().uri.path())
                         .is_some_and(|method| method.shape == Shape::Renewals) =>
                     {
@@ -174,6 +170,7 @@ where
             if calls.is_empty() {
                 in_flight = None;
             }
+            stream_limit.update(&mut connection, &client);
             socket.write(&mut connection, context)?;
             buffers.set_blocked(socket.is_write_blocked())?;
             if is_eof {
@@ -209,7 +206,7 @@ where
 
 /// Returns the future that handles a request outside the fast path.
 fn serve_call(
-    client: &ClientContext,
+    client: &Arc<ClientContext>,
     incoming: IncomingRequest,
 ) -> impl Future<Output = ()> + Send + use<> {
     let (head, body, responder) = incoming.into_parts();
@@ -228,10 +225,10 @@ fn serve_call(
     *request.headers_mut() = head.headers.clone();
     let response = client.service.handle(request);
     let in_flight = client.slot.begin_request();
-    let budget = Arc::clone(&client.budget);
+    let client = Arc::clone(client);
     async move {
         let _guard = in_flight;
-        response::await_and_send(response, responder, is_head, awaits_body, budget).await;
+        response::await_and_send(response, responder, is_head, awaits_body, client).await;
     }
 }
 

@@ -1,12 +1,12 @@
 //! Sends an HTTP/2 response under flow control.
 //!
 //! Invariant: data never exceeds the client's flow-control window. Blocked data counts against the
-//! [`SendBudget`] and times out after [`WRITE_TIMEOUT`].
+//! send budget and times out after [`WRITE_TIMEOUT`], or [`WATCH_WRITE_TIMEOUT`] for a watcher.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, ready};
 use std::time::{Duration, SystemTime};
 
 use bytes::{Buf as _, Bytes};
@@ -16,13 +16,15 @@ use hyper::header::{self, HeaderValue};
 use hyper::{HeaderMap, Response};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use super::super::incoming::WRITE_TIMEOUT;
-use super::super::send_budget::{SendBudget, SendPermit};
+use super::super::incoming::{WATCH_WRITE_TIMEOUT, WRITE_TIMEOUT};
+use super::super::send_budget::SendPermit;
+use super::super::warnings::Warnings;
+use super::ClientContext;
 use crate::call_metrics::MeteredBody;
 use crate::web::PendingResponse;
 
 /// A blocked response is aborted unless the client accepts this many bytes per [`WRITE_TIMEOUT`],
-/// so a slow trickle cannot keep it alive.
+/// so a slow trickle cannot keep it alive. For a watcher, any amount counts.
 const PROGRESS_BYTES_MIN: usize = 64 * 1024;
 
 /// How long a response waits for the rest of a request body that its handler did not read.
@@ -37,7 +39,7 @@ pub(super) async fn await_and_send(
     mut responder: Responder,
     is_head: bool,
     awaits_body: bool,
-    budget: Arc<SendBudget>,
+    client: Arc<ClientContext>,
 ) {
     let mut response = pin!(response);
     let result = poll_fn(|context| {
@@ -54,14 +56,14 @@ pub(super) async fn await_and_send(
         let discarded = poll_fn(|context| responder.poll_discarded(context));
         let _timed_out = timeout(DISCARD_TIMEOUT, discarded).await;
     }
-    send(response, responder, is_head, budget).await;
+    send(response, responder, is_head, client).await;
 }
 
 pub(super) async fn send(
     response: Response<MeteredBody>,
     mut responder: Responder,
     is_head: bool,
-    budget: Arc<SendBudget>,
+    client: Arc<ClientContext>,
 ) {
     let (mut head, body) = response.into_parts();
     let end_stream = is_head || body.is_end_stream();
@@ -76,7 +78,8 @@ pub(super) async fn send(
     }
     responder.send_head(head.status.as_u16(), &head.headers, end_stream);
     if !end_stream {
-        send_body(body, BodySender::new(responder, budget)).await;
+        let sender = BodySender::new(responder, client, &body);
+        send_body(body, sender).await;
     }
 }
 
@@ -86,11 +89,11 @@ async fn send_body(body: MeteredBody, mut sender: BodySender) {
     // when the window is open.
     let is_buffered = body.is_buffered();
     loop {
-        if !is_buffered && !sender.wait_for_window().await {
-            return;
-        }
         let responder = &mut sender.responder;
         let frame = poll_fn(|context| {
+            if !is_buffered && ready!(responder.poll_capacity(context)).is_none() {
+                return Poll::Ready(None);
+            }
             if let Poll::Ready(frame) = body.as_mut().poll_frame(context) {
                 return Poll::Ready(Some(frame));
             }
@@ -128,7 +131,10 @@ async fn send_body(body: MeteredBody, mut sender: BodySender) {
 /// Sends body chunks as the client's flow-control window allows.
 struct BodySender {
     responder: Responder,
-    budget: Arc<SendBudget>,
+    client: Arc<ClientContext>,
+    /// Whether the body is a stream on a connection that watches.
+    is_watcher: bool,
+    is_grpc: bool,
     /// Covers the current chunk once it is blocked. It stays in memory until all of it is sent.
     permit: Option<SendPermit>,
     /// Extended whenever `progress_bytes` reaches [`PROGRESS_BYTES_MIN`].
@@ -137,10 +143,12 @@ struct BodySender {
 }
 
 impl BodySender {
-    fn new(responder: Responder, budget: Arc<SendBudget>) -> BodySender {
+    fn new(responder: Responder, client: Arc<ClientContext>, body: &MeteredBody) -> BodySender {
         BodySender {
             responder,
-            budget,
+            is_watcher: !body.is_buffered() && client.slot.is_watching(),
+            is_grpc: !body.is_plain_http(),
+            client,
             permit: None,
             deadline: None,
             progress_bytes: 0,
@@ -165,13 +173,6 @@ impl BodySender {
         true
     }
 
-    /// Waits for the window to open. Returns `false` if the stream was closed.
-    async fn wait_for_window(&mut self) -> bool {
-        let responder = &mut self.responder;
-        let window = poll_fn(|context| responder.poll_capacity(context));
-        window.await.is_some()
-    }
-
     /// Waits for the window, sends as much as fits and returns the byte count. Returns `None` if
     /// the stream was closed, timed out or exceeded the budget.
     async fn send_partial(
@@ -180,40 +181,65 @@ impl BodySender {
         chunk_bytes: usize,
         end_stream: bool,
     ) -> Option<usize> {
-        let BodySender {
-            responder,
-            budget,
-            permit,
-            deadline,
-            ..
-        } = self;
-        let sent = poll_fn(|context| {
-            if let Poll::Ready(sent) = responder.poll_send(context, data, end_stream) {
-                return Poll::Ready(Ok(sent));
+        let timeout = if self.is_watcher {
+            WATCH_WRITE_TIMEOUT
+        } else {
+            WRITE_TIMEOUT
+        };
+        let mut seen = None;
+        poll_fn(|context| {
+            if let Poll::Ready(sent) = self.responder.poll_send(context, data, end_stream) {
+                return Poll::Ready(sent);
             }
-            if permit.is_none() {
-                *permit = budget.try_reserve(chunk_bytes);
-                if permit.is_none() {
-                    return Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM));
+            if self.permit.is_none() {
+                self.permit = self.client.budget.try_reserve(chunk_bytes);
+                if self.permit.is_none() {
+                    self.abort(
+                        Reason::ENHANCE_YOUR_CALM,
+                        "slow clients have used up the send budget",
+                    );
+                    return Poll::Ready(None);
                 }
             }
-            let deadline = deadline.get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
-            deadline
-                .as_mut()
-                .poll(context)
-                .map(|()| Err(Reason::CANCEL))
-        });
-        match sent.await {
-            Ok(sent) => sent,
-            Err(reason) => {
-                tracing::debug!(%reason, "aborting a response: the client is not reading");
-                self.responder.reset(reason);
-                None
+            let progress = self
+                .responder
+                .connection_progress()
+                .filter(|_| self.is_watcher);
+            seen = seen.or(progress);
+            let deadline = self
+                .deadline
+                .get_or_insert_with(|| Box::pin(sleep(timeout)));
+            if progress > seen {
+                seen = progress;
+                deadline.as_mut().reset(Instant::now() + timeout);
             }
+            ready!(deadline.as_mut().poll(context));
+            self.abort(Reason::CANCEL, "the client is not reading");
+            Poll::Ready(None)
+        })
+        .await
+    }
+
+    fn abort(&mut self, reason: Reason, cause: &str) {
+        static WARNINGS: Warnings = Warnings::new();
+        if let Some(suppressed) = WARNINGS.admit() {
+            tracing::warn!(remote = %self.client.remote, cause, suppressed, "aborting a response");
         }
+        // Trailers cannot follow part of a message. This is the only reset that gRPC clients report
+        // as `Unavailable`, after which they resume their watches.
+        let resumes = self.is_watcher && self.is_grpc;
+        self.responder.reset(if resumes {
+            Reason::REFUSED_STREAM
+        } else {
+            reason
+        });
     }
 
     fn record_progress(&mut self, bytes: usize) {
+        if self.is_watcher {
+            self.deadline = None;
+            return;
+        }
         self.progress_bytes += bytes;
         if let Some(deadline) = &mut self.deadline
             && self.progress_bytes >= PROGRESS_BYTES_MIN
