@@ -10,7 +10,9 @@
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Wake, Waker};
+use std::task::{Context, Poll, Wake, Waker, ready};
+
+use tokio::task::coop;
 
 /// Maximum polling rounds per call to `poll`. Some futures wake themselves on every poll once the
 /// task has used up its cooperative budget.
@@ -167,6 +169,23 @@ impl<F: Future<Output = ()>> FuturePool<F> {
             self.batch = batch;
         }
         context.waker().wake_by_ref();
+    }
+
+    /// Polls ready futures within the task's cooperative budget. Completes when the pool is empty.
+    pub(super) fn poll_until_empty(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        while !self.is_empty() {
+            if self.batch.is_empty() {
+                self.ready.take(&mut self.batch, context.waker());
+                self.batch.reverse();
+            }
+            ready!(coop::poll_proceed(context)).made_progress();
+            let Some(index) = self.batch.pop() else {
+                return Poll::Pending;
+            };
+            self.poll_one(index);
+        }
+        self.shrink();
+        Poll::Ready(())
     }
 
     fn poll_one(&mut self, index: usize) {

@@ -2,8 +2,8 @@
 //!
 //! Fast-path calls run in the connection's task. They need no other wakeups, and the responses to
 //! requests that arrived together are written together. So do lease keep-alive streams, whose
-//! messages take as little work. Every other request gets its own task, so it cannot block the
-//! connection.
+//! messages take as little work. Watch streams share a second task. Every other request gets its
+//! own, so it cannot block the connection.
 //!
 //! Invariants:
 //! - All received requests are started before any response is written, and output is written only
@@ -17,6 +17,7 @@ mod future_pool;
 mod keepalive;
 mod response;
 mod stream_limit;
+mod watch_task;
 
 use std::future::poll_fn;
 use std::io;
@@ -40,10 +41,11 @@ use self::buffers::Buffers;
 use self::future_pool::FuturePool;
 use self::keepalive::Keepalive;
 use self::stream_limit::StreamLimit;
+use self::watch_task::WatchTask;
 use super::send_budget::SendBudget;
 use super::service::Service;
 use crate::connection_limit::ConnectionSlot;
-use crate::methods::{self, Shape};
+use crate::methods::{{self, Shape}, WATCH_PATH};
 use crate::options;
 use crate::request_body::{Http2Body, RequestBody};
 
@@ -103,6 +105,7 @@ where
     let mut keepalive = Keepalive::new(client.keepalive);
     let mut calls = FuturePool::new();
     let mut keep_alives = FuturePool::new();
+    let mut watches = None;
     let mut in_flight = None;
     let mut shutdown = pin!(shutdown.cancelled_owned());
     let evicted = client.slot.eviction();
@@ -153,6 +156,10 @@ where
                         .is_some_and(|method| method.shape == Shape::Renewals) =>
                     {
                         keep_alives.push(Box::pin(serve_call(&client, incoming)));
+                    }
+                    None if incoming.head().uri.path() == WATCH_PATH => {
+                        let task = watches.get_or_insert_with(|| WatchTask::spawn(&tasks));
+                        task.push(Box::pin(serve_call(&client, incoming)));
                     }
                     None => {
                         let call = serve_call(&client, incoming);
