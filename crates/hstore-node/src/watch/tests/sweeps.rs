@@ -1,5 +1,7 @@
 //! Work on many watchers is done in slices, and is complete and ordered nonetheless.
 
+use hstore_core::auth::{AuthCommand, Principal, TokenKey};
+
 use super::*;
 
 const SLICE: usize = 10;
@@ -86,4 +88,30 @@ fn blocked_watchers_resume_in_linear_time() {
         }
     }
     assert!(reads < BLOCKED / 20, "{reads} reads");
+}
+
+#[test]
+fn event_does_not_overtake_the_check_of_permissions() {
+    let (mut fixture, _checked_first) = watched(test_limits());
+    let anonymous = |key| WatchRequest {
+        author: Principal::Nobody,
+        ..live(one(key))
+    };
+    let mut stream = fixture.watch([anonymous("idle"), anonymous("secret")]);
+    drain(&mut stream);
+    fixture.put("secret", "1");
+    let (name, user, role) = ("root".into(), "root".into(), "root".into());
+    let key = TokenKey([1; 32]);
+    let enable = [
+        AuthCommand::UserAdd {
+            name,
+            password: None,
+        },
+        AuthCommand::GrantRole { user, role },
+        AuthCommand::Enable { key },
+    ];
+    fixture.apply(enable.map(Command::Auth));
+    let seen = in_slices(&fixture, &mut stream);
+    let is_denied: Vec<_> = seen.iter().map(|text| text.contains("Denied")).collect();
+    assert_eq!(is_denied, [true, true], "{seen:?}");
 }
