@@ -30,6 +30,9 @@ pub(crate) const FAST_CALL_BYTES: usize = 2 * KIB;
 pub(crate) const CALL_BYTES: usize = 12 * KIB;
 pub(crate) const STREAM_BYTES: usize = 20 * KIB;
 
+/// A connection leaves half of the pool of streams to the others, but no more than this.
+const STREAMS_RESERVE_BYTES: usize = 128 * 1024 * KIB;
+
 /// The entries of one header in the maps that hold copies of it.
 const HEADER_BYTES: usize = 320;
 
@@ -211,12 +214,13 @@ impl Pools {
     pub(crate) fn account(&self) -> Account {
         let share = |pool: &Budget, divisor: isize| (pool.limit / divisor) as usize;
         let calls = share(&self.requests, 4).max(self.call_bytes_max);
+        let streams = share(&self.streams, 1) - share(&self.streams, 2).min(STREAMS_RESERVE_BYTES);
         Account {
             is_trusted: AtomicBool::new(false),
             anonymous: Budget::child(&self.anonymous, share(&self.anonymous, 4), 32 * KIB),
             calls: Budget::child(&self.requests, calls, 24 * KIB),
             http: Budget::child(&self.requests, share(&self.requests, 1), 48 * KIB),
-            streams: Budget::child(&self.streams, share(&self.streams, 2), 0),
+            streams: Budget::child(&self.streams, streams, 0),
             watch_streams: Arc::default(),
             output_bytes: self.output_bytes,
         }
@@ -297,6 +301,17 @@ mod tests {
         assert_eq!(exhaust(&client, Purpose::Stream).bytes(), 16 * MIB);
         drop(floods);
         assert_eq!(pools.anonymous.used.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn one_connection_may_take_most_of_a_large_pool_of_streams() {
+        let pools = Pools::new(Some(4 << 30), 0);
+        let [_first, second] = [(); 2].map(|()| {
+            let account = pools.account();
+            account.trust();
+            exhaust(&account, Purpose::Stream)
+        });
+        assert_eq!(second.bytes(), 128 * MIB);
     }
 
     #[test]
