@@ -75,7 +75,7 @@ pub(crate) const ROWS: &[Row] = &[
     row(Translated, "max-request-bytes=N max-txn-ops=N",
         "request limits, up to 32 MiB and 65,536 operations; a key can have 8 MiB"),
     row(Translated, "max-concurrent-streams=N",
-        "limits the calls of each connection, to at most 4096, and those of the whole gateway"),
+        "limits the calls of each connection, and those of the whole gateway"),
     row(Translated, "[experimental-]watch-progress-notify-interval=DURATION",
         "interval between progress notifications"),
     row(Translated, "grpc-keepalive-interval=DURATION grpc-keepalive-timeout=DURATION",
