@@ -38,6 +38,11 @@ const TOOLS: &[(&str, &str, &str)] = &[
         "Benchmark under kube-apiserver",
     ),
     ("bench-backup", "hstore-bench", "Measure the cost of backup"),
+    (
+        "bench-capacity",
+        "hstore-bench",
+        "Benchmark many leases and watches",
+    ),
     ("bench-change", "hstore-bench", "Benchmark change functions"),
     ("bench-cli", "hstore-bench", "Benchmark the command line"),
     (

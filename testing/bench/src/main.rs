@@ -11,6 +11,7 @@
 
 mod apiserver;
 mod backup_cost;
+mod capacity;
 mod change;
 mod chart;
 mod cli;
@@ -62,6 +63,9 @@ enum Task {
     BenchApiserver(apiserver::Options),
     /// Compare put latency with and without continuous backup.
     BenchBackup(backup_cost::Options),
+    /// Measure one node with many leases and watches, or the writes of idle nodes, beside etcd.
+    #[command(after_help = "No document is updated.")]
+    BenchCapacity(capacity::Options),
     /// Compare increments of one key with puts and with etcd's compare-and-swap loop.
     BenchChange(change::Options),
     /// Measure scripts, one-shot commands, import and export, beside etcdctl.
@@ -96,6 +100,7 @@ fn main() -> ExitCode {
         Task::Bench(options) => compare::run(options),
         Task::BenchApiserver(options) => apiserver::run(&options),
         Task::BenchBackup(options) => backup_cost::run(&options),
+        Task::BenchCapacity(options) => capacity::run(&options),
         Task::BenchChange(options) => change::run(&options),
         Task::BenchCli(options) => cli::run(&options),
         Task::BenchIsolation(options) => isolation::run(&options),

@@ -10,7 +10,7 @@
 
 pub(crate) mod activity;
 pub(crate) mod bulk;
-mod cgroup;
+pub(crate) mod cgroup;
 mod disk;
 mod follower;
 mod large;

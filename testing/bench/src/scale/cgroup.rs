@@ -18,14 +18,14 @@ enum Version {
     V2,
 }
 
-pub(super) struct MemoryCgroup {
+pub(crate) struct MemoryCgroup {
     path: PathBuf,
     version: Version,
 }
 
 impl MemoryCgroup {
     /// Creates a cgroup that may use `limit_bytes` of memory and no swap.
-    pub(super) fn create(limit_bytes: u64) -> Result<MemoryCgroup> {
+    pub(crate) fn create(limit_bytes: u64) -> Result<MemoryCgroup> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
         MemoryCgroup::create_in(Path::new(MOUNT), &own, limit_bytes)
     }
@@ -63,7 +63,7 @@ impl MemoryCgroup {
 
     /// Writes a script that joins the cgroup and then executes `program`. A server reads its limit
     /// when it starts, so moving it afterwards would be too late.
-    pub(super) fn write_launcher(&self, script: &Path, program: &Path) -> Result<()> {
+    pub(crate) fn write_launcher(&self, script: &Path, program: &Path) -> Result<()> {
         let quote = |path: &Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
         let (members, program) = (quote(&self.path.join("cgroup.procs")), quote(program));
         let text = format!("#!/bin/sh\necho $$ > {members} && exec {program} \"$@\"\n");
@@ -75,7 +75,7 @@ impl MemoryCgroup {
     }
 
     /// Returns whether the kernel has killed a process for exceeding the limit.
-    pub(super) fn has_oom_kills(&self) -> bool {
+    pub(crate) fn has_oom_kills(&self) -> bool {
         let name = match self.version {
             Version::V1 => "memory.oom_control",
             Version::V2 => "memory.events",
