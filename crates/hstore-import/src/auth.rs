@@ -75,7 +75,11 @@ impl EtcdAuth {
         let Some(user) = self.user.clone() else {
             return Ok(());
         };
-        let response = AuthClient::new(channel).authenticate(user).await?;
+        let response = match AuthClient::new(channel).authenticate(user).await {
+            // Authentication is disabled, so a user from the environment is not needed.
+            Err(status) if status.code() == tonic::Code::FailedPrecondition => return Ok(()),
+            response => response?,
+        };
         let token = response.into_inner().token.parse::<MetadataValue<Ascii>>();
         let mut token = token.map_err(|_not_ascii| Status::unauthenticated("malformed token"))?;
         token.set_sensitive(true);

@@ -12,7 +12,7 @@ To check a running etcd, run one of these on each member, as etcd's user:
 
 ETCD_* variables apply too, except with --pod. The check connects with the member's own URLs and
 certificates, unless you pass --endpoints URLS, --cacert, --cert or --key. With authentication,
-pass a --user with the root role. It exits with 1 if a check fails.
+pass a --user with the root role, or set HSTORE_USER. It exits with 1 if a check fails.
 
 The migration itself needs no command. Replace etcd's binary with hstore-server in the order that the
 check prints, and keep each member's flags and directory.";

@@ -195,6 +195,11 @@ fn static_pod_is_checked_with_its_own_certificates() {
         "--pod pod.json --user root --password-file password",
     );
     assert_eq!(report["rehearsal"]["auth_enabled"], true);
+    let mut command = world.command(
+        server_binary(),
+        "migrate --check --temp-dir temp --pod pod.json",
+    );
+    world.run(command.env("HSTORE_USER", "root:secret")).ok();
 
     let changed = "--cert-file old.pem --key-file old.key --peer-cert-allowed-cn other";
     let report = check(

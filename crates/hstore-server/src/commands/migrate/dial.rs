@@ -74,7 +74,7 @@ impl Dialer {
 
     pub(super) async fn connect(&self, url: &str) -> Result<EtcdMember, CommandError> {
         let connect = async |(files, tls): (TlsFiles, Option<Tls>)| {
-            EtcdMember::connect(url, &files, tls, admin_credentials::cli_auth_request()).await
+            EtcdMember::connect(url, &files, tls, admin_credentials::auth_request()).await
         };
         let first = connect(self.identities.first().cloned().unwrap_or_default()).await;
         match self.identities.get(1) {
