@@ -270,7 +270,7 @@ fn with_remedy(failure: Failure, command: &Command) -> Failure {
         ErrorCode::NoQuorum if is_linearizable_read => {
             "cannot read: no quorum. Wait if the node is still starting. Otherwise, start a \
              majority of the voters, or use --serializable for a possibly stale value. If they are \
-             lost for good, see hstore-server recover --help"
+             lost for good, hstore-cli doctor names the next step"
         }
         ErrorCode::UserEmpty => {
             "authentication required: pass --user or --cert, or set HSTORE_USER"

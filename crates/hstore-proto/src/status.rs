@@ -192,9 +192,10 @@ pub fn advice(code: ErrorCode) -> &'static str {
         ErrorCode::NotALearner => "No action is needed: the member is already a voter.",
         ErrorCode::NotForLearners => "Send the request to a voter.",
         ErrorCode::NotLeader => "Send the request to the leader.",
+        // Only `doctor` knows whether `recover` is right: during a takeover from etcd, it is not.
         ErrorCode::NoQuorum => {
-            "Wait if the node is still starting; otherwise, start enough nodes for a majority, or \
-             use hstore-server recover if they are lost for good."
+            "Wait if the node is still starting; otherwise, start enough nodes for a majority. \
+             If they are lost for good, hstore-cli doctor names the next step."
         }
         ErrorCode::OutcomeUnknown => {
             "Read the key, or the member list, to see whether the change was applied."
