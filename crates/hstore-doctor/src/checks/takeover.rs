@@ -20,8 +20,10 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         };
         let (name, help) = (&node.name, &takeover.next_step);
         if let Some(problem) = &takeover.problem {
-            let message = format!("{name} reports: {problem}");
-            findings.push(Problem.finding(Code::TakeoverProblem, &[name], message, help));
+            merge(
+                findings,
+                Problem.finding(Code::TakeoverProblem, &[name], problem, help),
+            );
         }
         let severity = match takeover.phase {
             TakeoverPhase::Complete => continue,
@@ -29,15 +31,32 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
             _ => Problem,
         };
         let message = format!("the takeover from etcd is unfinished: {takeover}");
-        match findings
-            .iter_mut()
-            .find(|it| it.message == message && it.help == *help)
-        {
-            Some(same) => same.nodes.push(name.clone()),
-            None => {
-                findings.push(severity.finding(Code::TakeoverUnfinished, &[name], message, help));
-            }
-        }
+        merge(
+            findings,
+            severity.finding(Code::TakeoverUnfinished, &[name], message, help),
+        );
+    }
+    for finding in findings
+        .iter_mut()
+        .filter(|it| it.code == Code::TakeoverProblem)
+    {
+        finding.message = format!(
+            "{} (reported by {})",
+            finding.message,
+            finding.nodes.join(", ")
+        );
+    }
+}
+
+/// Adds a finding, or only its nodes if another member has reported the same.
+fn merge(findings: &mut Vec<Finding>, new: Finding) {
+    // A problem is the same in every phase, although the members' next steps differ.
+    let is_same = |it: &&mut Finding| {
+        it.message == new.message && (it.help == new.help || it.code == Code::TakeoverProblem)
+    };
+    match findings.iter_mut().find(is_same) {
+        Some(same) => same.nodes.extend(new.nodes),
+        None => findings.push(new),
     }
 }
 

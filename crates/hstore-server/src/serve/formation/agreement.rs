@@ -97,7 +97,8 @@ impl Agreement<'_> {
             .max_by_key(|(id, _)| self.has_diverged(*id))?;
         let (one, other) = (self.own.etcd.name(one), self.own.etcd.name(other));
         Some(if self.is_undecided() {
-            undecided(one, other)
+            // `doctor` merges the reports that have the same text.
+            undecided(one.min(other), one.max(other))
         } else {
             format!(
                 "{one} and a majority of the voters disagree about etcd's data, so it does not \

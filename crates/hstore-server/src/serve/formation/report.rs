@@ -109,10 +109,12 @@ pub(super) fn running(
     unstarted: &[&Listed],
 ) -> Option<Takeover> {
     let states = || peers.iter().map(|peer| &peer.state).chain([own]);
-    let differing: Vec<_> = states()
+    let mut differing: Vec<_> = states()
         .filter(|it| it.keeps_differing_data)
         .map(|it| it.own.name.as_str())
         .collect();
+    // `doctor` merges the reports that have the same text.
+    differing.sort_unstable();
     let problem = (!differing.is_empty()).then(|| {
         format!(
             "etcd's data on {} differed from the cluster's, and is kept in {ETCD_KEPT}/",
