@@ -6,6 +6,8 @@
 
 pub mod alarm;
 pub mod auth;
+#[doc(hidden)]
+pub mod capacity;
 pub mod change;
 pub mod codec;
 pub mod command;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::outcome_log::{Label, OutcomeLog};
 use super::session::OUTCOME_BYTES_MAX;
 use crate::auth::Principal;
+use crate::capacity::{IDEMPOTENCY, Usage};
 use crate::change::{ChangeFailure, ChangeReply};
 use crate::id::LeaseTime;
 use crate::range::RangeResult;
@@ -173,8 +174,8 @@ impl IdempotencyKeys {
         self.results.expire(now);
     }
 
-    pub(super) fn usage_thousandths(&self, now: LeaseTime) -> u64 {
-        self.keys.unexpired_bytes(now) as u64 * 1000 / SHARED_BYTES_MAX as u64
+    pub(super) fn usage(&self, now: LeaseTime) -> Usage {
+        IDEMPOTENCY.usage(self.keys.unexpired_bytes(now), SHARED_BYTES_MAX)
     }
 
     pub(super) fn chunks(&self) -> Vec<Bytes> {

@@ -40,7 +40,7 @@ impl Machine {
 }
 
 /// Returns the FNV-1a hash of a user name. A name for each lease would not fit in the state.
-fn owner_id(user: &str) -> NonZeroU64 {
+pub(super) fn owner_id(user: &str) -> NonZeroU64 {
     let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     NonZeroU64::new(user.bytes().fold(0xcbf2_9ce4_8422_2325, step)).unwrap_or(NonZeroU64::MIN)
 }

@@ -79,6 +79,7 @@ mod session;
 mod state;
 mod timeline;
 mod txn;
+mod usage;
 mod view;
 mod write_options;
 mod writer;
@@ -319,7 +320,8 @@ impl Machine {
     /// Returns the used share of the capacity for idempotency keys. From 1000 on, only users with
     /// few keys can add more.
     pub fn idempotency_usage_thousandths(&self) -> u64 {
-        self.idempotency.usage_thousandths(self.lease_clock())
+        let usage = self.idempotency.usage(self.lease_clock());
+        usage.used * 1000 / usage.max
     }
 
     /// Encodes the state for a backup, which has neither the CA's keys nor the signing key.
