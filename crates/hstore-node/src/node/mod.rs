@@ -24,6 +24,7 @@ mod start;
 mod status;
 mod stop;
 mod trust;
+mod usage;
 mod write;
 
 pub use backup::Backup;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hstore_core::capacity::{self, Usage};
 use hstore_core::reply::Outcome;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
@@ -55,6 +56,8 @@ pub(crate) struct Queue {
     spare_slots: Arc<Semaphore>,
     spare_shares: Arc<ClientSemaphores>,
     tx: mpsc::Sender<PendingProposal>,
+    /// The bytes available to calls that wait for a user function. Further calls are rejected.
+    pub(super) call_bytes: Arc<Semaphore>,
     pub(crate) throttle: Arc<Throttle>,
 }
 
@@ -70,6 +73,7 @@ impl Queue {
             spare_slots: Arc::new(Semaphore::new(SPARE_SLOTS)),
             spare_shares: Arc::new(ClientSemaphores::new(SPARE_SLOTS_PER_CLIENT)),
             tx,
+            call_bytes: Arc::new(Semaphore::new(limits.bytes_max / 2)),
             throttle: Arc::default(),
         };
         (queue, rx)
@@ -267,6 +271,17 @@ impl Queue {
             return Err(NodeError::TooLarge);
         }
         Ok(u32::try_from(len).unwrap_or(u32::MAX))
+    }
+
+    pub(crate) fn usage(&self) -> [Usage; 3] {
+        let (bytes_max, calls_max) = (self.limits.bytes_max, self.limits.bytes_max / 2);
+        [
+            capacity::PENDING_WRITES.usage(self.waiting(), self.limits.proposals_max),
+            capacity::PENDING_WRITE_BYTES
+                .usage(bytes_max - self.bytes.available_permits(), bytes_max),
+            capacity::FUNCTION_CALLS
+                .usage(calls_max - self.call_bytes.available_permits(), calls_max),
+        ]
     }
 }
 

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hstore_core::capacity::{self, Usage};
 use hstore_core::machine::RESPONSE_BYTES_MAX;
 use hstore_core::reply::{Outcome, Reply};
 use hstore_storage::store::ResponseBudget as _;
@@ -56,6 +57,10 @@ impl ReplyBudget {
                 }
             });
         }
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        self.0.usage(&capacity::WRITE_RESULTS)
     }
 }
 

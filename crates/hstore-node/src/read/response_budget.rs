@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use hstore_core::capacity::{Limit, Usage};
 use hstore_storage::store::ResponseBudget;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
@@ -80,6 +81,10 @@ impl ResponsePool {
             reservation: Mutex::default(),
             is_too_large: AtomicBool::new(false),
         })
+    }
+
+    pub(crate) fn usage(&self, limit: &'static Limit) -> Usage {
+        limit.usage(self.reserved.load(Ordering::Relaxed), self.bytes_max.all)
     }
 }
 

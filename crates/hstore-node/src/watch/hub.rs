@@ -5,6 +5,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard};
 
+use hstore_core::capacity::{self, Usage};
 use hstore_core::id::Revision;
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_storage::store::{HistoryRead, Store};
@@ -305,5 +306,14 @@ impl Hub {
     #[cfg(test)]
     pub(super) fn nodes_visited(&self) -> u64 {
         self.lock().nodes_visited
+    }
+
+    pub(crate) fn usage(&self) -> [Usage; 3] {
+        let (stats, limits) = (self.stats(), &self.limits);
+        [
+            capacity::WATCHES.usage(stats.watches, limits.watches_max),
+            capacity::WATCH_STREAMS.usage(stats.streams, limits.streams_max),
+            capacity::WATCH_EVENTS.usage(stats.waiting_bytes, limits.node_bytes_max),
+        ]
     }
 }

@@ -40,8 +40,6 @@ pub(super) struct Calls {
     queue: Queue,
     tasks: Tasks,
     runner: Arc<Runner>,
-    /// The bytes available to waiting calls. Further calls are rejected as overloaded.
-    capacity: Arc<Semaphore>,
     /// The least that a call counts against the capacity, which also bounds the number of calls.
     call_bytes_min: usize,
     function_bytes_max: usize,
@@ -79,7 +77,6 @@ impl Calls {
             queue,
             tasks,
             runner: Arc::new(runner),
-            capacity: Arc::new(Semaphore::new(limits.bytes_max / 2)),
             call_bytes_min: limits.bytes_max / limits.proposals_max,
             function_bytes_max,
             state: Mutex::default(),
@@ -114,7 +111,7 @@ impl Calls {
         let reserve = |capacity: &Arc<Semaphore>| capacity.clone().try_acquire_many_owned(bytes);
         let function = self.runner.function(&input.function);
         let share = function.map(|function| reserve(&function.capacity));
-        let (Ok(total), Ok(share)) = (reserve(&self.capacity), share.transpose()) else {
+        let (Ok(total), Ok(share)) = (reserve(&self.queue.call_bytes), share.transpose()) else {
             return self.reject(pending);
         };
         let waiting = state.waiting.entry(input.key.clone()).or_insert_with(|| {

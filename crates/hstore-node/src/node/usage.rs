@@ -1,0 +1,34 @@
+//! Measures the limits that the node enforces.
+
+use hstore_core::capacity::{self, Usage};
+use hstore_core::machine::Machine;
+
+use super::Node;
+use super::backup::BACKUPS_MAX;
+use super::concurrency::CLAIMS_MAX;
+
+impl Node {
+    /// Measures the limits without blocking. Omits the replicated ones while an entry is being
+    /// applied.
+    #[doc(hidden)]
+    pub fn usage(&self) -> Vec<Usage> {
+        let (shared, store) = (&self.shared, self.shared.store());
+        let quota_bytes = shared.effective().quota_bytes.unwrap_or(0);
+        let mut all = store.try_with_machine(Machine::usage).unwrap_or_default();
+        all.extend(shared.hub.usage());
+        all.extend(shared.queue.usage());
+        all.extend([
+            capacity::QUOTA.usage(store.stats().used_bytes(), quota_bytes),
+            capacity::BACKUPS.usage(
+                BACKUPS_MAX - shared.backups.available_permits(),
+                BACKUPS_MAX,
+            ),
+            capacity::LOCK_WAITERS
+                .usage(CLAIMS_MAX - shared.claims.available_permits(), CLAIMS_MAX),
+            capacity::PENDING_READS.usage(shared.reads.waiting(), shared.config.reads_max),
+            shared.responses.usage(&capacity::RANGE_RESPONSES),
+            shared.consensus.replies.usage(),
+        ]);
+        all
+    }
+}
