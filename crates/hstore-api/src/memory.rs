@@ -14,6 +14,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicUsize, Ordering};
 
+use hstore_core::capacity::{self, Usage};
 use hstore_core::error::ErrorCode;
 use hstore_node::MemoryPlan;
 use hstore_proto::status;
@@ -224,6 +225,15 @@ impl Pools {
             watch_streams: Arc::default(),
             output_bytes: self.output_bytes,
         }
+    }
+
+    pub(crate) fn usage(&self) -> [Usage; 3] {
+        [
+            (&capacity::ANONYMOUS, &self.anonymous),
+            (&capacity::REQUESTS, &self.requests),
+            (&capacity::STREAMS, &self.streams),
+        ]
+        .map(|(limit, pool)| limit.usage(pool.used.load(Ordering::Relaxed), pool.limit))
     }
 }
 

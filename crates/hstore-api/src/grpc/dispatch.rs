@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hstore_core::capacity::Usage;
 use hstore_core::error::ErrorCode;
 use hstore_node::{Node, RequestTrace};
 use hstore_proto::status;
@@ -493,6 +494,12 @@ impl Dispatcher {
             response.extensions_mut().insert(charge);
             Ok(response)
         }))
+    }
+
+    /// Measures the node-wide limits of the pipeline.
+    pub(crate) fn usage(&self) -> impl Iterator<Item = Usage> {
+        let pools = self.shared.pools.usage();
+        pools.into_iter().chain([self.client().watch_usage()])
     }
 }
 

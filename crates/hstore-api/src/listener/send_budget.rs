@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use hstore_core::capacity::{self, Usage};
 use http_body::{Frame, SizeHint};
 use tonic::Status;
 
@@ -53,6 +54,10 @@ impl SendBudget {
             budget: Arc::clone(self),
             bytes,
         })
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        capacity::BLOCKED_RESPONSES.usage(self.bytes.load(Ordering::Relaxed), self.bytes_max)
     }
 }
 

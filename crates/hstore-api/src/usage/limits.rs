@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
+use hstore_core::capacity::{self, Usage};
 use hstore_core::error::ErrorCode;
 use hstore_core::settings::{Settings, SettingsVersion};
 use hstore_core::user_limit::UserLimit;
@@ -158,5 +159,11 @@ impl Limiter {
 
     fn limit(&self, option: &str, user: &str) -> Option<u32> {
         UserLimit::parse(self.node.options().get(option)?)?.of(user)
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        let open = |user: &str| locked(&self.watches).get(user).copied().unwrap_or(0);
+        let (options, auth) = (self.node.options(), self.node.auth());
+        capacity::USER_WATCHES.fullest_user(options.get(USER_WATCHES.name), &auth, &open)
     }
 }

@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use hstore_core::capacity;
 use hstore_node::Node;
 use hstore_proto::hstore::v1::LoadReport;
 use tokio::time::Instant;
@@ -78,6 +79,11 @@ impl Client {
         }
         self.records.fetch_add(1, Ordering::Relaxed);
         self.address.rsplit_once(':').map_or("", |(host, _)| host)
+    }
+
+    /// Measures `user-watches` on the whole node.
+    pub(crate) fn watch_usage(&self) -> capacity::Usage {
+        self.usage.limiter.usage()
     }
 }
 
