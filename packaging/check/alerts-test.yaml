@@ -13,6 +13,7 @@ tests:
       - {series: hstore_disk_free_bytes, values: 160x60 140-1x60}
       - {series: etcd_server_quota_backend_bytes, values: 100x60 100x60}
       - {series: etcd_mvcc_db_total_size_in_bytes, values: 84x60 86x60}
+      - {series: hstore_limit_usage_ratio, values: 0.79x60 0.8x60}
       - {series: hstore_disk_unhealthy, values: 0x60 1x60}
       - {series: hstore_scrub_unrepaired, values: 0x60 1x60}
       - {series: hstore_self_replacements_recent, values: 0x60 1x60}
@@ -31,7 +32,7 @@ tests:
       - {eval_time: 1h, expr: ALERTS, exp_samples: []}
       - eval_time: 2h
         expr: count(ALERTS{alertstate="firing", alertname!="HstoreClusterDown"})
-        exp_samples: [{value: 18}]
+        exp_samples: [{value: 19}]
       - eval_time: 3h
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="HstoreClusterDown"}', value: 1}]

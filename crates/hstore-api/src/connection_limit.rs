@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use hstore_core::capacity::{self, Usage};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -277,6 +278,17 @@ impl ConnectionSlots {
 
     fn table(&self) -> MutexGuard<'_, SlotTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        let (limit, max) = match self.capacity {
+            Capacity::Clients(_) | Capacity::ForwardedClients(_) => {
+                (&capacity::CLIENT_CONNECTIONS, self.capacity.regular())
+            }
+            Capacity::Peers(_) => (&capacity::PEER_CONNECTIONS, self.capacity.spare()),
+            Capacity::Metrics => (&capacity::METRICS_CONNECTIONS, self.capacity.spare()),
+        };
+        limit.usage(self.table().slots.len(), max)
     }
 }
 

@@ -121,7 +121,7 @@ impl Share {
         let (kind, max) = (self.kind, self.max());
         let remedy = match kind {
             "client" if max >= CONFIGURED.load(Relaxed) => {
-                "raise --max-connections (HSTORE_MAX_CONNECTIONS)"
+                "raise max-connections (HSTORE_MAX_CONNECTIONS)"
             }
             "client" => "raise the open file limit (LimitNOFILE)",
             _ => "find their source with `ss -tnp`",
@@ -161,6 +161,11 @@ pub fn budget_descriptors(connections_max: usize) -> impl Future<Output = ()> + 
             }
         }
     }
+}
+
+/// Returns whether [`budget_descriptors`] was called, which means that the process is one node.
+pub(crate) fn is_budgeted() -> bool {
+    OTHERS.load(Relaxed) > 0
 }
 
 fn limit() -> usize {
@@ -219,7 +224,7 @@ pub(crate) fn problems() -> impl Iterator<Item = String> {
             .warned_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        OTHERS.load(Relaxed) > 0 && warned_at.is_some_and(|at| at.elapsed() < PROBLEM_DURATION)
+        is_budgeted() && warned_at.is_some_and(|at| at.elapsed() < PROBLEM_DURATION)
     });
     reached
         .map(|share| share.describe())

@@ -101,6 +101,7 @@ codes! {
     SelfReplaced = "self_replaced", "A node has rejoined under a new ID within the last day.";
     TakeoverProblem = "takeover_problem", "A member reports a fault in its takeover from etcd.";
     TakeoverUnfinished = "takeover_unfinished", "A takeover from etcd is in progress.";
+    LimitNear = "limit_near", "At least 80% of a limit is used.";
 }
 
 /// A diagnosed problem and its suggested fix.

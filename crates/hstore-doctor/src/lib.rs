@@ -19,7 +19,7 @@ mod takeover;
 use hstore_term::phrase as text;
 
 #[doc(hidden)]
-pub use checks::expiry as certificate_expiry;
+pub use checks::{expiry as certificate_expiry, limit_problem};
 pub use facts::Facts;
 use facts::{ClockOffset, DiskFacts, Endpoint, Examination, NodeFacts, Probe, Process, median};
 pub use finding::{Code, Finding, Severity};

@@ -50,6 +50,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses over 85% of its quota. Raise it, or delete keys and compact."
+      - alert: HstoreLimitNear
+        expr: hstore_limit_usage_ratio >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses at least 80% of its limit {{ $labels.limit }}. hstore-cli doctor shows the remedy."
       - alert: HstoreDiskUnhealthy
         expr: avg_over_time(hstore_disk_unhealthy[5m]) > 0.2
         for: 1m

@@ -39,6 +39,9 @@ impl v1::node_server::Node for NodeService {
         let data_dir = self.data_dir.clone();
         let mut response = render::node_status(status, data_dir, resident_bytes);
         response.problems.extend(self.node.disk_problem());
+        response
+            .problems
+            .extend(self.stats_history.limits.problems());
         response.vitals = stats::decode(&self.node.note());
         Ok(Response::new(response))
     }

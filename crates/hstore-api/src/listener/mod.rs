@@ -23,7 +23,9 @@ use std::future::Future;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use hstore_core::capacity::{self, Usage};
 use hstore_node::{LeaderState, Node};
+use hstore_proto::hstore::v1::Vitals;
 use hstore_runtime::peer;
 use hstore_telemetry::metrics::LEADER_CHANGES;
 use hstore_tls::{Port, Security};
@@ -40,7 +42,7 @@ use self::service::Service;
 pub use self::standby::StandbyApi;
 pub use self::waiting::{WaitingApi, serve_waiting};
 use crate::connection_limit::{Capacity, ConnectionSlots};
-use crate::descriptors::PEERS_MAX;
+use crate::descriptors::{self, FORWARDED, PEERS_MAX};
 use crate::grpc::ApiContext;
 use crate::options::ApiConfig;
 use crate::stats::{self, StatsHistory};
@@ -56,6 +58,7 @@ const HEAD_BYTES_MAX: usize = 16 * 1024;
 pub struct Api {
     node: Node,
     data_dir: String,
+    memory_bytes: Option<u64>,
     options: ApiConfig,
     port: ClientPort,
     history: Arc<StatsHistory>,
@@ -73,6 +76,7 @@ impl Api {
         Api {
             node: context.node.clone(),
             data_dir: context.data_folder.clone(),
+            memory_bytes: context.settings.memory_bytes,
             budget: SendBudget::new(context.settings.memory_plan().unsent),
             peer_limit: ConnectionSlots::with_capacity(Capacity::Peers(
                 context.settings.memory_plan().scale_down(PEERS_MAX),
@@ -157,7 +161,9 @@ impl Api {
         let counting = count_leader_changes(self.node.leader_state());
         let observing = self.port.poll_cluster();
         let (node, history) = (self.node.clone(), Arc::clone(&self.history));
-        let sampling = stats::run_sampler(node, self.data_dir.clone(), history);
+        let api = self.clone();
+        let usage = move |stats: &Vitals| api.usage(stats);
+        let sampling = stats::run_sampler(node, self.data_dir.clone(), history, usage);
         async move {
             tokio::select! {
                 // A fixed order keeps simulations deterministic.
@@ -179,6 +185,26 @@ impl Api {
             budget: Arc::clone(&self.budget),
             shutdown,
         }
+    }
+
+    /// Measures all limits of the node.
+    fn usage(&self, stats: &Vitals) -> Vec<Usage> {
+        let mut all = self.node.usage();
+        all.extend(self.port.usage());
+        all.extend([
+            self.budget.usage(),
+            self.client_limit.usage(),
+            self.peer_limit.usage(),
+            self.metrics_limit.usage(),
+        ]);
+        if descriptors::is_budgeted() {
+            all.extend([
+                capacity::FORWARDED_CONNECTIONS.usage(FORWARDED.open(), FORWARDED.max()),
+                capacity::MEMORY.usage(stats.resident_bytes, self.memory_bytes.unwrap_or(0)),
+                capacity::OPEN_FILES.usage(stats.open_files, stats.open_files_max),
+            ]);
+        }
+        all
     }
 }
 

@@ -8,6 +8,7 @@
 
 mod day;
 mod history;
+mod limits;
 mod window;
 
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_core::alarm::AlarmKind;
+use hstore_core::capacity::Usage;
 use hstore_core::id::LogId;
 use hstore_node::{Node, NodeStatus, Role};
 use hstore_proto::hstore::v1::{PeerTiming, Vitals};
@@ -25,6 +27,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 pub(crate) use self::day::DAY_METADATA;
 pub(crate) use self::history::StatsHistory;
+pub(crate) use self::limits::Limits;
 use self::window::{Sample, Window};
 use crate::{clock, descriptors};
 
@@ -39,7 +42,12 @@ const PEERS_MAX: usize = 64;
 const PATH_BYTES_MAX: usize = 4096;
 
 /// Samples the statistics every second and publishes them to `node` and `history`. Never returns.
-pub(crate) async fn run_sampler(node: Node, data_dir: String, history: Arc<StatsHistory>) {
+pub(crate) async fn run_sampler(
+    node: Node,
+    data_dir: String,
+    history: Arc<StatsHistory>,
+    usage: impl Fn(&Vitals) -> Vec<Usage>,
+) {
     let mut window = Window::default();
     let mut leases = 0;
     let mut ticks = interval(SAMPLE_INTERVAL);
@@ -54,6 +62,8 @@ pub(crate) async fn run_sampler(node: Node, data_dir: String, history: Arc<Stats
         let status = node.status();
         let mut stats = collect(&status, &window, leases, &data_dir);
         stats.problems.extend(node.disk_problem());
+        history.limits.add(usage(&stats));
+        stats.problems.extend(history.limits.problems());
         let lag = index(status.committed).saturating_sub(index(status.applied));
         history.add(Instant::now(), &stats, lag);
         let note = [stats.encode_to_vec(), history.timeline.note()].concat();

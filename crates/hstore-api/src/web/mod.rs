@@ -57,6 +57,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use hstore_core::capacity::Usage;
 use hstore_core::error::ErrorCode;
 use hstore_http2::RequestHead;
 use hstore_node::Node;
@@ -272,6 +273,10 @@ impl ClientPort {
         };
         PendingResponse::Http(response.boxed())
     }
+
+    pub(crate) fn usage(&self) -> impl Iterator<Item = Usage> {
+        self.dispatcher.usage().chain([self.web.hub.usage()])
+    }
 }
 
 /// The future returned by [`ClientPort::handle`].
@@ -373,7 +378,8 @@ impl WebState {
             Endpoint::Health => health::health(&self.node, options, query).await,
             Endpoint::Checks(checks) => health::checks(&self.node, options, checks, query).await,
             Endpoint::Metrics => {
-                metrics::metrics(&self.node, &options.security, self.hub.lifecycle.takeover())
+                let (limits, takeover) = (&self.hub.stats.limits, self.hub.lifecycle.takeover());
+                metrics::metrics(&self.node, limits, &options.security, takeover)
             }
             Endpoint::OpenApi => match Params::parse(route.params, params, query) {
                 Ok(_none) => openapi::openapi(&self.router, &self.node.status().version),

@@ -1,8 +1,8 @@
 //! Derives findings from the collected facts. All checks are pure functions.
 
 mod backup;
-mod connections;
 mod disk_health;
+mod limits;
 mod resources;
 mod scrub;
 mod security;
@@ -17,6 +17,7 @@ use crate::text;
 use crate::{Code, Examination, Facts, Finding, NodeFacts, Probe, Process, Severity, median};
 
 use Severity::{Note, Outage, Problem};
+pub use limits::problem as limit_problem;
 pub use security::expiry;
 pub(super) use security::validity_problem;
 
@@ -35,7 +36,6 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
         check_leader(facts, node, &mut findings);
         disk_health::check(node, &mut findings);
         resources::check_node(node, &mut findings);
-        connections::check(node, &mut findings);
         scrub::check(node, &mut findings);
         check_rtt(facts, node, &mut findings);
     }
@@ -46,6 +46,7 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
     check_state_hashes(facts, &mut findings);
     check_alarms(facts, &mut findings);
     check_examined(facts, &mut findings);
+    limits::check(facts, &mut findings);
     backup::check(facts, &mut findings);
     security::check(facts, &mut findings);
     if let Some(local) = &facts.local_disk {
@@ -251,8 +252,8 @@ fn check_rtt(facts: &Facts, node: &NodeFacts, findings: &mut Vec<Finding>) {
         if rtt_us > ROUND_TRIP_US {
             let rtt = text::latency(rtt_us);
             let message = format!("{name} has a round-trip time of {rtt} from {from}");
-            let help =
-                "move the nodes closer together, or set --election to twice the round-trip time";
+            let help = "move the nodes closer together, or set the election timeout (--election, or etcd's \
+                 --election-timeout) to twice the round-trip time";
             findings.push(Note.finding(Code::RoundTrip, &[name], message, help));
         }
     };

@@ -1,6 +1,7 @@
-//! Resource checks: fsync latency, disk space, open files, quota and watch backlog.
+//! Resource checks: fsync latency, disk space, open files and watch backlog.
 
 use hstore_client::v1::{DiskExamination, Vitals};
+use hstore_core::capacity::OPEN_FILES;
 
 use crate::text;
 use crate::{Code, DiskFacts, Finding, NodeFacts, Severity, median};
@@ -20,10 +21,7 @@ const FREE_BYTES_MIN: u64 = 512 << 20;
 /// the reserves that grow with the limit.
 const RESERVED_FILES: u64 = 256;
 
-/// A store is reported when less than one tenth of its quota is left.
-const QUOTA_HEADROOM_DIVISOR: u64 = 10;
-
-/// A larger backlog of watch events is reported. A node buffers at most 256 MiB.
+/// A larger backlog of watch events is reported.
 const BACKLOG_BYTES_MAX: u64 = 64 << 20;
 
 /// Checks a node's host report and runtime statistics.
@@ -37,7 +35,6 @@ pub(super) fn check_node(node: &NodeFacts, findings: &mut Vec<Finding>) {
     if let Some(stats) = stats {
         let connections_max = report.map_or(0, |report| report.connections_max);
         findings.extend(check_file_limit(name, stats, connections_max));
-        findings.extend(check_quota(name, stats));
         findings.extend(check_watchers(name, stats));
     }
 }
@@ -94,46 +91,21 @@ fn check_free_space(name: &str, disk: &DiskExamination, store_bytes: u64) -> Opt
              writes when no majority has room"
         );
         let help = "run `df -h; du -xh DATA | sort -h` on its host; free up space, or limit the \
-                    store with --quota-bytes";
+                    store: hstore-cli config set quota-bytes SIZE";
         Problem.finding(Code::DiskFull, &[name], message, help)
     })
 }
 
 /// `connections_max` is 0 if unknown.
 fn check_file_limit(name: &str, stats: &Vitals, connections_max: u64) -> Option<Finding> {
-    let (open, max) = (stats.open_files, stats.open_files_max);
+    let max = stats.open_files_max;
     let required = connections_max + connections_max / 3 + RESERVED_FILES;
-    if max == 0 {
-        return None;
-    }
-    let message = if connections_max > 0 && max < required {
-        format!(
+    (connections_max > 0 && (1..required).contains(&max)).then(|| {
+        let message = format!(
             "{name} has an open file limit of {max}, but needs about {required} for \
              {connections_max} connections"
-        )
-    } else if open > max / 10 * 9 {
-        format!("{name} has {open} open files, close to its limit of {max}")
-    } else {
-        return None;
-    };
-    let help = "run `ulimit -Hn 65536` before starting it, set LimitNOFILE=65536 in its systemd \
-                unit, or lower --max-connections";
-    Some(Problem.finding(Code::FileLimit, &[name], message, help))
-}
-
-fn check_quota(name: &str, stats: &Vitals) -> Option<Finding> {
-    // The quota applies to the stored data, not to the larger size of the files.
-    let (used, quota) = (stats.room_bytes, stats.quota_bytes);
-    let remaining = quota.saturating_sub(used);
-    (quota > 0 && remaining < quota / QUOTA_HEADROOM_DIVISOR).then(|| {
-        let message = format!(
-                "{name} uses {} of its {} quota; the cluster rejects writes above the quota",
-                text::size(used),
-                text::size(quota)
-            );
-let help = "delete unused keys, then hstore-cli compact; or hstore-cli config set quota-bytes \
-             8GiB";
-Problem.finding(Code::Quota, &[name], message, help)
+        );
+        Problem.finding(Code::FileLimit, &[name], message, OPEN_FILES.remedy)
     })
 }
 

@@ -6,6 +6,7 @@ use hstore_client::v1::{
     Alarm, CertificateInfo, ClusterDescription, DiskExamination, ExamineResponse,
     GetBackupStatusResponse, NodeStatusResponse, PeerTiming, ProbeResponse, TlsMode, Vitals,
 };
+use hstore_core::capacity;
 
 use super::*;
 use crate::{ClockOffset, DiskFacts, Endpoint, Takeover, TakeoverPhase};
@@ -194,7 +195,8 @@ fn quota_applies_to_data_rather_than_file_size() {
     for (used, files, expected) in [
         (95, 300, "problem quota n3"),
         (130, 300, "problem quota n3"),
-        (50, 95, ""),
+        (80, 95, "problem quota n3"),
+        (79, 95, ""),
         (50, 300, ""),
     ] {
         check(expected, |facts| {
@@ -420,10 +422,33 @@ fn takeover_replaces_the_advice_to_join_or_recover() {
             );
         }
     }
-    check("problem takeover_problem n3", |facts| {
-        let late = facts.nodes[2]
-            .takeover
-            .insert(takeover(TakeoverPhase::Complete));
-        late.problem = Some("its data differed".to_owned());
+    check("problem takeover_problem n1,n2,n3", |facts| {
+        for node in &mut facts.nodes {
+            let late = node.takeover.insert(takeover(TakeoverPhase::Complete));
+            late.problem = Some("its data differed".to_owned());
+        }
     });
+}
+
+#[test]
+fn each_near_limit_is_reported_once_and_names_no_flag() {
+    for limit in capacity::ALL {
+        let code = match limit.name {
+            "quota_bytes" => "quota",
+            "open_files" => "file_limit",
+            _ => "limit_near",
+        };
+        let expected = match limit.kind {
+            capacity::Kind::Cluster => format!("problem {code} n2,n3"),
+            _ => format!("problem {code} n2; problem {code} n3"),
+        };
+        let findings = check(&expected, |facts| {
+            for (node, used) in facts.nodes.iter_mut().zip(79..) {
+                let stats = node.status.as_mut().unwrap().vitals.as_mut().unwrap();
+                stats.problems.extend(limit_problem(limit.usage(used, 100)));
+            }
+        });
+        assert_eq!(findings[0].help, limit.remedy);
+        assert!(!limit.remedy.contains(" --"), "{limit:?}");
+    }
 }

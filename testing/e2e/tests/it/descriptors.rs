@@ -75,7 +75,7 @@ fn full_node_refuses_clients_but_serves_health_checks_and_administration() {
     });
     node.cli("snapshot save backup").ok();
     let (_, help, _) = await_finding(&world, &[&node], "connection_limit", "n1");
-    assert_contains(&help, "--max-connections");
+    assert_contains(&help, "HSTORE_MAX_CONNECTIONS");
 
     drop(watches);
     until("the refused connection is served", || {

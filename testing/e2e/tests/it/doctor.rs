@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use hstore_core::capacity;
 use serde_json::Value;
 
 use crate::harness::{
-    Disk, Node, STRACE, World, assert_contains, noise, parse_json, poll, probe, require,
+    Disk, Node, STRACE, World, assert_contains, http, noise, parse_json, poll, probe, require,
     server_binary,
 };
 
@@ -252,7 +253,7 @@ fn low_disk_space_is_reported() {
         .ready();
     let (message, help, code) = await_finding(&world, &[&node], "disk_full", "n1");
     assert_contains(&message, "of disk space is free");
-    assert_contains(&help, "--quota-bytes");
+    assert_contains(&help, "config set quota-bytes");
     assert_eq!(code, 1);
 }
 
@@ -261,12 +262,12 @@ fn nearly_full_and_exceeded_quota_are_reported() {
     let world = World::new();
     let node = world.start("n1", "--quota-bytes 4MiB");
     let mut kv = node.kv();
-    // 59 values of 64 KiB fill more than 90% of the quota without exceeding it.
+    // 59 values of 64 KiB fill more than 80% of the quota without exceeding it.
     for n in 0..59 {
         kv.put(format!("big/{n}"), noise(n, 64 * 1024)).unwrap();
     }
     let (message, help, code) = await_finding(&world, &[&node], "quota", "n1");
-    assert_contains(&message, "of its 4");
+    assert_contains(&message, "of 4");
     assert_contains(&help, "compact");
     assert_eq!(code, 1);
     // A node checks its size once per second.
@@ -312,4 +313,39 @@ fn host_diagnostics_require_root() {
     let root = node.cli("--user root:toor doctor --json");
     let report = parse_json(&root.stdout);
     assert_eq!(report["nodes"][0]["examined"], true, "{report}");
+}
+
+#[test]
+fn every_limit_is_measured_and_a_near_one_is_reported() {
+    let world = World::new();
+    let node = world.start("n1", "--quota-bytes 1GiB");
+    crate::auth::enable_auth(&node);
+    let root = |args: &str| node.cli(format!("--user root:toor {args}"));
+    root("config set user-watches 5").ok();
+    root("config set user-leases 5,root=1").ok();
+    root("lease grant 600").ok();
+    for _ in 0..4 {
+        node.cli("--user worker:secret lease grant 600").ok();
+    }
+    let series = |name| format!("\nhstore_limit_usage_ratio{{limit=\"{name}\"}} ");
+    let metrics = poll("the leases are counted", DETECT_TIMEOUT, || {
+        let (_, text) = http(&node.address(), "GET /metrics", "");
+        text.contains(&(series("user_leases") + "0.8\n"))
+            .then_some(text)
+    })
+    .unwrap();
+    for limit in capacity::ALL {
+        assert_contains(&metrics, &series(limit.name));
+        assert_contains(
+            include_str!("../../../../docs/limits.md"),
+            &format!("`{}`", limit.name),
+        );
+    }
+    assert_contains(&root("status").stdout, "user_leases: 80% used (4 of 5)");
+    let report = run_doctor(&world, &[&node], &["--user", "root:toor"]);
+    let [(_, message, help)] = &report.findings("limit_near")[..] else {
+        panic!("{}", report.json);
+    };
+    assert_contains(message, "user_leases of the cluster is 80% used");
+    assert_contains(help, "config set user-leases");
 }

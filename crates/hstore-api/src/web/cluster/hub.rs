@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use std::time::SystemTime;
 
+use hstore_core::capacity::{self, Usage};
 use hstore_core::id::{ClusterId, NodeId};
 use hstore_node::{LeaderState, Node};
 use hstore_proto::hstore::v1::ClusterDescription;
@@ -36,7 +37,7 @@ const ELECTIONS_MAX: usize = 64;
 pub(in crate::web) struct Hub {
     node: Node,
     pub(in crate::web) lifecycle: Arc<dyn Lifecycle>,
-    pub(super) stats: Arc<StatsHistory>,
+    pub(crate) stats: Arc<StatsHistory>,
     views: watch::Sender<Option<Arc<ClusterView>>>,
     subscribed: Notify,
     slots: Arc<Semaphore>,
@@ -198,6 +199,11 @@ impl Hub {
 
     fn history(&self) -> std::sync::MutexGuard<'_, ClusterHistory> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        let open = SUBSCRIBERS_MAX - self.slots.available_permits();
+        capacity::DASHBOARDS.usage(open, SUBSCRIBERS_MAX)
     }
 }
 

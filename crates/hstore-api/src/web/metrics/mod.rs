@@ -9,6 +9,7 @@ mod certificates;
 mod clock;
 mod connections;
 mod health;
+mod limits;
 mod node;
 mod process;
 mod scrub;
@@ -26,12 +27,14 @@ use hyper::Response;
 use tonic::body::Body;
 
 use self::text::TextEncoder;
+use crate::stats::Limits;
 use crate::web::response::ok_response;
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub(super) fn metrics(
     node: &Node,
+    limits: &Limits,
     security: &Security,
     takeover: Option<Takeover>,
 ) -> Response<Body> {
@@ -45,6 +48,7 @@ pub(super) fn metrics(
         node.cluster_version().0,
     );
     calls::write(&mut text);
+    limits::write(limits, &mut text);
     user_limits::write(&mut text);
     node::write_peers(&node.round_trips(), &mut text);
     node::write_disk(&mut text);
