@@ -106,7 +106,7 @@ limits! {
     FUNCTIONS = "functions", Cluster, "delete unused functions; see `hstore-cli function list`";
     FUNCTION_MODULES = "function_bytes", Cluster, "delete unused functions, or shrink their modules";
     IDEMPOTENCY = "idempotency_bytes", Cluster, "send idempotency keys only with writes that need them";
-    LEASES = "leases", Cluster, "revoke unused leases, or share them between keys";
+    LEASES = "leases", Cluster, "revoke unused leases, share them between keys, or give every member more memory";
     NODES_WITH_SETTINGS = "nodes_with_settings", Cluster, "replace per-node settings with cluster-wide ones";
     UNSTARTED_MEMBERS = "unstarted_members", Cluster, "start or remove the members that were added";
     USER_LEASES = "user_leases", Cluster, "revoke the user's unused leases, or raise the limit: hstore-cli config set user-leases N";

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hstore_core::id::ClusterId;
-use hstore_storage::store::StoreOptions;
+use hstore_storage::store::{SEGMENT_BYTES, StoreOptions};
 
 use crate::memory_plan::{MEMORY_BYTES_MIN, MemoryPlan};
 
@@ -35,6 +35,8 @@ pub struct NodeOptions {
     base: NodeConfig,
     /// The source of the limits that have no field in `base`.
     pub(crate) plan: MemoryPlan,
+    /// The size at which a segment of the store is sealed.
+    pub data_segment_bytes: u64,
     /// A quota below this size works as in etcd: new data counts with its uncompressed size, and an
     /// alarm lasts until it is disarmed.
     pub strict_quota_below_bytes: Option<u64>,
@@ -69,6 +71,7 @@ impl From<NodeConfig> for NodeOptions {
         NodeOptions {
             base,
             plan: MemoryPlan::new(None),
+            data_segment_bytes: SEGMENT_BYTES,
             strict_quota_below_bytes: None,
             replaced_clusters: Vec::new(),
         }

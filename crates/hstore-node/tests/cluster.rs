@@ -42,7 +42,7 @@ use hstore_core::membership::Member;
 use hstore_core::trust::TRUST_BYTES_MAX;
 use hstore_node::{
     Class, Duplex, Env, Executor, ExecutorClosed, Executors, Hello, Identity, Job, Node,
-    NodeConfig, PeerAddress, StartError, Transport, TransportError, WallClock,
+    NodeConfig, NodeOptions, PeerAddress, StartError, Transport, TransportError, WallClock,
 };
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
@@ -68,7 +68,7 @@ struct Network {
     /// The frames of the delayed transfers.
     transfer_frames: Arc<Mutex<Vec<(Hello, Bytes)>>>,
     /// Determines the size of the store's segments too.
-    block_bytes: Option<usize>,
+    has_small_segments: bool,
     lanes: Lanes,
 }
 
@@ -199,19 +199,22 @@ impl Host {
         self.start_with(address, |_config| {}).await
     }
 
-    async fn start_with(&self, address: &str, configure: fn(&mut NodeConfig)) -> Node {
+    async fn start_with(&self, address: &str, configure: fn(&mut NodeOptions)) -> Node {
         self.try_start(address, configure).await.unwrap()
     }
 
     async fn try_start(
         &self,
         address: &str,
-        configure: fn(&mut NodeConfig),
+        configure: fn(&mut NodeOptions),
     ) -> Result<Node, StartError> {
         let (name, address) = (self.name.clone(), address.to_owned());
-        let mut config = NodeConfig::new(DATA.into(), name, address.clone(), address.clone());
+        let config = NodeConfig::new(DATA.into(), name, address.clone(), address.clone());
+        let mut config = NodeOptions::from(config);
         config.segment_bytes = 1 << 18;
-        config.block_bytes = self.network.block_bytes.unwrap_or(config.block_bytes);
+        if self.network.has_small_segments {
+            (config.block_bytes, config.data_segment_bytes) = (1448, 1 << 18);
+        }
         config.snapshot_log_bytes_min = 1 << 16;
         config.log_keep_entries_max = 0;
         configure(&mut config);
@@ -224,7 +227,7 @@ impl Host {
             seed: self.name.bytes().map(u64::from).sum(),
             gate: None,
         };
-        let node = Node::start(config, env).await?;
+        let node = Node::start_with(config, env).await?;
         self.network
             .nodes
             .lock()
@@ -254,7 +257,7 @@ async fn cluster() -> (Vec<Host>, Vec<Node>) {
 /// Returns a network whose stores have segments of about the WAL's size.
 fn small_segments() -> Network {
     Network {
-        block_bytes: Some(1448),
+        has_small_segments: true,
         ..Network::default()
     }
 }

@@ -1,5 +1,6 @@
 //! Parses RPC metadata: the deadline, principal, request ID and `hasleader` flag.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use hstore_node::Node;
 use hstore_proto::{metadata, status};
 use hstore_tls::{Caller, Port};
 use tokio::time::{Instant, timeout};
-use tonic::codegen::http::{HeaderMap, HeaderName};
+use tonic::body::Body;
+use tonic::codegen::http::{self, HeaderMap, HeaderName};
 use tonic::{Request, Response, Status};
 
 use super::RequestedOptions;
@@ -29,6 +31,9 @@ static REQUEST: HeaderName = HeaderName::from_static(metadata::REQUEST);
 
 /// Long enough for an election that needs a second round, with default settings.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
+
+/// A service's response, before tonic's own errors are given an error code.
+pub(super) type ServiceFuture = BoxFuture<'static, Result<http::Response<Body>, Infallible>>;
 
 /// The result of a gRPC handler.
 pub(super) type RpcResult<T> = Result<Response<T>, Status>;

@@ -21,11 +21,12 @@ use super::budget::{
     BodySource, BoundedBody, BufferedBody, MESSAGE_OVERHEAD_BYTES, MessageBody, MessageLimits,
     Reservation, StreamBuffer,
 };
-use super::call::Connection;
+use super::call::{Connection, ServiceFuture};
+use super::context::ApiContext;
 use super::kv::KvService;
 use super::metering::CallUsage;
 use super::response_future::ResponseFuture;
-use super::services::{ApiContext, ServiceFuture, Services};
+use super::services::Services;
 use super::stream_guard::guard;
 use super::{admission, cluster_id, gzip};
 use crate::audit::{AuditLog, Auditor, RequestSlot, Target, is_denial};

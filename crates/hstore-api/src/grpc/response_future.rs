@@ -7,8 +7,8 @@ use std::task::{Context, Poll};
 use tonic::body::Body;
 use tonic::codegen::http;
 
+use super::call::ServiceFuture;
 use super::chunked_range;
-use super::services::ServiceFuture;
 use crate::audit::PendingCall;
 use crate::call_metrics::{CallMeter, MeteredBody};
 use crate::errors::with_code;

@@ -1,11 +1,8 @@
 //! Constructs the gRPC services and routes authorized requests to them.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 
-use hstore_core::limits::Limits;
-use hstore_node::Node;
 use hstore_proto::etcdserverpb::auth_server::AuthServer as EtcdAuthServer;
 use hstore_proto::etcdserverpb::cluster_server::ClusterServer as EtcdClusterServer;
 use hstore_proto::etcdserverpb::kv_server::KvServer as EtcdKvServer;
@@ -29,14 +26,15 @@ use hstore_proto::hstore::v1::standby_server::StandbyServer;
 use hstore_proto::hstore::v1::trust_server::TrustServer;
 use hstore_proto::v3electionpb::election_server::ElectionServer as EtcdElectionServer;
 use hstore_proto::v3lockpb::lock_server::LockServer as EtcdLockServer;
-use tonic::body::Body;
-use tonic::codegen::{BoxFuture, Service, http};
+use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 
 use super::auth::AuthService;
 use super::backup::BackupService;
 use super::budget::{MESSAGE_OVERHEAD_BYTES, MessageBody};
+use super::call::ServiceFuture;
 use super::cluster::ClusterService;
+use super::context::ApiContext;
 use super::credentials::CredentialsService;
 use super::discovery::DiscoveryService;
 use super::election::ElectionService;
@@ -46,7 +44,6 @@ use super::health::HealthService;
 use super::history::HistoryService;
 use super::kv::KvService;
 use super::lease::LeaseService;
-use super::lifecycle::Lifecycle;
 use super::load::LoadService;
 use super::lock::LockService;
 use super::maintenance::MaintenanceService;
@@ -55,12 +52,11 @@ use super::node_service::NodeService;
 use super::quorum::QuorumService;
 use super::reflection::ReflectionService;
 use super::scrub::ScrubService;
-use super::settings::{SettingsService, StartSettings};
+use super::settings::SettingsService;
 use super::standby::StandbyService;
 use super::trust::TrustService;
 use super::watch::WatchService;
 use crate::audit::AuditLog;
-use crate::host_probe::HostProbe;
 use crate::methods::Method;
 use crate::options::ApiConfig;
 use crate::stats::StatsHistory;
@@ -72,27 +68,6 @@ const LOCK_OVERHEAD_BYTES: usize = 4 * 1024;
 
 /// The message size limit for services that only receive small requests.
 const SMALL_MESSAGE_BYTES_MAX: usize = 64 * 1024;
-
-/// The dependencies and configuration of the services on the client port.
-pub struct ApiContext {
-    /// The node that serves requests.
-    pub node: Node,
-    /// Request size limits.
-    pub limits: Limits,
-    /// Stops and restarts the process.
-    pub lifecycle: Arc<dyn Lifecycle>,
-    /// The path of the data directory, for display only.
-    pub data_folder: String,
-    /// The node's startup settings.
-    pub settings: StartSettings,
-    /// Host names that the node accepts in addition to its own.
-    pub allowed_hosts: Vec<String>,
-    /// Probes the host's disk, clock and connection limit.
-    pub examiner: HostProbe,
-}
-
-/// A service's response, before tonic's own errors are given an error code.
-pub(super) type ServiceFuture = BoxFuture<http::Response<Body>, Infallible>;
 
 type Request = http::Request<MessageBody>;
 type Handler = Box<dyn Fn(Request) -> ServiceFuture + Send + Sync>;

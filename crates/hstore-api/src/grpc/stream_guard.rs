@@ -13,7 +13,7 @@ use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 use tonic::{Code, Status};
 
-use super::services::ServiceFuture;
+use super::call::ServiceFuture;
 use crate::memory::Charge;
 
 /// Receives the error with which a response stream ends.

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use super::Machine;
-use super::lease::LEASES_MAX;
 use super::lease_limit::owner_id;
 use super::node_ids::RESERVED_MAX;
 use crate::auth::AUTH_BYTES_MAX;
@@ -24,7 +23,7 @@ impl Machine {
             capacity::FUNCTIONS.usage(self.functions.by_name.len(), FUNCTIONS_MAX),
             capacity::FUNCTION_MODULES.usage(modules.sum::<usize>(), MODULES_BYTES_MAX),
             self.idempotency.usage(self.lease_clock()),
-            capacity::LEASES.usage(self.leases.by_id.len(), LEASES_MAX),
+            capacity::LEASES.usage(self.leases.count(), self.leases.limit()),
             capacity::NODES_WITH_SETTINGS.usage(nodes.len(), NODES_WITH_SETTINGS_MAX),
             capacity::UNSTARTED_MEMBERS.usage(self.nodes.reserved.len(), RESERVED_MAX),
             capacity::USER_LEASES.fullest_user(

@@ -25,7 +25,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             .filter(|node| *node != shared.identity.node)
             // A member that is down will have to apply the grants too.
             .map(|peer| shared.monitor.lease_capacity(peer).unwrap_or(current))
-            .fold(shared.lease_capacity(), u64::min)
+            .fold(shared.config.plan.leases_max, u64::min)
             .clamp(LEASE_LIMIT_MIN, LEASE_LIMIT_MAX);
         if limit == current {
             continue;

@@ -127,13 +127,6 @@ impl Node {
             .await
     }
 
-    /// Returns the number of leases, and the number from which the cluster refuses grants.
-    #[doc(hidden)]
-    pub fn lease_usage(&self) -> (u64, u64) {
-        let store = self.shared.store();
-        (store.lease_count(), store.lease_limit())
-    }
-
     /// Runs a linearizable read of the lease table on the read pool.
     async fn read_leases<T: Send + 'static>(
         &self,

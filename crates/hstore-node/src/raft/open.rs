@@ -19,7 +19,7 @@ use super::recovery::{Storage, start_error};
 use super::reply_budget::ReplyBudget;
 use super::snapshot::{SnapshotFiles, SnapshotInbox};
 use super::state_machine::{AppliedState, OpenRaft, StateMachine};
-use crate::config::NodeConfig;
+use crate::config::NodeOptions;
 use crate::env::{Env, Executor};
 use crate::error::StartError;
 use crate::identity::Identity;
@@ -29,7 +29,7 @@ use crate::trace::Timeline;
 
 /// The inputs for opening a replica.
 pub(crate) struct ConsensusBuilder<'a> {
-    pub(crate) config: &'a NodeConfig,
+    pub(crate) config: &'a NodeOptions,
     pub(crate) env: &'a Env,
     pub(crate) identity: &'a Identity,
     pub(crate) flusher: Executor,

@@ -20,7 +20,7 @@ use hstore_storage::store::{LogRange, OpenOutcome, Store, StoreConfig, StoreErro
 use hstore_storage::wal::{Recovered, Salvage, Wal, WalError, WalOptions};
 
 use super::log_writer::wal_code;
-use crate::config::NodeConfig;
+use crate::config::NodeOptions;
 use crate::damage::{COPIES_DIR, Component, Condition, Damage, History, Remedy, decide};
 use crate::env::Env;
 use crate::error::StartError;
@@ -52,7 +52,7 @@ enum FoundLog {
 }
 
 struct Recovery<'a> {
-    config: &'a NodeConfig,
+    config: &'a NodeOptions,
     identity: &'a Identity,
     setup: StoreConfig,
     options: WalOptions,
@@ -62,7 +62,7 @@ struct Recovery<'a> {
 
 /// Opens a data directory. Fails with `Corrupt` if its damage needs an operator.
 pub(crate) fn recover(
-    config: &NodeConfig,
+    config: &NodeOptions,
     env: &Env,
     identity: &Identity,
     history: &mut History,
@@ -89,7 +89,7 @@ pub(crate) fn recover(
 }
 
 impl<'a> Recovery<'a> {
-    fn new(config: &'a NodeConfig, env: &Env, identity: &'a Identity) -> Recovery<'a> {
+    fn new(config: &'a NodeOptions, env: &Env, identity: &'a Identity) -> Recovery<'a> {
         Recovery {
             config,
             identity,
@@ -97,7 +97,7 @@ impl<'a> Recovery<'a> {
                 cache_bytes: config.cache_bytes,
                 recent_bytes_max: config.recent_bytes_max,
                 block_bytes: config.block_bytes,
-                segment_bytes: (config.block_bytes as u64).clamp(256, 16 << 10).pow(2) / 8,
+                segment_bytes: config.data_segment_bytes,
                 cluster_id: identity.cluster,
                 engines: env.engine.clone(),
                 disk: env.disk.clone(),

@@ -84,7 +84,8 @@ impl ResponsePool {
     }
 
     pub(crate) fn usage(&self, limit: &'static Limit) -> Usage {
-        limit.usage(self.reserved.load(Ordering::Relaxed), self.bytes_max.all)
+        let used = self.shared_chunks - self.shared.available_permits();
+        limit.usage(used * CHUNK_BYTES, self.shared_chunks * CHUNK_BYTES)
     }
 }
 

@@ -15,9 +15,6 @@ use super::repair::DiskSpace;
 use crate::error::{Halt, NodeError};
 use crate::peer::{CallError, PeerSpace, Report, SpaceReport, decode, encode, kind};
 
-/// A lease with a key takes about an eighth of this during a snapshot.
-const MEMORY_BYTES_PER_LEASE: u64 = 3 * 1024;
-
 impl Shared {
     /// Probes the process at a member's recorded address.
     pub(crate) async fn probe(&self, peer: NodeId) -> Result<Report, CallError> {
@@ -67,15 +64,8 @@ impl Shared {
             needs_full_timeout: !self.consensus.is_adaptive(),
             space: Some(self.space_report()),
             replacements_per_day: Some(self.repair.config().replacements_per_day),
-            lease_capacity: self.lease_capacity(),
+            lease_capacity: self.config.plan.leases_max,
         })
-    }
-
-    /// Returns the number of leases that fit in this node's memory, or 0 if that is unknown.
-    pub(crate) fn lease_capacity(&self) -> u64 {
-        // `NodeConfig::fit` sets this limit to a quarter of the memory.
-        let memory_bytes = self.config.answer_bytes_max.one.checked_mul(4);
-        memory_bytes.unwrap_or(0) as u64 / MEMORY_BYTES_PER_LEASE
     }
 
     pub(crate) fn is_short_of_space(&self, member: NodeId) -> bool {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use hstore_core::capacity::{LEASES, Usage};
 use hstore_core::command::GrantLease;
 use hstore_core::proposal::Command;
 use hstore_node::Node;
@@ -11,9 +12,16 @@ use tokio::time::sleep;
 use super::fairness::submit;
 use super::{cluster, deadline, until};
 
+fn leases(node: &Node) -> Usage {
+    node.usage()
+        .into_iter()
+        .find(|it| *it.limit == LEASES)
+        .unwrap()
+}
+
 async fn limit(node: &Node) -> u64 {
     sleep(Duration::from_secs(5)).await;
-    node.lease_usage().1
+    leases(node).max
 }
 
 #[tokio::test(start_paused = true)]
@@ -21,18 +29,26 @@ async fn lease_limit_follows_the_smallest_member_even_while_that_is_down() {
     let (hosts, mut nodes) = cluster().await;
     for (host, node) in hosts.iter().zip(&mut nodes).take(2) {
         node.stop(deadline()).await;
-        *node = host.start_with(&host.name, |it| it.fit(64 << 30)).await;
+        *node = host
+            .start_with(&host.name, |it| {
+                *it = it.clone().with_memory(Some(64 << 30))
+            })
+            .await;
         assert_eq!(limit(node).await, 200_000);
     }
     nodes[2].stop(deadline()).await;
     assert_eq!(limit(&nodes[0]).await, 200_000);
 
-    let larger = hosts[2].start_with("c", |it| it.fit(4 << 30)).await;
+    let larger = hosts[2]
+        .start_with("c", |it| *it = it.clone().with_memory(Some(4 << 30)))
+        .await;
     assert_eq!(limit(&larger).await, 1_398_101);
     larger.stop(deadline()).await;
     assert_eq!(limit(&nodes[0]).await, 1_398_101);
 
-    let smaller = hosts[2].start_with("c", |it| it.fit(256 << 20)).await;
+    let smaller = hosts[2]
+        .start_with("c", |it| *it = it.clone().with_memory(Some(256 << 20)))
+        .await;
     assert_eq!(limit(&smaller).await, 200_000);
 }
 
@@ -41,7 +57,7 @@ async fn timestamps_of_an_idle_cluster_do_not_rewrite_the_leases() {
     let (hosts, nodes) = cluster().await;
     let grant = |lease| Command::GrantLease(GrantLease { lease, ttl: 3600 });
     join_all((1..=500).map(|lease| submit(&nodes[0], "client", grant(lease)))).await;
-    until(|| nodes[1].lease_usage().0 == 500).await;
+    until(|| leases(&nodes[1]).used == 500).await;
     sleep(Duration::from_secs(6)).await;
     let (lanes, applied) = (&hosts[0].network.lanes, nodes[1].status().applied);
     lanes.pause("flush");

@@ -21,7 +21,8 @@ use hstore_core::auth::Principal;
 use hstore_core::id::{ClusterId, Incarnation, NodeId};
 use hstore_core::membership::Member;
 use hstore_node::{
-    Env, Gate, Identity, JoinProgress, Node, NodeConfig, NodeError, Role, StartError, StopReason,
+    Env, Gate, Identity, JoinProgress, Node, NodeConfig, NodeError, NodeOptions, Role, StartError,
+    StopReason,
 };
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
@@ -249,6 +250,9 @@ impl World {
             );
             config.segment_bytes = 256 * 1024;
             hook(&mut config);
+            let mut config = NodeOptions::from(config);
+            // Segments shrink faster than blocks, so that a run with little data has several.
+            config.data_segment_bytes = (config.block_bytes as u64).clamp(256, 16 << 10).pow(2) / 8;
             let env = Env {
                 transport: self.net.transport(&host.address, generation),
                 disk: Arc::new(host.disk.clone()),
@@ -266,7 +270,7 @@ impl World {
         let node = tokio::select! {
             biased;
             _ended = generations.wait_for(|now| *now != generation) => return Err(power_lost()),
-            started = Node::start(config, env) => started.inspect_err(record_exit)?,
+            started = Node::start_with(config, env) => started.inspect_err(record_exit)?,
         };
         let mut state = self.state();
         let host = &mut state.hosts[index];

@@ -116,7 +116,11 @@ async fn user_without_permissions_is_denied_every_key_rpc() {
         before,
         "nothing is written"
     );
-    let covered: BTreeSet<&str> = results.iter().map(|(path, _)| *path).chain([WATCH]).collect();
+    let covered: BTreeSet<&str> = results
+        .iter()
+        .map(|(path, _)| *path)
+        .chain([WATCH])
+        .collect();
     let key_methods = METHODS.iter().filter(|it| it.access == AccessLevel::Keys);
     let key_methods: BTreeSet<&str> = key_methods.map(|it| it.path).collect();
     assert_eq!(covered, key_methods, "every key method must be covered");

@@ -45,7 +45,7 @@ use self::watch_task::WatchTask;
 use super::send_budget::SendBudget;
 use super::service::Service;
 use crate::connection_limit::ConnectionSlot;
-use crate::methods::{{self, Shape}, WATCH_PATH};
+use crate::methods::{self, Shape};
 use crate::options;
 use crate::request_body::{Http2Body, RequestBody};
 
@@ -150,14 +150,13 @@ where
                 let call = client.service.fast_call(incoming.head(), body);
                 #[cfg(test)]
                 crate::testing::TOOK_FAST_PATH.set(Some(call.is_some()));
+                let shape = || Some(methods::Method::find(incoming.head().uri.path())?.shape);
                 match call {
                     Some(call) => calls.push(fast_path::serve(call, &client, incoming)),
-                    None if methods::Method::find(incoming.head().uri.path())
-                        .is_some_and(|method| method.shape == Shape::Renewals) =>
-                    {
+                    None if shape() == Some(Shape::Renewals) => {
                         keep_alives.push(Box::pin(serve_call(&client, incoming)));
                     }
-                    None if incoming.head().uri.path() == WATCH_PATH => {
+                    None if shape() == Some(Shape::Watches) => {
                         let task = watches.get_or_insert_with(|| WatchTask::spawn(&tasks));
                         task.push(Box::pin(serve_call(&client, incoming)));
                     }
