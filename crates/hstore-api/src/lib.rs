@@ -1,8 +1,8 @@
 //! The network API of a node: its listeners, HTTP endpoints, dashboard and gRPC services.
 //!
-//! There are three layers. `listener` accepts connections, `web` routes HTTP requests, and `grpc`
-//! implements the services. Outside tests, a layer imports only the layers after it and the
-//! remaining modules, which import no layer.
+//! `listener` accepts connections, and `web` turns HTTP requests into gRPC calls. `dispatch` takes a
+//! call through the stages in `pipeline` to one of the `services`. Outside tests, the imports lead
+//! only from `listener` to `web`, `dispatch`, `services` and `pipeline`, in that order.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -10,35 +10,31 @@
 )]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
 
-mod audit;
-mod auth;
-mod call_metrics;
 mod clock;
 mod connection_limit;
 mod deadline;
 mod deprecated;
 mod descriptors;
+mod dispatch;
 mod errors;
-mod grpc;
+mod framing;
 mod host_probe;
 mod listener;
 mod memory;
 mod methods;
 mod options;
+mod pipeline;
 mod request_body;
+mod services;
 mod stats;
 #[cfg(test)]
 mod testing;
 mod timeline;
-mod usage;
 mod web;
 
 pub use clock::monitor_clock;
 pub use deprecated::ApiOptions;
 pub use descriptors::budget_descriptors;
-pub use grpc::{
-    ApiContext, Lifecycle, StartSetting, StartSettings, TLS_MIGRATION, enable_authentication,
-};
 pub use host_probe::HostProbe;
 #[doc(hidden)]
 pub use hstore_doctor::{Takeover, TakeoverPhase};
@@ -49,4 +45,10 @@ pub use listener::{
 #[doc(hidden)]
 pub use options::ApiConfig;
 pub use options::Keepalive;
+pub use services::context::ApiContext;
+pub use services::lifecycle::Lifecycle;
+pub use services::settings::StartSetting;
+pub use services::settings::StartSettings;
+pub use services::trust::TLS_MIGRATION;
+pub use services::trust::enable_authentication;
 pub use web::{Forwarder, HostGuard, Problem, check_origin};

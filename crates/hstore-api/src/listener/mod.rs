@@ -43,8 +43,8 @@ pub use self::standby::StandbyApi;
 pub use self::waiting::{WaitingApi, serve_waiting};
 use crate::connection_limit::{Capacity, ConnectionSlots};
 use crate::descriptors::{self, FORWARDED, PEERS_MAX};
-use crate::grpc::ApiContext;
 use crate::options::ApiConfig;
+use crate::services::context::ApiContext;
 use crate::stats::{self, StatsHistory};
 use crate::web::ClientPort;
 

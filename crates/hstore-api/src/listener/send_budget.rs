@@ -15,7 +15,7 @@ use hstore_core::capacity::{self, Usage};
 use http_body::{Frame, SizeHint};
 use tonic::Status;
 
-use crate::call_metrics::MeteredBody;
+use crate::pipeline::meter::call_metrics::MeteredBody;
 
 /// HTTP/1 chunks up to this size are not counted. It matches the default HTTP/2 flow-control
 /// window.

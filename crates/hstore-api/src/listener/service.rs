@@ -8,9 +8,9 @@ use hstore_http2::RequestHead;
 use hstore_tls::{Caller, Port};
 use hyper::Request;
 
-use crate::audit::AuditLog;
 use crate::connection_limit::ConnectionSlot;
 use crate::memory::Account;
+use crate::pipeline::audit::AuditLog;
 use crate::request_body::RequestBody;
 use crate::web::cors::Cors;
 use crate::web::standby::StandbyPort;

@@ -21,7 +21,7 @@ use super::handshake::{HTTP2_PREFACE, Handshaker};
 use super::send_budget::SendBudget;
 use super::service::Service;
 use crate::connection_limit::{Capacity, ConnectionSlots};
-use crate::grpc::standby::stopped::StoppedNode;
+use crate::dispatch::standby::StoppedNode;
 use crate::web::standby::StandbyPort;
 use crate::{ApiConfig, Keepalive, Lifecycle, StartSettings};
 

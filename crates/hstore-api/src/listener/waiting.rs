@@ -15,8 +15,8 @@ use super::connections::Server;
 use super::handshake::Handshaker;
 use super::send_budget::SendBudget;
 use super::service::Service;
-use crate::audit::AuditLog;
 use crate::connection_limit::{Capacity, ConnectionSlots};
+use crate::pipeline::audit::AuditLog;
 use crate::web::waiting::WaitingPort;
 use crate::{ApiConfig, Forwarder, HostGuard, Keepalive, Lifecycle};
 

@@ -10,8 +10,8 @@ use hstore_telemetry::metrics::{Counter, LOG_SYNC, Latencies, STORE_COMMIT};
 use hstore_telemetry::process::Stat;
 use tokio::time::Instant;
 
-use crate::call_metrics::CALLS;
 use crate::methods::METHODS;
+use crate::pipeline::meter::call_metrics::CALLS;
 
 /// The number of samples in a full window.
 const SAMPLES_MAX: usize = 11;

@@ -29,9 +29,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{TEST_TIMEOUT, delete_request, ok, put_request};
-use crate::grpc::{ApiContext, Lifecycle, StartSettings};
 use crate::host_probe::HostProbe;
 use crate::listener::serve_clients;
+use crate::services::context::ApiContext;
+use crate::services::lifecycle::Lifecycle;
+use crate::services::settings::StartSettings;
 
 const CONNECTIONS_MAX: usize = 64;
 

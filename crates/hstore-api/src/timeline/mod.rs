@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout};
 
 use self::recorder::Recorder;
 use crate::clock::now_s;
-use crate::grpc::standby;
+use crate::services::standby;
 
 /// The pause between surveys. A restart within it is still detected, by the member's uptime.
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use super::problem::Problem;
 use super::service::{AUTHENTICATE, LocalService};
-use crate::grpc::Dispatcher;
+use crate::dispatch::Dispatcher;
 
 /// How long a request with a password waits for the node to catch up after a crash.
 const RECOVERY_WAIT: Duration = Duration::from_secs(3);

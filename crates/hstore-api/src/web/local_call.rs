@@ -13,9 +13,10 @@ use hyper::{Request, Response, Uri, Version};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::call_metrics::MeteredBody;
-use crate::grpc::framing::{PREFIX_BYTES, declared_len};
-use crate::grpc::{BodySource, Dispatcher};
+use crate::dispatch::Dispatcher;
+use crate::framing::{PREFIX_BYTES, declared_len};
+use crate::pipeline::admit::budget::BodySource;
+use crate::pipeline::meter::call_metrics::MeteredBody;
 
 /// Request headers that are forwarded as gRPC metadata.
 const FORWARDED_HEADERS: [&str; 8] = [

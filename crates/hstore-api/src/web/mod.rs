@@ -81,16 +81,19 @@ use self::response::{empty_response, ok_response};
 use self::route::{Endpoint, Handler, Route, Verb};
 use self::router::Router;
 use self::service::LocalService;
-use crate::audit::{Auditor, Target};
-use crate::call_metrics::MeteredBody;
+use crate::dispatch::Dispatcher;
+pub(crate) use crate::dispatch::fast_path::FastCall;
 use crate::errors::not_enrolled;
-pub(crate) use crate::grpc::FastCall;
-use crate::grpc::framing::is_grpc;
-use crate::grpc::{self, ApiContext, BodySource, Dispatcher};
+use crate::framing::is_grpc;
 use crate::memory::{Account, CALL_BYTES, Charge, OverBudget, header_bytes};
 use crate::methods::AccessLevel;
 use crate::options::ApiConfig;
+use crate::pipeline::admit::budget::BodySource;
+use crate::pipeline::audit::{Auditor, Target};
+use crate::pipeline::meter::call_metrics::MeteredBody;
 use crate::request_body::RequestBody;
+use crate::services;
+use crate::services::context::ApiContext;
 use crate::stats::StatsHistory;
 
 /// Default response headers. They forbid caching, MIME sniffing, framing, loading subresources and
@@ -285,7 +288,7 @@ impl ClientPort {
     reason = "boxing would allocate for every RPC"
 )]
 pub(crate) enum PendingResponse {
-    Grpc(grpc::ResponseFuture),
+    Grpc(services::ResponseFuture),
     Http(BoxFuture<'static, Response<Body>>),
 }
 

@@ -14,7 +14,7 @@ use super::accept::negotiate;
 use super::browser_guard::HostGuard;
 use super::response::{JSON, empty_response};
 use super::route::Route;
-use crate::auth::identity::has_token;
+use crate::pipeline::identify::identity::has_token;
 
 const HTML: &str = "text/html";
 

@@ -15,8 +15,8 @@ use super::params::{Kind, Param, Params};
 use super::problem::Problem;
 use super::service::LocalService;
 use crate::deadline::TIMEOUT_DEFAULT;
-use crate::grpc::{BodySource, BufferedBody};
 use crate::memory::Charge;
+use crate::pipeline::admit::budget::{BodySource, BufferedBody};
 use crate::request_body::RequestBody;
 
 /// The query parameter that sets the request timeout.

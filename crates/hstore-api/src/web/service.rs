@@ -36,9 +36,10 @@ use tonic::body::Body;
 
 use super::local_call::{self, LocalCall, MessageReader};
 use super::problem::Problem;
-use crate::grpc::framing::framed;
-use crate::grpc::{Dispatcher, RequestedOptions};
-use crate::usage::Continuation;
+use crate::dispatch::Dispatcher;
+use crate::framing::framed;
+use crate::pipeline::idempotency::RequestedOptions;
+use crate::pipeline::meter::Continuation;
 
 /// A gRPC method with request type `Q` and response type `A`.
 #[derive(Debug)]

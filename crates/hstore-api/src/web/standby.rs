@@ -14,9 +14,9 @@ use tonic::body::Body;
 use super::response::json_response;
 use super::waiting::{alive, is_liveness_probe};
 use super::{PendingResponse, Problem, gateway, with_default_headers};
+use crate::dispatch::standby::{Handler, StoppedNode};
 use crate::errors::tls_required;
-use crate::grpc::framing::{is_grpc, ok_response};
-use crate::grpc::standby::stopped::{Handler, StoppedNode};
+use crate::framing::{is_grpc, ok_response};
 use crate::request_body::RequestBody;
 
 /// The request handler of a listener, or of one of its connections.

@@ -19,10 +19,11 @@ use super::service::RANGE;
 use super::{ClientPort, PendingResponse, Problem, with_default_headers};
 use crate::connection_limit::ConnectionSlot;
 use crate::errors::with_remedy;
-use crate::grpc::framing::is_grpc;
-use crate::grpc::{BODY_TIMEOUT, BodySource, is_health_check};
+use crate::framing::is_grpc;
 use crate::memory::{CALL_BYTES, Charge, header_bytes};
 use crate::methods::{Class, Method};
+use crate::pipeline::admit::budget::{BODY_TIMEOUT, BodySource};
+use crate::pipeline::meter::call::is_health_check;
 use crate::request_body::RequestBody;
 
 /// The path prefixes of health checks and administration over HTTP.

@@ -6,7 +6,7 @@ use serde_json::json;
 use tonic::body::Body;
 
 use super::response::json_response;
-use crate::grpc::ETCD_VERSION;
+use crate::services::render::ETCD_VERSION;
 
 pub(super) fn version(node: &Node) -> Response<Body> {
     let body = json!({

@@ -22,13 +22,15 @@ use super::health::NO_REVOCATION_LIST;
 use super::problem::{HttpResult, Problem};
 use super::response::ok_response;
 use super::{HostGuard, PendingResponse, metrics, with_default_headers};
-use crate::audit::AuditLog;
 use crate::errors::{not_serving_yet, tls_required};
-use crate::grpc::framing::{self, framed, is_grpc};
-use crate::grpc::{Lifecycle, check_revocation_list, probe_metadata};
+use crate::framing;
+use crate::framing::{framed, is_grpc};
 use crate::memory::Account;
 use crate::methods::AccessLevel;
+use crate::pipeline::admit::check_revocation_list;
+use crate::pipeline::audit::AuditLog;
 use crate::request_body::RequestBody;
+use crate::services::lifecycle::{Lifecycle, probe_metadata};
 
 pub(super) const PROBE: &str = "/hstore.v1.Discovery/Probe";
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use hstore_http2::{IncomingRequest, encode_headers};
 
 use super::{ClientContext, response};
-use crate::grpc::framing::{ok_headers, ok_trailers};
+use crate::framing::{ok_headers, ok_trailers};
 use crate::web::FastCall;
 
 /// The encoded headers of a successful response.

@@ -20,7 +20,7 @@ use super::super::incoming::{WATCH_WRITE_TIMEOUT, WRITE_TIMEOUT};
 use super::super::send_budget::SendPermit;
 use super::super::warnings::Warnings;
 use super::ClientContext;
-use crate::call_metrics::MeteredBody;
+use crate::pipeline::meter::call_metrics::MeteredBody;
 use crate::web::PendingResponse;
 
 /// A blocked response is aborted unless the client accepts this many bytes per [`WRITE_TIMEOUT`],

@@ -3,8 +3,8 @@
 use hstore_core::auth::Principal;
 use serde_json::json;
 
-use crate::auth::authorize::auth_error;
-use crate::auth::identity::{TokenError, identify};
+use crate::pipeline::authorize::auth_error;
+use crate::pipeline::identify::identity::{TokenError, identify};
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;
 use crate::web::response::json_response;

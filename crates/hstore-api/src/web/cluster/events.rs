@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::hub::Subscription;
 use super::hub::now_ms;
 use super::status_json::ClusterView;
-use crate::grpc::Dispatcher;
+use crate::dispatch::Dispatcher;
 use crate::methods::AccessLevel;
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;

@@ -26,10 +26,10 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
-use crate::auth::identity::now_s;
-use crate::auth::jwt;
-use crate::auth::token::Claims;
 use crate::descriptors::{Descriptor, FORWARDED};
+use crate::pipeline::identify::identity::now_s;
+use crate::pipeline::identify::jwt;
+use crate::pipeline::identify::token::Claims;
 use crate::web::problem::Problem;
 use crate::web::request::RequestContext;
 

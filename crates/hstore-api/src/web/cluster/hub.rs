@@ -22,7 +22,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
 use super::status_json::{ClusterView, Election, Observations};
-use crate::grpc::{Lifecycle, describe};
+use crate::services::lifecycle::Lifecycle;
+use crate::services::survey::describe;
 use crate::stats::StatsHistory;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(600);

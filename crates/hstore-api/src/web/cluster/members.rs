@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::forward::{RemoteMember, connect_if_remote};
 use super::status_json::rounded;
-use crate::grpc::standby::is_follower;
+use crate::services::standby::is_follower;
 use crate::stats::DAY_METADATA;
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;

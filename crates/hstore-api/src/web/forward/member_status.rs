@@ -6,7 +6,7 @@ use hstore_proto::etcdserverpb::{ResponseHeader, StatusResponse};
 use prost::Message as _;
 use serde_json::Value;
 
-use crate::grpc::framing::{PREFIX_BYTES, declared_len, encode_prefix};
+use crate::framing::{PREFIX_BYTES, declared_len, encode_prefix};
 
 pub(super) const METHOD: &str = "/etcdserverpb.Maintenance/Status";
 

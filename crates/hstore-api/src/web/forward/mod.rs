@@ -31,11 +31,11 @@ use self::members::{Link, Members};
 use self::upstream::{RESPONSE_BYTES_MAX, Windows};
 use super::gateway;
 use super::waiting::{WaitingPort, error_response};
-use crate::audit::ForwardedCall;
-use crate::auth::identity::has_token;
-use crate::grpc::error_trailers;
 use crate::memory::{Account, Charge, Pools, Purpose, STREAM_BYTES, header_bytes};
 use crate::methods::{Audit, Cost, Method, Shape};
+use crate::pipeline::audit::ForwardedCall;
+use crate::pipeline::identify::identity::has_token;
+use crate::pipeline::stream_guard::error_trailers;
 use crate::request_body::RequestBody;
 
 /// etcd ignores the client certificate of a call with this header, which its own gateway sets.

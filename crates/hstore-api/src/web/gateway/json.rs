@@ -9,8 +9,9 @@ use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
 use tonic::Status;
 
 use super::parse;
-use crate::grpc::{BufferedBody, framing};
+use crate::framing;
 use crate::methods::too_many_elements;
+use crate::pipeline::admit::budget::BufferedBody;
 
 /// Parses a JSON message into a framed protobuf message.
 pub(super) fn read(

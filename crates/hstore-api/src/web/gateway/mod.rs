@@ -46,8 +46,9 @@ use self::splitter::Splitter;
 pub(super) use self::upgrade::is_websocket;
 pub(crate) use self::upgrade::{MESSAGE_BYTES_MAX, Upgrade};
 use super::local_call::{self, LocalCall};
-use crate::grpc::{BODY_TIMEOUT, BodySource, BufferedBody, Dispatcher, timed_out};
+use crate::dispatch::Dispatcher;
 use crate::methods::Method;
+use crate::pipeline::admit::budget::{BODY_TIMEOUT, BodySource, BufferedBody, timed_out};
 use crate::request_body::RequestBody;
 
 /// Requests of at least this size are parsed on a blocking thread to avoid stalling the runtime.

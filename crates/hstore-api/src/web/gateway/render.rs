@@ -22,9 +22,9 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::json;
-use crate::call_metrics::MeteredBody;
-use crate::grpc::ListCost;
 use crate::methods::decoded_bytes;
+use crate::pipeline::meter::call_metrics::MeteredBody;
+use crate::services::kv::ListCost;
 use crate::web::local_call::MessageReader;
 use crate::web::problem::{Problem, set_retry_after};
 use crate::web::response::{JSON, json_response, ok_response};

@@ -7,7 +7,7 @@
 use tonic::Status;
 
 use super::json;
-use crate::grpc::{BufferedBody, StreamBuffer};
+use crate::pipeline::admit::budget::{BufferedBody, StreamBuffer};
 
 pub(super) struct Splitter(StreamBuffer);
 
@@ -80,7 +80,8 @@ mod tests {
     use tonic::body::Body;
 
     use super::*;
-    use crate::grpc::{BodySource, Dispatcher};
+    use crate::dispatch::Dispatcher;
+    use crate::pipeline::admit::budget::BodySource;
     use crate::testing::*;
 
     #[tokio::test]

@@ -8,9 +8,9 @@ use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body
 use tonic::body::Body;
 
 use super::{Call, render};
-use crate::call_metrics::MeteredBody;
-use crate::grpc::BodySource;
 use crate::memory::{Charge, Purpose};
+use crate::pipeline::admit::budget::BodySource;
+use crate::pipeline::meter::call_metrics::MeteredBody;
 use crate::web::problem::Problem;
 
 /// The size limit of a client's message. A larger request can be sent as several messages.

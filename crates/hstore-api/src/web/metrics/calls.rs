@@ -3,8 +3,8 @@
 use hstore_telemetry::metrics::versions::client_versions;
 
 use super::text::{Kind, TextEncoder};
-use crate::call_metrics::{CALLS, CODES, MethodMetrics};
 use crate::methods::{METHODS, Method};
+use crate::pipeline::meter::call_metrics::{CALLS, CODES, MethodMetrics};
 
 /// Writes RPC counts, status codes, latencies and traffic.
 pub(super) fn write(text: &mut TextEncoder) {

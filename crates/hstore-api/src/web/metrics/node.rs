@@ -8,7 +8,8 @@ use hstore_telemetry::metrics::{
 };
 
 use super::text::{Kind, TextEncoder};
-use crate::grpc::{ETCD_VERSION, db_sizes};
+use crate::services::maintenance::db_sizes;
+use crate::services::render::ETCD_VERSION;
 
 /// Writes the metrics derived from the node's status.
 pub(super) fn write(status: &NodeStatus, text: &mut TextEncoder) {

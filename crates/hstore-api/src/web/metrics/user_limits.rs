@@ -3,7 +3,7 @@
 use hstore_runtime::dynamic_settings::options::{USER_LEASES, USER_REQUEST_RATE, USER_WATCHES};
 
 use super::text::{Kind, TextEncoder};
-use crate::usage::{LEASES_REFUSED, REQUESTS_REFUSED, WATCHES_REFUSED};
+use crate::pipeline::meter::{LEASES_REFUSED, REQUESTS_REFUSED, WATCHES_REFUSED};
 
 pub(super) fn write(text: &mut TextEncoder) {
     let name = "hstore_user_limit_refusals_total";

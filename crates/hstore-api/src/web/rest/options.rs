@@ -12,7 +12,7 @@ use hyper::HeaderMap;
 use serde_json::value::RawValue;
 
 use super::entry::integer;
-use crate::grpc::{RequestedOptions, check_idempotency_key};
+use crate::pipeline::idempotency::{RequestedOptions, check_idempotency_key};
 use crate::web::problem::Problem;
 use crate::web::request::RequestContext;
 use crate::web::route::Route;

@@ -24,7 +24,7 @@ use tonic::body::Body;
 use super::entry::{Pair, WriteBody, set_bytes};
 use super::options;
 use super::read::{set_revision, to_wire};
-use crate::grpc::RequestedOptions;
+use crate::pipeline::idempotency::RequestedOptions;
 use crate::web::etag::{self, Condition};
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;

@@ -14,8 +14,8 @@ use tokio::time::{Instant, timeout};
 
 use super::hardening::assert_serving;
 use super::{contains, exchange, get, read_until};
-use crate::call_metrics::CALLS;
-use crate::grpc::framing::framed;
+use crate::framing::framed;
+use crate::pipeline::meter::call_metrics::CALLS;
 use crate::testing::*;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";

@@ -1,0 +1,326 @@
+//! The audit log: one JSON line for each login, denial and administrative change that this node
+//! handles, and for writes under `audit-prefixes`.
+//!
+//! Invariants:
+//! - No line holds a password, a token, a private key or a value.
+//! - Changes, access and writes have files of their own, so a flood of one kind cannot push out
+//!   another. Failures, which need no credentials, are also limited in rate.
+//! - Records that are left out are counted in the next line of their file.
+
+mod denials;
+mod fields;
+mod files;
+mod forwarded;
+mod writes;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use hstore_core::auth::{Auth, Identity, Principal, Proof};
+use hstore_core::error::ErrorCode;
+use hstore_core::id::ClusterId;
+use hstore_core::settings::Settings;
+use hstore_node::Node;
+use hstore_proto::status;
+use hstore_tls::{Access, Caller};
+use hyper::HeaderMap;
+use hyper::header::HeaderValue;
+use serde_json::{Map, Value, json};
+use tokio::sync::watch;
+use tonic::{Response, Status};
+
+pub(crate) use self::denials::{RequestSlot, Target, is_denial, name_lease};
+pub(crate) use self::files::AuditLog;
+use self::files::Kind;
+pub(crate) use self::forwarded::ForwardedCall;
+pub(crate) use self::writes::WriteAuditor;
+use super::identify::identity::{identify, token_header, token_only};
+use crate::methods::{AccessLevel, Audit, Method};
+
+const OK: &str = "ok";
+
+/// The metadata in which a response names the credential or join token that its call concerned.
+const SUBJECTS: [(&str, &str); 2] = [(CREDENTIAL, "credential"), (JOIN_TOKEN, "join_token")];
+const CREDENTIAL: &str = "hstore-credential";
+const JOIN_TOKEN: &str = "hstore-join-token-id";
+
+/// Makes the record of a call name the credential that it issued, or whose password it verified.
+pub(crate) fn name_credential<T>(response: &mut Response<T>, id: u64) {
+    let id = format!("{id:016X}").parse().expect("digits are ASCII");
+    response.metadata_mut().insert(CREDENTIAL, id);
+}
+
+/// Makes the record of a call name the join token that it created or used.
+pub(crate) fn name_join_token<T>(response: &mut Response<T>, id: &str) {
+    if let Ok(id) = id.parse() {
+        response.metadata_mut().insert(JOIN_TOKEN, id);
+    }
+}
+
+/// Records the events of one connection.
+#[derive(Debug)]
+pub(crate) struct Auditor {
+    pub(crate) log: Arc<AuditLog>,
+    node: Node,
+    settings: watch::Receiver<Arc<Settings>>,
+    caller: Caller,
+    address: Option<SocketAddr>,
+}
+
+impl Auditor {
+    pub(crate) fn new(
+        log: Arc<AuditLog>,
+        node: Node,
+        caller: Caller,
+        address: Option<SocketAddr>,
+    ) -> Arc<Auditor> {
+        let settings = node.subscribe_settings();
+        Arc::new(Auditor {
+            log,
+            node,
+            settings,
+            caller,
+            address,
+        })
+    }
+
+    /// Records a call that ends the process, and waits for the line to be written.
+    pub(crate) async fn record_exit(&self, action: &str, headers: HeaderMap) {
+        self.record(
+            Kind::Changes,
+            &self.principal(&headers),
+            action,
+            OK,
+            Map::new(),
+        );
+        self.log.flush().await;
+    }
+
+    /// Records a change that this node has passed on to the member `node`.
+    pub(crate) fn forwarded(
+        &self,
+        action: &str,
+        headers: &HeaderMap,
+        node: u64,
+        error: Option<ErrorCode>,
+    ) {
+        let details = [("forwarded_to".to_owned(), node.to_string().into())];
+        let (principal, result) = (self.principal(headers), error.map_or(OK, ErrorCode::as_str));
+        self.record(
+            Kind::Changes,
+            &principal,
+            action,
+            result,
+            details.into_iter().collect(),
+        );
+    }
+
+    /// Starts to follow a gRPC call.
+    pub(crate) fn begin(
+        self: &Arc<Auditor>,
+        method: &'static Method,
+        headers: &HeaderMap,
+    ) -> PendingCall {
+        PendingCall {
+            auditor: Arc::clone(self),
+            method,
+            token: token_header(headers).cloned(),
+            // The call may end the credentials that it uses.
+            recorded: (method.audit != Audit::Denials).then(|| self.principal(headers)),
+            request: Arc::default(),
+        }
+    }
+
+    fn principal(&self, headers: &HeaderMap) -> Principal {
+        principal(
+            &self.caller,
+            headers,
+            self.node.cluster_id(),
+            &self.node.auth(),
+        )
+    }
+
+    fn record(
+        &self,
+        kind: Kind,
+        principal: &Principal,
+        action: &str,
+        result: &str,
+        details: Map<String, Value>,
+    ) {
+        self.log
+            .record(kind, (principal, self.address), action, result, details);
+    }
+}
+
+/// Returns the principal that a record names, which may be the user of a refused certificate.
+pub(crate) fn principal(
+    caller: &Caller,
+    headers: &HeaderMap,
+    cluster: ClusterId,
+    auth: &Auth,
+) -> Principal {
+    identify(caller, headers, cluster, auth).unwrap_or_else(|_refused| match &caller.access {
+        Access::User(name) => Principal::User(Identity::new(name.clone(), caller.proof())),
+        _ => Principal::Nobody,
+    })
+}
+
+impl AuditLog {
+    /// Records a call to a node in standby. Waits for the line of a change, which may end the process.
+    pub(crate) async fn record_in_standby(
+        &self,
+        caller: (&Principal, Option<SocketAddr>),
+        method: &Method,
+        error: Option<&Status>,
+    ) {
+        let path = method.path;
+        match error.map(|error| status::read(error).code) {
+            Some(code) if self.admit_failure() => {
+                self.record(Kind::Access, caller, path, code.as_str(), Map::new());
+            }
+            Some(_omitted) => {}
+            None if method.audit == Audit::Login => {
+                self.record(Kind::Access, caller, path, OK, Map::new())
+            }
+            None => {
+                self.record(Kind::Changes, caller, path, OK, Map::new());
+                self.flush().await;
+            }
+        }
+    }
+
+    fn record(
+        &self,
+        kind: Kind,
+        (principal, address): (&Principal, Option<SocketAddr>),
+        action: &str,
+        result: &str,
+        mut details: Map<String, Value>,
+    ) {
+        let user = match principal {
+            Principal::User(identity) => {
+                if let Proof::CredentialCertificate(id) | Proof::CredentialPassword(id) =
+                    identity.proof()
+                {
+                    details.insert("credential".into(), format!("{id:016X}").into());
+                }
+                fields::text(identity.name.as_bytes())
+            }
+            Principal::Node => {
+                details.insert("peer".into(), true.into());
+                Value::Null
+            }
+            Principal::Nobody => Value::Null,
+        };
+        let address = json!(address.map(|address| address.to_string()));
+        let action = action
+            .rsplit_once('.')
+            .filter(|_| action.starts_with('/'))
+            .map_or(action, |(_package, method)| method);
+        let first = [
+            ("user", user),
+            ("address", address),
+            ("action", action.into()),
+            ("result", result.into()),
+        ];
+        self.write(kind, &first, &details);
+    }
+}
+
+/// A gRPC call that has not returned. If it is dropped, its result is recorded as unknown.
+pub(crate) struct PendingCall {
+    auditor: Arc<Auditor>,
+    method: &'static Method,
+    token: Option<HeaderValue>,
+    /// The caller, if every call of the method is recorded.
+    recorded: Option<Principal>,
+    request: RequestSlot,
+}
+
+impl PendingCall {
+    pub(crate) fn request_slot(&self) -> RequestSlot {
+        Arc::clone(&self.request)
+    }
+
+    /// Records the result, given the headers of the response.
+    pub(crate) fn finish(mut self, headers: &HeaderMap) {
+        let error = Status::from_header_map(headers).filter(|it| it.code() != tonic::Code::Ok);
+        if !self.record_request(
+            error.as_ref().map(|error| status::read(error).code),
+            headers,
+        ) && let Some(error) = error
+        {
+            let path = self.method.path;
+            let target = Target::in_slot(self.method, &self.request);
+            self.auditor
+                .denied(path, &token_only(self.token.take()), &error, target);
+        }
+    }
+
+    /// Returns `false` if the method is not recorded, or the request was refused before it was read.
+    fn record_request(&mut self, error: Option<ErrorCode>, response: &HeaderMap) -> bool {
+        let Some(mut principal) = self.recorded.take() else {
+            return false;
+        };
+        let Some(request) = self.request.get() else {
+            return false;
+        };
+        let Method {
+            path,
+            access,
+            audit,
+            ..
+        } = *self.method;
+        let is_failure = error.is_some_and(|code| is_denial(code) || access == AccessLevel::Anyone);
+        if is_failure && !self.auditor.log.admit_failure() {
+            return true;
+        }
+        let mut details =
+            fields::of_request(&self.method.descriptor().input(), request, !is_failure);
+        if audit == Audit::Alarm && !is_failure && !details.contains_key("action") {
+            // This lists the alarms.
+            return true;
+        }
+        if error == Some(ErrorCode::InvalidConfig) {
+            // A rejected value may be a misplaced secret.
+            details.clear();
+        }
+        if audit == Audit::Login {
+            let name = details
+                .remove("name")
+                .and_then(|name| name.as_str().map(Arc::from));
+            let user = |name| Principal::User(Identity::new(name, Proof::OtherCertificate));
+            principal = name.map_or(Principal::Nobody, user);
+        }
+        let kind = if is_failure || audit == Audit::Login {
+            Kind::Access
+        } else {
+            Kind::Changes
+        };
+        let details = (!details.is_empty()).then(|| ("request".to_owned(), details.into()));
+        let subjects = SUBJECTS.iter().filter_map(|(header, name)| {
+            Some((
+                (*name).to_owned(),
+                response.get(*header)?.to_str().ok()?.into(),
+            ))
+        });
+        let subjects: Map<String, Value> = subjects.collect();
+        let subjects = (!subjects.is_empty()).then(|| ("response".to_owned(), subjects.into()));
+        let result = error.map_or(OK, ErrorCode::as_str);
+        self.auditor.record(
+            kind,
+            &principal,
+            path,
+            result,
+            details.into_iter().chain(subjects).collect(),
+        );
+        true
+    }
+}
+
+impl Drop for PendingCall {
+    fn drop(&mut self) {
+        self.record_request(Some(ErrorCode::OutcomeUnknown), &HeaderMap::new());
+    }
+}

@@ -1,0 +1,194 @@
+//! Authenticates a caller by the request's token or, without one, by its connection.
+
+use std::time::SystemTime;
+
+use hstore_core::auth::{Auth, AuthRefusal, Credential, Identity, Principal, Proof};
+use hstore_core::error::ErrorCode;
+use hstore_core::id::ClusterId;
+use hstore_proto::{metadata, status};
+use hstore_tls::{Access, Caller};
+use tonic::Status;
+use tonic::codegen::http::header::AUTHORIZATION;
+use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
+
+use super::jwt::Payload;
+use super::token::Token;
+use crate::errors::with_remedy;
+
+static TOKEN: HeaderName = HeaderName::from_static(metadata::TOKEN);
+
+/// The reason that a token or a certificate was not accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TokenError {
+    /// The token claims an auth revision that this node has not applied. It may still be valid.
+    FutureRevision,
+    /// The token is forged, has expired or was revoked.
+    Invalid,
+    /// The port requires authentication, and there is neither a certificate nor a usable token.
+    Missing,
+    /// The certificate was revoked or has expired, or its user was deleted.
+    Revoked,
+}
+
+impl TokenError {
+    pub(crate) fn status(self) -> Status {
+        let detail = match self {
+            TokenError::FutureRevision => "the token's auth revision is newer than the cluster's",
+            TokenError::Invalid => "the token is invalid, expired or revoked",
+            TokenError::Revoked => {
+                let code = AuthRefusal::PermissionDenied.code();
+                let detail = "the client certificate was revoked or has expired, or its user was \
+                              deleted. Ask an administrator for a new one";
+                return with_remedy(code, status::text(code), detail);
+            }
+            TokenError::Missing => {
+                let code = ErrorCode::UserEmpty;
+                let detail = "this port requires authentication. Present a client certificate \
+                              (`hstore-server credentials` issues one), or log in with a password \
+                              while authentication is enabled";
+                return with_remedy(code, status::text(code), detail);
+            }
+        };
+        status::failure(ErrorCode::InvalidAuthToken, detail)
+    }
+}
+
+/// Returns the principal of a request with `headers` from `caller`. A token takes precedence over a
+/// certificate, and is ignored while authentication is disabled.
+pub(crate) fn identify(
+    caller: &Caller,
+    headers: &HeaderMap,
+    cluster: ClusterId,
+    auth: &Auth,
+) -> Result<Principal, TokenError> {
+    identify_as(caller, headers, cluster, auth, false)
+}
+
+/// Like [`identify`]. As in etcd, a call that `is_established` outlives its JSON Web Token, which
+/// typically lasts only minutes.
+pub(crate) fn identify_as(
+    caller: &Caller,
+    headers: &HeaderMap,
+    cluster: ClusterId,
+    auth: &Auth,
+    is_established: bool,
+) -> Result<Principal, TokenError> {
+    let access = &caller.access;
+    match access {
+        Access::Peer => return Ok(Principal::Node),
+        Access::Enrolling { .. } | Access::Plaintext => return Err(TokenError::Missing),
+        Access::Open | Access::Anonymous | Access::User(_) => {}
+    }
+    let token = auth
+        .token_key()
+        .and_then(|key| Some((key, token_header(headers)?)));
+    let Some((key, value)) = token else {
+        return match access {
+            Access::Open => Ok(Principal::Nobody),
+            // A log entry with an empty user name could not be decoded.
+            Access::User(name) if !name.is_empty() => {
+                let identity = Identity::new(name.clone(), caller.proof());
+                let is_valid = !has_ended(auth, &identity);
+                is_valid
+                    .then_some(Principal::User(identity))
+                    .ok_or(TokenError::Revoked)
+            }
+            _ => Err(TokenError::Missing),
+        };
+    };
+    let Some(token) = parse(value) else {
+        let key = caller.jwt_key.as_deref().ok_or(TokenError::Invalid)?;
+        let claims = Payload::verify(text(value), key)
+            .filter(|claims| is_established || claims.is_valid_at(now_s()))
+            .ok_or(TokenError::Invalid)?;
+        // A later revision would outlast password changes. Only an outside issuer may choose that.
+        if claims.revision() > auth.revision() && key.can_sign() {
+            return Err(TokenError::FutureRevision);
+        }
+        let proof = Proof::Password(claims.revision());
+        return admit(auth, Identity::new(claims.username.into(), proof));
+    };
+    if token.claimed_revision() > auth.revision() {
+        return Err(TokenError::FutureRevision);
+    }
+    let claims = token
+        .verify(&key, cluster, now_s())
+        .ok_or(TokenError::Invalid)?;
+    let credential = claims.origin.and_then(|origin| origin.credential);
+    if caller.jwt_key.is_some() && credential.is_none() {
+        return Err(TokenError::Invalid);
+    }
+    let proof = credential.map_or(Proof::Password(claims.revision), Proof::CredentialPassword);
+    admit(auth, Identity::new(claims.name, proof))
+}
+
+/// Checks the identity in a verified token against the current users.
+fn admit(auth: &Auth, identity: Identity) -> Result<Principal, TokenError> {
+    if has_ended(auth, &identity) {
+        return Err(TokenError::Invalid);
+    }
+    let principal = Principal::User(identity);
+    match auth.check_user(&principal) {
+        Ok(()) => Ok(principal),
+        Err(_revoked) => Err(TokenError::Invalid),
+    }
+}
+
+/// Returns the listed credential behind `identity`, if there is one.
+pub(crate) fn credential<'a>(auth: &'a Auth, identity: &Identity) -> Option<&'a Credential> {
+    match identity.proof() {
+        Proof::CredentialCertificate(id) | Proof::CredentialPassword(id) => {
+            auth.user(&identity.name)?.credential(id)
+        }
+        _ => None,
+    }
+}
+
+fn has_ended(auth: &Auth, identity: &Identity) -> bool {
+    auth.is_revoked(identity)
+        || credential(auth, identity).is_some_and(|listed| listed.expires < now_s())
+}
+
+/// Returns whether the token claims the current auth revision or a later one.
+///
+/// If authentication is disabled locally, this implies that it has since been enabled: disabling it
+/// would have advanced the revision past that of every earlier token.
+pub(crate) fn has_newer_token(headers: &HeaderMap, auth: &Auth) -> bool {
+    let claimed = token_header(headers).and_then(|value| match parse(value) {
+        Some(token) => Some(token.claimed_revision()),
+        None => Some(Payload::unverified(text(value))?.revision()),
+    });
+    claimed >= Some(auth.revision())
+}
+
+pub(crate) fn has_token(headers: &HeaderMap) -> bool {
+    token_header(headers).is_some()
+}
+
+pub(crate) fn parse(value: &HeaderValue) -> Option<Token> {
+    Token::parse(text(value))
+}
+
+fn text(value: &HeaderValue) -> &str {
+    let text = value.to_str().unwrap_or_default();
+    text.strip_prefix("Bearer ").unwrap_or(text)
+}
+
+/// Returns headers that hold only a token, for identifying the caller again later.
+pub(crate) fn token_only(token: Option<HeaderValue>) -> HeaderMap {
+    token
+        .into_iter()
+        .map(|token| (TOKEN.clone(), token))
+        .collect()
+}
+
+pub(crate) fn token_header(headers: &HeaderMap) -> Option<&HeaderValue> {
+    let token = headers.get(&TOKEN);
+    token.or_else(|| headers.get(AUTHORIZATION))
+}
+
+/// Returns the Unix time in seconds. Token expiry uses the wall clock, which need not be exact.
+pub(crate) fn now_s() -> u64 {
+    let elapsed = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    elapsed.map_or(0, |elapsed| elapsed.as_secs())
+}

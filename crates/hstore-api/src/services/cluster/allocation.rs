@@ -1,0 +1,115 @@
+//! Gives a joining node its ID, and with it the role and the URL that were reserved for it.
+//!
+//! As in etcd, two peer addresses are the same if they resolve to the same socket address. The state
+//! machine compares only their text.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures::future::join_all;
+use hstore_core::error::ErrorCode;
+use hstore_core::id::{Incarnation, NodeId};
+use hstore_core::peer_url::{host_port, is_url, uses_tls};
+use hstore_node::{Allocation, Roster};
+use hstore_proto::hstore::v1::AllocateNodeRequest;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+use tonic::Status;
+
+use crate::errors::{node_error, with_remedy};
+use crate::pipeline::authorize::require_root;
+use crate::pipeline::call::CallContext;
+use crate::services::peer_urls::PeerUrls;
+
+/// Shorter than the deadline of a joining node's request.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) async fn allocate(
+    urls: PeerUrls<'_>,
+    request: &AllocateNodeRequest,
+    call: &CallContext,
+) -> Result<Allocation, Status> {
+    let (node, principal, deadline) = (urls.node, &call.principal, call.deadline);
+    let (incarnation, own) = (Incarnation(request.incarnation), &request.peer_address);
+    require_root(node, principal, deadline).await?;
+    let roster = node.roster();
+    let Some(id) = find_reservation(&roster, request).await? else {
+        let address = urls.address(own, is_url(own))?;
+        urls.prepare(&address, call).await?;
+        let allocated =
+            node.allocate_unreserved(principal, incarnation, &request.name, &address, deadline);
+        return allocated.await.map_err(node_error);
+    };
+    let reserved = &roster.reserved[&id].peer_address;
+    let (listed, advertised) = (urls.url(reserved), urls.url(own));
+    if uses_tls(&listed) != uses_tls(&advertised) {
+        let text = "hstore: the member was added with another scheme";
+        let detail = format!(
+            "member {id} was added as {listed}, but this node has {advertised}. Change its peer \
+             URLs, or run member update"
+        );
+        return Err(with_remedy(ErrorCode::InvalidArgument, text, detail));
+    }
+    // Clients find the member by the URL that they added, and its certificate must name that host.
+    let address = urls.address(&listed, is_url(own) || own != reserved)?;
+    if address != *reserved {
+        let updated = node.update_member(principal, id, address.clone(), deadline);
+        updated.await.map_err(node_error)?;
+    }
+    urls.prepare(&address, call).await?;
+    let allocated = node.allocate(principal, incarnation, &address, deadline);
+    allocated.await.map_err(node_error)
+}
+
+/// Returns the ID that is reserved for the node's address, in any spelling.
+async fn find_reservation(
+    roster: &Roster,
+    request: &AllocateNodeRequest,
+) -> Result<Option<NodeId>, Status> {
+    let own = host_port(&request.peer_address);
+    let mut candidates = Vec::new();
+    for (node, reservation) in &roster.reserved {
+        let address = host_port(&reservation.peer_address);
+        if address.eq_ignore_ascii_case(own) {
+            return Ok(Some(*node));
+        }
+        if address.rsplit(':').next() == own.rsplit(':').next() {
+            candidates.push((*node, address));
+        }
+    }
+    if candidates.is_empty() {
+        return Ok(None);
+    }
+    let mut lookups = vec![resolve(own)];
+    for (_, address) in &candidates {
+        lookups.push(resolve(address));
+    }
+    let resolved = join_all(lookups).await;
+    let mut undecided = None;
+    for ((node, address), sockets) in candidates.into_iter().zip(&resolved[1..]) {
+        if sockets.iter().any(|socket| resolved[0].contains(socket)) {
+            return Ok(Some(node));
+        }
+        if roster.reserved[&node].learner && (sockets.is_empty() || resolved[0].is_empty()) {
+            undecided = Some(address);
+        }
+    }
+    // A DNS failure must not turn a learner into a voter, nor keep a known member from rejoining.
+    let mut members = roster.membership.members.values();
+    match undecided {
+        Some(address) if !members.any(|member| member.startup_name() == request.name) => {
+            let text = "hstore: a peer address does not resolve";
+            let detail = format!(
+                "cannot tell whether {own} is the learner that was added as {address}, because a \
+                 name does not resolve. Advertise that address, or remove that member"
+            );
+            Err(with_remedy(ErrorCode::MembershipBusy, text, detail))
+        }
+        _ => Ok(None),
+    }
+}
+
+async fn resolve(address: &str) -> Vec<SocketAddr> {
+    let resolved = timeout(RESOLVE_TIMEOUT, lookup_host(address)).await;
+    resolved.into_iter().flatten().flatten().collect()
+}

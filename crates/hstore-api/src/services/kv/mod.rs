@@ -1,0 +1,206 @@
+//! etcd's KV service.
+
+pub(crate) mod chunked_range;
+pub(crate) mod metered;
+pub(crate) mod range_stream;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hstore_core::error::ErrorCode;
+use hstore_core::key::KeyRange;
+use hstore_core::limits::Limits;
+use hstore_core::proposal::Command;
+use hstore_core::reply::Reply;
+use hstore_node::{Consistency, Node, ResponsePermit};
+use hstore_proto::convert::request;
+use hstore_proto::convert::response::{self, WrongReply};
+use hstore_proto::etcdserverpb::kv_server::Kv;
+use hstore_proto::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
+};
+use hstore_proto::status;
+use tonic::{Request, Response, Status};
+
+use self::{chunked_range, range_stream};
+use super::render;
+use crate::errors::node_error;
+use crate::pipeline::call::{CallContext, RpcResult};
+use crate::pipeline::write::propose_within;
+
+/// How much longer than other calls a list waits for memory if its client has set no deadline. By
+/// then, stalled responses have been aborted.
+const LIST_WAIT: Duration = Duration::from_mins(1);
+
+/// A request extension of a caller that will copy a list. It converts the size of a key or value to
+/// its charge, because a response that waited for more memory later could deadlock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ListCost(pub(crate) fn(usize) -> usize);
+
+#[derive(Clone, Debug)]
+pub(crate) struct KvService {
+    pub(crate) node: Node,
+    pub(crate) limits: Limits,
+    pub(crate) memory_bytes: Option<u64>,
+}
+
+impl KvService {
+    async fn propose(
+        &self,
+        call: CallContext,
+        command: Command,
+    ) -> Result<(ResponseHeader, Reply), Status> {
+        let (header, result) = propose_within(&self.node, self.memory_bytes, call, command).await?;
+        let reply = result.map_err(|refusal| status::refused(&refusal))?;
+        Ok((render::header(header), reply))
+    }
+
+    /// Reads a range. For a multi-key range, also returns the permit that accounts for the
+    /// response's memory.
+    pub(crate) async fn handle_range(
+        &self,
+        call: CallContext,
+        request: RangeRequest,
+        cost: Option<ListCost>,
+    ) -> Result<(RangeResponse, Option<Arc<ResponsePermit>>), Status> {
+        let consistency = if request.serializable {
+            Consistency::Serializable
+        } else if self.node.is_learner() {
+            let detail = "this node is a learner and only serves serializable reads";
+            return Err(status::failure(ErrorCode::NotForLearners, detail));
+        } else {
+            Consistency::Linearizable
+        };
+        let range = request::range(request, &self.limits)
+            .map_err(|error| status::refused_request(&error))?;
+        // A single value needs no permit, because the request size limit bounds it.
+        let is_single_key = matches!(range.keys, KeyRange::One(_));
+        let permit = (!is_single_key).then(|| {
+            let extension = call.client_deadline.map_or(LIST_WAIT, |_| Duration::ZERO);
+            self.node
+                .waiting_permit(call.deadline + extension, cost.map(|cost| cost.0))
+        });
+        let held = permit.clone();
+        let (header, result) = self
+            .node
+            .range_within(&call.principal, range, consistency, call.deadline, held)
+            .await
+            .map_err(|error| {
+                let exceeded_limit = permit.as_ref().and_then(|held| held.exceeded_limit());
+                exceeded_limit.map_or_else(|| node_error(error), response_too_large)
+            })?;
+        let result = result.map_err(|refusal| status::refused_command(&refusal))?;
+        Ok((response::range(render::header(header), result), permit))
+    }
+
+    pub(crate) async fn handle_put(
+        &self,
+        call: CallContext,
+        request: PutRequest,
+    ) -> Result<PutResponse, Status> {
+        let put =
+            request::put(request, &self.limits).map_err(|error| status::refused_request(&error))?;
+        let (header, reply) = self.propose(call, Command::Put(put)).await?;
+        response::for_put(header, reply).map_err(wrong_reply)
+    }
+
+    pub(crate) async fn handle_delete_range(
+        &self,
+        call: CallContext,
+        request: DeleteRangeRequest,
+    ) -> Result<DeleteRangeResponse, Status> {
+        let delete = request::delete(request, &self.limits)
+            .map_err(|error| status::refused_request(&error))?;
+        let (header, reply) = self.propose(call, Command::Delete(delete)).await?;
+        response::for_delete(header, reply).map_err(wrong_reply)
+    }
+
+    pub(crate) async fn handle_txn(
+        &self,
+        call: CallContext,
+        request: TxnRequest,
+    ) -> Result<TxnResponse, Status> {
+        let txn =
+            request::txn(request, &self.limits).map_err(|error| status::refused_request(&error))?;
+        let (header, reply) = self.propose(call, Command::Txn(txn)).await?;
+        response::for_txn(header, reply).map_err(wrong_reply)
+    }
+}
+
+#[tonic::async_trait]
+impl Kv for KvService {
+    type RangeStreamStream = range_stream::ResponseStream;
+
+    async fn range(&self, request: Request<RangeRequest>) -> RpcResult<RangeResponse> {
+        let call = CallContext::new(&request, &self.node)?;
+        let cost = request.extensions().get().copied();
+        let (response, permit) = self.handle_range(call, request.into_inner(), cost).await?;
+        let mut response = chunked_range::respond(response)?;
+        if let Some(permit) = permit {
+            response.extensions_mut().insert(permit);
+        }
+        Ok(response)
+    }
+
+    async fn range_stream(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> RpcResult<Self::RangeStreamStream> {
+        range_stream::start(&self.node, &self.limits, request).await
+    }
+
+    async fn put(&self, request: Request<PutRequest>) -> RpcResult<PutResponse> {
+        let call = CallContext::new(&request, &self.node)?;
+        let response = self.handle_put(call, request.into_inner()).await?;
+        Ok(Response::new(response))
+    }
+
+    async fn delete_range(
+        &self,
+        request: Request<DeleteRangeRequest>,
+    ) -> RpcResult<DeleteRangeResponse> {
+        let call = CallContext::new(&request, &self.node)?;
+        let response = self.handle_delete_range(call, request.into_inner()).await?;
+        Ok(Response::new(response))
+    }
+
+    async fn txn(&self, request: Request<TxnRequest>) -> RpcResult<TxnResponse> {
+        let call = CallContext::new(&request, &self.node)?;
+        let response = self.handle_txn(call, request.into_inner()).await?;
+        Ok(Response::new(response))
+    }
+
+    async fn compact(&self, request: Request<CompactionRequest>) -> RpcResult<CompactionResponse> {
+        let call = CallContext::new(&request, &self.node)?;
+        let request = request.into_inner();
+        let physical = request.physical;
+        let deadline = call.deadline;
+        let compact = request::compact(request, &self.limits)
+            .map_err(|error| status::refused_request(&error))?;
+        let (header, reply) = self.propose(call, Command::Compact(compact)).await?;
+        if physical {
+            let result = self.node.reclaimed(compact.revision, deadline).await;
+            result.map_err(node_error)?;
+        }
+        let response = response::for_compact(header, &reply).map_err(wrong_reply)?;
+        Ok(Response::new(response))
+    }
+}
+
+/// Returns the error for a range that exceeds the response size limit. It uses a status code that
+/// etcd clients do not retry.
+fn response_too_large(bytes_max: usize) -> Status {
+    let code = ErrorCode::RequestTooLarge;
+    let message = "hstore: response is too large: set a limit or use RangeStream";
+    let detail = format!(
+        "the response exceeds this node's limit of {} MiB: paginate with a limit or use \
+         RangeStream",
+        bytes_max >> 20
+    );
+    status::failure_as(code, status::grpc_code(code), message, detail)
+}
+
+fn wrong_reply(error: WrongReply) -> Status {
+    status::failure(ErrorCode::Internal, error)
+}

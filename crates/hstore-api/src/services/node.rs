@@ -1,0 +1,126 @@
+//! hstore's Node service: status, diagnostics, logs and process control.
+
+use std::sync::Arc;
+
+use hstore_core::id::NodeId;
+use hstore_node::{Node, NodeError};
+use hstore_proto::hstore::v1::{
+    self, ExamineRequest, ExamineResponse, KillRequest, KillResponse, LogLine, LogsRequest,
+    LogsResponse, NodeStatusRequest, NodeStatusResponse, PastRequest, PastResponse, RestartRequest,
+    RestartResponse, StartRequest, StartResponse, StopRequest, StopResponse,
+};
+use hstore_telemetry::logging::{LogRecord, RECENT};
+use hstore_telemetry::process::Stat;
+use tonic::{Request, Response};
+
+use super::lifecycle::Lifecycle;
+use super::render;
+use crate::errors::node_error;
+use crate::host_probe::HostProbe;
+use crate::pipeline::call::{CallContext, RpcResult};
+use crate::stats::{self, DAY_METADATA, StatsHistory};
+
+/// The number of log lines returned if the request sets no limit.
+const LOG_LINES_DEFAULT: usize = 500;
+
+#[derive(Clone)]
+pub(crate) struct NodeService {
+    pub(crate) node: Node,
+    pub(crate) lifecycle: Arc<dyn Lifecycle>,
+    pub(crate) data_dir: String,
+    pub(crate) host_probe: HostProbe,
+    pub(crate) stats_history: Arc<StatsHistory>,
+}
+
+#[tonic::async_trait]
+impl v1::node_server::Node for NodeService {
+    async fn status(&self, _request: Request<NodeStatusRequest>) -> RpcResult<NodeStatusResponse> {
+        let status = self.node.status();
+        let resident_bytes = Stat::read().map_or(0, |stat| stat.resident_bytes());
+        let data_dir = self.data_dir.clone();
+        let mut response = render::node_status(status, data_dir, resident_bytes);
+        response.problems.extend(self.node.disk_problem());
+        response
+            .problems
+            .extend(self.stats_history.limits.problems());
+        response.vitals = stats::decode(&self.node.note());
+        Ok(Response::new(response))
+    }
+
+    async fn examine(&self, request: Request<ExamineRequest>) -> RpcResult<ExamineResponse> {
+        let call = CallContext::new(&request, &self.node)?;
+        let disk = if request.into_inner().disk {
+            Some(self.host_probe.disk(call.deadline).await)
+        } else {
+            None
+        };
+        Ok(Response::new(ExamineResponse {
+            node_id: self.node.status().node.0,
+            // Read after the disk probe, so that the caller can separate clock skew from latency.
+            clock_us: HostProbe::clock_us(),
+            connections_max: self.host_probe.connections_max(),
+            disk,
+        }))
+    }
+
+    async fn stop(&self, request: Request<StopRequest>) -> RpcResult<StopResponse> {
+        self.lifecycle.stop(request.into_inner().graceful);
+        Ok(Response::new(StopResponse {}))
+    }
+
+    async fn kill(&self, _request: Request<KillRequest>) -> RpcResult<KillResponse> {
+        self.lifecycle.kill();
+        Ok(Response::new(KillResponse {}))
+    }
+
+    async fn restart(&self, _request: Request<RestartRequest>) -> RpcResult<RestartResponse> {
+        self.lifecycle.restart();
+        Ok(Response::new(RestartResponse {}))
+    }
+
+    async fn start(&self, request: Request<StartRequest>) -> RpcResult<StartResponse> {
+        let node = NodeId(request.into_inner().node_id);
+        let status = self.node.status();
+        // A node that was removed from the cluster can only be started manually.
+        if !status.standing.membership.members.contains_key(&node) {
+            return Err(node_error(NodeError::MemberNotFound(node)));
+        }
+        let started = self.lifecycle.start(status.cluster, node).await?;
+        Ok(Response::new(started))
+    }
+
+    async fn logs(&self, request: Request<LogsRequest>) -> RpcResult<LogsResponse> {
+        Ok(Response::new(recent_logs(request.into_inner())))
+    }
+
+    async fn past(&self, request: Request<PastRequest>) -> RpcResult<PastResponse> {
+        let (history, node) = (&self.stats_history, self.node.status().node.0);
+        Ok(Response::new(
+            if request.metadata().contains_key(DAY_METADATA) {
+                history.day.to_response(node)
+            } else {
+                history.to_response(node)
+            },
+        ))
+    }
+}
+
+pub(crate) fn recent_logs(LogsRequest { after, limit }: LogsRequest) -> LogsResponse {
+    let limit = match limit as usize {
+        0 => LOG_LINES_DEFAULT,
+        limit => limit,
+    };
+    let page = RECENT.after(after, limit);
+    let line = |line: LogRecord| LogLine {
+        number: line.number,
+        time_ms: line.time_ms,
+        level: line.level.to_owned(),
+        target: line.target,
+        text: line.text,
+    };
+    LogsResponse {
+        lines: page.lines.into_iter().map(line).collect(),
+        last: page.last,
+        missed: page.missed,
+    }
+}

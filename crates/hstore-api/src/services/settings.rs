@@ -1,0 +1,316 @@
+//! hstore's Settings service: changes settings at runtime and reports this node's effective values.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use hstore_core::auth::Principal;
+use hstore_core::error::ErrorCode;
+use hstore_core::id::NodeId;
+use hstore_core::options::{OPTION_VALUE_BYTES_MAX, SetOption};
+use hstore_core::settings::{
+    ChangeSettings, NodeType, SettingChange, SettingKey, SettingScope, SettingValue,
+    SettingsVersion,
+};
+use hstore_core::user_limit::UserLimit;
+use hstore_node::{MemoryPlan, Node};
+use hstore_proto::hstore::v1::{
+    self, ChangeSettingsRequest, ChangeSettingsResponse, EffectiveSetting, GetSettingsRequest,
+    GetSettingsResponse,
+};
+use hstore_proto::status;
+use hstore_runtime::dynamic_settings;
+use hstore_runtime::dynamic_settings::options::{ClusterOption, OFF, OPTIONS};
+use hstore_term::units::format_bytes;
+use tonic::{Request, Response, Status};
+
+use crate::errors::node_error;
+use crate::pipeline::call::{CallContext, RpcResult};
+
+/// The value of a setting at startup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StartSetting {
+    /// The name of the setting.
+    pub key: &'static str,
+    /// The value as the user wrote it.
+    pub value: String,
+    /// The source of the value, such as a flag or a file.
+    pub origin: String,
+}
+
+/// The settings that a node was started with.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StartSettings {
+    /// The names of all startup settings, including those without a value.
+    keys: Vec<&'static str>,
+    /// The names and descriptions of the startup settings.
+    pub(crate) descriptions: Vec<(&'static str, &'static str)>,
+    /// The values as the user wrote them, with their origins.
+    values: Vec<StartSetting>,
+    /// The node's memory limit, or `None` if unlimited.
+    pub(crate) memory_bytes: Option<u64>,
+    /// A limit on the concurrent calls of each client connection, and of the whole JSON gateway.
+    pub streams_max: Option<u32>,
+    /// Like `streams_max`, these fields are only converted to an `ApiConfig`.
+    pub(crate) token_lifetime: Option<Duration>,
+    pub(crate) token_idle_timeout: Option<Duration>,
+    /// The directory and the size limit of the audit log.
+    pub(crate) audit_log: Option<(PathBuf, u64)>,
+}
+
+impl StartSettings {
+    /// Captures the merged startup configuration and the memory limit.
+    pub fn new(
+        keys: Vec<&'static str>,
+        values: Vec<StartSetting>,
+        memory_bytes: Option<u64>,
+    ) -> StartSettings {
+        StartSettings {
+            keys,
+            values,
+            memory_bytes,
+            ..StartSettings::default()
+        }
+    }
+
+    /// Sets the descriptions of the startup settings, each after its name.
+    #[must_use]
+    pub fn with_descriptions(
+        mut self,
+        descriptions: Vec<(&'static str, &'static str)>,
+    ) -> StartSettings {
+        self.descriptions = descriptions;
+        self
+    }
+
+    pub(crate) fn memory_plan(&self) -> MemoryPlan {
+        MemoryPlan::new(self.memory_bytes)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct SettingsService {
+    pub(crate) node: Node,
+    pub(crate) start: StartSettings,
+}
+
+#[tonic::async_trait]
+impl v1::settings_server::Settings for SettingsService {
+    async fn get(&self, request: Request<GetSettingsRequest>) -> RpcResult<GetSettingsResponse> {
+        let call = CallContext::new(&request, &self.node)?;
+        let settings = if request.into_inner().serializable {
+            self.node.settings()
+        } else {
+            let settings = self.node.read_settings(call.deadline).await;
+            settings.map_err(node_error)?
+        };
+        let all = settings.iter().map(|(node, setting)| v1::Setting {
+            key: setting.value.key().to_string(),
+            node_id: node.map_or(0, |node| node.0),
+            value: dynamic_settings::format_value(&setting.value),
+            version: setting.version.0,
+        });
+        let options = settings.options();
+        let options = options.iter().map(|(name, value)| v1::Setting {
+            key: name.to_owned(),
+            node_id: 0,
+            value: self.visible(&call.principal, name, value),
+            version: options.version(name).map_or(0, |version| version.0),
+        });
+        let mut all: Vec<v1::Setting> = all.chain(options).collect();
+        all.sort_by(|a, b| (a.node_id, &a.key).cmp(&(b.node_id, &b.key)));
+        Ok(Response::new(GetSettingsResponse {
+            version: settings.version().0,
+            node_id: self.node.status().node.0,
+            settings: all,
+            effective: self.effective(&call.principal),
+        }))
+    }
+
+    async fn change(
+        &self,
+        request: Request<ChangeSettingsRequest>,
+    ) -> RpcResult<ChangeSettingsResponse> {
+        let call = CallContext::new(&request, &self.node)?;
+        let (command, options) = parse(request.into_inner(), &self.start)?;
+        let set = options.iter().filter(|set| set.value.is_some());
+        if let Some(version) = set
+            .filter_map(|set| Some(ClusterOption::find(&set.name)?.since()))
+            .max()
+        {
+            let upgraded = self.node.await_cluster_version(version, call.deadline);
+            upgraded.await.map_err(node_error)?;
+        }
+        let changed =
+            Box::pin(
+                self.node
+                    .change_options(&call.principal, command, options, call.deadline),
+            );
+        let version = changed.await.map_err(node_error)?;
+        Ok(Response::new(ChangeSettingsResponse { version: version.0 }))
+    }
+}
+
+impl SettingsService {
+    /// Returns an option's value. A per-user limit names other users, whom only root may see.
+    fn visible(&self, principal: &Principal, name: &str, value: &str) -> String {
+        match principal {
+            Principal::User(user)
+                if ClusterOption::find(name).is_some_and(ClusterOption::is_user_limit)
+                    && !self.node.auth().is_unlimited(principal) =>
+            {
+                let own = UserLimit::parse(value).and_then(|limit| limit.of(&user.name));
+                own.map_or(OFF.to_owned(), |limit| limit.to_string())
+            }
+            _ => value.to_owned(),
+        }
+    }
+
+    /// Returns this node's effective settings, sorted by key.
+    fn effective(&self, principal: &Principal) -> Vec<EffectiveSetting> {
+        let start = self.start.values.iter().map(|entry| EffectiveSetting {
+            key: entry.key.to_owned(),
+            value: entry.value.clone(),
+            origin: entry.origin.clone(),
+            reach: v1::Reach::Unspecified.into(),
+        });
+        let mut all: Vec<EffectiveSetting> = start.collect();
+        let status = self.node.status();
+        let settings = self.node.settings();
+        let effective = self.node.effective();
+        for key in SettingKey::ALL {
+            let index = all.iter().position(|existing| existing.key == key.as_str());
+            let index = index.unwrap_or_else(|| {
+                all.push(EffectiveSetting {
+                    key: key.to_string(),
+                    origin: "default".to_owned(),
+                    ..EffectiveSetting::default()
+                });
+                all.len() - 1
+            });
+            let row = &mut all[index];
+            row.reach = match key.scope() {
+                SettingScope::Both => v1::Reach::Both,
+                SettingScope::Cluster => v1::Reach::Cluster,
+                SettingScope::Node => v1::Reach::Node,
+            }
+            .into();
+            if let Some(setting) = settings.effective(status.node, key) {
+                let is_override = settings.get(Some(status.node), key).is_some();
+                let origin = if is_override {
+                    "cluster, for this node"
+                } else {
+                    "cluster"
+                };
+                origin.clone_into(&mut row.origin);
+                row.value = match &setting.value {
+                    // A short election timeout lowers the interval below the configured value.
+                    SettingValue::HeartbeatMs(_) => {
+                        let ms = effective.heartbeat.as_millis() as u64;
+                        dynamic_settings::format_value(&SettingValue::HeartbeatMs(ms))
+                    }
+                    value => dynamic_settings::format_value(value),
+                };
+            }
+            match key {
+                SettingKey::Name => row.value = effective.name.to_string(),
+                // Report the actual type, because a configured change may still be pending.
+                SettingKey::Type => {
+                    let is_voter = status.standing.membership.is_voter(status.node);
+                    let kind = if is_voter {
+                        NodeType::Voter
+                    } else {
+                        NodeType::Learner
+                    };
+                    kind.as_str().clone_into(&mut row.value);
+                }
+                _ => {}
+            }
+        }
+        all.extend(OPTIONS.iter().map(|option| {
+            let value = settings.options().get(option.name);
+            EffectiveSetting {
+                key: option.name.to_owned(),
+                value: self.visible(principal, option.name, value.unwrap_or(option.default)),
+                origin: value.map_or("default", |_| "cluster").to_owned(),
+                reach: v1::Reach::Cluster.into(),
+            }
+        }));
+        all.sort_by(|a, b| a.key.cmp(&b.key));
+        all
+    }
+}
+
+/// Converts a request to a validated command and the options that change along with it.
+fn parse(
+    request: ChangeSettingsRequest,
+    start: &StartSettings,
+) -> Result<(ChangeSettings, Vec<SetOption>), Status> {
+    let (mut changes, mut options) = (Vec::new(), Vec::new());
+    for change in request.changes {
+        match ClusterOption::find(&change.key) {
+            Some(option) => options.push(parse_option(option, &change, &options)?),
+            None => changes.push(parse_change(change, start)?),
+        }
+    }
+    let command = ChangeSettings {
+        expected: request.expected_version.map(SettingsVersion),
+        changes,
+    };
+    if options.is_empty() || !command.changes.is_empty() {
+        let result = command.check();
+        result.map_err(|violation| status::failure(violation.code(), violation))?;
+    }
+    Ok((command, options))
+}
+
+/// Validates the change of an option. Errors omit the value, which may be a misplaced secret.
+fn parse_option(
+    option: &ClusterOption,
+    change: &v1::SettingChange,
+    earlier: &[SetOption],
+) -> Result<SetOption, Status> {
+    let name = option.name;
+    let reject = |reason: &str| {
+        status::failure(
+            ErrorCode::InvalidConfig,
+            format!("invalid {name}: {reason}"),
+        )
+    };
+    if change.node_id != 0 {
+        return Err(reject("it applies to the whole cluster; omit the node"));
+    }
+    if earlier.iter().any(|other| other.name == name) {
+        return Err(reject("it is changed more than once"));
+    }
+    let value = change.value.as_deref().map(option.validate).transpose();
+    let set = SetOption {
+        name: name.to_owned(),
+        value: value.map_err(|expected| reject(&expected))?,
+    };
+    if !set.is_valid() {
+        return Err(reject(&format!(
+            "use at most {OPTION_VALUE_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(set)
+}
+
+fn parse_change(change: v1::SettingChange, start: &StartSettings) -> Result<SettingChange, Status> {
+    let reject = |detail: String| status::failure(ErrorCode::InvalidConfig, detail);
+    let key = dynamic_settings::parse_key(&change.key, &start.keys).map_err(reject)?;
+    let node = (change.node_id != 0).then_some(NodeId(change.node_id));
+    let Some(text) = change.value else {
+        return Ok(SettingChange::unset(node, key));
+    };
+    let value = dynamic_settings::parse_value(key, &text).map_err(reject)?;
+    if let (SettingValue::CacheBytes(bytes), Some(memory)) = (&value, start.memory_bytes)
+        && *bytes > memory
+    {
+        return Err(reject(format!(
+            "cache size {} exceeds this node's memory limit of {}",
+            format_bytes(*bytes),
+            format_bytes(memory),
+        )));
+    }
+    Ok(SettingChange::set(node, value))
+}

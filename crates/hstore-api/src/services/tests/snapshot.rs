@@ -1,0 +1,147 @@
+//! Tests of the Snapshot RPC's limits, and of the framing that etcd clients rely on.
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use hstore_core::error::ErrorCode;
+use hstore_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use hstore_proto::status;
+use tonic::Streaming;
+
+use crate::pipeline::call::direct;
+use crate::testing::*;
+
+/// Writes more data than the connection buffers for a stalled client.
+async fn fill(world: &World) {
+    for n in 0..1200 {
+        // Values that do not compress.
+        let value: Vec<u8> = rand::random_iter().take(3900).collect();
+        let put = put_request(&format!("key-{n:04}"), "").with(|r| r.value = value.into());
+        world.kv().put(put).await.unwrap();
+    }
+}
+
+async fn read_all(mut stream: Streaming<SnapshotResponse>) -> Vec<SnapshotResponse> {
+    let mut messages = Vec::new();
+    while let Some(message) = within(stream.message()).await.unwrap() {
+        messages.push(message);
+    }
+    messages
+}
+
+#[tokio::test]
+async fn snapshot_streams_blobs_then_checksum() {
+    let world = world().await;
+    fill(&world).await;
+    let response = world.maintenance().snapshot(SnapshotRequest {}).await;
+    let messages = read_all(response.unwrap().into_inner()).await;
+    let (trailer, blobs) = messages.split_last().unwrap();
+    assert!(blobs.len() > 5, "{}", blobs.len());
+    assert_eq!((trailer.blob.len(), trailer.remaining_bytes), (32, 0));
+    let mut remaining: u64 = blobs.iter().map(|message| message.blob.len() as u64).sum();
+    assert_eq!(remaining % 512, 0);
+    for (index, message) in blobs.iter().enumerate() {
+        let is_last = index + 1 == blobs.len();
+        assert!(message.blob.len() == 32 * 1024 || is_last, "blob {index}");
+        remaining -= message.blob.len() as u64;
+        assert_eq!(message.remaining_bytes, remaining, "blob {index}");
+        assert_eq!(message.header.is_some(), index == 0, "blob {index}");
+    }
+    assert!(messages.iter().all(|message| message.version == "3.6.0"));
+    let status = world.node.status();
+    let header = blobs[0].header.unwrap();
+    assert_eq!(header.revision, status.store.revision.0);
+    assert_eq!(header.member_id, status.node.0);
+    assert_eq!(blobs[0].applied_index, status.applied.unwrap().index.0);
+}
+
+#[tokio::test]
+async fn at_most_two_snapshots_run_concurrently() {
+    let world = world().await;
+    fill(&world).await;
+    let start = || async { world.maintenance().snapshot(SnapshotRequest {}).await };
+    let one = ok(start().await);
+    let two = ok(start().await);
+    let result = start().await;
+    assert_eq!(error_code(result), ErrorCode::Overloaded);
+    // Finishing a stream and dropping a stream each free a slot.
+    assert!(read_all(one).await.len() > 5);
+    drop(two);
+    for _ in 0..2 {
+        let retry = async {
+            loop {
+                match start().await {
+                    Ok(response) => return response.into_inner(),
+                    Err(_error) => tokio::task::yield_now().await,
+                }
+            }
+        };
+        let stream = within(retry).await;
+        assert!(read_all(stream).await.len() > 5);
+    }
+}
+
+#[tokio::test]
+async fn shutdown_fails_running_snapshots() {
+    let world = world().await;
+    fill(&world).await;
+    let response = world.maintenance().snapshot(SnapshotRequest {}).await;
+    let mut stream = response.unwrap().into_inner();
+    world.node.abort();
+    let failure = loop {
+        match within(stream.message()).await {
+            Ok(Some(_blob)) => {}
+            Ok(None) => break None,
+            Err(error) => break Some(error),
+        }
+    };
+    // The snapshot may still complete if all of it was already in flight.
+    if let Some(error) = failure {
+        assert_eq!(status::read(&error).code, ErrorCode::ShuttingDown);
+    }
+    assert!(
+        world
+            .maintenance()
+            .snapshot(SnapshotRequest {})
+            .await
+            .is_err()
+    );
+}
+
+#[tokio::test]
+async fn stalled_snapshot_ends_with_an_error() {
+    let world = world().await;
+    fill(&world).await;
+    let request = direct(&world.node, SnapshotRequest {});
+    let stream = ok(crate::services::snapshot::start(&world.node, request, false).await);
+    tokio::time::pause();
+    tokio::time::sleep(Duration::from_mins(2)).await;
+    let mut messages: Vec<_> = stream.map(|message| message.map(drop)).collect().await;
+    assert_eq!(error_code(messages.pop().unwrap()), ErrorCode::Timeout);
+}
+
+#[tokio::test]
+async fn request_metadata_overrides_the_default_format() {
+    let world = world().await;
+    let start = async |format: Option<&str>, is_etcd_by_default| {
+        let mut request = direct(&world.node, SnapshotRequest {});
+        if let Some(format) = format {
+            let name = hstore_proto::metadata::SNAPSHOT_FORMAT;
+            request.metadata_mut().insert(name, format.parse().unwrap());
+        }
+        crate::services::snapshot::start(&world.node, request, is_etcd_by_default).await
+    };
+    for (format, is_etcd_by_default, is_native) in [
+        (None, false, true),
+        (None, true, false),
+        (Some("hstore"), true, true),
+        (Some("etcd"), false, false),
+    ] {
+        let stream = ok(start(format, is_etcd_by_default).await);
+        let messages: Vec<_> = within(stream.collect()).await;
+        let first = &messages[0].as_ref().unwrap().blob;
+        assert_eq!(first.starts_with(b"hstsnap"), is_native, "{format:?}");
+    }
+    let error = start(Some("zip"), false).await.err().unwrap();
+    assert_eq!(status::read(&error).code, ErrorCode::InvalidArgument);
+}

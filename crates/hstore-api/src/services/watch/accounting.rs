@@ -1,0 +1,37 @@
+//! The memory charges and meters of a stream's watches.
+
+use std::collections::BTreeMap;
+
+use hstore_core::id::Revision;
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+
+use crate::memory::Charge;
+use crate::pipeline::meter::Meter;
+
+/// A stream with more watches releases them in the background.
+const INLINE_RELEASE_LEN_MAX: usize = 64;
+
+/// The memory charge and the meter of one watch.
+pub(super) struct Accounting {
+    pub(super) _charge: Charge,
+    pub(super) meter: Box<Meter>,
+    pub(super) start: Revision,
+}
+
+/// Drops the watches of a closed stream without delaying the thread's other connections.
+pub(super) fn release(watches: BTreeMap<i64, Accounting>) {
+    /// Keeps the run queue short when many streams close together.
+    static RELEASING: Mutex<()> = Mutex::const_new(());
+    if watches.len() > INLINE_RELEASE_LEN_MAX
+        && let Ok(runtime) = Handle::try_current()
+    {
+        #[expect(clippy::disallowed_methods, reason = "the task only frees memory")]
+        runtime.spawn(async move {
+            let _releasing = RELEASING.lock().await;
+            for _watch in watches {
+                tokio::task::consume_budget().await;
+            }
+        });
+    }
+}
