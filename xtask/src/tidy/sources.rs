@@ -1,4 +1,4 @@
-//! Per-file rules: module docs, file length, use of openraft and machine-specific paths.
+//! Per-file rules: module docs, file length, use of openraft, API layers and machine-specific paths.
 //!
 //! The rules see only a file's name and contents, and never access the disk.
 
@@ -18,6 +18,22 @@ const MACHINE_PATHS: &[(&str, &str)] = &[
 
 /// The only directory whose code may refer to openraft.
 const CONSENSUS_DIR: &str = "crates/hstore-node/src/raft/";
+
+const API_DIR: &str = "crates/hstore-api/src/";
+
+/// The layers of the API. None may import an earlier one.
+const API_LAYERS: [&str; 5] = ["listener", "web", "dispatch", "services", "pipeline"];
+
+/// The calls of a node that write keys, which only `pipeline/write` may make.
+const KEY_WRITES: [&str; 7] = [
+    "submit",
+    "propose",
+    "change",
+    "change_with",
+    "claim",
+    "proclaim",
+    "resign",
+];
 
 /// The code generated from `proto/`.
 const GENERATED_DIR: &str = "crates/hstore-proto/src/generated/";
@@ -51,6 +67,10 @@ pub(super) fn check(name: &str, text: &str) -> Vec<Violation> {
             ));
         }
     }
+    let api_problem = name
+        .strip_prefix(API_DIR)
+        .and_then(|path| check_api(path, text));
+    violations.extend(api_problem.map(|message| Violation::new(name, message)));
     // The lockfile is generated, and the license is third-party text.
     if name != "Cargo.lock" && name != "LICENSE" {
         for (number, line) in text.lines().enumerate() {
@@ -64,6 +84,30 @@ pub(super) fn check(name: &str, text: &str) -> Vec<Violation> {
         }
     }
     violations
+}
+
+fn check_api(path: &str, text: &str) -> Option<String> {
+    let layer = API_LAYERS
+        .iter()
+        .position(|it| path.starts_with(it) && !path.contains("tests"))?;
+    let code: String = text
+        .split("\nmod tests {")
+        .next()?
+        .split_whitespace()
+        .collect();
+    if let Some(earlier) = API_LAYERS[..layer]
+        .iter()
+        .find(|it| code.contains(&format!("crate::{it}")))
+    {
+        return Some(format!(
+            "imports the earlier layer {earlier}; move what both need to a later one"
+        ));
+    }
+    let call = KEY_WRITES
+        .iter()
+        .find(|it| code.contains(&format!("node.{it}(")))?;
+    (!path.starts_with("pipeline/write"))
+        .then(|| format!("calls Node::{call}, which bypasses the audit log; use pipeline::write"))
 }
 
 fn uses_openraft(line: &str) -> bool {
@@ -114,6 +158,17 @@ mod tests {
             let inside = format!("see example{head}{tail}somebody\n");
             assert!(messages("docs/a.md", &inside).is_empty(), "{inside}");
             assert!(messages("Cargo.lock", &text).is_empty());
+        }
+    }
+
+    #[test]
+    fn services_neither_import_the_dispatcher_nor_write_directly() {
+        for (text, allowed_in) in [
+            ("use crate::dispatch::A;", "web/a.rs"),
+            ("node\n.resign()", "pipeline/write/mod.rs"),
+        ] {
+            assert!(check_api("services/a.rs", text).is_some(), "{text}");
+            assert_eq!(check_api(allowed_in, text), None);
         }
     }
 
