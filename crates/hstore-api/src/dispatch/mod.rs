@@ -23,7 +23,6 @@ use tonic::body::Body;
 use tonic::codegen::http::{self, HeaderMap};
 use tonic::{Code, Status};
 
-use self::gzip;
 use self::response_future::ResponseFuture;
 use self::routing::Services;
 use crate::memory::{

@@ -92,7 +92,7 @@ use crate::pipeline::admit::budget::BodySource;
 use crate::pipeline::audit::{Auditor, Target};
 use crate::pipeline::meter::call_metrics::MeteredBody;
 use crate::request_body::RequestBody;
-use crate::services;
+use crate::dispatch::response_future::ResponseFuture;
 use crate::services::context::ApiContext;
 use crate::stats::StatsHistory;
 
@@ -288,7 +288,7 @@ impl ClientPort {
     reason = "boxing would allocate for every RPC"
 )]
 pub(crate) enum PendingResponse {
-    Grpc(services::ResponseFuture),
+    Grpc(ResponseFuture),
     Http(BoxFuture<'static, Response<Body>>),
 }
 

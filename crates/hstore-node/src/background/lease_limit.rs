@@ -32,7 +32,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         }
         match shared.propose_internal(Command::LimitLeases(limit)).await {
             Ok(_outcome) => {
-                tracing::info!(limit, "adjusted the lease limit to the members' memory")
+                tracing::info!(limit, "adjusted the lease limit to the members' memory");
             }
             Err(error) => tracing::debug!("failed to adjust the lease limit: {error}"),
         }

@@ -287,7 +287,7 @@ fn validate_config(config: &NodeConfig) -> Result<(), StartError> {
 }
 
 async fn open_directory(
-    config: &NodeConfig,
+    config: &NodeOptions,
     env: &Env,
     executor: &Executor,
 ) -> Result<(Identity, Progress, History, Storage), StartError> {

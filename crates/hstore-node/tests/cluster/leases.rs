@@ -31,7 +31,7 @@ async fn lease_limit_follows_the_smallest_member_even_while_that_is_down() {
         node.stop(deadline()).await;
         *node = host
             .start_with(&host.name, |it| {
-                *it = it.clone().with_memory(Some(64 << 30))
+                *it = it.clone().with_memory(Some(64 << 30));
             })
             .await;
         assert_eq!(limit(node).await, 200_000);

@@ -20,7 +20,6 @@ use hstore_telemetry::metrics::PROPOSALS_FAILED;
 use tokio::time::Instant;
 use tonic::Status;
 
-use self::delete_limit;
 use super::audit::WriteAuditor;
 use super::call::CallContext;
 use crate::errors::node_error;

@@ -23,7 +23,6 @@ use hstore_proto::etcdserverpb::{
 use hstore_proto::status;
 use tonic::{Request, Response, Status};
 
-use self::{chunked_range, range_stream};
 use super::render;
 use crate::errors::node_error;
 use crate::pipeline::call::{CallContext, RpcResult};
