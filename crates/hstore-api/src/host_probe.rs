@@ -16,7 +16,7 @@ use std::time::Duration;
 use hstore_node::{Executor, Executors, WallClock as _};
 use hstore_proto::hstore::v1::DiskExamination;
 use hstore_runtime::SystemClock;
-use hstore_storage::disk::{Disk, OpenMode, is_out_of_descriptors};
+use hstore_storage::disk::{Disk, OpenMode, lacks_descriptors};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
@@ -95,7 +95,7 @@ impl HostProbe {
     /// Probes the disk, or returns the cached result of a recent probe.
     pub async fn disk(&self, deadline: Instant) -> DiskExamination {
         // Without a descriptor there is no measurement, and the disk is not to blame.
-        if std::fs::File::open("/").is_err_and(|error| is_out_of_descriptors(&error)) {
+        if std::fs::File::open("/").is_err_and(|error| lacks_descriptors(&error)) {
             return DiskExamination::default();
         }
         let started_at = Instant::now();

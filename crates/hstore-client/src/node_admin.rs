@@ -361,6 +361,8 @@ fn connector(host: &str, tls: Option<&Tls>) -> Result<Option<Connector>> {
 
 /// Converts a transport error, which may be a TLS failure.
 fn transport_error(host: &str, error: &(dyn std::error::Error + 'static)) -> AdminError {
+    let cause = root_cause(error);
+    let reason = cause.downcast_ref().and_then(h2::Error::reason);
     match Failure::find(error) {
         Some(failure) => AdminError {
             code: failure.code,
@@ -368,19 +370,17 @@ fn transport_error(host: &str, error: &(dyn std::error::Error + 'static)) -> Adm
             hint: Some(normalize_message(failure.remedy)),
         },
         // h2 reads the start of an HTTP/1 status line as the length of a frame.
-        None if root_cause(error).contains("frame with invalid size") => AdminError::unreachable(
+        None if reason == Some(h2::Reason::FRAME_SIZE_ERROR) => AdminError::unreachable(
             host,
             "the response is not HTTP/2; a proxy in front of a node must forward TCP, as nginx's \
              stream module does",
         ),
-        None => AdminError::unreachable(host, root_cause(error)),
+        None => AdminError::unreachable(host, cause.to_string()),
     }
 }
 
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(next) = cause.source() {
-        cause = next;
-    }
-    cause.to_string()
+fn root_cause<'e>(
+    error: &'e (dyn std::error::Error + 'static),
+) -> &'e (dyn std::error::Error + 'static) {
+    error.source().map_or(error, root_cause)
 }

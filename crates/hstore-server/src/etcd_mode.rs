@@ -78,7 +78,9 @@ pub(crate) fn translate(
     let translation = options.translate(is_member).map_err(|e| usage_error(&e))?;
     let sources = Sources::from_process(native_flags(&translation)?, None);
     let settings = sources.settings();
-    let settings = settings.map_err(|error| in_etcd_terms(&error.into(), &translation.settings))?;
+    // The usual hint names `config print`, which does not read etcd's options.
+    let settings = settings.map_err(|error| command_error!(InvalidConfig, "{error}"));
+    let settings = settings.map_err(|error| in_etcd_terms(&error, &translation.settings))?;
     Ok((translation, sources, settings))
 }
 
@@ -264,8 +266,6 @@ pub(crate) fn in_etcd_terms(error: &CommandError, settings: &[Setting]) -> Comma
     let rewritten = CommandError::new(error.code, rewrite(error.message())).exit(error.exit);
     match error.hint_text() {
         None => rewritten,
-        // `config print` does not read etcd's options, and etcd never picks a free port.
-        Some(hint) if hint.contains("config print") || hint.contains("free port") => rewritten,
         Some(hint) if hint.contains("hstore-server") => rewritten.hint(hint),
         Some(hint) => rewritten.hint(rewrite(hint)),
     }

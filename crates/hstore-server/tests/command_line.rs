@@ -3,8 +3,13 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::disallowed_methods, reason = "the tests spawn real processes")]
 
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output};
+use std::sync::Arc;
+
+use hstore_client::rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 struct Shell {
     dir: tempfile::TempDir,
@@ -176,4 +181,55 @@ fn completions_and_man_pages_are_generated() {
     assert!(stdout(&shell.run("man")).contains(".TH hstore-server"));
     assert!(shell.run("man pages").status.success());
     assert!(shell.path().join("pages/hstore-server-join.1").exists());
+}
+
+/// Starts an HTTP/1.1 server that answers everything with status 403.
+fn refusing_server<S: Read + Write>(wrap: impl Fn(TcpStream) -> S + Send + 'static) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten().map(wrap) {
+            let response =
+                b"HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+            let _closed = stream
+                .read_exact(&mut [0])
+                .and_then(|()| stream.write_all(response))
+                .and_then(|()| stream.read_to_end(&mut Vec::new()));
+        }
+    });
+    address
+}
+
+#[test]
+fn s3_may_have_a_self_signed_ca_certificate() {
+    let (shell, key) = (Shell::new(), rcgen::KeyPair::generate().unwrap());
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let certificate = params.self_signed(&key).unwrap();
+    std::fs::write(shell.path().join("s3.pem"), certificate.pem()).unwrap();
+    let key = key.serialize_der().try_into().unwrap();
+    let config = ServerConfig::builder().with_no_client_auth();
+    let config = Arc::new(
+        config
+            .with_single_cert(vec![certificate.into()], key)
+            .unwrap(),
+    );
+    let address = refusing_server(move |stream| {
+        StreamOwned::new(ServerConnection::new(config.clone()).unwrap(), stream)
+    });
+    let variables = [
+        ("AWS_ENDPOINT_URL", &*format!("https://{address}")),
+        ("AWS_ACCESS_KEY_ID", "key"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+        ("SSL_CERT_FILE", "s3.pem"),
+    ];
+    let error = stderr(&shell.run_with("backup list s3://bucket/p", &variables));
+    assert!(error.contains("403 Forbidden"), "{error}");
+}
+
+#[test]
+fn proxy_without_http2_is_named_as_the_cause() {
+    let address = refusing_server(|stream| stream);
+    let error = stderr(&Shell::new().run(&format!("list --host {address}")));
+    assert!(error.contains("the response is not HTTP/2"), "{error}");
 }

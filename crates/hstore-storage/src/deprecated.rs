@@ -20,6 +20,15 @@ pub(crate) mod in_backup {
     pub type Outgoing = crate::backup::BackupStream;
 }
 
+pub(crate) mod in_disk {
+
+    #[deprecated(note = "use `io::Error::raw_os_error`")]
+    pub fn is_out_of_descriptors(error: &dyn std::fmt::Display) -> bool {
+        let text = error.to_string();
+        text.contains("(os error 23)") || text.contains("(os error 24)")
+    }
+}
+
 pub(crate) mod in_engine {
 
     #[deprecated(note = "renamed to `directory`")]

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use super::{Machine, View, idempotency};
+use super::{Machine, View};
 use crate::auth::Principal;
 use crate::command::{GrantLease, Operation, Put};
 use crate::id::LogIndex;

@@ -406,3 +406,22 @@ fn cost_of_600_000_keys() {
     machine.advance(LeaseTime(2_000_000));
     println!("expiry step: {:?}", start.elapsed());
 }
+
+#[test]
+fn key_from_version_3_is_recognized_under_its_new_digest() {
+    let mut store = store();
+    let former = |request: &[u8]| IdempotencyKey::new(request, &[]);
+    let current =
+        |key: &[u8], request: &[u8]| IdempotencyKey::new(key, &[request]).or_key(former(request));
+    for (key, expected) in [
+        (former(b"a1"), Ok(2)),
+        (current(b"a", b"a1"), Ok(2)),
+        (current(b"b", b"b1"), Ok(3)),
+        (current(b"b", b"b1"), Ok(3)),
+        (current(b"b", b"b2"), Err(Refusal::IdempotencyKeyReused)),
+    ] {
+        let command = set("v").with_options(WriteOptions::new(Some(key), None));
+        let outcome = store.send_as(Principal::Nobody, command);
+        assert_eq!(outcome.result.map(|_| outcome.revision.0), expected);
+    }
+}

@@ -389,8 +389,7 @@ fn bug_skips_sync(changes: &[Change]) -> bool {
 /// Maps a WAL error to its stable error code.
 pub(crate) fn wal_code(error: &WalError) -> ErrorCode {
     match error {
-        WalError::Io { .. } if error.is_disk_full() => ErrorCode::DiskFull,
-        WalError::Io { .. } => ErrorCode::DiskFailed,
+        WalError::Io { source, .. } => hstore_storage::disk::io_code(source),
         WalError::Corrupt { .. } | WalError::Missing { .. } => ErrorCode::DataCorrupt,
         WalError::TooNew { .. } => ErrorCode::FormatTooNew,
         WalError::Gap { .. } | WalError::TooLarge { .. } | WalError::Purged { .. } => {

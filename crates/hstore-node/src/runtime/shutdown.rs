@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use hstore_core::error::ErrorCode;
-use hstore_storage::disk::is_out_of_descriptors;
 use hstore_storage::store::{Store, StoreFault};
 use tokio::sync::watch;
 
@@ -36,11 +35,6 @@ impl Shutdown {
 
     /// Stops the node, unless it has already stopped.
     pub(crate) fn trigger(&self, reason: StopReason) {
-        if let StopReason::DiskFailed(cause) | StopReason::Internal(cause) = &reason
-            && is_out_of_descriptors(cause)
-        {
-            return self.halt(Halt::OutOfDescriptors(cause.clone()));
-        }
         self.reason.send_if_modified(|current| {
             if current.is_some() {
                 return false;
@@ -56,6 +50,9 @@ impl Shutdown {
 
     /// Stops the node because of a storage failure, and returns the error for openraft.
     pub(crate) fn fail(&self, code: ErrorCode, message: &(impl ToString + ?Sized)) -> io::Error {
+        if code == ErrorCode::DataUnusable {
+            self.halt(Halt::OutOfDescriptors(message.to_string()));
+        }
         let reason = match code {
             ErrorCode::DiskFull => StopReason::DiskFull,
             ErrorCode::DiskFailed => StopReason::DiskFailed,

@@ -22,8 +22,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
-use hstore_storage::disk::Disk;
+use hstore_storage::disk::{Disk, OpenMode, lacks_descriptors};
 use hstore_storage::store::{Store, StoreFault};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
@@ -31,7 +32,7 @@ use tokio::time::Instant;
 use crate::config::NodeOptions;
 use crate::damage::History;
 use crate::env::{Env, Executor, ReadPool};
-use crate::error::{NodeError, StopReason};
+use crate::error::NodeError;
 use crate::identity::{Identity, IdentityError};
 use crate::lease::{RenewalQueue, Renewer};
 use crate::membership::leader::Members;
@@ -123,13 +124,20 @@ impl Shared {
     ) -> bool {
         let disk = self.env.disk.clone();
         let dir = self.config.data_dir.clone();
-        let writing = self.identity_executor.run(move || write(&*disk, &dir));
-        let error = match writing.await {
-            Ok(Ok(())) => return true,
-            Ok(Err(error)) => error.to_string(),
-            Err(closed) => closed.to_string(),
+        let writing = self.identity_executor.run(move || {
+            let error = write(&*disk, &dir).err()?;
+            // `IdentityError` keeps only the text of its cause.
+            let code = match disk.open(&dir, OpenMode::Read) {
+                Err(cause) if lacks_descriptors(&cause) => ErrorCode::DataUnusable,
+                _ => ErrorCode::DiskFailed,
+            };
+            Some((code, error))
+        });
+        match writing.await {
+            Ok(None) => return true,
+            Ok(Some((code, error))) => self.shutdown.fail(code, &error),
+            Err(closed) => self.shutdown.fail(ErrorCode::DiskFailed, &closed),
         };
-        self.shutdown.trigger(StopReason::DiskFailed(error));
         false
     }
 

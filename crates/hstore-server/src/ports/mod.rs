@@ -461,7 +461,9 @@ fn explicit_port_error(
         ),
         None => format!("{flag} {address} is in use by another program"),
     };
-    CommandError::new(ErrorCode::PortInUse, message).hint(format!("omit {flag} to use a free port"))
+    CommandError::new(ErrorCode::PortInUse, message).hint(format!(
+        "stop that process, or choose another port with {flag}"
+    ))
 }
 
 fn bind_error(ip: IpAddr, port: u16, error: &io::Error) -> CommandError {

@@ -11,7 +11,7 @@ use hstore_core::settings::QUOTA_BYTES_MIN;
 use hstore_node::{Identity, Node, NodeConfig, NodeOptions, StartError};
 use hstore_runtime::data_dir::{self, StartMode, lock_error, read_identity};
 use hstore_runtime::{StartRecord, ThreadExecutors, abort_on_panic, bootstrap, node_env, peer};
-use hstore_storage::disk::is_out_of_descriptors;
+use hstore_storage::os::has_run_out_of_descriptors;
 use hstore_storage::os::{DirectoryLock, LockError, OsDisk};
 use hstore_telemetry::metrics::MeteredDisk;
 use hstore_telemetry::{logging, otlp};
@@ -419,7 +419,7 @@ async fn start_node(
 
 pub(super) fn start_error(error: &StartError, data: &Path) -> CommandError {
     if let StartError::Disk(cause) | StartError::Internal(cause) = error
-        && is_out_of_descriptors(cause)
+        && has_run_out_of_descriptors()
     {
         return command_error!(DataUnusable, "out of file descriptors: {cause}")
             .hint(open_files::HINT);

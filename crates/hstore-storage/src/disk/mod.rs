@@ -21,9 +21,12 @@ mod small_file;
 
 use std::{io, path::Path, sync::Arc};
 
+use hstore_core::error::ErrorCode;
+
 pub(crate) use self::large_file::{SYNC_BYTES, UnlinkedFile, WRITEBACK_BYTES, remove_large};
 #[doc(hidden)]
 pub use self::small_file::{read_file, write_file};
+pub use crate::deprecated::in_disk::*;
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,9 +143,20 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), StorageFull | QuotaExceeded)
 }
 
-/// Returns whether the cause of `error` is EMFILE or ENFILE, which says nothing about the disk. It
-/// goes by the text, because several error types keep nothing else of their cause.
-pub fn is_out_of_descriptors(error: &dyn std::fmt::Display) -> bool {
-    let text = error.to_string();
-    text.contains("(os error 23)") || text.contains("(os error 24)")
+/// Returns whether `error` is ENFILE or EMFILE, which says nothing about the disk.
+#[doc(hidden)]
+pub fn lacks_descriptors(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(23 | 24))
+}
+
+/// Returns the code of a failed file operation. `DataUnusable` is a shortage of descriptors.
+#[doc(hidden)]
+pub fn io_code(error: &io::Error) -> ErrorCode {
+    if is_full(error) {
+        ErrorCode::DiskFull
+    } else if lacks_descriptors(error) {
+        ErrorCode::DataUnusable
+    } else {
+        ErrorCode::DiskFailed
+    }
 }

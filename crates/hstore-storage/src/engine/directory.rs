@@ -90,7 +90,7 @@ impl EngineSource for DirectorySource {
     }
 
     fn current(&self) -> Result<Option<EngineNumber>, EngineFault> {
-        let text = match fs::read(self.root.join(CURRENT)) {
+        let text = match with_descriptor(|| fs::read(self.root.join(CURRENT))) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(source) => return Err(io_fault("read", source)),
@@ -103,7 +103,7 @@ impl EngineSource for DirectorySource {
     }
 
     fn marker(&self, number: EngineNumber) -> Result<Option<Bytes>, EngineFault> {
-        match fs::read(self.marker_path(number)) {
+        match with_descriptor(|| fs::read(self.marker_path(number))) {
             Ok(bytes) => Ok(Some(bytes.into())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(source) => Err(io_fault("read", source)),

@@ -239,7 +239,7 @@ impl EngineFault {
     pub fn code(&self) -> ErrorCode {
         match self {
             EngineFault::Damaged { .. } => ErrorCode::DataCorrupt,
-            EngineFault::Io { source, .. } => io_code(source),
+            EngineFault::Io { source, .. } => crate::disk::io_code(source),
         }
     }
 }
@@ -252,12 +252,4 @@ fn damaged(message: impl Into<String>) -> EngineFault {
 #[cfg(feature = "os")]
 fn io_fault(action: &'static str, source: io::Error) -> EngineFault {
     EngineFault::Io { action, source }
-}
-
-pub(crate) fn io_code(error: &io::Error) -> ErrorCode {
-    if crate::disk::is_full(error) {
-        ErrorCode::DiskFull
-    } else {
-        ErrorCode::DiskFailed
-    }
 }

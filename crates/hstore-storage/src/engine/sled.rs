@@ -259,14 +259,20 @@ impl Engine for SledEngine {
 fn open_with_retry(path: &Path) -> Result<sled::Db, EngineFault> {
     let mut attempts = 1;
     loop {
-        let opened = sled::Config::new()
-            .path(path)
-            .cache_capacity(CACHE_BYTES)
-            .segment_size(SEGMENT_BYTES)
-            .flush_every_ms(None)
-            .use_compression(false)
-            .open();
-        match opened {
+        let open = || {
+            sled::Config::new()
+                .path(path)
+                .cache_capacity(CACHE_BYTES)
+                .segment_size(SEGMENT_BYTES)
+                .flush_every_ms(None)
+                .use_compression(false)
+                .open()
+        };
+        let opened = with_descriptor(|| match open() {
+            Err(sled::Error::Io(error)) => Err(error),
+            other => Ok(other),
+        });
+        match opened.unwrap_or_else(|error| Err(error.into())) {
             Ok(db) => return Ok(db),
             Err(error) if attempts < LOCK_ATTEMPTS_MAX && is_locked(&error) => {
                 attempts += 1;
@@ -281,14 +287,14 @@ fn open_with_retry(path: &Path) -> Result<sled::Db, EngineFault> {
     }
 }
 
-/// Returns whether sled failed to acquire its lock, which it reports only in the error text.
+/// Returns whether sled failed to acquire its lock, for which it uses a kind that the OS never has.
 fn is_locked(error: &sled::Error) -> bool {
-    matches!(error, sled::Error::Io(source) if source.to_string().contains("could not acquire lock"))
+    matches!(error, sled::Error::Io(source) if source.kind() == std::io::ErrorKind::Other)
 }
 
 /// Removes the files left by a crash during one of sled's own checkpoints.
 fn remove_partial_checkpoints(path: &Path) -> Result<(), EngineFault> {
-    let entries = match fs::read_dir(path) {
+    let entries = match with_descriptor(|| fs::read_dir(path)) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(source) => return Err(io_fault("list", source)),

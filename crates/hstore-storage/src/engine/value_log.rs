@@ -105,7 +105,9 @@ impl ValueLog {
             files: BTreeMap::new(),
             active: None,
         };
-        for entry in fs::read_dir(&dir).map_err(|source| io_fault("list", source))? {
+        for entry in
+            with_descriptor(|| fs::read_dir(&dir)).map_err(|source| io_fault("list", source))?
+        {
             let name = entry
                 .map_err(|source| io_fault("list", source))?
                 .file_name();

@@ -25,6 +25,8 @@ use std::{
 use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_setfl, statvfs};
 use rustix::io::{ReadWriteFlags, preadv2};
 
+#[doc(hidden)]
+pub use self::descriptors::has_run_out_of_descriptors;
 pub(crate) use self::descriptors::with_descriptor;
 pub use self::lock::{DirectoryLock, LockError};
 #[doc(hidden)]

@@ -136,7 +136,7 @@ impl From<SnapshotError> for StoreError {
 
 fn snapshot_code(error: &SnapshotError) -> ErrorCode {
     match error {
-        SnapshotError::Io { source, .. } => crate::engine::io_code(source),
+        SnapshotError::Io { source, .. } => crate::disk::io_code(source),
         SnapshotError::Foreign { .. } => ErrorCode::FileUnusable,
         SnapshotError::TooNew { .. } => ErrorCode::FormatTooNew,
         SnapshotError::Damaged { .. } => ErrorCode::DataCorrupt,

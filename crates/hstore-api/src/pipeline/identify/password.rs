@@ -320,12 +320,12 @@ mod tests {
             let result = passwords
                 .verify(plain(password), Some(hash.clone()), deadline(), || true)
                 .await;
-            assert_eq!(result.unwrap(), expected, "{password}");
+            assert_eq!(result.unwrap(), Some(expected), "{password}");
         }
         let unknown_user = passwords
             .verify(plain("secret"), None, deadline(), || true)
             .await;
-        assert!(!unknown_user.unwrap());
+        assert_eq!(unknown_user.unwrap(), Some(false));
         assert_eq!(lock(&passwords.verified).strong_count(), 0);
         let pool = passwords.pool.lock().unwrap();
         assert_eq!(pool.len(), 1, "sequential hashes must reuse one buffer");
@@ -334,7 +334,7 @@ mod tests {
     async fn is_accepted(password: &str, hash: &PasswordHash) -> bool {
         let (passwords, hash) = (PasswordHasher::default(), Some(hash.clone()));
         let result = passwords.verify(plain(password), hash, deadline(), || true);
-        result.await.unwrap()
+        result.await.unwrap().unwrap()
     }
 
     #[tokio::test]

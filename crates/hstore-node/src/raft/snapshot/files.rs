@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogId, NodeId};
 use hstore_core::membership::Membership;
-use hstore_storage::disk::{Disk, OpenMode, is_out_of_descriptors};
+use hstore_storage::disk::{Disk, OpenMode, lacks_descriptors};
 use hstore_storage::snapshot::{self, SnapshotError, SnapshotHeader, SnapshotReader};
 use hstore_storage::store::{Store, UnpackedSnapshot};
 use openraft::storage::SnapshotMeta;
@@ -230,7 +230,7 @@ pub(crate) fn meta(last: LogId, membership: &Membership) -> io::Result<Meta> {
 pub(crate) fn snapshot_code(error: &SnapshotError) -> ErrorCode {
     match error {
         SnapshotError::Io { .. } if error.is_disk_full() => ErrorCode::DiskFull,
-        SnapshotError::Io { .. } if is_out_of_descriptors(error) => ErrorCode::Overloaded,
+        SnapshotError::Io { source, .. } if lacks_descriptors(source) => ErrorCode::Overloaded,
         SnapshotError::Io { .. } => ErrorCode::DiskFailed,
         SnapshotError::Damaged { .. } => ErrorCode::DataCorrupt,
         SnapshotError::Foreign { .. } => ErrorCode::FileUnusable,
