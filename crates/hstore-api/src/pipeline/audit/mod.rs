@@ -181,7 +181,7 @@ impl AuditLog {
             }
             Some(_omitted) => {}
             None if method.audit == Audit::Login => {
-                self.record(Kind::Access, caller, path, OK, Map::new())
+                self.record(Kind::Access, caller, path, OK, Map::new());
             }
             None => {
                 self.record(Kind::Changes, caller, path, OK, Map::new());

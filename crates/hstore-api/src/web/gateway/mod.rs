@@ -126,7 +126,7 @@ impl Gateway {
     ) -> Response<Body> {
         let call = Call {
             dispatcher,
-            method: self.methods[index].clone(),
+            method: self.methods[index],
             headers: local_call::forwarded_headers(request.headers()),
             peer: request.extensions().get().copied(),
             parse_lock: Arc::clone(&self.parse_lock),
