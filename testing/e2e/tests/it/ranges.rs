@@ -2,7 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use bytes::Bytes;
@@ -183,7 +183,9 @@ fn json_lists_wait_for_slow_readers_and_small_ones_pass() {
     let mut slow = list("big", "10M");
     assert_eq!(status(&mut slow), "HTTP/1.1 200");
     let mut waiting = list("big", "10M");
+    let sent_at = Instant::now();
     assert_eq!(status(&mut list("big", "1S")), "HTTP/1.1 429");
+    assert!(sent_at.elapsed() > Duration::from_millis(800));
     assert_eq!(status(&mut list("small", "10S")), "HTTP/1.1 200");
     drop(slow);
     assert_eq!(status(&mut waiting), "HTTP/1.1 200");
