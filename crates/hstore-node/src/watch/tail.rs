@@ -27,7 +27,10 @@ const PAUSE_PER_WATCHER: Duration = Duration::from_micros(50);
 /// A shorter pause is skipped, because timers would round it up.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-const PAUSE_MAX: Duration = Duration::from_millis(4);
+/// The limit on a pause starts at one step. It grows by a step after each pause that collected more
+/// than one revision per step, and otherwise starts over.
+const PAUSE_STEP: Duration = Duration::from_millis(4);
+const PAUSE_STEPS_MAX: u32 = 3;
 
 /// Runs until the node stops.
 pub(crate) async fn run_tail(
@@ -37,6 +40,7 @@ pub(crate) async fn run_tail(
     progress_interval: Duration,
 ) {
     let mut tick = pin!(sleep_until(Instant::now() + progress_interval));
+    let mut steps = 1;
     loop {
         applied.mark_unchanged();
         let has_work = || hub.has_sweeps() || hub.next_tail_revision().is_some();
@@ -51,7 +55,7 @@ pub(crate) async fn run_tail(
                 return applied.changed().await;
             }
             let reading = read_ahead(&hub, &history.store, &mut applied, &mut held);
-            let _elapsed = timeout(pause.min(PAUSE_MAX), reading).await;
+            let _elapsed = timeout(pause.min(PAUSE_STEP * steps), reading).await;
             Ok(())
         };
         tokio::select! {
@@ -68,6 +72,14 @@ pub(crate) async fn run_tail(
                 }
             }
         }
+        let revisions = held
+            .as_ref()
+            .map_or(0, |(from, chunk)| chunk.next.0 - from.0);
+        steps = if revisions > i64::from(steps) {
+            (steps + 1).min(PAUSE_STEPS_MAX)
+        } else {
+            1
+        };
         if let Some((from, chunk)) = held {
             hub.publish(from, HistoryRead::Stretch(chunk));
         }

@@ -12,7 +12,7 @@ use crate::watch::run_tail;
 
 #[tokio::test(start_paused = true)]
 async fn revisions_share_a_delivery_only_after_a_large_fan_out() {
-    // The number of deliveries after each of three writes, and after the longest pause.
+    // The number of deliveries after each of three writes, and after the first pause.
     for (watchers, expected) in [(2, [2, 2, 2, 0]), (200, [200, 0, 0, 200])] {
         let mut fixture = Fixture::new();
         let mut stream = fixture.watch((0..watchers).map(|_| live(prefix("k"))));
@@ -33,6 +33,29 @@ async fn revisions_share_a_delivery_only_after_a_large_fan_out() {
         poll();
         deliveries.push(drain(&mut stream).len());
         assert_eq!(deliveries, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_grows_only_while_writes_are_frequent() {
+    let mut fixture = Fixture::new();
+    let mut stream = fixture.watch((0..400).map(|_| live(prefix("k"))));
+    drain(&mut stream);
+    let (applied, changes) = watch::channel(AppliedState::default());
+    let (hub, history) = (fixture.hub.clone(), fixture.history());
+    let mut tail = pin!(run_tail(hub, history, changes, Duration::from_mins(1)));
+    let mut poll = || assert!(tail.as_mut().now_or_never().is_none());
+    poll();
+    for (writes, expected_ms) in [(1, 0), (5, 4), (5, 8), (5, 12), (1, 12), (1, 4)] {
+        fixture.fill(writes, 1);
+        applied.send_modify(|_| ());
+        poll();
+        for _ in 0..expected_ms {
+            assert!(drain(&mut stream).is_empty());
+            advance(Duration::from_millis(1)).await;
+            poll();
+        }
+        assert_eq!(drain(&mut stream).len(), 400);
     }
 }
 
