@@ -25,7 +25,7 @@ impl ClusterVersion {
     /// Lets a node's snapshots refer to its segment files, and peers repair those (ADR 0029).
     pub const MANIFESTS: ClusterVersion = ClusterVersion(3);
 
-    /// Refuses a change whose idempotency key was used for another request (ADR 0030).
+    /// Recognizes the idempotency key of a patch whose JSON is formatted differently (ADR 0030).
     #[doc(hidden)]
     pub const CHANGE_KEYS: ClusterVersion = ClusterVersion(4);
 

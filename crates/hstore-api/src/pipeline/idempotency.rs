@@ -21,6 +21,7 @@ use hstore_core::version::ClusterVersion;
 use hstore_core::write_options::{IdempotencyKey, WriteOptions};
 use hstore_node::{Node, NodeError};
 use hstore_proto::hstore::v1::ChangeRequest;
+use hstore_proto::hstore::v1::change_request::Function;
 use hstore_proto::status;
 use prost::Message as _;
 use sha2::Sha256;
@@ -84,13 +85,19 @@ pub(crate) async fn for_change(
     }
     check_idempotency_key(key)?;
     let encoded = request.encode_to_vec();
-    if node.cluster_version() < ClusterVersion::CHANGE_KEYS {
+    let normalized = with_normalized_patch(request);
+    let needed = normalized
+        .as_ref()
+        .map_or(ClusterVersion::WRITE_OPTIONS, |_| {
+            ClusterVersion::CHANGE_KEYS
+        });
+    if node.cluster_version() < needed {
         Box::pin(learn_version(node, call))
             .await
             .map_err(node_error)?;
     }
     let version = node.cluster_version();
-    // Under version 3, the whole request, which includes the key, takes the place of the key.
+    // The whole request, which includes the key, takes the place of the key.
     let mut bound = bind(&encoded, &[], ttl_s);
     if ttl_s.is_none() {
         let id = request_id(&node.auth(), &call.principal, key, &encoded);
@@ -99,10 +106,27 @@ pub(crate) async fn for_change(
         }
         bound = bound.or_request(id);
     }
-    if version >= ClusterVersion::CHANGE_KEYS {
-        bound = bind(key, &encoded, ttl_s).or_key(bound);
+    if let Some(normalized) = normalized.filter(|_| version >= needed) {
+        bound = bind(&normalized, &encoded, ttl_s).or_key(bound);
     }
     Ok((None, WriteOptions::new(Some(bound), ttl_s)))
+}
+
+/// Encodes a patch request without its whitespace and field order, which a retry may not preserve.
+fn with_normalized_patch(request: &ChangeRequest) -> Option<Vec<u8>> {
+    // A parsed document is many times larger than its text, and is not charged to a budget.
+    const PATCH_BYTES_MAX: usize = 64 * 1024;
+    let mut request = request.clone();
+    let (Function::MergePatch(patch) | Function::JsonPatch(patch)) = request.function.as_mut()?
+    else {
+        return None;
+    };
+    let text = (patch.len() <= PATCH_BYTES_MAX).then_some(&*patch)?;
+    let mut parsed: serde_json::Value = serde_json::from_slice(text).ok()?;
+    parsed.sort_all_objects();
+    // The prefix keeps it apart from a request that is already in this form.
+    *patch = format!("={parsed}").into();
+    Some(request.encode_to_vec())
 }
 
 /// A node that lags behind a new cluster version would miss the keys that were used since.

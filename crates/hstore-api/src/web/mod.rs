@@ -83,6 +83,7 @@ use self::router::Router;
 use self::service::LocalService;
 use crate::dispatch::Dispatcher;
 pub(crate) use crate::dispatch::fast_path::FastCall;
+use crate::dispatch::response_future::ResponseFuture;
 use crate::errors::not_enrolled;
 use crate::framing::is_grpc;
 use crate::memory::{Account, CALL_BYTES, Charge, OverBudget, header_bytes};
@@ -92,7 +93,6 @@ use crate::pipeline::admit::budget::BodySource;
 use crate::pipeline::audit::{Auditor, Target};
 use crate::pipeline::meter::call_metrics::MeteredBody;
 use crate::request_body::RequestBody;
-use crate::dispatch::response_future::ResponseFuture;
 use crate::services::context::ApiContext;
 use crate::stats::StatsHistory;
 

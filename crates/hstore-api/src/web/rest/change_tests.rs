@@ -161,3 +161,25 @@ async fn functions_are_added_listed_and_removed() {
         );
     }
 }
+
+#[tokio::test]
+async fn patch_that_is_retried_in_another_format_is_not_applied_again() {
+    let world = world().await;
+    send(world.address, "PUT", "/write/k", &[], b"[]").await;
+    let headers = [
+        "content-type: application/json-patch+json",
+        "idempotency-key: a",
+    ];
+    for (body, expected) in [
+        (r#"[{"op":"add","path":"/-","value":1}]"#, "[1]"),
+        (r#"[{"op":"add","path":"/-","value":1}]"#, "[1]"),
+        (
+            r#"[ {"value":1, "op":"add","path":"/-"}]"#,
+            "idempotency_key_reused",
+        ),
+        (r#"[{"op":"add","path":"/-","value":2}]"#, "[1,2]"),
+    ] {
+        let reply = send(world.address, "PATCH", "/api/k", &headers, body.as_bytes()).await;
+        assert!(reply.body.contains(expected), "{reply:?}");
+    }
+}
