@@ -341,7 +341,10 @@ pub(crate) async fn measure_phase(
 ) -> Result<BTreeMap<Metric, f64>> {
     let running = match phase {
         Phase::Watchers(watchers) => {
-            watch::drive(servers, watchers, dataset, duration).boxed_local()
+            watch::drive(servers, watchers, watch::Streams::Shared, dataset, duration).boxed_local()
+        }
+        Phase::WatchStreams(count) => {
+            watch::drive(servers, count, watch::Streams::PerWatch, dataset, duration).boxed_local()
         }
         Phase::Clients(operation, pace) => {
             let load = Load {

@@ -46,6 +46,7 @@ pub(super) fn phases(layout: Layout) -> Vec<Phase> {
             closed(Operation::Mix(90), 256),
             Phase::Clients(Operation::Get, Pace::Open(4000)),
             Phase::Watchers(10_000),
+            Phase::WatchStreams(1000),
         ]);
     }
     phases

@@ -43,6 +43,8 @@ pub(super) enum Phase {
     Clients(Operation, Pace),
     /// Writes observed by this number of watchers.
     Watchers(u64),
+    /// Like `Watchers`, with a stream for each watch.
+    WatchStreams(u64),
 }
 
 impl fmt::Display for Phase {
@@ -52,6 +54,7 @@ impl fmt::Display for Phase {
                 write!(f, "{operation} | {clients}")
             }
             Phase::Clients(operation, Pace::Open(rate)) => write!(f, "{operation} | {rate}/s"),
+            Phase::WatchStreams(count) => write!(f, "watch events | {count} streams"),
             Phase::Watchers(watchers) => write!(f, "watch events | {watchers} watchers"),
         }
     }

@@ -15,12 +15,18 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::generator::{Load, LoadResult, Pace, REQUEST_TIMEOUT, Servers};
-use super::grpc::{Connection, Event, StreamId};
+use super::grpc::{Connection, Event};
 use super::operation::{Dataset, Operation, key};
 
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
-const WRITERS: usize = 16;
+/// How the watches of a connection are spread over streams.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Streams {
+    Shared,
+    /// Each watch has its own, and covers all keys. Few writers give events few chances to share a response.
+    PerWatch,
+}
 
 /// With at least this many watchers, each watches one key. With fewer, each watches all keys.
 const PER_KEY_THRESHOLD: u64 = 1000;
@@ -34,11 +40,12 @@ const SETTLE_TIME: Duration = Duration::from_millis(200);
 pub(super) async fn drive(
     servers: &Servers,
     watchers: u64,
+    streams: Streams,
     dataset: Dataset,
     duration: Duration,
 ) -> Result<LoadResult> {
     sleep(SETTLE_TIME).await;
-    let per_key = watchers >= PER_KEY_THRESHOLD;
+    let per_key = streams == Streams::Shared && watchers >= PER_KEY_THRESHOLD;
     let delivered = Arc::new(AtomicU64::new(0));
     let mut tasks = JoinSet::new();
     let connections = servers.endpoints().count();
@@ -46,13 +53,14 @@ pub(super) async fn drive(
         let numbers = (index as u64..watchers).step_by(connections);
         let requests = numbers.map(|number| request(number, per_key, 0)).collect();
         let connection = servers.connect(address).await?;
-        let watcher = WatchStream::open(connection, requests, Arc::clone(&delivered)).await?;
+        let watcher =
+            WatchStream::open(connection, requests, streams, Arc::clone(&delivered)).await?;
         tasks.spawn(watcher.run());
     }
     let start = Instant::now();
     let load = Load {
         operation: Operation::Put,
-        pace: Pace::Closed(WRITERS),
+        pace: Pace::Closed(if streams == Streams::Shared { 16 } else { 4 }),
         dataset: Dataset {
             // In per-key mode, every written key has exactly one watcher.
             keys: if per_key { watchers } else { dataset.keys },
@@ -87,8 +95,13 @@ pub(super) async fn drive(
 /// Watches all keys from the first revision until `events` have arrived, and returns their number.
 pub(super) async fn replay(address: &str, events: u64) -> Result<u64> {
     let connection = Connection::open(address).await?;
-    let mut watcher =
-        WatchStream::open(connection, vec![request(0, false, 1)], Arc::default()).await?;
+    let mut watcher = WatchStream::open(
+        connection,
+        vec![request(0, false, 1)],
+        Streams::Shared,
+        Arc::default(),
+    )
+    .await?;
     while watcher.delivered.load(Ordering::Relaxed) < events {
         watcher.receive(None).await?;
     }
@@ -109,7 +122,6 @@ fn request(number: u64, per_key: bool, start_revision: i64) -> WatchRequest {
 
 struct WatchStream {
     connection: Connection,
-    stream: StreamId,
     delivered: Arc<AtomicU64>,
 }
 
@@ -118,6 +130,7 @@ impl WatchStream {
     async fn open(
         mut connection: Connection,
         requests: Vec<WatchRequest>,
+        streams: Streams,
         delivered: Arc<AtomicU64>,
     ) -> Result<WatchStream> {
         let mut requests = requests.into_iter();
@@ -125,13 +138,16 @@ impl WatchStream {
         let stream = connection.call(WATCH, &first.encode_to_vec(), false);
         let mut watcher = WatchStream {
             connection,
-            stream,
             delivered,
         };
         let mut pending = 1;
         for request in requests {
             let message = request.encode_to_vec();
-            watcher.connection.send(stream, &message, false);
+            if streams == Streams::Shared {
+                watcher.connection.send(stream, &message, false);
+            } else {
+                watcher.connection.call(WATCH, &message, false);
+            }
             pending += 1;
         }
         while pending > 0 {
@@ -161,7 +177,7 @@ impl WatchStream {
         let mut created = 0;
         for event in events {
             let Event::Message(_, message) = event else {
-                bail!("the server closed watch stream {}", self.stream);
+                bail!("the server closed a watch stream");
             };
             let response = WatchResponse::decode(message)?;
             ensure!(!response.canceled, "a watch was canceled");
