@@ -84,7 +84,7 @@ impl CallContext {
         auditor: &Arc<Auditor>,
         method: &'static Method,
     ) -> CallContext {
-        self.auditor = auditor.for_writes(method);
+        self.auditor = auditor.for_writes(method, &self.principal);
         self
     }
 

@@ -131,7 +131,7 @@ fn automatic_certificates_are_created_or_taken_from_etcd_and_the_log_is_json() {
     for flags in [
         "--cors a",
         "--bcrypt-cost 15",
-        "--max-txn-ops 0",
+        "--max-txn-ops many",
         "--auth-token jwt,sign-method=none",
     ] {
         let output = world.run(&mut etcd(&world, "c", "http", flags));

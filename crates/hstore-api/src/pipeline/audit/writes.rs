@@ -21,9 +21,9 @@ use crate::methods::Method;
 /// Further writes of one transaction are only counted.
 const WRITES_MAX: usize = 256;
 
-/// Records the writes of one call.
+/// Records the writes of one call under its caller, even those that the node makes to clean up.
 #[derive(Clone, Debug)]
-pub(crate) struct WriteAuditor(Arc<Auditor>, &'static Method);
+pub(crate) struct WriteAuditor(Box<(Arc<Auditor>, &'static Method, Principal)>);
 
 /// A write that has been submitted. If it is dropped, its result is recorded as unknown.
 pub(crate) struct PendingWrite {
@@ -45,39 +45,41 @@ enum Writes {
 
 impl Auditor {
     /// Returns `None` if no writes are recorded.
-    pub(crate) fn for_writes(self: &Arc<Auditor>, method: &'static Method) -> Option<WriteAuditor> {
+    pub(crate) fn for_writes(
+        self: &Arc<Auditor>,
+        method: &'static Method,
+        principal: &Principal,
+    ) -> Option<WriteAuditor> {
         let settings = self.settings.borrow();
         let prefixes = settings.options().get(AUDIT_PREFIXES.name)?;
-        (prefixes != OFF).then(|| WriteAuditor(Arc::clone(self), method))
+        (prefixes != OFF)
+            .then(|| WriteAuditor(Box::new((Arc::clone(self), method, principal.clone()))))
     }
 }
 
 impl WriteAuditor {
     /// Starts to follow a command, if it writes keys.
-    pub(crate) fn begin_command(
-        self,
-        principal: &Principal,
-        command: &Command,
-    ) -> Option<PendingWrite> {
+    pub(crate) fn begin_command(self, command: &Command) -> Option<PendingWrite> {
         let writes = match command.without_options() {
             Command::Put(put) => Writes::Put(put.key.clone()),
             Command::Delete(delete) => Writes::Delete(delete.keys.clone()),
             Command::Txn(txn) => Writes::of_txn(txn),
             _ => return None,
         };
-        Some(self.begin(principal, writes))
+        Some(self.begin(writes))
     }
 
     /// Starts to follow a change of `key`.
-    pub(crate) fn begin_change(self, principal: &Principal, key: Bytes) -> PendingWrite {
-        self.begin(principal, Writes::Put(key))
+    pub(crate) fn begin_change(self, key: Bytes) -> PendingWrite {
+        self.begin(Writes::Put(key))
     }
 
-    fn begin(self, principal: &Principal, writes: Writes) -> PendingWrite {
+    fn begin(self, writes: Writes) -> PendingWrite {
+        let (auditor, method, principal) = *self.0;
         PendingWrite {
-            auditor: self.0,
-            principal: principal.clone(),
-            action: self.1.path,
+            auditor,
+            principal,
+            action: method.path,
             writes: Some(writes),
         }
     }

@@ -158,7 +158,9 @@ impl Meter {
             });
             format!("[{}]", shares.collect::<Vec<_>>().join(", "))
         };
+        // Operators name this target in their log filters.
         tracing::warn!(
+            target: "hstore_api::usage::meter",
             %method,
             took_ms = (now - self.started_at).as_millis() as u64,
             ?code,

@@ -75,7 +75,7 @@ pub(crate) fn submit(
     proposal: Proposal,
     deadline: Instant,
 ) -> impl Future<Output = Result<(Header, Outcome), NodeError>> {
-    let audit = auditor.and_then(|it| it.begin_command(&proposal.principal, &proposal.command));
+    let audit = auditor.and_then(|it| it.begin_command(&proposal.command));
     let audit = audit.map(Box::new);
     node.submit(proposal, deadline).inspect(|submitted| {
         let Some(audit) = audit else { return };
@@ -104,9 +104,7 @@ pub(crate) async fn propose_change(
     change: Change,
     (id, options): (Option<RequestId>, WriteOptions),
 ) -> Result<Result<Changed, ChangeFailure>, Status> {
-    let audit = call
-        .auditor
-        .map(|it| it.begin_change(&call.principal, change.key.clone()));
+    let audit = call.auditor.map(|it| it.begin_change(change.key.clone()));
     let result = node
         .change_with(&call.principal, change, id, options, limits, call.deadline)
         .await;
