@@ -34,6 +34,9 @@ pub(crate) const STREAM_BYTES: usize = 20 * KIB;
 /// A connection leaves half of the pool of streams to the others, but no more than this.
 const STREAMS_RESERVE_BYTES: usize = 128 * 1024 * KIB;
 
+/// The use up to which a connection's streams of renewals do not count against its share.
+const RENEWALS_BYTES: usize = 4 * STREAM_BYTES;
+
 /// The entries of one header in the maps that hold copies of it.
 const HEADER_BYTES: usize = 320;
 
@@ -186,6 +189,8 @@ pub(crate) enum Purpose {
     /// Whatever lasts as long as the client likes: streams, watches, waits for a lock, and the
     /// buffers of connections.
     Stream,
+    /// A stream of lease renewals. The first few fit even if watches fill the connection's share.
+    Renewals,
 }
 
 /// The budgets that all connections of a node share.
@@ -222,6 +227,7 @@ impl Pools {
             calls: Budget::child(&self.requests, calls, 24 * KIB),
             http: Budget::child(&self.requests, share(&self.requests, 1), 48 * KIB),
             streams: Budget::child(&self.streams, streams, 0),
+            renewals: Budget::child(&self.streams, streams, 0),
             watch_streams: Arc::default(),
             output_bytes: self.output_bytes,
         }
@@ -245,6 +251,7 @@ pub(crate) struct Account {
     calls: Arc<Budget>,
     http: Arc<Budget>,
     streams: Arc<Budget>,
+    renewals: Arc<Budget>,
     /// Each open watch stream holds a clone.
     pub(crate) watch_streams: Arc<()>,
     /// The amount of output at which the connection's responses wait.
@@ -275,7 +282,12 @@ impl Account {
             _ if !self.is_trusted() => &self.anonymous,
             Purpose::Call => &self.calls,
             Purpose::Http => &self.http,
-            Purpose::Stream => &self.streams,
+            Purpose::Renewals
+                if self.renewals.used.load(Ordering::Relaxed) < RENEWALS_BYTES as isize =>
+            {
+                &self.renewals
+            }
+            Purpose::Stream | Purpose::Renewals => &self.streams,
         }
     }
 }
@@ -322,6 +334,19 @@ mod tests {
             exhaust(&account, Purpose::Stream)
         });
         assert_eq!(second.bytes(), 128 * MIB);
+    }
+
+    #[test]
+    fn connection_that_is_full_of_watches_can_renew_leases() {
+        let account = Pools::new(Some(256 << 20), 0).account();
+        account.trust();
+        let _watches = exhaust(&account, Purpose::Stream);
+        let open = || Charge::new(account.budget(Purpose::Renewals), STREAM_BYTES).ok();
+        let streams: Vec<_> = std::iter::from_fn(open).collect();
+        assert_eq!(
+            streams.iter().map(Charge::bytes).sum::<usize>(),
+            RENEWALS_BYTES
+        );
     }
 
     #[test]

@@ -425,16 +425,15 @@ impl Dispatcher {
             return self.refuse(error, method, request.into_body(), request_slot);
         }
         let usage = CallUsage::begin(self.node(), &self.connection, method, &mut request)?;
-        let is_long = method.is_long();
-        let (budget, base) = if is_long {
-            (self.account().budget(Purpose::Stream), STREAM_BYTES)
-        } else {
-            (self.budget(), CALL_BYTES)
+        let (budget, base) = match method.shape {
+            Shape::Unary => (self.budget(), CALL_BYTES),
+            Shape::Renewals => (self.account().budget(Purpose::Renewals), STREAM_BYTES),
+            _ => (self.account().budget(Purpose::Stream), STREAM_BYTES),
         };
         let charge = Arc::new(Charge::new(budget, base + header_bytes(request.headers()))?);
         let token = || identity::token_only(identity::token_header(request.headers()).cloned());
         // A watch stream ends by itself, after it has canceled its watches.
-        let is_guarded = is_long && method.shape != Shape::Watches;
+        let is_guarded = method.is_long() && method.shape != Shape::Watches;
         let guarded = is_guarded.then(|| {
             let lost = access_lost(self.node().clone(), level, self.caller().clone(), token());
             (

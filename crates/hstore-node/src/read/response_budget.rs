@@ -123,6 +123,9 @@ impl Reservation {
             || try_hold(&mut self.overflow, &pool.overflow, 1);
         if !fits {
             self.refused_chunks = self.refused_chunks.max(chunks);
+        } else if self.overflow.is_some() {
+            // One slow reader must not hold both, or all other lists would wait for it.
+            (self.shared, self.reserve) = (None, None);
         } else if chunks > SMALL_CHUNKS_MAX {
             self.reserve = None;
         }
@@ -256,19 +259,16 @@ mod tests {
         assert!(one.take(3 * CHUNK_BYTES));
         assert!(two.take(1));
         assert!(two.take(CHUNK_BYTES - 1));
-        // The budget is exhausted. The first response to grow overflows it; the others are
-        // rejected.
+        // The budget is exhausted. The first response to grow leaves it for the overflow.
         assert!(two.take(100 * CHUNK_BYTES));
         assert!(two.take(100 * CHUNK_BYTES));
-        assert!(!three.take(1));
+        assert!(three.take(1));
         assert!(!one.take(1));
         drop(two);
-        assert!(three.take(1));
         assert!(one.take(1));
-        assert!(!three.take(CHUNK_BYTES));
-        drop(one);
         assert!(three.take(3 * CHUNK_BYTES));
-        drop(three);
+        assert!(!three.take(CHUNK_BYTES));
+        drop((one, three));
         assert_eq!(pool.shared.available_permits(), 4);
         assert_eq!(pool.overflow.available_permits(), 1);
     }
