@@ -138,9 +138,9 @@ commands! {
     PreparedTxn(Box<PreparedTxn>) since 3,
     /// Runs a write that has an idempotency key or a TTL. See [`Command::with_options`].
     WithOptions(Box<WithOptions>) since 3,
-    /// Sets the number of leases from which grants are refused, and replies like
+    /// Records the memory of the smallest member, which limits leases and writes. Replies like
     /// [`Command::LogRenewals`]. Only the leader proposes this.
-    LimitLeases(u64) since 4,
+    SetLeastMemory(u64) since 4,
 }
 
 impl Command {

@@ -33,8 +33,7 @@ pub struct ResponseLimits {
 #[non_exhaustive]
 pub struct NodeOptions {
     base: NodeConfig,
-    /// The source of the limits that have no field in `base`.
-    pub(crate) plan: MemoryPlan,
+    pub(crate) memory_bytes: Option<u64>,
     /// The size at which a segment of the store is sealed.
     pub data_segment_bytes: u64,
     /// A quota below this size works as in etcd: new data counts with its uncompressed size, and an
@@ -57,12 +56,10 @@ impl NodeOptions {
         self.answer_bytes_max.one = plan.response_bytes_max;
         self.watches_max = plan.watches_max;
         self.watch_bytes_max = plan.events;
-        NodeOptions { plan, ..self }
-    }
-
-    /// Returns the largest proposal that this node has the memory to replicate and apply.
-    pub(crate) fn one_proposal_bytes_max(&self) -> usize {
-        self.plan.proposal_bytes_max.min(self.proposal_bytes_max)
+        NodeOptions {
+            memory_bytes,
+            ..self
+        }
     }
 }
 
@@ -70,7 +67,7 @@ impl From<NodeConfig> for NodeOptions {
     fn from(base: NodeConfig) -> NodeOptions {
         NodeOptions {
             base,
-            plan: MemoryPlan::new(None),
+            memory_bytes: None,
             data_segment_bytes: SEGMENT_BYTES,
             strict_quota_below_bytes: None,
             replaced_clusters: Vec::new(),

@@ -48,8 +48,6 @@ pub struct MemoryPlan {
     /// One response at a time may exceed `responses`, up to this size.
     pub response_bytes_max: usize,
     pub watches_max: usize,
-    /// The cluster adopts the least of its members, within the bounds of the state machine.
-    pub leases_max: u64,
     pub connections_max: usize,
 }
 
@@ -59,7 +57,6 @@ impl MemoryPlan {
         let Some(memory_bytes) = memory_bytes else {
             return MemoryPlan {
                 streams: BASE_BYTES,
-                leases_max: 0,
                 response_bytes_max: usize::MAX,
                 ..MemoryPlan::new(Some(BASE_BYTES as u64))
             };
@@ -88,8 +85,6 @@ impl MemoryPlan {
             proposal_bytes_max: (request + MIB).min(base / 32),
             response_bytes_max: memory / 4,
             watches_max: (streams / KIB).max(128 * 1024),
-            // A lease with a key takes about an eighth of this during a snapshot.
-            leases_max: (memory / (3 * KIB)) as u64,
             connections_max: memory / (512 * KIB),
         }
     }
@@ -142,7 +137,7 @@ mod tests {
     #[test]
     fn four_gib_hold_a_million_watches_and_leases() {
         let plan = MemoryPlan::new(Some(4 << 30));
-        assert!(plan.watches_max >= 1_000_000 && plan.leases_max >= 1_000_000);
+        assert!(plan.watches_max >= 1_000_000);
         assert!(plan.streams >= 1_000_000 * (KIB + 256));
         assert!(unassigned(&plan) >= 1_000_000 * 768);
     }

@@ -152,7 +152,7 @@ impl From<&Command> for wire::Command {
             Command::EvaluatedCall(call) => {
                 wire::Command::EvaluatedCall(Box::new(call.as_ref().into()))
             }
-            Command::LimitLeases(limit) => wire::Command::LimitLeases(*limit),
+            Command::SetLeastMemory(bytes) => wire::Command::SetLeastMemory(*bytes),
             Command::LogRenewals(command) => wire::Command::LogRenewals(command.into()),
             Command::PreparedTxn(prepared) => {
                 wire::Command::PreparedTxn(Box::new(prepared.as_ref().into()))
@@ -215,7 +215,7 @@ impl TryFrom<wire::Command> for Command {
             wire::Command::EvaluatedCall(call) => {
                 Command::EvaluatedCall(Box::new((*call).try_into()?))
             }
-            wire::Command::LimitLeases(limit) => Command::LimitLeases(limit),
+            wire::Command::SetLeastMemory(bytes) => Command::SetLeastMemory(bytes),
             wire::Command::LogRenewals(command) => Command::LogRenewals(command.try_into()?),
             wire::Command::PreparedTxn(prepared) => {
                 Command::PreparedTxn(Box::new((*prepared).try_into()?))

@@ -59,7 +59,9 @@ impl Outcome {
             Ok(Reply::Lease(RENEWALS))
                 if matches!(
                     command()?,
-                    Command::LimitLeases(_) | Command::LogRenewals(_) | Command::TakeOverLeases(_)
+                    Command::SetLeastMemory(_)
+                        | Command::LogRenewals(_)
+                        | Command::TakeOverLeases(_)
                 ) =>
             {
                 Ok(Reply::Renewals)

@@ -106,7 +106,7 @@ fn changes_data(command: &Command) -> bool {
         | Command::ChangeSettings(_)
         | Command::Credentials(_)
         | Command::ExpireLeases
-        | Command::LimitLeases(_)
+        | Command::SetLeastMemory(_)
         | Command::LogRenewals(_)
         | Command::ReleaseNode { .. }
         | Command::RenewLease { .. }

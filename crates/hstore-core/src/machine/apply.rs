@@ -228,8 +228,8 @@ impl Machine {
             Command::EvaluatedCall(call) => {
                 self.execute_call(view, *call, None)?.map(Reply::Change)
             }
-            Command::LimitLeases(limit) => {
-                self.leases.requested_limit = limit;
+            Command::SetLeastMemory(bytes) => {
+                self.leases.least_memory = bytes;
                 Ok(Reply::Renewals)
             }
             Command::LogRenewals(command) => {

@@ -31,8 +31,10 @@ use crate::renewals::{LeaderId, LogRenewals};
 use crate::reply::Refusal;
 
 /// The limit on leases that the smallest node can hold, and the only one below cluster version 4.
-#[doc(hidden)]
-pub const LEASE_LIMIT_MIN: u64 = 200_000;
+pub(super) const LEASE_LIMIT_MIN: u64 = 200_000;
+
+/// A lease with a key takes about an eighth of this, and up to a quarter during a backup.
+pub(super) const MEMORY_BYTES_PER_LEASE: u64 = 3 * 1024;
 
 /// The highest limit on leases. It bounds the size of the encoded state.
 #[doc(hidden)]
@@ -53,8 +55,8 @@ pub(super) struct Leases {
     /// Every renewal before this time has been applied. At most `now`.
     pub(super) logged_through: LeaseTime,
     pub(super) by_id: LeaseTable,
-    /// The limit that the leader set last, or 0.
-    pub(super) requested_limit: u64,
+    /// The memory of the smallest member in bytes, or 0 if it is unknown.
+    pub(super) least_memory: u64,
     /// Contains exactly one entry per lease, with the end that `by_id` has stored.
     by_expiry: BTreeSet<(LeaseTime, i64)>,
     /// The number of leases of each owner that has any.
@@ -82,7 +84,7 @@ impl Leases {
 
     /// Returns the number of leases from which grants are refused.
     pub(super) fn limit(&self) -> u64 {
-        self.requested_limit.clamp(LEASE_LIMIT_MIN, LEASE_LIMIT_MAX)
+        (self.least_memory / MEMORY_BYTES_PER_LEASE).clamp(LEASE_LIMIT_MIN, LEASE_LIMIT_MAX)
     }
 
     pub(super) fn count_of(&self, owner: NonZeroU64) -> u32 {

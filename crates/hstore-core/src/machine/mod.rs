@@ -44,7 +44,7 @@ use timeline::Timeline;
 pub use crate::deprecated::in_machine::*;
 pub use idempotency::CHUNKS_BYTES_MAX;
 #[doc(hidden)]
-pub use lease::{EXPIRED_LEASES_MAX, LEASE_LIMIT_MAX, LEASE_LIMIT_MIN};
+pub use lease::{EXPIRED_LEASES_MAX, LEASE_LIMIT_MAX};
 pub use node_ids::Reservation;
 pub use outcome_log::CHUNK_HEADER_BYTES;
 pub use read::read;
@@ -253,10 +253,10 @@ impl Machine {
         self.leases.count()
     }
 
-    /// Returns the number of leases from which grants are refused.
+    /// Returns the memory of the smallest member in bytes, or 0 if it is unknown.
     #[doc(hidden)]
-    pub fn lease_limit(&self) -> u64 {
-        self.leases.limit()
+    pub fn least_memory(&self) -> u64 {
+        self.leases.least_memory
     }
 
     /// Copies the state without [`Machine::state_chunks`], much faster than it can be encoded.

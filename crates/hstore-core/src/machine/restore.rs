@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::Machine;
 use super::alarms::Alarms;
 use super::hash::StateHash;
-use super::lease::{LEASE_LIMIT_MAX, LEASE_LIMIT_MIN};
+use super::lease::{LEASE_LIMIT_MAX, LEASE_LIMIT_MIN, MEMORY_BYTES_PER_LEASE};
 use super::lease_table::Lease;
 use super::node_ids::NodeIds;
 use crate::auth::{AuthCommand, AuthRefusal, TokenKey};
@@ -130,7 +130,7 @@ impl Machine {
         if machine.leases.count() > LEASE_LIMIT_MIN {
             machine.raise_cluster_version(ClusterVersion::LIMITS);
             // The first leader lowers the limit at once, whereas raising it needs every member.
-            machine.leases.requested_limit = LEASE_LIMIT_MAX;
+            machine.leases.least_memory = LEASE_LIMIT_MAX * MEMORY_BYTES_PER_LEASE;
         }
         Some(machine)
     }

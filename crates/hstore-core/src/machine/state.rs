@@ -145,7 +145,7 @@ pub(super) fn copy(machine: &Machine) -> StateCopy {
             lease_leader: (lease_leader != LeaderId::default()).then(|| lease_leader.into()),
             renewals_logged_through: machine.leases.logged_through.0,
             chunks: Vec::new(),
-            lease_limit: machine.leases.requested_limit,
+            least_memory: machine.leases.least_memory,
         },
     }
 }
@@ -225,7 +225,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
     let nodes = nodes_from_wire(NodeId(state.last_node), state.nodes)?;
     let cluster_version = ClusterVersion(format.into());
     let mut leases = leases_from_wire(cluster_version, state.leases)?;
-    (leases.now, leases.requested_limit) = (LeaseTime(state.lease_clock), state.lease_limit);
+    (leases.now, leases.least_memory) = (LeaseTime(state.lease_clock), state.least_memory);
     leases.leader = state.lease_leader.map(LeaderId::from).unwrap_or_default();
     leases.logged_through = LeaseTime(state.renewals_logged_through);
     Ok(Machine {

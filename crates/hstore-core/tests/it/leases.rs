@@ -221,8 +221,15 @@ fn large_import_starts_at_version_4_and_obeys_the_replicated_limit() {
     };
     store.grant(-1, ttl).unwrap();
 
-    let limit = Proposal::new(Principal::Nobody, proposal::Command::LimitLeases(200_003)).encode();
-    assert_eq!(limit[..], [1, 7, 0xb2, 0x04, 4, 8, 0xc3, 0x9a, 0x0c]);
+    let limit = Proposal::new(
+        Principal::Nobody,
+        proposal::Command::SetLeastMemory(200_003 * 3072),
+    )
+    .encode();
+    assert_eq!(
+        limit[..],
+        [1, 9, 0xb2, 0x04, 6, 8, 0x80, 0xc8, 0xfc, 0xa4, 0x2]
+    );
     let Ok(outcome) = store
         .machine
         .apply_proposal(&mut store.view, LogIndex(1), &limit);

@@ -9,7 +9,7 @@ pub(crate) mod events;
 pub(crate) mod join_pacing;
 pub(crate) mod leadership;
 pub(crate) mod lease_expiry;
-pub(crate) mod lease_limit;
+pub(crate) mod least_memory;
 pub(crate) mod probe;
 pub(crate) mod quota;
 pub(crate) mod reconciler;

@@ -18,7 +18,7 @@ use crate::background::reconciler::Reconciler;
 use crate::background::replacement::{self, Progress};
 use crate::background::{
     auto_compaction, checkpoints, cluster_version, disk, duplicate, events, join_pacing,
-    leadership, lease_expiry, lease_limit, probe, quota, recovery, repair, storage,
+    leadership, lease_expiry, least_memory, probe, quota, recovery, repair, storage,
 };
 use crate::config::{NodeConfig, NodeOptions};
 use crate::damage::{History, file};
@@ -246,7 +246,7 @@ async fn start(config: NodeOptions, env: Env) -> Result<Arc<Shared>, StartError>
     }
     tasks.spawn_critical("fast failover", shared.fast_failover.clone().run());
     tasks.spawn_critical("lease expiry", lease_expiry::run(state()));
-    tasks.spawn_critical("lease limit", lease_limit::run(state()));
+    tasks.spawn_critical("least memory", least_memory::run(state()));
     tasks.spawn_critical("flusher", storage::flush(state(), flusher.clone()));
     tasks.spawn_critical(
         "auto compaction",

@@ -46,12 +46,9 @@ pub(crate) struct Report {
     /// The cluster's limit, for a member that cannot read its own settings. Absent before 0.3.0.
     #[prost(uint32, optional, tag = "21")]
     pub(crate) replacements_per_day: Option<u32>,
-    /// The number of leases that fit in its memory, or 0 if it does not know.
+    /// The size of its memory, or 0 if it does not know.
     #[prost(uint64, tag = "30")]
-    pub(crate) lease_capacity: u64,
-    /// The largest proposal that it has memory for. A leader reports the least of all members.
-    #[prost(uint64, optional, tag = "31")]
-    pub(crate) proposal_bytes_max: Option<u64>,
+    pub(crate) memory_bytes: u64,
 }
 
 /// A member's use of its disk and its quota.
@@ -107,8 +104,6 @@ struct Peer {
     report: Option<(Report, Instant)>,
     /// From the latest probe that succeeded.
     space: PeerSpace,
-    /// From the same probe, so it also counts while the peer is down.
-    proposal_bytes_max: Option<u64>,
 }
 
 impl Peer {
@@ -171,7 +166,6 @@ impl Monitor {
                 inbound: None,
                 report: None,
                 space: PeerSpace::Unknown,
-                proposal_bytes_max: None,
             });
         }
     }
@@ -183,7 +177,6 @@ impl Monitor {
                 peer.space = report
                     .space
                     .map_or(PeerSpace::Unreported, PeerSpace::Reported);
-                peer.proposal_bytes_max = report.proposal_bytes_max;
                 Streak::extend(&mut peer.outbound, self.timeout);
             }
             peer.report = report.map(|report| (report, sent));
@@ -222,18 +215,11 @@ impl Monitor {
         Some(ClusterVersion(report.version))
     }
 
-    /// Returns the number of leases that a peer can hold, if its latest probe succeeded.
-    pub(crate) fn lease_capacity(&self, node: NodeId) -> Option<u64> {
+    /// Returns the size of a peer's memory, if its latest probe succeeded.
+    pub(crate) fn memory_bytes(&self, node: NodeId) -> Option<u64> {
         let peers = self.peers.lock();
         let (report, _sent) = peers.get(&node)?.report.as_ref()?;
-        Some(report.lease_capacity)
-    }
-
-    /// Lowers `own` to the smallest limit on a proposal that a peer has reported.
-    pub(crate) fn proposal_bytes_max(&self, own: usize) -> usize {
-        let peers = self.peers.lock();
-        let limits = peers.values().filter_map(|peer| peer.proposal_bytes_max);
-        limits.fold(own as u64, u64::min) as usize
+        Some(report.memory_bytes)
     }
 
     /// Returns whether a peer is down or full, and will have to catch up.

@@ -49,13 +49,7 @@ impl Shared {
             // Such a node must not attract leadership.
             links.clear();
         }
-        let mut proposal_bytes_max = self.config.one_proposal_bytes_max();
-        if self.consensus.leader() == Some(self.identity.node) {
-            // Only the leader probes every member.
-            proposal_bytes_max = self.monitor.proposal_bytes_max(proposal_bytes_max);
-        }
         encode(&Report {
-            proposal_bytes_max: Some(proposal_bytes_max as u64),
             version: ClusterVersion::SUPPORTED.0,
             links: links.into_iter().map(|peer| peer.0).collect(),
             process: self.process,
@@ -64,7 +58,7 @@ impl Shared {
             needs_full_timeout: !self.consensus.is_adaptive(),
             space: Some(self.space_report()),
             replacements_per_day: Some(self.repair.config().replacements_per_day),
-            lease_capacity: self.config.plan.leases_max,
+            memory_bytes: self.config.memory_bytes.unwrap_or(0),
         })
     }
 

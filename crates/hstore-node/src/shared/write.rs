@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Shared, injected_bugs};
 use crate::client::ClientId;
 use crate::error::{NodeError, StopReason};
-use crate::memory_plan::PROPOSAL_BYTES_BASE;
+use crate::memory_plan::{MemoryPlan, PROPOSAL_BYTES_BASE};
 use crate::propose::Share;
 use crate::status::Header;
 
@@ -109,28 +109,19 @@ impl Shared {
 
     /// Fails unless every member can receive and apply a proposal of `bytes`.
     async fn check_large_proposal(&self, bytes: usize, deadline: Instant) -> Result<(), NodeError> {
-        let own = self.config.one_proposal_bytes_max();
-        if bytes > own {
-            return Err(NodeError::TooLarge);
-        }
-        let raised = self.wait_for_cluster_version(ClusterVersion::LIMITS, deadline);
-        let (bytes_max, remedy) = match raised.await {
-            Ok(()) => (
-                self.monitor.proposal_bytes_max(own),
-                "give every member more memory",
-            ),
-            Err(error) if error.code() == ErrorCode::Unsupported => {
-                (PROPOSAL_BYTES_BASE, "upgrade every member")
-            }
-            Err(error) => return Err(error),
-        };
-        if bytes <= bytes_max {
+        let store = self.store();
+        self.wait_for_startup(|| store.least_memory() > 0, deadline)
+            .await?;
+        let plan = MemoryPlan::new(Some(store.least_memory()));
+        if bytes <= plan.proposal_bytes_max {
             return Ok(());
         }
-        let reason = format!(
-            "a member accepts writes of at most {} MiB; {remedy}",
-            bytes_max >> 20
-        );
+        let remedy = match store.least_memory() >> 20 {
+            0 => "upgrade and start every member".to_owned(),
+            mib => format!("give more memory to the member that has {mib} MiB"),
+        };
+        let mib = plan.request_bytes_max >> 20;
+        let reason = format!("the cluster accepts writes of at most {mib} MiB; {remedy}");
         Err(NodeError::refused(ErrorCode::RequestTooLarge, reason))
     }
 
@@ -154,14 +145,23 @@ impl Shared {
         version: ClusterVersion,
         deadline: Instant,
     ) -> Result<(), NodeError> {
+        self.wait_for_startup(|| self.store().cluster_version() >= version, deadline)
+            .await?;
+        self.require_cluster_version(version)
+    }
+
+    /// Waits briefly for something that the first leader of a new cluster logs.
+    async fn wait_for_startup(
+        &self,
+        is_done: impl Fn() -> bool,
+        deadline: Instant,
+    ) -> Result<(), NodeError> {
         // Without a quorum, report that instead of asking for an upgrade.
         self.caught_up(deadline).await?;
         let mut applied = self.consensus.applied();
-        let raised = async {
-            while self.store().cluster_version() < version && applied.changed().await.is_ok() {}
-        };
+        let raised = async { while !is_done() && applied.changed().await.is_ok() {} };
         let _elapsed = timeout_at(deadline.min(Instant::now() + VERSION_WAIT), raised).await;
-        self.require_cluster_version(version)
+        Ok(())
     }
 
     /// Proposes a command and converts a refusal by the state machine to an error.

@@ -122,7 +122,7 @@ impl Store {
         }
         shared.lease_clock = machine.lease_clock();
         shared.lease_count = machine.lease_count();
-        shared.lease_limit = machine.lease_limit();
+        shared.least_memory = machine.least_memory();
         shared.next_lease_end = machine.next_lease_end();
         if shared.notices_version != machine.notices_version() {
             shared.notices = Arc::new(machine.notices());

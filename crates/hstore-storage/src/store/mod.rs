@@ -186,7 +186,7 @@ struct Shared {
     recent_hashes: recent_hashes::RecentHashes,
     lease_clock: LeaseTime,
     lease_count: u64,
-    lease_limit: u64,
+    least_memory: u64,
     next_lease_end: Option<LeaseTime>,
     /// Refreshed when the state machine's `notices_version` changes.
     notices: Arc<Notices>,
@@ -365,10 +365,10 @@ impl Store {
         self.read().lease_count
     }
 
-    /// Returns the number of leases from which grants are refused.
+    /// Returns the memory of the smallest member in bytes, or 0 if it is unknown.
     #[doc(hidden)]
-    pub fn lease_limit(&self) -> u64 {
-        self.read().lease_limit
+    pub fn least_memory(&self) -> u64 {
+        self.read().least_memory
     }
 
     /// Returns [`Machine::idempotency_usage_thousandths`] without blocking. While an entry is being

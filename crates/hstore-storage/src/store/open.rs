@@ -193,7 +193,7 @@ impl Shared {
             recent_hashes,
             lease_clock: state.machine.lease_clock(),
             lease_count: state.machine.lease_count(),
-            lease_limit: state.machine.lease_limit(),
+            least_memory: state.machine.least_memory(),
             next_lease_end: state.machine.next_lease_end(),
             auth: Arc::clone(state.machine.auth()),
             settings: Arc::clone(state.machine.settings()),

@@ -188,7 +188,7 @@ fn request_limits_are_configurable() {
 fn largest_request_is_replicated_unless_a_member_lacks_the_memory() {
     let world = World::new();
     let flags = |memory| format!("--max-request-bytes 64MiB --memory-bytes {memory}");
-    let leader = world.start("n1", &flags("2GiB"));
+    let mut leader = world.start("n1", &flags("2GiB"));
     let mut follower = world.join("n2", &leader, &flags("2GiB"));
     assert_contains(&leader.output(), "max-request-bytes is lowered to 32MiB");
     let value = bytes::Bytes::from(vec![7; (32 << 20) - 16]);
@@ -202,12 +202,19 @@ fn largest_request_is_replicated_unless_a_member_lacks_the_memory() {
             .is_ok_and(|it| it.as_ref() == Some(&value))
     });
 
-    let small = world.join("n3", &leader, &flags("256MiB"));
+    let mut small = world.join("n3", &leader, &flags("256MiB"));
     assert_contains(&small.output(), "max-request-bytes is lowered to 8MiB");
-    wait_for("the small member's limit applies", || {
-        let result = leader.kv().put("k", value.slice(..9 << 20));
+    let refuses = |node: &Node| {
+        let result = node.kv().put("k", value.slice(..9 << 20));
         result.is_err_and(|status| code_of(&status).1 == "request_too_large")
-    });
+    };
+    wait_for("the small member's limit applies", || refuses(&leader));
+    small.kill();
+    for node in [&mut leader, &mut follower] {
+        node.kill();
+        node.restart();
+    }
+    wait_for("it outlasts restarts", || refuses(&leader));
 }
 
 #[test]

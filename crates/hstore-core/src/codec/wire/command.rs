@@ -93,7 +93,7 @@ pub(crate) enum Command {
     #[prost(message, tag = "60")]
     PreparedTxn(Box<PreparedTxnMessage>),
     #[prost(message, tag = "70")]
-    LimitLeases(u64),
+    SetLeastMemory(u64),
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

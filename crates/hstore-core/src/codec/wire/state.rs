@@ -58,7 +58,7 @@ pub(crate) struct State {
     pub(crate) chunks: Vec<Bytes>,
     /// 0 if no leader has set it.
     #[prost(uint64, tag = "47")]
-    pub(crate) lease_limit: u64,
+    pub(crate) least_memory: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -1,0 +1,53 @@
+//! Replicates the memory of the smallest member, which limits leases and large writes (ADR 0025).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hstore_core::proposal::Command;
+use hstore_core::version::ClusterVersion;
+use tokio::time::sleep;
+
+use crate::shared::Shared;
+
+/// A large write to a new cluster waits for the first round.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Runs until the node stops.
+pub(crate) async fn run(shared: Arc<Shared>) {
+    let (consensus, store) = (&shared.consensus, shared.store());
+    loop {
+        sleep(INTERVAL).await;
+        // A new leader first applies its predecessors' entries, which may change the limit.
+        if store.cluster_version() < ClusterVersion::LIMITS || shared.renewer.leadership().is_none()
+        {
+            continue;
+        }
+        let current = store.least_memory();
+        let members = consensus.membership().members;
+        let sizes = members.iter().map(|(node, member)| {
+            let bytes = if *node == shared.identity.node {
+                shared.config.memory_bytes.unwrap_or(0)
+            } else {
+                // A member that is down will have to apply the same entries.
+                shared.monitor.memory_bytes(*node).unwrap_or(current)
+            };
+            (bytes, &member.name)
+        });
+        let Some((bytes, name)) = sizes.min().filter(|(bytes, _)| *bytes != current) else {
+            continue;
+        };
+        match shared
+            .propose_internal(Command::SetLeastMemory(bytes))
+            .await
+        {
+            Ok(_outcome) => {
+                tracing::info!(
+                    name,
+                    mib = bytes >> 20,
+                    "adjusted the limits to the smallest member"
+                );
+            }
+            Err(error) => tracing::debug!("failed to adjust the limits: {error}"),
+        }
+    }
+}
