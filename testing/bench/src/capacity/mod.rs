@@ -50,7 +50,7 @@ pub(crate) struct Options {
     /// Memory limit of the node.
     #[arg(long, default_value_t = 4096, conflicts_with = "idle")]
     memory_mib: u32,
-    /// Time allowed for each phase [default: 15, plus 1 per 20,000 leases].
+    /// Time allowed for each phase [default: 15, plus 1 per 16,000 leases].
     #[arg(long, conflicts_with = "idle")]
     seconds: Option<u32>,
     #[command(flatten)]
@@ -117,7 +117,7 @@ async fn measure(system: System, size: u64, options: &Options, binaries: &Path) 
     let dir = TempDir::with_prefix_in("capacity-", binaries)?;
     cgroup.write_launcher(&system.program(dir.path()), &system.program(binaries))?;
     let cluster = Cluster::start(system, Layout::local(1), false, dir.path()).await?;
-    let limit = Duration::from_secs(options.seconds.map_or(15 + size / 20_000, u64::from));
+    let limit = Duration::from_secs(options.seconds.map_or(15 + size / 16_000, u64::from));
     let label = format!("{} | {size}", system.name());
     let mut run = Run {
         cluster: &cluster,

@@ -246,9 +246,9 @@ impl WatchSession {
                 request = self.requests.message(), if may_read => match request.map_err(with_code)? {
                     Some(request) => {
                         self.handle_request(request);
-                        // Some requests produce no response, so a flood of them must yield
-                        // explicitly.
-                        tokio::task::consume_budget().await;
+                        // A write passes the run queue several times, so each stream must take a
+                        // short turn, even if its requests produce no response.
+                        tokio::task::yield_now().await;
                     }
                     None => self.half_closed = true,
                 },
