@@ -204,7 +204,7 @@ fn largest_request_is_replicated_unless_a_member_lacks_the_memory() {
 
     let mut small = world.join("n3", &leader, &flags("256MiB"));
     assert_contains(&small.output(), "max-request-bytes is lowered to 8MiB");
-    let refuses = |node: &Node| {
+    let refuses = |node: &crate::harness::Node| {
         let result = node.kv().put("k", value.slice(..9 << 20));
         result.is_err_and(|status| code_of(&status).1 == "request_too_large")
     };
