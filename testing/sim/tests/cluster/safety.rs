@@ -188,7 +188,9 @@ fn sync_failure_stops_only_the_affected_node() {
             let after = read(&nodes[leader], Consistency::Serializable, TIMEOUT);
             assert_eq!(after.await.unwrap_err().code(), code, "reads must fail");
             world.crash(leader).await;
-            write(&nodes[(leader + 1) % 3], "k", "w").await.unwrap();
+            // A write that a follower forwarded to the old leader would have an unknown outcome.
+            let successor = world.wait_leader().await;
+            write(&nodes[successor], "k", "w").await.unwrap();
             world.start(leader).await;
             world.settle().await;
         });
