@@ -223,6 +223,8 @@ bugs! {
     FunctionAppliedTwice = "function-applied-twice";
     /// A user function's write ignores the revision that the leader read: an update is lost.
     FunctionGuardIgnored = "function-guard-ignored";
+    /// A learner counts toward the quorum of its reads and renewals: a deposed leader serves them.
+    LearnerCountsTowardQuorum = "learner-counts-toward-quorum";
     /// A rewritten segment is removed while the manifest lists it: the node cannot restart.
     ListedSegmentRemoved = "listed-segment-removed";
     /// A damaged store is rebuilt from files that are damaged too: the node cannot restart.

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 
 use hstore_core::id::{LogIndex, NodeId, Term};
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::{self, Bug, ExtensionBug};
 use openraft::ServerState;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::ReadPolicy;
@@ -67,9 +67,12 @@ impl Consensus {
     }
 }
 
-/// Returns whether two nodes are a majority of a configuration.
+/// Returns whether two nodes are a majority of a configuration. Learners are not part of it.
 fn is_quorum(config: &BTreeSet<u64>, nodes: [u64; 2]) -> bool {
-    let votes = BTreeSet::from(nodes).intersection(config).count();
+    let mut votes = BTreeSet::from(nodes).intersection(config).count();
+    if ExtensionBug::LearnerCountsTowardQuorum.is_enabled() && !config.contains(&nodes[1]) {
+        votes += 1;
+    }
     2 * votes > config.len() || injected_bugs::is_enabled(Bug::TwoAreAlwaysQuorum)
 }
 
