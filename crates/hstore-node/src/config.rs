@@ -42,6 +42,12 @@ pub struct NodeOptions {
     /// The clusters that this one has replaced. Their members are told that they were removed when
     /// they connect. They then stop, instead of forming a second quorum.
     pub replaced_clusters: Vec<ClusterId>,
+    /// Whether the node is never promoted automatically, and never holds up the voters' writes.
+    #[doc(hidden)]
+    pub is_replica: bool,
+    /// Whether the API serves all requests while the node is a learner.
+    #[doc(hidden)]
+    pub serves_as_learner: bool,
 }
 
 impl NodeOptions {
@@ -71,6 +77,8 @@ impl From<NodeConfig> for NodeOptions {
             data_segment_bytes: SEGMENT_BYTES,
             strict_quota_below_bytes: None,
             replaced_clusters: Vec::new(),
+            is_replica: false,
+            serves_as_learner: false,
         }
     }
 }

@@ -63,6 +63,8 @@ pub use identity::{Identity, IdentityError, Stage};
 #[doc(hidden)]
 pub use membership::departure::Leaving;
 #[doc(hidden)]
+pub use membership::priority::LeaderPriorities;
+#[doc(hidden)]
 pub use memory_plan::MemoryPlan;
 pub use node::{Backup, HealthStats, Node, PendingClaim, Roster};
 pub use peer::RoundTrips;

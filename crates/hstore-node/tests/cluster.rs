@@ -19,6 +19,8 @@ mod members;
 mod quota;
 #[path = "cluster/repair.rs"]
 mod repair;
+#[path = "cluster/replicas.rs"]
+mod replicas;
 #[path = "cluster/segments.rs"]
 mod segments;
 #[path = "cluster/space.rs"]
@@ -28,7 +30,7 @@ mod transfers;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -63,6 +65,8 @@ struct Network {
     /// The number of snapshot connections opened so far, and the time that each frame takes.
     transfers: AtomicU64,
     transfer_delay: Option<Duration>,
+    /// Multiplies that time for new connections, unless it is 0.
+    transfer_slowdown: AtomicU32,
     /// The time that each MiB of a log entry takes.
     append_delay: Option<Duration>,
     /// The frames of the delayed transfers.
@@ -86,6 +90,7 @@ impl Transport for Network {
         }
         let (near, mut far) = Duplex::pair();
         if let (Class::Snapshot, Some(delay)) = (hello.class, self.transfer_delay) {
+            let delay = delay * self.transfer_slowdown.load(Ordering::Relaxed).max(1);
             self.transfers.fetch_add(1, Ordering::Relaxed);
             let (tx, rx) = tokio::sync::mpsc::channel(1);
             let mut sent = std::mem::replace(&mut far.rx, rx);
@@ -280,13 +285,22 @@ async fn cluster_on(network: Network, voters: u8) -> (Vec<Host>, Vec<Node>) {
 
 /// Adds the voter whose name is the letter at `index`.
 async fn join(network: &Arc<Network>, leader: &Node, index: u8) -> (Host, Node) {
+    join_with(network, leader, index, |_config| {}).await
+}
+
+async fn join_with(
+    network: &Arc<Network>,
+    leader: &Node,
+    index: u8,
+    configure: fn(&mut NodeOptions),
+) -> (Host, Node) {
     let name = char::from(b'a' + index).to_string();
     let incarnation = Incarnation((index + 1).into());
     let allocating = leader.allocate(&Principal::Node, incarnation, &name, deadline());
     let id = allocating.await.unwrap().node;
     let identity = Identity::unassigned(incarnation).join(CLUSTER, "test".to_owned(), id);
     let host = Host::new(network, &name, &identity);
-    let node = host.start(&name).await;
+    let node = host.start_with(&name, configure).await;
     let member = Member {
         peer_address: name.clone(),
         client_address: name.clone(),

@@ -28,7 +28,7 @@ use self::routing::Services;
 use crate::memory::{
     Account, Budget, CALL_BYTES, Charge, Pools, Purpose, STREAM_BYTES, header_bytes,
 };
-use crate::methods::{AccessLevel, Audit, Method, ServedBy, Shape, elements_max};
+use crate::methods::{AccessLevel, Audit, Method, Shape, elements_max};
 use crate::options::ApiConfig;
 use crate::pipeline::admit;
 use crate::pipeline::admit::budget::{
@@ -180,10 +180,7 @@ impl Dispatcher {
     ) -> Result<StartedCall, Status> {
         let caller = self.caller();
         admit::check(self.port(), caller, self.options(), method)?;
-        if method.served_by == ServedBy::Voters && self.node().is_learner() {
-            let detail = "this node is a learner";
-            return Err(status::failure(ErrorCode::NotForLearners, detail));
-        }
+        admit::learner::check(self.node(), method, headers)?;
         cluster_id::check(headers, self.node().cluster_id())?;
         // A node with a hung disk reports no leader, but still forwards renewals.
         let is_forwarded = method.shape == Shape::Renewals && self.node().disk_problem().is_some();

@@ -67,9 +67,15 @@ pub(crate) enum Ports {
     Open,
 }
 
+/// The learners that serve a method. Voters serve all methods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServedBy {
-    Voters,
+    /// Those that are both active and current.
+    Serving,
+    /// Those with `serve-as-learner`. etcd's learners refuse the method.
+    Active,
+    /// Those that are neither catching up nor cut off.
+    Current,
     All,
 }
 

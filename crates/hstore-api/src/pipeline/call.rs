@@ -205,21 +205,23 @@ pub(crate) async fn await_leader(headers: &HeaderMap, node: &Node) -> Result<(),
     check_leader(headers, node)
 }
 
-fn needs_leader(headers: &HeaderMap) -> bool {
+pub(crate) fn needs_leader(headers: &HeaderMap) -> bool {
     header_str(headers, &HAS_LEADER) == Some("true")
 }
 
-/// Returns a future that resolves to an error once the node has had no leader for too long. It
-/// never resolves unless the client set `hasleader`. As in etcd, all streams behave this way.
+/// Returns a future that resolves to the error that ends a stream, once this learner has fallen
+/// behind. If the client set `hasleader`, it also does so without a leader, as in etcd.
 pub(crate) fn leader_lost(node: &Node, call: &CallContext) -> BoxFuture<'static, Status> {
-    if !call.needs_leader {
-        return std::future::pending().boxed();
-    }
-    let node = node.clone();
+    let (node, needs_leader) = (node.clone(), call.needs_leader);
     let lost = async move {
-        node.leader_lost().await;
-        let detail = "no leader for three election timeouts";
-        status::failure(ErrorCode::NoQuorum, detail)
+        tokio::select! {
+            // The client that asked for this error gets it.
+            biased;
+            () = node.leader_lost(), if needs_leader => {
+                status::failure(ErrorCode::NoQuorum, "no leader for three election timeouts")
+            }
+            error = node.fell_behind() => crate::errors::node_error(error),
+        }
     };
     lost.boxed()
 }

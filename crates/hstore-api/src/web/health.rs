@@ -41,7 +41,7 @@ pub(super) enum Check {
     LinearizableRead,
     /// Stopping the node would not end the quorum. Readiness does not include this.
     MayStop,
-    /// The node is not a learner.
+    /// The node is not a learner. Readiness omits this on a learner that serves clients.
     NonLearner,
     /// The node can serve a local read.
     SerializableRead,
@@ -189,7 +189,9 @@ pub(super) async fn checks(
     let mut body = String::new();
     let mut healthy = true;
     for check in checks {
-        if query::values(params, "exclude").any(|name| name == check.name()) {
+        let is_omitted =
+            checks == READY && *check == Check::NonLearner && node.is_serving_learner();
+        if is_omitted || query::values(params, "exclude").any(|name| name == check.name()) {
             continue;
         }
         let name = check.name();
@@ -217,6 +219,9 @@ pub(super) async fn checks(
 
 /// Performs a minimal read through the regular read path.
 async fn read(node: &Node, consistency: Consistency) -> Result<(), String> {
+    if consistency == Consistency::Linearizable {
+        node.check_lag().map_err(|error| error.to_string())?;
+    }
     let probe = Range {
         count_only: true,
         ..Range::new(KeyRange::One(Bytes::from_static(&[0])))

@@ -5,6 +5,7 @@
 //! - Writes get at least a minimum rate.
 //! - Only a learner that has acknowledged no entry to this leader starts the pacing. It ends if the
 //!   learner is slow, and pauses while it is silent or stuck.
+//! - A replica is paced only for its first copy. A later copy yields to the writes instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use hstore_core::id::NodeId;
 use tokio::time::{Instant, sleep};
 
+use super::quota::is_near_quota;
 use crate::raft::LearnerProgress;
 use crate::shared::Shared;
 
@@ -35,6 +37,9 @@ const GRACE: Duration = Duration::from_secs(5);
 /// A member has caught up when it has the entries that the leader had one such period ago.
 const LAG_MAX: Duration = Duration::from_millis(500);
 
+/// The time to collect the garbage that an interrupted copy has retained.
+const COPY_PAUSE: Duration = Duration::from_secs(30);
+
 /// Runs until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let (config, consensus) = (&shared.config, &shared.consensus);
@@ -47,7 +52,13 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         let (now, members) = (Instant::now(), consensus.join_progress());
         joins.retain(|node, _| members.contains_key(node));
         let grants = members.into_iter().filter_map(|(node, progress)| {
-            if progress.matched == 0 && progress.snapshot.len > 0 {
+            let report = shared.monitor.report(node);
+            if report
+                .as_ref()
+                .is_some_and(|it| it.is_replica && it.applied > 0)
+            {
+                limit_copy(&shared, node, &progress);
+            } else if report.is_some() && progress.matched == 0 && progress.snapshot.len > 0 {
                 let join = || Some(Join::new(unit, now));
                 joins.entry(node).or_insert_with(join);
             }
@@ -64,6 +75,20 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             _ => {}
         }
         was_pacing = grant.is_some();
+    }
+}
+
+/// Interrupts a copy to a replica if this node needs the space of the replaced data that it retains.
+fn limit_copy(shared: &Shared, node: NodeId, progress: &LearnerProgress) {
+    let (sent, newest) = (progress.snapshot, shared.consensus.snapshot_log_id());
+    if sent.received < sent.len
+        && newest.is_some_and(|id| id.index.0 > sent.index)
+        && (shared.repair.is_disk_low() || is_near_quota(shared))
+    {
+        tracing::warn!(%node, "postponing a snapshot for a replica: the disk or the quota is nearly full");
+        shared
+            .consensus
+            .postpone_snapshot(node, Instant::now() + COPY_PAUSE);
     }
 }
 

@@ -29,7 +29,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 shared.config.memory_bytes.unwrap_or(0)
             } else {
                 // A member that is down will have to apply the same entries.
-                shared.monitor.memory_bytes(*node).unwrap_or(current)
+                let report = shared.monitor.report(*node);
+                report.map_or(current, |report| report.memory_bytes)
             };
             (bytes, &member.name)
         });

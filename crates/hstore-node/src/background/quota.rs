@@ -72,6 +72,12 @@ fn is_over_quota_only_with_buffer(shared: &Shared) -> bool {
     })
 }
 
+/// Returns whether this node uses so much of its quota that an alarm would not be cleared.
+pub(super) fn is_near_quota(shared: &Shared) -> bool {
+    let bytes = shared.store().stats().block_bytes;
+    quota_verdict(shared.effective().quota_bytes, bytes) != Verdict::Clear
+}
+
 /// Returns whether this node has an active `NoSpace` alarm.
 pub(super) fn has_own_alarm(shared: &Shared) -> bool {
     find_alarm(&shared.store().notices().alarms, shared.identity.node).is_some()
@@ -102,7 +108,11 @@ fn changes(shared: &Shared) -> Vec<AlarmChange> {
         return Vec::new();
     }
     let (notices, membership) = (shared.store().notices(), consensus.membership());
-    let (leader, own_quota) = (consensus.leader(), check_quota(shared));
+    let (leader, mut own_quota) = (consensus.leader(), check_quota(shared));
+    if shared.config.is_replica && !membership.is_voter(me) {
+        // It may be late to compact, which must not stop the voters' writes.
+        own_quota = Verdict::Clear;
+    }
     let leads = leader == Some(me);
     let space = |node| {
         if node == me {

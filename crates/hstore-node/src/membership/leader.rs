@@ -161,7 +161,10 @@ impl Members {
         match self.consensus.settings().borrow().node_type(node) {
             Some(NodeType::Learner) => true,
             Some(NodeType::Voter) => false,
-            None => self.consensus.store().notices().learners.contains(&node),
+            None => {
+                self.monitor.is_replica(node)
+                    || self.consensus.store().notices().learners.contains(&node)
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod departure;
 pub(crate) mod leader;
 pub(crate) mod op;
+pub(crate) mod priority;
 mod quorum;
 pub(crate) mod successor;
 mod transfer;

@@ -1,4 +1,4 @@
-//! Ranks the voters that could lead next, by their links, disks and logs (ADR 0007).
+//! Ranks the voters that could lead next, by their links, disks, priorities and logs (ADR 0007).
 //!
 //! Every transfer without an explicit target uses [`View::successor`], which is a pure function.
 
@@ -13,7 +13,7 @@ use crate::raft::{Grade, Quorum as _};
 
 /// Why a leader hands over, which determines the worst successor that it accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum Reason<'a> {
     /// A stop, repair, removal, demotion or operator requires it, so any voter will do.
     Required,
     /// Its disk is unhealthy, and the successor's needs at least this grade.
@@ -22,6 +22,8 @@ pub(crate) enum Reason {
     Learner,
     /// It is not linked to every voter.
     Partition,
+    /// These voters have a higher priority, and have been stable.
+    Priority(&'a BTreeSet<NodeId>),
 }
 
 /// Another voter that responds to the leader.
@@ -29,6 +31,7 @@ pub(super) struct Candidate {
     /// The number of entries that it lacks.
     pub(super) lag: u64,
     pub(super) is_ready: bool,
+    pub(super) priority: u32,
     /// `None` until its disk has been tested.
     pub(super) grade: Option<Grade>,
 }
@@ -61,16 +64,30 @@ impl View {
             let grade = candidate.grade.unwrap_or(Grade::Fast);
             let is_healthy = grade > Grade::Unhealthy;
             let is_fit = reach == Reach::Quorum && is_healthy && candidate.is_ready;
-            // Otherwise the longest log wins, because it makes for the shortest pause.
             let connectivity = (reason == Reason::Partition).then(|| self.connectivity(node));
             let is_acceptable = match reason {
                 Reason::Required => true,
                 Reason::Disk(grade_min) => reach >= Reach::PossibleQuorum && grade >= grade_min,
                 Reason::Learner => is_fit,
                 Reason::Partition => is_fit && connectivity > Some(self.connectivity(self.leader)),
+                // A worse connected successor would hand leadership back.
+                Reason::Priority(stable) => {
+                    is_fit
+                        && stable.contains(&node)
+                        && (!self.has_mesh()
+                            || self.connectivity(node) >= self.connectivity(self.leader))
+                }
             };
             let fitness = (is_fit, reach > Reach::Minority, is_healthy);
-            is_acceptable.then_some((fitness, connectivity, Reverse(candidate.lag), node))
+            let priority = is_fit.then_some(candidate.priority);
+            // Otherwise the longest log wins, because it makes for the shortest pause.
+            is_acceptable.then_some((
+                fitness,
+                connectivity,
+                priority,
+                Reverse(candidate.lag),
+                node,
+            ))
         });
         ranked.max().map(|(.., node)| node)
     }
@@ -81,10 +98,9 @@ impl View {
         };
         let can_vote = |voter| match reason {
             Reason::Required | Reason::Disk(_) => self.candidates.contains_key(&voter),
-            Reason::Learner | Reason::Partition => true,
+            Reason::Learner | Reason::Partition | Reason::Priority(_) => true,
         };
-        let voters = &self.membership.voters;
-        let has_mesh = voters.iter().all(|it| it.len() <= MESH_VOTERS_MAX);
+        let has_mesh = self.has_mesh();
         let is_linked =
             |voter| voter == node || !has_mesh || !peers.is_empty() && self.are_linked(node, voter);
         let is_unknown =
@@ -97,6 +113,12 @@ impl View {
         } else {
             Reach::Minority
         }
+    }
+
+    /// Returns whether all voters probe each other.
+    fn has_mesh(&self) -> bool {
+        let voters = &self.membership.voters;
+        voters.iter().all(|it| it.len() <= MESH_VOTERS_MAX)
     }
 
     /// Counts a node's links to voters, then the links among those. With up to five voters, the best

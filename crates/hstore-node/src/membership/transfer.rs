@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::leader::Members;
 use super::op::OpError;
+use super::priority::LeaderPriorities;
 use super::successor::{Candidate, Reason, View};
 use crate::error::NodeError;
 use crate::peer::{CallError, decode, kind};
@@ -50,7 +51,7 @@ impl Members {
     }
 
     /// Transfers leadership to the best successor that is acceptable for `reason`.
-    pub(crate) async fn hand_over(&self, reason: Reason) -> Result<NodeId, OpError> {
+    pub(crate) async fn hand_over(&self, reason: Reason<'_>) -> Result<NodeId, OpError> {
         let mut view = self.view();
         while let Some(to) = view.successor(reason)
             && let Some(mut candidate) = view.candidates.remove(&to)
@@ -71,9 +72,11 @@ impl Members {
         let (leader, membership) = (self.consensus.node(), self.consensus.membership());
         let mut links = self.monitor.reported_links();
         links.insert(leader, self.monitor.links());
+        let priorities = LeaderPriorities::read(self.consensus.settings().borrow().options());
         let candidate = |node| Candidate {
             lag: self.consensus.replication_lag(node).unwrap_or(u64::MAX),
             is_ready: self.is_ready(node),
+            priority: priorities.of(membership.members.get(&node)),
             grade: None,
         };
         let voters = membership.voters.iter().flatten().copied();

@@ -12,6 +12,7 @@ mod backup;
 mod change;
 mod concurrency;
 mod health;
+mod learner;
 mod lease;
 mod maintenance;
 mod membership;

@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use super::Node;
 use crate::error::NodeError;
 use crate::membership::op::LeaderOp;
+use crate::membership::priority::LeaderPriorities;
 use crate::shared::settings::{EffectiveSettings, HEARTBEATS_PER_ELECTION};
 
 impl Node {
@@ -128,6 +129,7 @@ impl Node {
             }
         }
         self.check_changes(&command.changes, &membership)?;
+        check_priorities(&options, &membership)?;
         // Names are changed before types.
         let (mut renames, mut types) = (Vec::new(), Vec::new());
         for change in &command.changes {
@@ -223,6 +225,25 @@ impl Node {
         }
         Ok(())
     }
+}
+
+/// Rejects a priority for a name that no member has, which is probably a typo.
+fn check_priorities(options: &[SetOption], membership: &Membership) -> Result<(), NodeError> {
+    let set = options
+        .iter()
+        .find(|it| it.name == LeaderPriorities::OPTION);
+    let priorities = set.and_then(|it| LeaderPriorities::parse(it.value.as_ref()?));
+    let members = || membership.members.values();
+    let is_known = |name| members().any(|it| it.name == name || it.startup_name() == name);
+    let priorities = priorities.unwrap_or_default();
+    let Some(unknown) = priorities.names().find(|name| !is_known(*name)) else {
+        return Ok(());
+    };
+    let names: Vec<&str> = members().map(|it| it.name.as_str()).collect();
+    Err(invalid_config(format!(
+        "invalid leader-priority: there is no member {unknown}; the members are {}",
+        names.join(", ")
+    )))
 }
 
 fn invalid_config(reason: String) -> NodeError {

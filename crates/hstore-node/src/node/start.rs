@@ -18,7 +18,8 @@ use crate::background::reconciler::Reconciler;
 use crate::background::replacement::{self, Progress};
 use crate::background::{
     auto_compaction, checkpoints, cluster_version, disk, duplicate, events, join_pacing,
-    leadership, lease_expiry, least_memory, probe, quota, recovery, repair, storage,
+    leadership, learner_lag, lease_expiry, least_memory, preferred_leader, probe, quota, recovery,
+    repair, storage,
 };
 use crate::config::{NodeConfig, NodeOptions};
 use crate::damage::{History, file};
@@ -151,6 +152,7 @@ async fn start(config: NodeOptions, env: Env) -> Result<Arc<Shared>, StartError>
         monitor,
         process: tasks.random(),
         recovered,
+        is_behind: watch::Sender::new(false),
         fast_failover: FastFailover::new(consensus.clone(), rpc.clone()),
         started: Instant::now(),
         stopping: AtomicBool::new(false),
@@ -263,6 +265,10 @@ async fn start(config: NodeOptions, env: Env) -> Result<Arc<Shared>, StartError>
         "segment repair",
         repair::repair_segments(state(), compactor),
     );
+    tasks.spawn_critical("preferred leader", preferred_leader::run(state()));
+    if shared.config.serves_as_learner {
+        tasks.spawn_critical("learner lag", learner_lag::run(state()));
+    }
     Ok(shared)
 }
 

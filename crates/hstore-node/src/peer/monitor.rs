@@ -49,6 +49,12 @@ pub(crate) struct Report {
     /// The size of its memory, or 0 if it does not know.
     #[prost(uint64, tag = "30")]
     pub(crate) memory_bytes: u64,
+    /// Whether it must not be promoted automatically.
+    #[prost(bool, tag = "31")]
+    pub(crate) is_replica: bool,
+    /// Its applied index, which is 0 until it has its first copy of the data.
+    #[prost(uint64, tag = "32")]
+    pub(crate) applied: u64,
 }
 
 /// A member's use of its disk and its quota.
@@ -210,16 +216,19 @@ impl Monitor {
 
     /// Returns the highest cluster version that a peer supports, if its latest probe succeeded.
     pub(crate) fn version(&self, node: NodeId) -> Option<ClusterVersion> {
-        let peers = self.peers.lock();
-        let (report, _sent) = peers.get(&node)?.report.as_ref()?;
-        Some(ClusterVersion(report.version))
+        Some(ClusterVersion(self.report(node)?.version))
     }
 
-    /// Returns the size of a peer's memory, if its latest probe succeeded.
-    pub(crate) fn memory_bytes(&self, node: NodeId) -> Option<u64> {
+    /// Returns a peer's report, if its latest probe succeeded.
+    pub(crate) fn report(&self, node: NodeId) -> Option<Report> {
         let peers = self.peers.lock();
         let (report, _sent) = peers.get(&node)?.report.as_ref()?;
-        Some(report.memory_bytes)
+        Some(report.clone())
+    }
+
+    /// Returns whether a peer has just reported that it is a replica.
+    pub(crate) fn is_replica(&self, node: NodeId) -> bool {
+        self.report(node).is_some_and(|report| report.is_replica)
     }
 
     /// Returns whether a peer is down or full, and will have to catch up.

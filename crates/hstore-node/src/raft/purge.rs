@@ -5,6 +5,7 @@ use std::io;
 
 use hstore_core::id::NodeId;
 use openraft::async_runtime::WatchReceiver as _;
+use tokio::time::Instant;
 
 use super::Consensus;
 use super::snapshot::SentSnapshot;
@@ -51,6 +52,11 @@ impl Consensus {
             )
         });
         progress.collect()
+    }
+
+    /// Ends the transfer of a snapshot to `node`, and starts none before `until`.
+    pub(crate) fn postpone_snapshot(&self, node: NodeId, until: Instant) {
+        self.snapshots.postpone(node, until);
     }
 
     /// Purges the log. Returns false if more can be purged once the followers have caught up.

@@ -62,6 +62,8 @@ pub(crate) struct Shared {
     /// A random ID that distinguishes this process from another one with the same identity.
     pub(crate) process: u64,
     pub(crate) recovered: watch::Sender<Recovered>,
+    /// Whether this node is a learner that is catching up or cut off.
+    pub(crate) is_behind: watch::Sender<bool>,
     pub(crate) consensus: Consensus,
     pub(crate) members: Members,
     pub(crate) fast_failover: FastFailover,

@@ -59,6 +59,8 @@ impl Shared {
             space: Some(self.space_report()),
             replacements_per_day: Some(self.repair.config().replacements_per_day),
             memory_bytes: self.config.memory_bytes.unwrap_or(0),
+            is_replica: self.config.is_replica,
+            applied: self.consensus.applied().borrow().index().0,
         })
     }
 

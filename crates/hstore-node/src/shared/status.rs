@@ -30,6 +30,11 @@ impl Shared {
         assigned.unwrap_or_else(|| self.config.peer_address.clone())
     }
 
+    pub(crate) fn is_voter(&self) -> bool {
+        let state = self.leader_state.borrow();
+        state.membership.is_voter(self.identity.node)
+    }
+
     pub(crate) fn header(&self, revision: Revision) -> Header {
         Header {
             cluster: self.identity.cluster,

@@ -162,12 +162,12 @@ pub(super) async fn hash(node: &Node) -> u32 {
     hash.unwrap().hash
 }
 
-fn voters(node: &Node) -> Vec<NodeId> {
+pub(super) fn voters(node: &Node) -> Vec<NodeId> {
     let membership = node.status().standing.membership;
     membership.voters.iter().flatten().copied().collect()
 }
 
-fn configure(nodes: &[Node], edit: impl FnOnce(&mut RepairConfig)) {
+pub(super) fn configure(nodes: &[Node], edit: impl FnOnce(&mut RepairConfig)) {
     let mut config = RepairConfig::default();
     edit(&mut config);
     for node in nodes {

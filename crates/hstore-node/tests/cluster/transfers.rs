@@ -13,12 +13,12 @@ use super::repair::{SEGMENT_BYTES, compact, hash, put};
 use super::segments::SEGMENTS;
 use super::{Host, Network, cluster_on, deadline, join, small_segments, until};
 
-const KEYS: u64 = 100;
+pub(super) const KEYS: u64 = 100;
 const VALUE_BYTES: usize = 20_000;
-const DATA_BYTES: u64 = KEYS * VALUE_BYTES as u64;
+pub(super) const DATA_BYTES: u64 = KEYS * VALUE_BYTES as u64;
 
 /// Returns a cluster whose snapshot takes about three seconds to transfer.
-async fn loaded(voters: u8) -> (Vec<Host>, Vec<Node>) {
+pub(super) async fn loaded(voters: u8) -> (Vec<Host>, Vec<Node>) {
     let transfer_delay = Some(Duration::from_millis(300));
     let network = Network {
         transfer_delay,
@@ -32,7 +32,7 @@ async fn loaded(voters: u8) -> (Vec<Host>, Vec<Node>) {
     (hosts, nodes)
 }
 
-async fn update(leader: &Node, round: u64) {
+pub(super) async fn update(leader: &Node, round: u64) {
     put(leader, round % KEYS, VALUE_BYTES).await;
     compact(leader).await;
     sleep(Duration::from_millis(40)).await;
@@ -62,7 +62,7 @@ async fn node_joins_with_one_snapshot_while_checkpoints_pass() {
 }
 
 /// Writes 4 MB a second, which is six times the speed of a transfer, and counts the bytes.
-async fn flood<T>(leader: &Node, until: impl Future<Output = T>) -> (T, u64) {
+pub(super) async fn flood<T>(leader: &Node, until: impl Future<Output = T>) -> (T, u64) {
     let mut rounds = 0;
     let writing = async {
         while rounds < 10 * KEYS {

@@ -7,6 +7,7 @@ use hstore_core::options::Options;
 use hstore_core::user_limit::{self, UserLimit};
 use hstore_core::version::ClusterVersion;
 use hstore_encryption::Recipients;
+use hstore_node::LeaderPriorities;
 
 use super::repair::{REPLACE_VOTER_AFTER, SCRUB_INTERVAL, SCRUB_RATE, SELF_REPLACEMENTS};
 use super::{BackupLocation, duration_within};
@@ -34,6 +35,7 @@ pub const OPTIONS: &[ClusterOption] = &[
     BACKUP,
     BACKUP_RECIPIENTS,
     BACKUP_RETENTION,
+    LEADER_PRIORITY,
     REPLACE_VOTER_AFTER,
     SCRUB_INTERVAL,
     SCRUB_RATE,
@@ -42,6 +44,17 @@ pub const OPTIONS: &[ClusterOption] = &[
     USER_REQUEST_RATE,
     USER_WATCHES,
 ];
+
+const LEADER_PRIORITY: ClusterOption = ClusterOption {
+    name: LeaderPriorities::OPTION,
+    help: "Preference for each voter as the leader, such as n1=10,n3=0; the others have 1",
+    default: OFF,
+    validate: |text| {
+        let expected = "use off, or one NAME=NUMBER for each of some members, such as n1=10,n3=0";
+        LeaderPriorities::parse(text).ok_or(expected)?;
+        Ok(text.split_whitespace().collect())
+    },
+};
 
 /// The leases that a user may hold in the cluster.
 pub const USER_LEASES: ClusterOption = per_user(
@@ -145,6 +158,8 @@ impl ClusterOption {
             || self.is_user_limit()
         {
             ClusterVersion::CREDENTIALS
+        } else if self.name == LEADER_PRIORITY.name {
+            ClusterVersion::LIMITS
         } else {
             ClusterVersion(2)
         }

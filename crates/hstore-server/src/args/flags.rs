@@ -13,7 +13,7 @@ impl Args for Flags {
         let command = command.next_help_heading("Settings");
         let arguments = KEYS.iter().map(|key| {
             let help = match key.default {
-                Some(default) if key.kind != Kind::Switch => {
+                Some(default) if !key.value_name.is_empty() => {
                     format!("{} [default: {default}]", key.help)
                 }
                 _ => key.help.to_owned(),
@@ -23,7 +23,7 @@ impl Args for Flags {
                 .help_heading(key.heading)
                 .short((key.name == "name").then_some('n'));
             match key.kind {
-                Kind::Switch => argument.action(ArgAction::SetTrue),
+                Kind::Switch if key.value_name.is_empty() => argument.action(ArgAction::SetTrue),
                 Kind::List => argument
                     .value_name(key.value_name)
                     .action(ArgAction::Append)
@@ -46,7 +46,9 @@ impl FromArgMatches for Flags {
         let mut layer = Layer::default();
         for key in KEYS {
             let value = match key.kind {
-                Kind::Switch => matches.get_flag(key.name).then(|| "true".to_owned()),
+                Kind::Switch if key.value_name.is_empty() => {
+                    matches.get_flag(key.name).then(|| "true".to_owned())
+                }
                 Kind::List => matches.get_many::<String>(key.name).map(|items| {
                     let items: Vec<&str> = items.map(String::as_str).collect();
                     items.join(",")

@@ -394,6 +394,8 @@ async fn start_node(
     );
     let mut config = NodeOptions::from(config).with_memory(memory_bytes(options, settings));
     config.replaced_clusters.extend(&split.predecessors);
+    config.is_replica = settings.is_replica;
+    config.serves_as_learner = settings.serves_as_learner;
     config.heartbeat = settings.heartbeat;
     config.election_min = settings.election;
     config.election_max = settings.election * 5 / 4;

@@ -26,7 +26,7 @@ pub(crate) enum Kind {
     Bytes,
     /// An integer.
     Count,
-    /// A boolean. The flag takes no value.
+    /// A boolean. The flag takes a value only if the key names one.
     Switch,
     /// A list of strings, or one comma-separated string.
     List,
@@ -86,6 +86,12 @@ pub(crate) const KEYS: &[Key] = &[
         .help("Create a cluster only once all N nodes in --seeds are empty and agree"),
     key("join-peers", Kind::Switch, "")
         .help("Join through the peer ports of the seeds, and wait for them"),
+    key("replica", Kind::Switch, "")
+        .help("Join as a learner that serves clients and is never promoted automatically"),
+    key("serve-as-learner", Kind::Switch, "BOOL")
+        .default_value("true")
+        .help("Whether a learner serves all requests, or only serializable reads; false by default \
+         with etcd's flags"),
     key("no-mdns", Kind::Switch, "")
         .help("Neither advertise this node nor look for a cluster on the local network"),
     key("allowed-hosts", Kind::List, "NAMES").help(

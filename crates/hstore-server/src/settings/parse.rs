@@ -45,6 +45,8 @@ pub(crate) struct Settings {
     pub(crate) seeds: Vec<String>,
     pub(crate) bootstrap_expect: Option<u32>,
     pub(crate) join_peers: bool,
+    pub(crate) is_replica: bool,
+    pub(crate) serves_as_learner: bool,
     pub(crate) no_mdns: bool,
     pub(crate) security: SecuritySettings,
     pub(crate) keepalive: Keepalive,
@@ -110,6 +112,8 @@ impl Settings {
             seeds: parser.value("seeds", seeds),
             bootstrap_expect: Some(parser.count("bootstrap-expect", 64) as u32).filter(|n| *n > 0),
             join_peers: parser.value("join-peers", switch),
+            is_replica: parser.value("replica", switch),
+            serves_as_learner: parser.value("serve-as-learner", switch),
             no_mdns: parser.value("no-mdns", switch),
             security,
             keepalive: Keepalive {

@@ -11,6 +11,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::error::SettingsError;
 use super::file;
+use super::keys::Key;
 use super::layers::{Layer, Origin};
 use super::parse::Settings;
 use super::timing::Timing;
@@ -69,10 +70,15 @@ impl Sources {
             });
         let mut defaults = Layer::defaults(memory_bytes);
         // etcd's command line always sets this.
-        if configured.get("etcd-peer-urls").is_some()
-            && let Some(bytes) = memory_bytes
-        {
-            defaults.raise_connections(bytes, getrlimit(Resource::Nofile).maximum);
+        if configured.get("etcd-peer-urls").is_some() {
+            if let Some(bytes) = memory_bytes {
+                defaults.raise_connections(bytes, getrlimit(Resource::Nofile).maximum);
+            }
+            // As a default, it stays out of the record, which an earlier release must accept.
+            if configured.get("replica").is_none() {
+                let key = Key::find("serve-as-learner").expect("the table has this setting");
+                defaults.set(key, "false", Origin::Default);
+            }
         }
         Ok(configured.over(defaults))
     }

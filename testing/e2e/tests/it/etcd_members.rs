@@ -124,7 +124,7 @@ fn learner_stays_one_under_another_spelling_and_without_its_directory() {
     b.await_output("does not resolve");
     let added = pair.urls[1].replace("127.0.0.1", "localhost");
     pair.update(&id, &added);
-    b.await_output("waiting for promotion");
+    b.await_output("staying a learner");
     assert_eq!(
         (&pair.member(1)["ID"], &pair.listed_urls()[1]),
         (&id, &json!(added))
@@ -203,7 +203,7 @@ fn added_member_must_use_the_scheme_that_it_was_added_with() {
     pair.world.server(flags).stderr_has("was added as https://");
     pair.update(&id, &pair.urls[1]);
     let mut b = pair.start(1, &format!("{CERTIFICATE} {EXISTING}"));
-    b.await_output("waiting for promotion");
+    b.await_output("staying a learner");
     assert_eq!(pair.listed_urls(), pair.urls);
 }
 

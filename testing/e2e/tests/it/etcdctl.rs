@@ -170,7 +170,7 @@ fn learner_added_by_etcdctl_joins_and_is_promoted() {
     let early = run(&format!("member promote {id}"));
     early.stderr_has("can only promote a learner member which is in sync with leader");
 
-    let second = world.join("n2", &first, "");
+    let second = world.join("n2", &first, "--serve-as-learner false");
     let started = format!("{id}, started, n2, ");
     wait_for("the learner has started", || {
         let line = line();

@@ -20,6 +20,7 @@ mod maintenance;
 mod membership;
 mod new_leaders;
 mod pacing;
+mod priorities;
 mod progress;
 mod renewals;
 mod repair;

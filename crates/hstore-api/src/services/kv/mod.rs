@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status};
 
 use super::render;
 use crate::errors::node_error;
+use crate::pipeline::admit::learner;
 use crate::pipeline::call::{CallContext, RpcResult};
 use crate::pipeline::write::propose_within;
 
@@ -65,10 +66,8 @@ impl KvService {
     ) -> Result<(RangeResponse, Option<Arc<ResponsePermit>>), Status> {
         let consistency = if request.serializable {
             Consistency::Serializable
-        } else if self.node.is_learner() {
-            let detail = "this node is a learner and only serves serializable reads";
-            return Err(status::failure(ErrorCode::NotForLearners, detail));
         } else {
+            learner::check_read(&self.node, call.needs_leader)?;
             Consistency::Linearizable
         };
         let range = request::range(request, &self.limits)

@@ -60,12 +60,13 @@ fn is_dead(shared: &Shared, membership: &Membership, voter: NodeId) -> bool {
         && !namesakes.any(|successor| shared.consensus.is_responsive(successor))
 }
 
-/// Returns the oldest learner that is ready to vote and is not another member's successor. One that
-/// is short of disk space comes last.
+/// Returns the oldest learner that is ready to vote and is neither a replica nor another member's
+/// successor. One that is short of disk space comes last.
 fn find_spare(shared: &Shared, membership: &Membership) -> Option<NodeId> {
     let ready = membership.members.keys().copied().filter(|node| {
         !membership.is_voter(*node)
             && shared.members.is_ready(*node)
+            && !shared.monitor.is_replica(*node)
             && namesakes(membership, *node).next().is_none()
     });
     ready.min_by_key(|node| shared.is_short_of_space(*node))

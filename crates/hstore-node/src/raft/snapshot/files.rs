@@ -17,6 +17,7 @@ use hstore_storage::disk::{Disk, OpenMode, lacks_descriptors};
 use hstore_storage::snapshot::{self, SnapshotError, SnapshotHeader, SnapshotReader};
 use hstore_storage::store::{Store, UnpackedSnapshot};
 use openraft::storage::SnapshotMeta;
+use tokio::time::Instant;
 
 use crate::env::Executor;
 use crate::raft::types::{LeaderId, RaftMembership, raft_log_id, stored_membership};
@@ -57,6 +58,8 @@ pub(crate) struct SnapshotFiles {
     /// Whether the newest file failed verification. A new file clears it.
     is_damaged: Arc<AtomicBool>,
     sent: Arc<Mutex<BTreeMap<NodeId, SentSnapshot>>>,
+    /// The time before which a follower is sent no snapshot.
+    postponed: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
     pub(super) store: Arc<Store>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -77,6 +80,7 @@ impl SnapshotFiles {
             newest: Arc::new(Mutex::new(newest)),
             sending: Arc::default(),
             sent: Arc::default(),
+            postponed: Arc::default(),
             store,
             is_damaged: Arc::default(),
             disk,
@@ -115,6 +119,17 @@ impl SnapshotFiles {
     pub(crate) fn retain_sent(&self, is_catching_up: impl Fn(NodeId, u64) -> bool) {
         let mut sent = self.sent.lock();
         sent.retain(|node, sent| is_catching_up(*node, sent.index));
+    }
+
+    pub(crate) fn postpone(&self, node: NodeId, until: Instant) {
+        self.sent.lock().remove(&node);
+        self.postponed.lock().insert(node, until);
+    }
+
+    pub(super) fn is_postponed(&self, node: NodeId) -> bool {
+        let mut postponed = self.postponed.lock();
+        postponed.retain(|_, until| *until > Instant::now());
+        postponed.contains_key(&node)
     }
 
     /// Opens a file for sending. It is not deleted while the reader exists.

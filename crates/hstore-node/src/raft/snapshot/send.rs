@@ -26,6 +26,8 @@ const CHUNK_BYTES: usize = 256 * 1024;
 
 const BYTES_IN_FLIGHT_MAX: u64 = 4 * 1024 * 1024;
 
+const POSTPONED: &str = "the leader is short of space";
+
 type SendError = StreamingError<TypeConfig>;
 
 /// Sends a snapshot and waits until the peer installs or rejects it.
@@ -42,6 +44,9 @@ pub(crate) async fn send_snapshot(
     };
     if snapshots.is_damaged() {
         return Err(retry_later("the snapshot is being rebuilt"));
+    }
+    if snapshots.is_postponed(to) {
+        return Err(retry_later(POSTPONED));
     }
     // Connect first: a reader that waits for an unreachable peer would hold up compaction.
     let connecting = timeout(ttl, directory.connect(to, Class::Snapshot)).await;
@@ -82,6 +87,9 @@ pub(crate) async fn send_snapshot(
     };
     let mut sent = received;
     loop {
+        if snapshots.is_postponed(to) {
+            return Err(retry_later(POSTPONED));
+        }
         record(received);
         while sent < len && sent.saturating_sub(received) < BYTES_IN_FLIGHT_MAX {
             let bytes = read_chunk(snapshots, &reader, sent).await?;

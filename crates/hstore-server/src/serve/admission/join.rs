@@ -238,7 +238,7 @@ async fn try_join(
                 return Ok(());
             }
             Some(Step::Waits(_)) => {
-                reporter.once("caught up; waiting for promotion to voter");
+                reporter.once("caught up; staying a learner");
                 return Ok(());
             }
             None => {}

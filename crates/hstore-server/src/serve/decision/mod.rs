@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //! - A node that belongs to a cluster never founds, waits for or joins another one.
-//! - A node that has a cluster to join never founds one.
+//! - A node that has a cluster to join never founds one, and neither does a replica.
 //! - A node that has waited or tried to join may be known to other nodes, so it founds a cluster
 //!   only by agreement with them.
 
@@ -27,6 +27,7 @@ use crate::discover::ClusterView;
 pub(super) struct Facts<'a> {
     pub(super) directory: &'a Directory,
     pub(super) has_etcd_flags: bool,
+    pub(super) is_replica: bool,
     /// The name or ID given with `--cluster`.
     pub(super) wanted_cluster: Option<&'a str>,
     /// The running cluster that a new or interrupted join has found.
@@ -93,11 +94,34 @@ pub(super) enum Refusal<'a> {
     NoCluster,
     /// Only etcd's command line tells how to continue with the directory.
     NeedsEtcdFlags,
+    /// A replica would take part in creating a cluster.
+    ReplicaWouldVote,
+    /// A member runs a release that would promote a replica.
+    ReplicaUnsupported,
     LostIdentity,
     Mixed,
 }
 
 pub(super) fn decide(facts: Facts<'_>) -> Result<Decision<'_>, Refusal<'_>> {
+    let decision = for_directory(facts)?;
+    match decision {
+        _ if !facts.is_replica => Ok(decision),
+        Decision::Found | Decision::Wait { .. } | Decision::Form(_) => {
+            Err(Refusal::ReplicaWouldVote)
+        }
+        Decision::Join(_) if facts.join_cluster.is_some_and(predates_replicas) => {
+            Err(Refusal::ReplicaUnsupported)
+        }
+        Decision::Join(_) | Decision::Resume(_) => Ok(decision),
+    }
+}
+
+fn predates_replicas(cluster: &ClusterView) -> bool {
+    let mut versions = cluster.description.members.iter().map(|it| &it.version);
+    versions.any(|version| version.starts_with("0.1.") || version.starts_with("0.2."))
+}
+
+fn for_directory(facts: Facts<'_>) -> Result<Decision<'_>, Refusal<'_>> {
     match facts.directory {
         Directory::LostIdentity => Err(Refusal::LostIdentity),
         Directory::Mixed => Err(Refusal::Mixed),
@@ -157,6 +181,15 @@ impl Refusal<'_> {
                     "{dir} belongs to a member that has yet to join its cluster"
                 )
                 .hint("start hstore-server with etcd's command line");
+            }
+            Refusal::ReplicaWouldVote => {
+                return command_error!(InvalidConfig, "a replica can only join a running cluster").hint(
+                    "use hstore-server join --replica, or with etcd's command line, member add --learner",
+                );
+            }
+            Refusal::ReplicaUnsupported => {
+                return command_error!(Unsupported, "a member's release does not support replicas")
+                    .hint("upgrade all members first; hstore-server nodes shows their versions");
             }
             Refusal::LostIdentity => {
                 return command_error!(DataCorrupt, "{dir} has lost its `identity` file")

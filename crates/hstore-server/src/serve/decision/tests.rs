@@ -82,7 +82,7 @@ fn cluster(which: &str) -> Option<ClusterView> {
 }
 
 /// Returns the decision for one value of each fact, in the words of `TABLE`.
-fn decision(case: &[&str]) -> String {
+fn decision(case: &[&str], is_replica: bool) -> String {
     let directory = match case[0] {
         "none" | "drawn" => Directory::Empty(identity(case[0])),
         "restored" => Directory::Restored(identity("member").unwrap()),
@@ -102,6 +102,7 @@ fn decision(case: &[&str]) -> String {
     let facts = Facts {
         directory: &directory,
         has_etcd_flags: case[6] == "yes",
+        is_replica,
         wanted_cluster: wanted.as_deref(),
         join_cluster: join.as_ref(),
         host_cluster: host.as_ref(),
@@ -121,6 +122,9 @@ fn decision(case: &[&str]) -> String {
         Ok(Decision::Form(_)) => "form".to_owned(),
         Err(Refusal::NeedsEtcdFlags) => "refuse: flags".to_owned(),
         Err(Refusal::LostIdentity) => "refuse: lost".to_owned(),
+        Err(Refusal::ReplicaWouldVote | Refusal::ReplicaUnsupported) => {
+            "refuse: replica".to_owned()
+        }
         Err(Refusal::Mixed) => "refuse: mixed".to_owned(),
         Err(Refusal::OtherName { .. }) => "refuse: other name".to_owned(),
         Err(Refusal::OtherCluster { .. }) => "refuse: other cluster".to_owned(),
@@ -149,7 +153,16 @@ fn every_combination_of_facts_has_the_decision_in_the_table() {
     for case in all_cases() {
         let matching = rows.iter().filter(|row| case.iter().zip(*row).all(allows));
         let expected: Vec<String> = matching.map(|row| row[VALUES.len()..].join(" ")).collect();
-        assert_eq!(expected, [decision(&case)], "{case:?}");
+        assert_eq!(expected, [decision(&case, false)], "{case:?}");
+        let may_found = ["found", "wait", "form"]
+            .iter()
+            .any(|word| expected[0].starts_with(word));
+        let expected = if may_found {
+            "refuse: replica"
+        } else {
+            &expected[0]
+        };
+        assert_eq!(decision(&case, true), expected, "{case:?}");
     }
 }
 

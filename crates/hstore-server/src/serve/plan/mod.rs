@@ -38,9 +38,9 @@ use super::security::certificates;
 use crate::discover::{self, ClusterView};
 use crate::settings::{Layer, Settings, Sources};
 
-/// The recorded settings that a plain `start` reuses. The name and addresses identify the node; all
-/// other settings must be passed on each start.
-const STICKY_SETTINGS: [&str; 4] = ["name", "listen", "peer-listen", "advertise"];
+/// The recorded settings that a plain `start` reuses. The name, addresses and role identify the
+/// node; all other settings must be passed on each start.
+const STICKY_SETTINGS: [&str; 5] = ["name", "replica", "listen", "peer-listen", "advertise"];
 
 /// Further such settings, each with the one that discards it. Reusing an `https://` URL also keeps a
 /// start without certificates from falling back to plaintext.
@@ -97,6 +97,7 @@ impl StartPlan {
         Facts {
             directory,
             has_etcd_flags,
+            is_replica: self.settings.is_replica,
             wanted_cluster: self.settings.cluster.as_deref(),
             join_cluster: self.join.as_ref(),
             host_cluster: self.host_cluster.as_ref(),
@@ -130,12 +131,15 @@ impl Planner<'_> {
             let identity = data_dir::read_identity(&location.data);
             let is_empty =
                 identity.is_ok_and(|own| own.is_none_or(|own| own.stage == Stage::Drawn));
-            *self.mode == StartMode::Start || record.joining.is_some() || !is_empty
+            *self.mode == StartMode::Start && !settings.is_replica
+                || record.joining.is_some()
+                || !is_empty
         };
         if let Some(record) = location.record.clone().filter(is_resumable) {
             return self.resume(location, &record).await;
         }
         match self.mode {
+            StartMode::Start if settings.is_replica => self.join(settings, None).await,
             StartMode::Start => self.bootstrap(settings, location).await,
             StartMode::Join { .. } if settings.bootstrap_expect.is_some() => {
                 let message = "--bootstrap-expect may create a cluster, which join never does";
@@ -165,6 +169,10 @@ impl Planner<'_> {
             .record
             .clone()
             .filter(|record| !self.avoid.contains(&record.name))?;
+        let recorded = Layer::from_record(&record, &location.data).ok()?;
+        if settings.is_replica && recorded.get("replica").is_none() {
+            return None;
+        }
         let identity = member_identity(&location.data).filter(|identity| identity.node.0 != 1)?;
         let is_wanted =
             |name: &String| *name == identity.cluster_name || *name == identity.cluster.to_string();
@@ -400,7 +408,9 @@ impl Planner<'_> {
             registry: self.registry,
         };
         let wait = match self.join.wait {
-            Duration::ZERO if settings.join_peers => Duration::MAX,
+            Duration::ZERO if settings.join_peers || *self.mode == StartMode::Start => {
+                Duration::MAX
+            }
             wait => wait,
         };
         let discovered = locator.wait_for_cluster(wait, self.progress).await?;

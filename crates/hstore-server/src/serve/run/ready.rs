@@ -52,6 +52,7 @@ pub(super) async fn become_ready(
     let token = founding::replicate_ca(server, wants_token).await?;
     if joined {
         join_cluster(server, options.progress).await?;
+        server.node.await_lag(Instant::now() + LEADER_TIMEOUT).await;
     } else if server.record.joining.is_some() {
         finish_join(server).await;
     }

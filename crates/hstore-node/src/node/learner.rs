@@ -1,0 +1,62 @@
+//! Whether a learner serves clients (ADR 0034).
+
+use std::time::Duration;
+
+use hstore_core::error::ErrorCode;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::Node;
+use crate::error::NodeError;
+
+/// How long open streams outlast the refusal of new requests. Moving them is expensive.
+const STREAM_GRACE: Duration = Duration::from_secs(3);
+
+#[doc(hidden)]
+impl Node {
+    /// Returns whether this node is a learner that serves only what etcd's learners do.
+    pub fn is_passive_learner(&self) -> bool {
+        !self.shared.config.serves_as_learner && self.is_learner()
+    }
+
+    /// Returns whether this node is a learner that serves clients, and not a joining voter.
+    pub fn is_serving_learner(&self) -> bool {
+        let (shared, config) = (&self.shared, &self.shared.config);
+        config.serves_as_learner
+            && self.is_learner()
+            && (config.is_replica || shared.members.stays_learner(shared.identity.node))
+    }
+
+    /// Fails while this node is a learner that is catching up or cut off.
+    pub fn check_lag(&self) -> Result<(), NodeError> {
+        if *self.shared.is_behind.borrow() {
+            return Err(behind());
+        }
+        Ok(())
+    }
+
+    /// Waits until [`Node::check_lag`] succeeds, or until the deadline.
+    pub async fn await_lag(&self, deadline: Instant) {
+        let mut is_behind = self.shared.is_behind.subscribe();
+        drop(timeout_at(deadline, is_behind.wait_for(|it| !it)).await);
+    }
+
+    /// Resolves once [`Node::check_lag`] has failed for so long that streams should move elsewhere.
+    pub async fn fell_behind(&self) -> NodeError {
+        let mut is_behind = self.shared.is_behind.subscribe();
+        loop {
+            // This node owns the sender, so the channel stays open.
+            drop(is_behind.wait_for(|it| *it).await);
+            // Boxed, because every stream holds this future.
+            let caught_up = Box::pin(timeout(STREAM_GRACE, is_behind.changed()));
+            if caught_up.await.is_err() {
+                return behind();
+            }
+        }
+    }
+}
+
+/// With this code, etcd's client sends even a write to another endpoint.
+fn behind() -> NodeError {
+    let reason = "this learner is catching up, or cannot reach a leader";
+    NodeError::refused(ErrorCode::NotForLearners, reason.to_owned())
+}
