@@ -1,4 +1,4 @@
-//! The table of etcd's flags. Parsing, `--help` and docs/guide/etcd-command-line.md all use it.
+//! The table of etcd's flags, for parsing, `--help` and docs/reference/etcd-command-line.md.
 
 use std::fmt::Write as _;
 

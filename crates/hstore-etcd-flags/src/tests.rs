@@ -371,7 +371,8 @@ fn guide_has_the_current_table() {
         )
         .unwrap();
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guide/etcd-command-line.md");
+    let path =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/etcd-command-line.md");
     let guide = std::fs::read_to_string(&path).unwrap();
     let (head, _) = guide.split_once("| Flags |").unwrap();
     let expected = format!("{head}{table}");

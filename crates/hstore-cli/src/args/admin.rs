@@ -181,7 +181,7 @@ pub(crate) enum Config {
 }
 
 pub(crate) const AFTER_DOCTOR_HELP: &str = "Exits with 0 if there are no problems, 1 if there are, and 5 if the cluster is unavailable. \
-     Findings are described in docs/guide/doctor.md. If authentication is enabled, the clock and \
+     Findings are described in docs/reference/doctor.md. If authentication is enabled, the clock and \
      disk checks require the root role.";
 
 /// Diagnostic options.

@@ -1,4 +1,4 @@
-//! A minimal reference model of users, roles and permissions as specified in docs/guide/users.md,
+//! A minimal model of users, roles and permissions as specified in docs/reference/users.md,
 //! independent of the node's implementation.
 //!
 //! The simulator replays the committed log against it. The permission checker keeps one instance

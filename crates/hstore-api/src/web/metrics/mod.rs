@@ -1,7 +1,7 @@
 //! `GET /metrics`: all metrics in the Prometheus text format.
 //!
 //! Metrics with an etcd equivalent use etcd's name, so that existing dashboards work. The others
-//! start with `hstore_`. docs/guide/monitoring.md lists the etcd metrics that are absent.
+//! start with `hstore_`. docs/reference/monitoring.md lists the etcd metrics that are absent.
 
 mod backup;
 mod calls;
