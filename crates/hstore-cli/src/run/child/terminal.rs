@@ -7,7 +7,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use nix::sys::signal::{SIGTTOU, SigSet};
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpgrp, kill_process_group, waitid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
 const POLL: Duration = Duration::from_millis(50);
@@ -58,7 +58,7 @@ impl Terminal {
     }
 
     fn pass_to(&self, group: Pid) -> bool {
-        let is_ours = |owner| owner == getpgrp() || owner == self.group;
+        let is_ours = |owner| Some(owner) == own_group() || owner == self.group;
         let device = self.device.as_ref();
         let Some(device) = device.filter(|it| tcgetpgrp(it).is_ok_and(is_ours)) else {
             return false;
@@ -72,6 +72,14 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        self.pass_to(getpgrp());
+        if let Some(group) = own_group() {
+            self.pass_to(group);
+        }
     }
+}
+
+/// A group from outside this PID namespace has the ID 0, which rustix's `getpgrp` does not allow.
+/// `recipes_work_as_printed` runs in such a group.
+fn own_group() -> Option<Pid> {
+    Pid::from_raw(nix::unistd::getpgrp().as_raw())
 }
