@@ -1,4 +1,4 @@
-// The interface between hstore and a change function. See docs/guide/change-functions.md.
+// The interface between hstore and a change function. See docs/reference/change-functions.md.
 #pragma once
 
 #include <stdint.h>
