@@ -237,24 +237,16 @@ async fn metrics_are_well_formed_and_count_requests() {
 }
 
 #[tokio::test]
-async fn etcd_mixin_metrics_are_exported_or_documented_as_absent() {
+async fn etcd_mixin_metrics_are_exported_except_an_unset_quota() {
     let world = world().await;
     let scrape = Scrape::parse(&get(world.address, "/metrics").await.body);
-    let guide = include_str!("../../../../../docs/guide/monitoring.md");
-    let (_, absent) = guide
-        .split_once("## Absent")
-        .expect("the guide has an Absent section");
     for name in MIXIN_METRICS {
         let family = name.strip_suffix("_bucket").unwrap_or(name);
-        let listed = absent.contains(&format!("`{family}`"));
         let present = if name.starts_with(PEER_PREFIX) {
             scrape.kinds.contains_key(family)
         } else {
             scrape.has(name) || name.contains("handling") && scrape.kinds.contains_key(family)
         };
-        assert!(
-            present != listed,
-            "{name}: exported: {present}, documented as absent: {listed}"
-        );
+        assert_eq!(present, name != "etcd_server_quota_backend_bytes", "{name}");
     }
 }

@@ -1,0 +1,159 @@
+//! Runs the `console` blocks of the manual as printed and in order, and compares their output.
+//!
+//! Each page gets one shell on a host of its own. In a block, `$ ` starts a command, a final `\`
+//! continues it, and the line `...` stands for omitted output. A command must fail if and only if
+//! the page shows an error or a problem.
+
+use std::io::{PipeWriter, Write as _};
+use std::sync::LazyLock;
+use std::{env, fs};
+
+use hstore_harness::shell;
+use regex::Regex;
+
+use crate::harness::*;
+
+/// The pages of `docs/guide` that assume a new node.
+const RECIPES: [&str; 10] = [
+    "change-functions",
+    "configuration",
+    "cron",
+    "data-model",
+    "http",
+    "import",
+    "locks",
+    "service-registration",
+    "shell",
+    "transactions",
+];
+
+/// The `hstore-cli` commands that only read. They are repeated until they show what a reader, who
+/// types more slowly, would see.
+const POLLED: [&str; 4] = ["doctor", "keys", "nodes", "scan"];
+
+/// Output that differs between runs, and its replacement on both sides of a comparison.
+const VARIABLE: [(&str, &str); 9] = [
+    (r"[ \t]+", " "),
+    (r"\b[0-9a-f]{12,16}\b", "ID"),
+    (r"\b[0-9.]+ (ms|s|pairs/s)\b", "TIME"),
+    (r"process \d+( on \S+)?", "process PID"),
+    (r"(?m) \d+\.\d+\.\d+( |$)", " VERSION$1"),
+    (r"(?m)^ catching up.*\n", ""),
+    // A member's ID, and the result of an election.
+    (r"(?m)^(n\d) \d+ ", "$1 ID "),
+    (r" ok (leader|follower) \d+ ", " ok ROLE TERM "),
+    (r"(?m)^ | $", ""),
+];
+
+fn normalize(text: &str) -> String {
+    static PATTERNS: LazyLock<[(Regex, &str); VARIABLE.len()]> =
+        LazyLock::new(|| VARIABLE.map(|(from, to)| (Regex::new(from).unwrap(), to)));
+    let mut text = text.trim_end().to_owned();
+    for (pattern, replacement) in &*PATTERNS {
+        text = pattern.replace_all(&text, *replacement).into_owned();
+    }
+    text
+}
+
+fn lines_match(shown: &[&str], actual: &[&str]) -> bool {
+    match shown {
+        [] => actual.is_empty(),
+        ["...", rest @ ..] => (0..=actual.len()).any(|skip| lines_match(rest, &actual[skip..])),
+        [line, rest @ ..] => actual.first() == Some(line) && lines_match(rest, &actual[1..]),
+    }
+}
+
+/// Returns each command of a page, with the output that the page shows.
+fn steps(page: &str) -> Vec<(&str, &str)> {
+    let blocks = page.split("```console").skip(1);
+    blocks
+        .flat_map(|block| block.split_once("\n```").unwrap().0.split("\n$ ").skip(1))
+        .map(|step| {
+            let mut ends = step.match_indices('\n').map(|(end, _)| end);
+            let end = ends.find(|end| !step[..*end].ends_with('\\'));
+            end.map_or((step, ""), |end| (&step[..end], &step[end + 1..]))
+        })
+        .collect()
+}
+
+/// A shell in its own PID namespace, so that detached nodes and background jobs end with it.
+struct Shell {
+    input: PipeWriter,
+    process: Process,
+    consumed_bytes: usize,
+}
+
+impl Shell {
+    fn open(host: &Host) -> Shell {
+        let (stdin, input) = std::io::pipe().unwrap();
+        let programs = cli_binary().with_file_name("");
+        let path = format!("{}:{}", programs.display(), env::var("PATH").unwrap());
+        let mut command = host.command("unshare", "--pid --kill-child --mount-proc bash");
+        command.env("PATH", path).stdin(stdin);
+        Shell {
+            input,
+            process: host.world.spawn("shell", &mut command),
+            consumed_bytes: 0,
+        }
+    }
+
+    /// Returns whether the command succeeded, and both of its output streams.
+    fn run(&mut self, command: &str) -> (bool, String) {
+        let report = r"status=$?; printf '\36%s\37' $status; (exit $status)";
+        writeln!(self.input, "{{ {command}\n}} </dev/null; {report}").unwrap();
+        until(&format!("`{command}` ends"), || {
+            let log = self.process.output();
+            let (new, _) = log[self.consumed_bytes..].split_once('\x1f')?;
+            self.consumed_bytes += new.len() + 1;
+            let (output, status) = new.rsplit_once('\x1e').unwrap();
+            Some((status == "0", output.to_owned()))
+        })
+    }
+
+    fn follow(&mut self, page: &str) {
+        let text = fs::read_to_string(shell::root().join(page)).unwrap();
+        let steps = steps(&text);
+        assert!(!steps.is_empty(), "{page} has no console block");
+        for (command, shown) in steps {
+            let is_polled = POLLED
+                .iter()
+                .any(|name| command.starts_with(&format!("hstore-cli {name}")));
+            let must_fail = shown.contains("error[") || shown.contains("problem[");
+            let expected = normalize(shown);
+            let expected: Vec<_> = expected.lines().collect();
+            let (mut succeeded, mut output) = (false, String::new());
+            let matched = poll("the output matches", TIMEOUT, || {
+                (succeeded, output) = self.run(command);
+                let matches = succeeded != must_fail
+                    && lines_match(&expected, &normalize(&output).lines().collect::<Vec<_>>());
+                (matches || !is_polled).then_some(matches)
+            });
+            assert!(
+                matched.unwrap_or(false),
+                "{page}: `{command}` (succeeded: {succeeded}) printed\n{output}\ninstead of\n{shown}"
+            );
+        }
+    }
+}
+
+#[test]
+fn readme_and_tutorial_work_as_printed() {
+    require!(probe(ETCDCTL).and(probe("curl --version")));
+    for page in ["README.md", "docs/guide/getting-started.md"] {
+        let host = require!(Host::isolated());
+        Shell::open(&host).follow(page);
+    }
+}
+
+#[test]
+fn recipes_work_as_printed() {
+    require!(probe("curl --version"));
+    for name in RECIPES {
+        let host = require!(Host::isolated());
+        let examples = shell::root().join("examples");
+        std::os::unix::fs::symlink(examples, host.world.path("examples")).unwrap();
+        let mut shell = Shell::open(&host);
+        assert!(shell.run("hstore-server start --detach").0);
+        shell.follow(&format!("docs/guide/{name}.md"));
+    }
+}
