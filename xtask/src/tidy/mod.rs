@@ -9,8 +9,10 @@
 
 mod injected_bugs;
 mod layering;
+mod links;
 mod sources;
 
+use std::collections::BTreeMap;
 use std::fs;
 
 use anyhow::{Result, bail};
@@ -60,16 +62,18 @@ fn check() -> Result<Vec<Violation>> {
         "--others",
         "--exclude-standard",
     ]))?;
+    let mut texts = BTreeMap::new();
     for name in files.lines() {
         let path = root.join(name);
         let Ok(bytes) = fs::read(&path) else {
             // The file is tracked by git but deleted from the working tree.
             continue;
         };
-        let Ok(text) = String::from_utf8(bytes) else {
-            continue;
-        };
+        // A binary file has no text to check, but can be the target of a link.
+        let text = String::from_utf8(bytes).unwrap_or_default();
         violations.extend(sources::check(name, &text));
+        texts.insert(name, text);
     }
+    violations.extend(links::check(&texts));
     Ok(violations)
 }
