@@ -1,14 +1,15 @@
 //! Converts a request's idempotency key and TTL to the options of its command (ADR 0030).
 //!
-//! Below cluster version 3, only a change can have a key. Each user and key is then a session, and
-//! each distinct request is a sequence number in it.
+//! Below cluster version 3, each user and key is a session, and each distinct request is a sequence
+//! number in it.
 //!
 //! Invariants:
 //! - Every node derives the same values, so a retry may use any node.
 //! - While authentication is enabled, a client cannot compute the request ID of another user's
-//!   change, with which it could read or discard the cached result.
+//!   write, with which it could read or discard the cached result.
 
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use bytes::Bytes;
 use hmac::{Hmac, Mac as _};
@@ -25,6 +26,7 @@ use hstore_proto::hstore::v1::change_request::Function;
 use hstore_proto::status;
 use prost::Message as _;
 use sha2::Sha256;
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::call::CallContext;
@@ -32,6 +34,10 @@ use crate::errors::node_error;
 
 /// The cluster version that introduced changes.
 const CHANGES: ClusterVersion = ClusterVersion(2);
+
+/// How long a write waits for a new cluster to leave version 1. In a cluster that stays there, it
+/// delays every write that has a key.
+const FOUNDING_WAIT: Duration = Duration::from_millis(250);
 
 const KEY_BYTES_MAX: usize = 255;
 
@@ -49,12 +55,35 @@ pub(crate) struct RequestedOptions {
 
 impl RequestedOptions {
     /// Adds the options to the proposal of a put, a delete or a transaction.
-    pub(crate) fn apply(&self, mut proposal: Proposal) -> Proposal {
+    pub(crate) async fn apply(
+        &self,
+        node: &Node,
+        proposal: Proposal,
+        deadline: Instant,
+    ) -> Result<Proposal, NodeError> {
+        if node.cluster_version() < ClusterVersion::WRITE_OPTIONS {
+            // A node that lags behind a new version would miss the keys that were used since.
+            node.caught_up(deadline).await?;
+            let deadline = deadline.min(Instant::now() + FOUNDING_WAIT);
+            let _may_stay = node.await_cluster_version(CHANGES, deadline).await;
+        }
+        Ok(self.apply_at(node.cluster_version(), &node.auth(), proposal))
+    }
+
+    fn apply_at(&self, version: ClusterVersion, auth: &Auth, mut proposal: Proposal) -> Proposal {
         let mut key = None;
         if !self.idempotency_key.is_empty() {
             // The principal is left out, because it changes with each login.
             let request = Proposal::new(Principal::Nobody, proposal.command.clone()).encode();
-            key = Some(bind(&self.idempotency_key, &request, self.ttl_s));
+            let mut bound = bind(&self.idempotency_key, &request, self.ttl_s);
+            if self.ttl_s.is_none() {
+                let id = request_id(auth, &proposal.principal, &self.idempotency_key, &request);
+                if version < ClusterVersion::WRITE_OPTIONS {
+                    return proposal.with_request(Some(id));
+                }
+                bound = bound.or_request(id);
+            }
+            key = Some(bound);
             proposal.request = None;
         }
         proposal.command = proposal
@@ -142,7 +171,7 @@ fn bind(key: &[u8], request: &[u8], ttl_s: Option<NonZeroU64>) -> IdempotencyKey
     )
 }
 
-/// Returns the request ID that stands for the key of a change below cluster version 3.
+/// Returns the request ID that stands for a key below cluster version 3.
 fn request_id(auth: &Auth, principal: &Principal, key: &[u8], request: &[u8]) -> RequestId {
     let secret = auth.stable_key().map_or([0; 32], |secret| secret.0);
     let user = match principal {
@@ -171,13 +200,43 @@ fn digest(secret: &[u8], parts: &[&[u8]]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use hstore_core::command::Put;
     use hstore_core::limits::Limits;
+    use hstore_core::proposal::Command;
     use hstore_proto::hstore::v1::change_request::Function;
 
     use super::*;
     use crate::pipeline::call::direct;
     use crate::services::functions::handle_change;
     use crate::testing::api_context_with;
+
+    #[tokio::test]
+    async fn put_with_a_key_runs_once_before_and_after_the_upgrade() {
+        let (api, _lifecycle) = api_context_with(|_config| {}).await;
+        let (old, new) = (ClusterVersion::INITIAL, ClusterVersion::WRITE_OPTIONS);
+        let put = Command::Put(Put {
+            key: "k".into(),
+            value: Bytes::new(),
+            lease: 0,
+            prev_kv: false,
+            ignore_value: false,
+            ignore_lease: false,
+        });
+        for (version, key, revision) in [(old, "a", 2), (old, "a", 2), (new, "a", 2), (new, "b", 3)]
+        {
+            let options = RequestedOptions {
+                idempotency_key: key.into(),
+                ttl_s: None,
+            };
+            let proposal = Proposal::new(Principal::Nobody, put.clone());
+            let proposal = options.apply_at(version, &api.node.auth(), proposal);
+            assert_eq!(proposal.command == put, version == old);
+            let deadline = Instant::now() + Duration::from_mins(1);
+            let (_, outcome) = api.node.submit(proposal, deadline).await.unwrap();
+            assert!(outcome.result.is_ok(), "{outcome:?}");
+            assert_eq!(outcome.revision.0, revision);
+        }
+    }
 
     #[tokio::test]
     async fn change_that_ran_in_a_session_before_the_upgrade_is_not_repeated() {

@@ -360,10 +360,6 @@ impl WebState {
         };
         if route.has_effects {
             check_origin(request)?;
-            // Like etcd's, the gateway ignores the header.
-            if in_gateway.is_none() {
-                rest::check_idempotency_support(route, request.headers())?;
-            }
         }
         Ok(Resolution::Route(*route, found.params))
     }

@@ -49,7 +49,8 @@ pub(crate) async fn propose_within(
     }
     let mut proposal = Proposal::new(call.principal, command).with_request(call.request_id);
     if let Some(options) = call.options {
-        proposal = options.apply(proposal);
+        let applied = Box::pin(options.apply(node, proposal, call.deadline));
+        proposal = applied.await.map_err(proposal_failed)?;
     }
     let submitted = submit(node, call.auditor, proposal, call.deadline).await;
     let (header, outcome) = submitted.map_err(proposal_failed)?;

@@ -29,5 +29,4 @@ mod watch;
 mod write;
 
 pub(super) use entry::set_bytes;
-pub(super) use options::check_idempotency_support;
 pub(super) use routes::TABLE;

@@ -1,12 +1,12 @@
 //! The `Idempotency-Key` header and the TTL of a write.
 //!
-//! Invariant: outside the gateway, a route with side effects either honors the header or refuses it.
+//! Invariant: every REST route that writes or deletes keys honors the header. Other routes ignore
+//! it, because some HTTP clients add it to every request.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hstore_core::error::ErrorCode;
 use hstore_core::limits::LEASE_TTL_MAX_S;
 use hyper::HeaderMap;
 use serde_json::value::RawValue;
@@ -15,27 +15,9 @@ use super::entry::integer;
 use crate::pipeline::idempotency::{RequestedOptions, check_idempotency_key};
 use crate::web::problem::Problem;
 use crate::web::request::RequestContext;
-use crate::web::route::Route;
 
 pub(super) const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
 pub(super) const TTL: &str = "ttl";
-
-pub(in crate::web) fn check_idempotency_support(
-    route: &Route,
-    headers: &HeaderMap,
-) -> Result<(), Problem> {
-    if headers.contains_key(IDEMPOTENCY_KEY) && route.params().all(|it| it.name != IDEMPOTENCY_KEY)
-    {
-        let cause = format!("{} does not support {IDEMPOTENCY_KEY}", route.path);
-        let remedy = "Remove the header. Only the REST routes that write or delete keys honor it.";
-        return Err(Problem::with_remedy(
-            ErrorCode::InvalidArgument,
-            cause,
-            remedy,
-        ));
-    }
-    Ok(())
-}
 
 /// Returns the options of a request, if it has any. `in_body` is the TTL in its JSON body.
 pub(super) fn parse(

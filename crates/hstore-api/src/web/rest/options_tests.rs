@@ -33,7 +33,7 @@ async fn call(world: &World, request: &str, headers: &[&str], body: &str) -> Htt
 }
 
 #[tokio::test]
-async fn every_route_with_side_effects_honors_or_refuses_a_key() {
+async fn writes_honor_a_key_and_other_routes_ignore_it() {
     let world = world().await;
     world.put("k", "7").await;
     for (request, body) in WRITES {
@@ -66,14 +66,19 @@ async fn every_route_with_side_effects_honors_or_refuses_a_key() {
         let path = path.replace("{*key}", "k").replace(['{', '}'], "");
         let request = format!("{} {path}", verb.as_str());
         if !WRITES.iter().any(|(write, _)| write.starts_with(&request)) {
-            let reply = call(&world, &request, &["idempotency-key: a"], "").await;
-            assert_eq!(reply.status, 400, "{request}");
-            assert!(
-                reply.body.contains("not support Idempotency-Key"),
-                "{reply:?}"
-            );
+            let prefixes = ["/cluster", "/functions"];
+            assert!(prefixes.iter().any(|it| path.starts_with(it)), "{request}");
         }
     }
+    let body = r#"{"cluster":{"quota-bytes":"1GiB"}}"#;
+    let reply = call(
+        &world,
+        "PATCH /cluster/config",
+        &["idempotency-key: a"],
+        body,
+    )
+    .await;
+    assert_eq!(reply.status, 200, "{reply:?}");
 }
 
 #[tokio::test]
