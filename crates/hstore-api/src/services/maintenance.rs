@@ -17,6 +17,7 @@ use hstore_proto::etcdserverpb::{
 };
 use hstore_proto::status;
 use hstore_storage::store::KeyHash;
+use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
 use super::render::ETCD_VERSION;
@@ -147,9 +148,16 @@ impl Maintenance for MaintenanceService {
         request: Request<DefragmentRequest>,
     ) -> RpcResult<DefragmentResponse> {
         let call = CallContext::with_timeout(&request, &self.node, DEFRAGMENT_TIMEOUT)?;
-        let result = self.node.defragment_and_wait(call.deadline).await;
-        result.map_err(node_error)?;
-        Ok(Response::new(DefragmentResponse { header: None }))
+        // The work continues in the background, so a large store need not fail a client with a
+        // short timeout, such as etcdctl's 5 s. The margin lets the response arrive in time.
+        let margin = call.deadline.saturating_duration_since(Instant::now()) / 5;
+        self.node.defragment();
+        match self.node.defragment_and_wait(call.deadline - margin).await {
+            Ok(()) | Err(NodeError::Timeout) => {
+                Ok(Response::new(DefragmentResponse { header: None }))
+            }
+            Err(error) => Err(node_error(error)),
+        }
     }
 
     async fn hash(&self, request: Request<HashRequest>) -> RpcResult<HashResponse> {

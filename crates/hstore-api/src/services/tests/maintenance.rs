@@ -1,6 +1,10 @@
 //! Tests of etcd's Cluster and Maintenance services.
 
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
 use hstore_core::error::ErrorCode;
+use hstore_node::{Executor, ExecutorClosed, Executors, InlineExecutors, Job};
 use hstore_proto::etcdserverpb::alarm_request::AlarmAction;
 use hstore_proto::etcdserverpb::cluster_client::ClusterClient;
 use hstore_proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -200,6 +204,27 @@ async fn defragment_succeeds_and_downgrade_is_rejected() {
         };
         assert_status(client.downgrade(request).await, code, message);
     }
+}
+
+#[tokio::test]
+async fn defragment_succeeds_if_it_outlasts_the_timeout() {
+    #[derive(Default)]
+    struct StalledReads(Mutex<Vec<Job>>);
+    impl Executors for StalledReads {
+        fn lane(&self, name: &'static str) -> Executor {
+            InlineExecutors.lane(name)
+        }
+
+        fn read(&self, job: Job) -> Result<(), ExecutorClosed> {
+            self.0.lock().unwrap().push(job);
+            Ok(())
+        }
+    }
+    let world = world_on(Arc::new(StalledReads::default()), |_config| {}).await;
+    let (start, timeout) = (tokio::time::Instant::now(), Duration::from_secs(5));
+    let request = tonic::Request::new(DefragmentRequest {}).with(|it| it.set_timeout(timeout));
+    ok(world.maintenance().defragment(request).await);
+    assert!(start.elapsed() > timeout / 2);
 }
 
 #[tokio::test]
