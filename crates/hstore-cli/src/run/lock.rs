@@ -57,6 +57,7 @@ async fn hold(
         ],
         input: None,
         grace,
+        may_leave_processes: true,
     };
     let lost = async {
         tokio::select! {

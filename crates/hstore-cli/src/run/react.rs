@@ -51,6 +51,7 @@ pub(super) async fn run(
             env,
             input,
             grace: GRACE,
+            may_leave_processes: false,
         },
         signals,
         std::future::pending(),

@@ -45,6 +45,7 @@ pub(super) async fn run(context: &Context, args: &Register) -> Result<Data, Fail
             env: vec![("HSTORE_REGISTER_KEY", key.into())],
             input: None,
             grace: GRACE,
+            may_leave_processes: false,
         };
         supervise(job, &mut stop, registration.maintain(revision)).await
     };

@@ -52,6 +52,23 @@ fn whole_job_ends_before_the_next_holder_runs() {
 }
 
 #[test]
+fn only_a_successful_job_keeps_its_background_processes() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    for exit in [0, 1] {
+        let job = format!("sleep 60 >&- 2>&- & echo $!; exit {exit}");
+        let output = node.cli(&["lock", "l", "--", "sh", "-c", &job]);
+        let pid: u32 = output.stdout.trim().parse().unwrap();
+        let check = format!(
+            "{} || {{ kill {pid}; echo running; }}",
+            has_ended(&pid.to_string())
+        );
+        let state = node.cli(&["lock", "l", "--", "sh", "-c", &check]).ok();
+        assert_eq!(state.contains("running"), exit == 0);
+    }
+}
+
+#[test]
 fn job_of_a_holder_that_is_cut_off_ends_before_its_lease() {
     let world = World::new();
     let node = world.start("n1", "");

@@ -1,7 +1,7 @@
 //! Supervises the commands of `lock`, `register` and `watch`.
 //!
 //! Invariant: a command runs in its own process group, which ends before [`supervise`] returns, or
-//! at once if this process is killed.
+//! at once if this process is killed. The only exception is [`Job::may_leave_processes`].
 
 mod terminal;
 
@@ -38,6 +38,8 @@ pub(super) struct Job<'a> {
     pub(super) input: Option<Bytes>,
     /// The delay between SIGTERM and SIGKILL.
     pub(super) grace: Duration,
+    /// Whether a command that succeeds without a signal keeps its background processes.
+    pub(super) may_leave_processes: bool,
 }
 
 /// Runs `job` and passes `signals` on to it. Ends it early if `abort` completes.
@@ -59,6 +61,7 @@ pub(super) async fn supervise(
         tokio::spawn(async move { pipe.write_all(&input).await });
     }
     let mut abort = pin!(abort);
+    let mut is_signaled = false;
     let result = loop {
         tokio::select! {
             // The command's exit takes precedence over a simultaneous abort.
@@ -68,7 +71,10 @@ pub(super) async fn supervise(
                 exit => Err(Failure::ChildFailed { exit }),
             },
             failure = &mut abort => break Err(failure),
-            signal = signals.next() => group.signal(signal),
+            signal = signals.next() => {
+                is_signaled = true;
+                group.signal(signal);
+            }
             () = terminal.resume_stopped() => {}
         }
     };
@@ -78,7 +84,10 @@ pub(super) async fn supervise(
         .ok()
         .flatten()
         .and_then(|it| it.signal());
-    group.end(job.grace).await;
+    if !job.may_leave_processes || is_signaled || result.is_err() {
+        group.end(job.grace).await;
+    }
+    group.stop_watchdog().await;
     if cause == Some(Signal::INT.as_raw()) && terminal.is_lent() {
         signals::interrupt_callers();
     }
@@ -127,13 +136,16 @@ impl Group {
         }
     }
 
-    async fn end(mut self, grace: Duration) {
+    async fn end(&mut self, grace: Duration) {
         for (signal, wait) in [(Signal::TERM, grace), (Signal::KILL, KILL_WAIT)] {
             self.signal(signal);
             if timeout(wait, self.wait_until_empty()).await.is_ok() {
                 break;
             }
         }
+    }
+
+    async fn stop_watchdog(mut self) {
         if let Some(watchdog) = &mut self.watchdog {
             let _may_have_exited = watchdog.kill().await;
         }
