@@ -13,6 +13,7 @@ mod chaos;
 mod cluster;
 mod failover;
 mod host_faults;
+mod interfaces;
 mod kubernetes;
 mod released;
 
@@ -36,7 +37,7 @@ enum Task {
     Kubernetes(kubernetes::Options),
     /// Replace the members of an etcd cluster one at a time, under load and with random kills.
     Takeover(chaos::takeover::Options),
-    /// Upgrade three nodes from a release, one at a time and under load.
+    /// Compare the interfaces with a release's, then upgrade three of its nodes under load.
     Upgrade(chaos::upgrade::Options),
 }
 

@@ -1,4 +1,4 @@
-//! Builds the server of a release from the git history, without optimization or debug info.
+//! Builds the programs of a release from the git history, without optimization or debug info.
 //!
 //! Cargo reuses a compiled dependency only if its version, its features and those of everything
 //! below it are equal. The release is therefore built as one more package in a copy of this
@@ -36,7 +36,18 @@ name = "released-server"
 edition = "2024"
 
 [dependencies]
+hstore-cli.path = "../../source/crates/hstore-cli"
 hstore-server = { path = "../../source/crates/hstore-server", default-features = false }
+tokio.workspace = true
+"#;
+
+const SERVER_MAIN: &str = "fn main() -> std::process::ExitCode { hstore_server::main() }";
+
+const CLI_MAIN: &str = r#"
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> std::process::ExitCode {
+    hstore_cli::main_with(std::env::args_os().collect()).await
+}
 "#;
 
 /// Replaces the build script that runs the protobuf compiler.
@@ -49,12 +60,12 @@ fn main() {
 }
 "#;
 
-/// Returns the server of `release`, building it on first use.
+/// Returns the server of `release`, with `hstore-cli` beside it. They are built on first use.
 pub(crate) fn server(release: &Release) -> Result<PathBuf> {
     let target = shell::target()?;
     let dir = target.join("released").join(release.commit);
-    let server = dir.join("hstore-server");
-    if server.is_file() {
+    let (server, cli) = (dir.join("hstore-server"), dir.join("hstore-cli"));
+    if server.is_file() && cli.is_file() {
         return Ok(server);
     }
     if dir.exists() {
@@ -69,7 +80,7 @@ pub(crate) fn server(release: &Release) -> Result<PathBuf> {
     let mut build = shell::cargo();
     let is_shared =
         versions(&source, &FORMAT_LIBRARIES)? == versions(&shell::root(), &FORMAT_LIBRARIES)?;
-    let binary = if is_shared {
+    let binaries = if is_shared {
         skip_protobuf_compiler(&source)?;
         write_workspace(&workspace, &source)?;
         // Requesting any test adds the features of all dev-dependencies, as in `shell::build`.
@@ -80,22 +91,24 @@ pub(crate) fn server(release: &Release) -> Result<PathBuf> {
             .arg(workspace.join("Cargo.toml"));
         // Intermediate artifacts go to the build directory, and binaries to the target directory.
         build.env("CARGO_BUILD_BUILD_DIR", &target);
-        "released-server"
+        ["released-server", "released-cli"]
     } else {
         build.args(["build", "--locked"]);
         build.arg("--manifest-path").arg(source.join("Cargo.toml"));
         build.env("CARGO_INCREMENTAL", "0");
         build.env("CARGO_PROFILE_DEV_DEBUG", "false");
-        "hstore-server"
+        ["hstore-server", "hstore-cli"]
     };
     build.env("CARGO_TARGET_DIR", dir.join("target"));
-    shell::run(build.args(["--bin", binary]))?;
+    shell::run(build.args(binaries.map(|name| format!("--bin={name}"))))?;
     ensure!(
         !is_shared || versions(&workspace, &RAFT_LIBRARIES)? == versions(&source, &RAFT_LIBRARIES)?,
         "cargo replaced the Raft libraries of release {}; --old-server takes an existing server",
         release.name
     );
-    fs::rename(dir.join("target/debug").join(binary), &server)?;
+    for (binary, path) in binaries.iter().zip([&server, &cli]) {
+        fs::rename(dir.join("target/debug").join(binary), path)?;
+    }
     Ok(server)
 }
 
@@ -149,16 +162,16 @@ fn skip_protobuf_compiler(source: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Links this tree's packages into `workspace`, and adds one that runs the released server.
+/// Links this tree's packages into `workspace`, and adds one that runs the released programs.
 fn write_workspace(workspace: &Path, source: &Path) -> Result<()> {
     let (root, package) = (shell::root(), workspace.join("released-server"));
-    for directory in ["src", "tests"] {
+    for directory in ["src/bin", "tests"] {
         fs::create_dir_all(package.join(directory))?;
     }
     fs::write(package.join("Cargo.toml"), MANIFEST)?;
     fs::write(package.join("tests/features.rs"), "")?;
-    let main = "fn main() -> std::process::ExitCode { hstore_server::main() }";
-    fs::write(package.join("src/main.rs"), main)?;
+    fs::write(package.join("src/main.rs"), SERVER_MAIN)?;
+    fs::write(package.join("src/bin/released-cli.rs"), CLI_MAIN)?;
     for directory in ["crates", "patches", "testing", "xtask"] {
         symlink(root.join(directory), workspace.join(directory))?;
     }

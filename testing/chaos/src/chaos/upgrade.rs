@@ -28,7 +28,7 @@ use xtask::releases::Release;
 
 use super::nemesis::{self, World};
 use super::{LoadOptions, load, migration, recovery};
-use crate::released;
+use crate::{interfaces, released};
 
 const NODES: usize = 3;
 const NEW_VERSION: u64 = ClusterVersion::SUPPORTED.0 as u64;
@@ -46,7 +46,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "RELEASE", default_value = Release::latest().name,
           value_parser = Release::find)]
     from: &'static Release,
-    /// The server of that release [default: built from the git history].
+    /// The server of that release, with `hstore-cli` beside it [default: built from the git history].
     #[arg(long, value_name = "PATH")]
     old_server: Option<PathBuf>,
     /// The server to upgrade to, with `hstore-cli` beside it [default: a debug build of this tree].
@@ -55,6 +55,9 @@ pub(crate) struct Options {
     /// How long each mix of versions runs.
     #[arg(long, default_value = "4s", value_parser = duration_arg)]
     hold: Duration,
+    /// Only compare the flags, routes, JSON fields and metrics.
+    #[arg(long)]
+    interfaces_only: bool,
     #[command(flatten)]
     load: LoadOptions,
 }
@@ -67,6 +70,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         None => released::server(options.from)?,
     };
     hstore_harness::runtime()?.block_on(interrupt::cancel_on_signal(async {
+        interfaces::check(options.from, &old, &new).await?;
+        if options.interfaces_only {
+            return Ok(());
+        }
         if options.from.cluster_version < u64::from(ClusterVersion::MANIFESTS.0) {
             migration::check(&old, &new).await?;
         }

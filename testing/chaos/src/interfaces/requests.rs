@@ -1,0 +1,140 @@
+//! Asks a cluster for its routes and metrics, and for its responses to `requests.txt`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use hstore_harness::fleet::{Fleet, FleetConfig, eventually};
+use hstore_harness::http;
+use serde_json::{Deserializer, Value};
+
+use super::items::Items;
+use super::{DEADLINE, command_line};
+
+/// The exit code and the HTTP statuses with which a release refuses what it does not know.
+const UNKNOWN: [i32; 5] = [2, 400, 404, 405, 501];
+
+/// A WebAssembly change function that does nothing.
+const FUNCTION: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x05\x03\x01\0\x01\
+    \x07\x13\x02\x06memory\x02\0\x06change\0\0\x0a\x04\x01\x02\0\x0b";
+
+/// Returns the requests that leave the cluster serving plain HTTP, and the remaining ones.
+pub(super) fn parts() -> (&'static str, &'static str) {
+    include_str!("requests.txt")
+        .split_once("\n---\n")
+        .expect("the list has two parts")
+}
+
+pub(super) struct Cluster {
+    fleet: Fleet,
+    server: PathBuf,
+    dir: PathBuf,
+    /// Whether every request must work. An early release lacks some of them.
+    is_complete: bool,
+}
+
+impl Cluster {
+    pub(super) async fn start(server: &Path, is_complete: bool) -> Result<Cluster> {
+        let fleet = Fleet::start(&FleetConfig::new(server.to_owned(), 3)).await?;
+        // The fleet keeps its logs and its registry of nodes in one directory.
+        let dir = fleet.node(0).log().with_file_name("");
+        std::fs::write(dir.join("f.wasm"), FUNCTION)?;
+        Ok(Cluster {
+            fleet,
+            server: server.to_owned(),
+            dir,
+            is_complete,
+        })
+    }
+
+    pub(super) async fn routes(&self) -> Result<Items> {
+        let mut items = Items::default();
+        items.add_openapi(&self.send("GET /openapi.json").await?.1.parse()?);
+        Ok(items)
+    }
+
+    /// Returns the metrics of all nodes, because the leader has some of its own.
+    pub(super) async fn metrics(&self) -> Result<Items> {
+        let mut items = Items::default();
+        for address in self.fleet.endpoints.iter().map(ToString::to_string) {
+            let response = http::fetch(&address, "GET /metrics", &[], "");
+            items.add_metrics(tokio::time::timeout(DEADLINE, response).await??.body());
+        }
+        Ok(items)
+    }
+
+    /// Sends `requests` in order, and returns the fields of the responses.
+    pub(super) async fn answers(&self, requests: &str) -> Result<Items> {
+        let mut items = Items::default();
+        for line in requests
+            .lines()
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        {
+            let (request, codes) = line.split_once(" => ").unwrap_or((line, "0 200"));
+            match self.answer(request, codes).await {
+                Ok(text) => {
+                    for value in Deserializer::from_str(&text)
+                        .into_iter::<Value>()
+                        .map_while(Result::ok)
+                    {
+                        items.add_json(&format!("{request}: "), &value);
+                        if let Some(code) = value.pointer("/error/code").or(value.get("code")) {
+                            items.add(format!("{request}: code {code}"));
+                        }
+                    }
+                }
+                Err(error) if self.is_complete => {
+                    return Err(error).with_context(|| {
+                        format!("`{line}` failed with {}", self.server.display())
+                    });
+                }
+                Err(_) => {
+                    println!("upgrade: not compared, because it fails in the release: {line}")
+                }
+            }
+        }
+        Ok(items)
+    }
+
+    /// Repeats a request until it ends with one of `codes`, since it may depend on background work.
+    async fn answer(&self, request: &str, codes: &str) -> Result<String> {
+        let attempt = || async {
+            let (code, text) = self.send(request).await?;
+            let is_expected = codes.split(' ').any(|it| it.parse() == Ok(code));
+            ensure!(
+                is_expected || UNKNOWN.contains(&code),
+                "code {code}: {text}"
+            );
+            Ok((is_expected, code, text))
+        };
+        match eventually(DEADLINE, attempt).await? {
+            (true, _, text) => Ok(text),
+            (false, code, text) => bail!("code {code}: {text}"),
+        }
+    }
+
+    /// Returns the exit code and the output of a command, or the status and the body of a response.
+    async fn send(&self, request: &str) -> Result<(i32, String)> {
+        let address = self.fleet.endpoints[0].to_string();
+        let request = request.replace("$HOST", &address);
+        if request.starts_with("hstore-") {
+            let line = request.replace("$DIR/", &self.dir.to_string_lossy().replace(' ', "+"));
+            let mut command = command_line::command(&self.server, &self.dir, &line);
+            if !line.contains("json") {
+                command.args(["--output", "json"]);
+            }
+            command.env("HSTORE_HOST", &address);
+            let output = super::output(command).await?;
+            let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+            return Ok((output.status.code().context("killed by a signal")?, text));
+        }
+        let (line, body) = request.split_at(request.find(" {").unwrap_or(request.len()));
+        let response = http::fetch(
+            &address,
+            line,
+            &[("content-type", "application/json")],
+            body,
+        );
+        let response = tokio::time::timeout(DEADLINE, response).await??;
+        Ok((response.status().as_u16().into(), response.into_body()))
+    }
+}
