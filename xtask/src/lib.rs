@@ -23,6 +23,7 @@ mod release_check;
 pub mod releases;
 pub mod shell;
 pub mod soak;
+mod test_counts;
 mod tidy;
 mod verify;
 
@@ -44,19 +45,20 @@ const TOOLS: &[(&str, &str, &str)] = &[
         "Benchmark many leases and watches",
     ),
     ("bench-change", "hstore-bench", "Benchmark change functions"),
-    ("bench-cli", "hstore-bench", "Benchmark the command line"),
     (
         "bench-isolation",
         "hstore-bench",
         "Benchmark a light client beside floods",
     ),
     ("bench-nodes", "hstore-bench", "Simulate Kubernetes nodes"),
+    ("bench-replicas", "hstore-bench", "Benchmark replicas"),
     ("bench-restore", "hstore-bench", "Time recover and restore"),
     (
         "bench-sustained",
         "hstore-bench",
         "Benchmark sustained updates",
     ),
+    ("bench-takeover", "hstore-bench", "Time a takeover"),
     ("chaos", "hstore-chaos", "Inject faults into a real cluster"),
     ("clients", "hstore-interop", "Run third-party clients"),
     ("cluster", "hstore-chaos", "Show a local cluster recovering"),
@@ -103,7 +105,7 @@ enum Task {
     Fix,
     /// Build the packaged client crate, and run a cluster installed by `cargo install --git`.
     InstallCheck,
-    /// Run the checks that a release needs in addition to CI. Takes hours.
+    /// Run the checks that a release needs in addition to CI. Takes hours, and resumes.
     ReleaseCheck(release_check::Options),
     /// Run the long versions of the simulator and fault tests. Takes hours.
     Soak,

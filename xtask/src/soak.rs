@@ -1,5 +1,9 @@
 //! `cargo xtask soak`: the long versions of the fault tests that CI runs briefly.
+//!
+//! Each run is a step of the release check, and should take at most about 30 minutes on two cores.
 
+use std::collections::BTreeMap;
+use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
@@ -8,7 +12,7 @@ use crate::shell;
 
 /// Arguments of `cargo xtask`, one run per entry. Each tool tests that it accepts its entries.
 pub const RUNS: [&str; 9] = [
-    "sim --seeds 5000",
+    "sim --seeds 1000",
     "sim --scenario all --seeds 20",
     "sim replay --seed 1 --seeds 100",
     "sim weather --seeds 500",
@@ -20,7 +24,15 @@ pub const RUNS: [&str; 9] = [
 ];
 
 /// Further runs of the tools. The length of [`RUNS`] is part of a released interface.
-pub const ADDITIONAL_RUNS: &[&str] = &["takeover --rounds 100"];
+pub const ADDITIONAL_RUNS: &[&str] = &[
+    "sim --from 1001 --seeds 1000",
+    "sim --from 2001 --seeds 1000",
+    "sim --from 3001 --seeds 1000",
+    "sim --from 4001 --seeds 1000",
+    // Each run picks a random seed.
+    "takeover --rounds 50",
+    "takeover --rounds 50",
+];
 
 /// The runs that the runner executes itself.
 const OWN_RUNS: [&str; 3] = [
@@ -36,22 +48,37 @@ const PATRONI: &str = "test --package hstore-e2e --test it -- --ignored patroni"
 const DAMAGE_MATRIX: &str =
     "test --package hstore-e2e --test it -- --ignored --nocapture --test-threads=1 damage_matrix";
 
+/// Returns the name of each run, and its arguments of `cargo`. The runs of a task are numbered.
+pub(crate) fn runs() -> Vec<(String, String)> {
+    let (mut runs, mut counts) = (Vec::new(), BTreeMap::new());
+    for run in OWN_RUNS.iter().chain(&RUNS).chain(ADDITIONAL_RUNS) {
+        let task = run.split(' ').next().unwrap_or_default();
+        let number = counts.entry(task).or_insert(0);
+        *number += 1;
+        runs.push((format!("soak-{task}-{number}"), format!("xtask {run}")));
+    }
+    let tests = [("soak-damage", DAMAGE_MATRIX), ("soak-patroni", PATRONI)];
+    runs.extend(tests.map(|(name, run)| (name.to_owned(), run.to_owned())));
+    runs
+}
+
+/// Returns a `cargo` command whose tests run their long versions.
+pub(crate) fn command(arguments: &str) -> Command {
+    let mut command = shell::cargo();
+    command.env("HSTORE_TEST_BOOTSTRAP_ROUNDS", "100");
+    command.env("HSTORE_TEST_RESTORE_POINTS", "100");
+    command.env("HSTORE_TEST_ARCHIVE_SEEDS", "0..200");
+    command.args(arguments.split(' '));
+    command
+}
+
 /// Executes every run, even after a failure, and reports those that failed.
 pub(crate) fn run() -> Result<()> {
     let mut failed = Vec::new();
-    let tasks = OWN_RUNS
-        .into_iter()
-        .chain(RUNS)
-        .chain(ADDITIONAL_RUNS.iter().copied());
-    let tasks = tasks.map(|run| format!("xtask {run}"));
-    for run in tasks.chain([DAMAGE_MATRIX, PATRONI].map(str::to_owned)) {
+    for (_name, run) in runs() {
         println!("soak: cargo {run}");
         let start = Instant::now();
-        let mut command = shell::cargo();
-        command.env("HSTORE_TEST_BOOTSTRAP_ROUNDS", "100");
-        command.env("HSTORE_TEST_RESTORE_POINTS", "100");
-        command.env("HSTORE_TEST_ARCHIVE_SEEDS", "0..200");
-        if let Err(error) = shell::run(command.args(run.split(' '))) {
+        if let Err(error) = shell::run(&mut command(&run)) {
             failed.push(format!("{error:#}"));
         }
         println!("soak: `{run}` took {} s", start.elapsed().as_secs());

@@ -6,9 +6,11 @@
 //! - Each failure is reported with a remedy.
 
 use std::fs;
+use std::io::IsTerminal as _;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 
+use crate::test_counts::{self, NOT_RUN_VARIABLE, Runner, TestCounts};
 use crate::{shell, tidy};
 
 /// Options of `verify`.
@@ -111,16 +113,16 @@ pub(crate) fn fix() -> Result<()> {
     shell::run(shell::cargo().args(["fmt", "--all"]))
 }
 
-/// Runs all tests, with nextest if it is installed, then lists those skipped on this machine.
+/// Runs all tests, with nextest if it is installed, then lists those skipped on this machine and
+/// prints the totals.
 pub(crate) fn test(options: &TestOptions) -> Result<()> {
     // End-to-end tests run the binaries, so all of them must be up to date first.
     let binaries = shell::build_programs("dev")?;
-    let notes = shell::target()?.join("not-run.txt");
-    fs::write(&notes, "")?;
+    let notes = test_counts::empty_notes()?;
     let mut command = shell::cargo();
     command.env(shell::BUILT_VARIABLE, binaries);
-    let mut doctests = Ok(());
-    if shell::succeeds("cargo-nextest", &["nextest", "--version"]) {
+    let (mut counts, mut is_success) = (TestCounts::default(), true);
+    let runner = if shell::succeeds("cargo-nextest", &["nextest", "--version"]) {
         if std::env::var_os("NEXTEST_TEST_THREADS").is_none() {
             // `.config/nextest.toml` counts two slots per core.
             let slots = 2 * std::thread::available_parallelism()?.get();
@@ -128,13 +130,18 @@ pub(crate) fn test(options: &TestOptions) -> Result<()> {
         }
         // nextest does not run doctests, and its filters do not apply to them.
         if options.rest.is_empty() {
-            doctests =
-                shell::run(shell::cargo().args(["test", "--workspace", "--doc", "--locked"]));
+            let arguments = ["test", "--workspace", "--doc", "--locked"];
+            is_success = counts.run(Runner::Libtest, shell::cargo().args(arguments))?;
+        }
+        let is_set = |name| std::env::var_os(name).is_some();
+        if std::io::stderr().is_terminal() && !is_set("NO_COLOR") && !is_set("CARGO_TERM_COLOR") {
+            command.env("CARGO_TERM_COLOR", "always");
         }
         command
             .args(["nextest", "run", "--workspace", "--locked"])
             .args(["--profile", &options.profile])
             .args(&options.rest);
+        Runner::Nextest
     } else {
         println!("cargo-nextest is not installed; falling back to `cargo test`");
         // End-to-end tests time out if they all compete for two cores, and metrics are per process.
@@ -142,10 +149,15 @@ pub(crate) fn test(options: &TestOptions) -> Result<()> {
             .args(["test", "--workspace", "--locked", "--no-fail-fast", "--"])
             .arg("--test-threads=1")
             .args(&options.rest);
+        Runner::Libtest
+    };
+    is_success &= counts.run(runner, command.env(NOT_RUN_VARIABLE, &notes))?;
+    let notes = fs::read_to_string(&notes)?;
+    for [_binary, test, reason] in test_counts::skips(&notes) {
+        println!("not run: {test}: {reason}");
     }
-    let result = shell::run(command.env("HSTORE_NOT_RUN", &notes));
-    for note in fs::read_to_string(&notes)?.lines() {
-        println!("not run: {note}");
-    }
-    result.and(doctests)
+    let summary = counts.summary(&notes);
+    ensure!(is_success, "the test run failed: {summary}");
+    println!("tests: {summary}");
+    Ok(())
 }

@@ -48,7 +48,8 @@ pub fn under_test(program: &str) -> PathBuf {
 /// Reports a skipped case. In CI, where every tool must be present, it fails the test.
 ///
 /// Test runners hide the output of passing tests, so the case is also appended to the file named by
-/// `HSTORE_NOT_RUN`, which `cargo xtask test` prints at the end.
+/// `HSTORE_NOT_RUN`, from which `cargo xtask test` counts the test as not run. Call this on the
+/// test's own thread, whose name identifies the test.
 pub fn skip(case: &str, reason: &str) {
     assert!(
         std::env::var_os("CI").is_none(),
@@ -63,5 +64,14 @@ pub fn skip(case: &str, reason: &str) {
         .append(true)
         .open(path)
         .expect("the skip log is writable");
-    writeln!(file, "{case}: {reason}").expect("the skip log is writable");
+    let binary = std::env::args().next().unwrap_or_default();
+    let thread = std::thread::current();
+    let test = thread.name().unwrap_or(case);
+    let mut reason = reason.trim().replace('\n', " ");
+    if case != test {
+        reason = format!("{case}: {reason}");
+    }
+    // A single write keeps the lines of concurrent tests apart.
+    file.write_all(format!("{binary}\t{test}\t{reason}\n").as_bytes())
+        .expect("the skip log is writable");
 }

@@ -37,13 +37,24 @@ fn installations() -> impl Iterator<Item = PathBuf> {
     ];
     tools.into_iter().filter(|tool| {
         let exists = tool.is_file() && tool.with_file_name("etcd").is_file();
-        #[allow(clippy::print_stderr, reason = "reports a skipped case")]
         if !exists {
-            eprintln!("not run: {} is missing", tool.display());
-            assert!(std::env::var_os("CI").is_none(), "run .ci/install-tools");
+            skip(&format!("{} is missing", tool.display()));
         }
         exists
     })
+}
+
+/// Like `hstore_harness::tools::skip`, on which this crate cannot depend.
+#[allow(clippy::print_stderr, reason = "reports a skipped case")]
+fn skip(reason: &str) {
+    eprintln!("not run: {reason}");
+    assert!(std::env::var_os("CI").is_none(), "run .ci/install-tools");
+    if let Some(path) = std::env::var_os("HSTORE_NOT_RUN") {
+        let test = std::thread::current();
+        let line = format!("etcd-snapshot\t{}\t{reason}\n", test.name().unwrap());
+        let mut notes = std::fs::File::options().append(true).open(path).unwrap();
+        std::io::Write::write_all(&mut notes, line.as_bytes()).unwrap();
+    }
 }
 
 fn free_urls<const N: usize>() -> [String; N] {
