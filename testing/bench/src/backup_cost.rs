@@ -45,12 +45,14 @@ pub(crate) struct Options {
 /// The p99 latency under each load, in milliseconds.
 type Sample = [f64; LOADS.len()];
 
-/// Runs the benchmark and prints the report.
+/// Runs the benchmark and publishes the report.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let (rounds, seconds, keys) = (options.rounds, options.seconds, options.keys);
     let task = format!("bench-backup --rounds {rounds} --seconds {seconds} --keys {keys}");
     let measure = async |binaries: &Path| measure(options, binaries).await;
-    options.setup.print(&task, &[System::Hstore], measure)
+    options
+        .setup
+        .publish("backup", &task, &[System::Hstore], measure)
 }
 
 async fn measure(options: &Options, binaries: &Path) -> Result<String> {
@@ -58,13 +60,14 @@ async fn measure(options: &Options, binaries: &Path) -> Result<String> {
     let effects = paired::measure("backup", options.rounds, run).await?;
     let mut table = format!(
         "| {NODES} nodes, {VALUE_BYTES}-byte values | put p99 without backup | with backup | \
-         median change |\n| --- | --- | --- | --- |\n"
+         median change | range |\n| --- | --- | --- | --- | --- |\n"
     );
     for ((load, _pace), p99) in LOADS.iter().zip(effects) {
         let (without, with, change) = (p99.without, p99.with, p99.change_percent);
         writeln!(
             table,
-            "| {load} | {without:.2} ms | {with:.2} ms | {change:+.1}% |"
+            "| {load} | {without:.2} ms | {with:.2} ms | {change:+.1}% | {:+.1}% to {:+.1}% |",
+            p99.change_percent_min, p99.change_percent_max
         )?;
     }
     Ok(table)

@@ -49,14 +49,16 @@ pub(crate) struct Options {
     setup: Setup,
 }
 
-/// Runs the benchmark and prints the report.
+/// Runs the benchmark and publishes the report.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let task = format!(
         "bench-change --rounds {} --seconds {}",
         options.rounds, options.seconds
     );
     let measure = async |binaries: &Path| measure(options, binaries).await;
-    options.setup.print(&task, &System::ALL, measure)
+    options
+        .setup
+        .publish("change", &task, &System::ALL, measure)
 }
 
 async fn measure(options: &Options, binaries: &Path) -> Result<String> {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use hstore_harness::fleet::{Flavor, Fleet, FleetConfig, NodeConnection, StartMode};
 use hstore_harness::process::Process;
+use hstore_harness::wait::{TIMEOUT, eventually};
 use hstore_links::{Addresses, LinkFault, between};
 use hstore_proto::etcdserverpb::PutRequest;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
@@ -19,6 +20,7 @@ use super::disk_usage::{self, Usage};
 use super::generator::Servers;
 use super::layout::{LINK_DELAY, Layout};
 use super::operation;
+use super::scale::activity::revision;
 use super::system::System;
 
 /// Index of the written-sectors field in a block device's statistics, and the sector size (Linux,
@@ -63,6 +65,17 @@ impl Cluster {
         uses_tls: bool,
         binaries: &Path,
     ) -> Result<Cluster> {
+        Cluster::start_with_flags(system, layout, uses_tls, &[], binaries).await
+    }
+
+    /// Like `start`, with further flags for every node.
+    pub(super) async fn start_with_flags(
+        system: System,
+        layout: Layout,
+        uses_tls: bool,
+        flags: &[String],
+        binaries: &Path,
+    ) -> Result<Cluster> {
         let is_hstore = system == System::Hstore;
         let config = FleetConfig {
             flavor: if is_hstore {
@@ -76,6 +89,7 @@ impl Cluster {
             ..FleetConfig::new(system.program(binaries), layout.nodes as u32)
         };
         let fleet = Fleet::prepare_with_tls(&config, uses_tls)?;
+        (0..layout.nodes).for_each(|index| fleet.node(index).flags = flags.to_vec());
         if layout.is_delayed {
             // Looking up each connection's origin would add to the startup and recovery times.
             (0..layout.nodes).for_each(|index| fleet.node(index).hide_origin());
@@ -206,13 +220,49 @@ impl Cluster {
 
     /// Adds an hstore node and returns the time it takes to become a voter.
     pub(super) async fn join(&mut self) -> Result<Duration> {
-        let index = self.fleet.add_node()?;
-        self.addresses
-            .push(self.fleet.addresses()[index].client.to_string());
+        let index = self.add_node()?;
         let start = Instant::now();
         self.fleet.start_node(index)?;
         self.wait_for_voters(index + 1, LONG_TIMEOUT).await?;
         Ok(start.elapsed())
+    }
+
+    /// Adds an hstore replica with further flags, and waits until it has caught up.
+    pub(super) async fn join_replica(&mut self, flags: &[String]) -> Result<()> {
+        let index = self.add_node()?;
+        self.fleet.node(index).flags = [flags, &["--replica".to_owned()]].concat();
+        self.fleet.start_node(index)?;
+        self.wait_for_replica(index).await
+    }
+
+    /// Waits until a node is a learner and serves a linearizable read.
+    pub(super) async fn wait_for_replica(&self, index: usize) -> Result<()> {
+        let check = async || {
+            let status = self.fleet.connections[index].etcd_status().await;
+            let read = timeout(TIMEOUT, revision(&self.addresses[index]));
+            status.is_some_and(|status| status.is_learner) && matches!(read.await, Ok(Ok(_)))
+        };
+        self.fleet
+            .wait_until(
+                "the replica serves",
+                START_TIMEOUT,
+                10 * POLL_INTERVAL,
+                check,
+            )
+            .await
+    }
+
+    fn add_node(&mut self) -> Result<usize> {
+        let index = self.fleet.add_node()?;
+        self.addresses
+            .push(self.fleet.addresses()[index].client.to_string());
+        Ok(index)
+    }
+
+    /// Waits for a leader, and returns its index.
+    pub(super) async fn leader(&self) -> Result<usize> {
+        let find = || async { self.fleet.leader().await.context("there is no leader") };
+        eventually(TIMEOUT, find).await
     }
 
     /// Returns the resident memory of the largest node.

@@ -171,7 +171,7 @@ pub(crate) fn run(mut options: Options) -> Result<()> {
             std::fs::write(path, text)?;
             println!("written to {}", path.display());
         } else if options.is_full_run() && options.setup.is_own_build() {
-            document::write_section(section, &text)?;
+            document::write_section(document::PATH, section, &text)?;
         }
         Ok(())
     })
@@ -213,6 +213,7 @@ async fn measure(options: &Options, binaries: &Path) -> Result<String> {
             }
         }
         rounds.push(results);
+        systems.reverse();
     }
     report::render(
         options,

@@ -52,7 +52,8 @@ pub(crate) fn measure(dir: &Path, process: u32) -> Result<Usage> {
     Ok(usage)
 }
 
-fn list(dir: &Path) -> Result<BTreeSet<PathBuf>> {
+/// Lists a directory. A missing one counts as empty.
+pub(crate) fn list(dir: &Path) -> Result<BTreeSet<PathBuf>> {
     let paths = fs::read_dir(dir).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
     let paths = unless_deleted(paths).with_context(|| format!("cannot list {}", dir.display()))?;
     Ok(paths.unwrap_or_default())

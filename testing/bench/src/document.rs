@@ -1,4 +1,4 @@
-//! Updates docs/benchmarks.md. Each benchmark command owns one section, which comments delimit.
+//! Updates the pages with figures. Each benchmark command owns a section, which comments delimit.
 //!
 //! Invariant: text outside the named section never changes.
 
@@ -8,13 +8,14 @@ use anyhow::{Context, Result};
 use hstore_harness::shell;
 
 pub(crate) const PATH: &str = "docs/benchmarks.md";
+pub(crate) const SCALE_PATH: &str = "docs/scale.md";
 
-/// Replaces the section `name` with `text`, which includes its headings. A new section is appended.
-pub(crate) fn write_section(name: &str, text: &str) -> Result<()> {
-    let path = shell::root().join(PATH);
-    let document = fs::read_to_string(&path).with_context(|| format!("cannot read {PATH}"))?;
+/// Replaces the section `name` of `page` with `text`. A new section is appended.
+pub(crate) fn write_section(page: &str, name: &str, text: &str) -> Result<()> {
+    let path = shell::root().join(page);
+    let document = fs::read_to_string(&path).with_context(|| format!("cannot read {page}"))?;
     fs::write(&path, replace_section(&document, name, text)?)?;
-    println!("updated section `{name}` of {PATH}");
+    println!("updated section `{name}` of {page}");
     Ok(())
 }
 
@@ -30,7 +31,7 @@ pub(crate) fn replace_section(document: &str, name: &str, text: &str) -> Result<
     };
     let (_, after) = rest
         .split_once(&end)
-        .with_context(|| format!("section `{name}` of {PATH} has no end marker"))?;
+        .with_context(|| format!("section `{name}` has no end marker"))?;
     Ok(format!("{before}{section}{after}"))
 }
 

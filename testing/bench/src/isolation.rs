@@ -37,11 +37,6 @@ const HEAVY_DATASET: Dataset = Dataset {
     ..DATASET
 };
 
-const INTRODUCTION: &str = "## A light client beside a heavy one\n\n\
-    Three nodes hold 200,000 keys of 512 bytes. The light client sends 200 requests a second to all \
-    nodes, half gets and half puts.\nThe heavy client's rate counts transactions, puts, pages, deleted \
-    keys or events. A run has failed if any request was rejected or took over 20 s.\n";
-
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Flood {
     /// nothing
@@ -97,9 +92,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         }
         Ok(table)
     };
-    options
-        .comparison
-        .publish("isolation", INTRODUCTION, &task, measure)
+    options.comparison.publish("isolation", &task, measure)
 }
 
 async fn measure(

@@ -59,7 +59,7 @@ pub(crate) async fn measure(options: &Options, binaries: &Path) -> Result<String
     let (rounds, seconds, keys) = (options.rounds, options.seconds, options.keys);
     let task = format!("bench --kubernetes --rounds {rounds} --seconds {seconds} --keys {keys}");
     let mut text = format!(
-        "{INTRODUCTION}\n{}- load: three nodes, {keys} 16-byte keys with random values; medians of \
+        "{}- load: three nodes, {keys} 16-byte keys with random values; medians of \
          {rounds} alternating runs of {seconds} s\n",
         conditions(&task, &options.systems(), binaries).await?
     );
@@ -81,23 +81,6 @@ pub(crate) async fn measure(options: &Options, binaries: &Path) -> Result<String
     }
     Ok(text)
 }
-
-const INTRODUCTION: &str = "\
-## Operations that Kubernetes depends on
-
-Both clusters stay up and run alternately. Before each run, every node reads all its values, so the data is in the page
-cache. After each run, the next waits up to 10 s for the cluster to become idle. The range is the lowest and highest
-ratio of a single round: of throughput, or of CPU time where it says so.
-
-The runs include no history compaction, and are usually too short to include one of hstore's snapshots, so sustained
-write rates are lower.
-
-- A get and a compare-and-swap choose a random key. The transaction is that of a kube-apiserver update, without conflicts.
-- A list page has 500 keys and the count of the remaining range. Later pages use the revision of the first. A list covers
-  either a random range of 1000 keys or all keys.
-- Each of the 100 watchers receives every put of 16 writers. The CPU time includes the puts.
-- Each keep-alive client has one stream and renews its share of the leases. Every lease is renewed once before the run.
-";
 
 async fn run_rows(
     options: &Options,
@@ -157,14 +140,6 @@ fn table(samples: &Samples) -> Result<String> {
             range.as_deref().unwrap_or("-"),
         )?;
     }
-    let [prefix, all] = [plan::LIST_PREFIX, plan::LIST_ALL].map(|it| pair(it, SMALL, Metric::Cpu));
-    if let (Some(prefix), Some(all)) = (prefix.1, all.1) {
-        writeln!(
-            text,
-            "\nIn hstore, a page of all keys takes {:.2} times the CPU time of a page of 1000 keys.",
-            all / prefix,
-        )?;
-    }
     Ok(text)
 }
 
@@ -183,9 +158,7 @@ mod tests {
     fn published_section_has_this_format() {
         let path = hstore_harness::shell::root().join(crate::document::PATH);
         let document = std::fs::read_to_string(path).unwrap();
-        for part in [INTRODUCTION, HEADER] {
-            assert!(document.contains(part), "rerun the benchmark: {part}");
-        }
+        assert!(document.contains(HEADER), "rerun the benchmark");
     }
 
     #[test]

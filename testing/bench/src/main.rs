@@ -14,7 +14,6 @@ mod backup_cost;
 mod capacity;
 mod change;
 mod chart;
-mod cli;
 mod cluster;
 mod compare;
 mod connections;
@@ -33,6 +32,7 @@ mod operation;
 mod paired;
 mod plan;
 mod prepare;
+mod replicas;
 mod report;
 mod restore;
 mod results;
@@ -40,6 +40,7 @@ mod scale;
 mod setup;
 mod sustained;
 mod system;
+mod takeover;
 mod ticker;
 mod tls_cost;
 mod watch;
@@ -56,33 +57,34 @@ const KUBERNETES_ALIAS: &str = "bench-goals";
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
-    /// Benchmark hstore against etcd on basic operations, and update docs/benchmarks.md.
+    /// Benchmark hstore against etcd on basic operations.
     #[command(alias = KUBERNETES_ALIAS)]
     Bench(compare::Options),
-    /// Compare hstore with etcd under a real kube-apiserver, and update docs/benchmarks.md.
+    /// Compare hstore with etcd under a real kube-apiserver.
     BenchApiserver(apiserver::Options),
     /// Compare put latency with and without continuous backup.
     BenchBackup(backup_cost::Options),
     /// Measure one node with many leases and watches, or the writes of idle nodes, beside etcd.
-    #[command(after_help = "No document is updated.")]
     BenchCapacity(capacity::Options),
     /// Compare increments of one key with puts and with etcd's compare-and-swap loop.
     BenchChange(change::Options),
-    /// Measure scripts, one-shot commands, import and export, beside etcdctl.
-    BenchCli(cli::Options),
-    /// Measure a light client beside floods, and update docs/benchmarks.md.
+    /// Measure a light client beside floods.
     BenchIsolation(isolation::Options),
-    /// Find the largest number of simulated Kubernetes nodes, and update docs/benchmarks.md.
+    /// Find the largest number of simulated Kubernetes nodes.
     BenchNodes(nodes::Options),
+    /// Compare replicas with voters, and measure watchers on replicas and a failing replica.
+    BenchReplicas(replicas::Options),
     /// Compare `recover` and `restore` with etcd's restore, each until the first write.
     BenchRestore(restore::Options),
-    /// Measure minutes of updates with compaction, and update docs/benchmarks.md.
+    /// Measure minutes of updates with compaction.
     BenchSustained(sustained::Options),
+    /// Measure the write pause when hstore replaces the members of an etcd cluster.
+    BenchTakeover(takeover::Options),
     /// Compare the instruction counts of the microbenchmarks with docs/counts.txt.
     Count(count::Options),
     /// Measure resource usage by key count, and write latency during background work.
     Scale(scale::Options),
-    /// Compare the CPU time per put with and without TLS, and update docs/benchmarks.md.
+    /// Compare the CPU time per put with and without TLS.
     TlsCost(tls_cost::Options),
 }
 
@@ -102,11 +104,12 @@ fn main() -> ExitCode {
         Task::BenchBackup(options) => backup_cost::run(&options),
         Task::BenchCapacity(options) => capacity::run(&options),
         Task::BenchChange(options) => change::run(&options),
-        Task::BenchCli(options) => cli::run(&options),
         Task::BenchIsolation(options) => isolation::run(&options),
         Task::BenchNodes(options) => nodes::run(&options),
+        Task::BenchReplicas(options) => replicas::run(&options),
         Task::BenchRestore(options) => restore::run(&options),
         Task::BenchSustained(options) => sustained::run(&options),
+        Task::BenchTakeover(options) => takeover::run(&options),
         Task::Count(options) => count::run(&options),
         Task::Scale(options) => scale::run(&options),
         Task::TlsCost(options) => tls_cost::run(&options),
@@ -129,5 +132,19 @@ fn value_size_is_limited() {
     for task in ["bench", "scale"] {
         let parse = |bytes| Task::try_parse_from(["xtask", task, "--value-bytes", bytes]);
         assert!(parse("4194304").is_ok() && parse("4194305").is_err());
+    }
+}
+
+#[test]
+fn documented_commands_are_valid() {
+    let page = std::fs::read_to_string(shell::root().join(document::PATH)).unwrap();
+    let lines: Vec<_> = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("measure "))
+        .collect();
+    assert!(!lines.is_empty());
+    for line in lines {
+        let task = line.split('#').next().unwrap().trim();
+        Task::parse_line(&format!("{task} --server x --publish")).unwrap();
     }
 }

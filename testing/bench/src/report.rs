@@ -12,7 +12,7 @@ use std::time::Instant;
 use anyhow::Result;
 
 use super::compare::Options;
-use super::layout::{LINK_DELAY, Layout};
+use super::layout::Layout;
 use super::results::{Metric, ResultKey, ResultKind, Results};
 use super::system::System;
 
@@ -23,20 +23,11 @@ pub(super) fn render(
     medians: &Results,
     sync_ms: f64,
 ) -> Result<String> {
-    let mut text = String::from("## Puts and gets\n\n");
-    text.push_str(&conditions(&command(options)?, versions, sync_ms));
+    let mut text = conditions(&command(options)?, versions, sync_ms);
     writeln!(
         text,
-        "- load: {} 16-byte keys, {}-byte random values; medians of {} rounds, {} s per phase\n\n\
-         Each round starts a new cluster, and a single client uses a different node in each round. \
-         `3-apart` adds\n\
-         {} ms of one-way latency between nodes, as between neighboring regions, and none for \
-         clients.\n",
-        options.keys,
-        options.value_bytes,
-        options.rounds,
-        options.seconds,
-        LINK_DELAY.as_millis()
+        "- load: {} 16-byte keys, {}-byte random values; medians of {} rounds, {} s per phase\n",
+        options.keys, options.value_bytes, options.rounds, options.seconds,
     )?;
     phase_table(&mut text, options, medians, System::Etcd, &Layout::ALL)?;
     cluster_table(&mut text, medians)?;
@@ -114,15 +105,7 @@ fn phase_table(
 
 /// Appends the measurements that are taken once per cluster.
 fn cluster_table(text: &mut String, medians: &Results) -> Result<()> {
-    text.push_str("\n## Memory, disk, startup and failover\n\n");
-    text.push_str(
-        "These figures come from the same run, which loads the keys in transactions of up to 100 \
-         puts. A restart kills\n\
-         all nodes with SIGKILL and starts them again. Failover time runs from killing the leader \
-         with SIGKILL until\n\
-         a write sent after the kill is acknowledged.\n\
-         \n",
-    );
+    text.push_str("\n### Memory, disk, startup and failover\n\n");
     text.push_str("| measure | nodes | etcd | hstore | ratio |\n| --- | --- | --- | --- | --- |\n");
     for (name, kind, digits) in [
         (

@@ -42,14 +42,16 @@ struct Row {
     total_seconds: f64,
 }
 
-/// Runs the benchmark and prints the report.
+/// Runs the benchmark and publishes the report.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let task = format!(
         "bench-restore --keys {} --value-bytes {}",
         options.keys, options.value_bytes
     );
     let measure = async |binaries: &Path| measure(options, binaries).await;
-    options.setup.print(&task, &System::ALL, measure)
+    options
+        .setup
+        .publish("restore", &task, &System::ALL, measure)
 }
 
 async fn measure(options: &Options, binaries: &Path) -> Result<String> {

@@ -26,14 +26,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum as _;
-use hstore_harness::{interrupt, shell};
 use tokio::time::sleep;
 
 use self::activity::{ActivityResult, backup, catch_up_watch, compact, measure_during};
 use super::cluster::Cluster;
 use super::connections::{self, ConnectionSet};
+use super::document;
 use super::generator::{Load, Pace, Servers};
 use super::operation::{self, Dataset, Operation};
+use super::setup::{Setup, conditions};
+use super::system::System;
 
 /// Number of clients that measure the CPU cost of reads.
 const READERS: usize = 64;
@@ -50,7 +52,7 @@ const SCAN_TIME_MAX: Duration = Duration::from_secs(15);
 const SINGLE_PUTS_MAX: u64 = 1_000_000;
 
 /// Options of `scale`.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     /// Comma-separated key counts to measure; 10000000 takes a long time.
     #[arg(long, value_delimiter = ',', default_values_t = [10_000, 100_000, 1_000_000])]
@@ -67,7 +69,7 @@ pub(crate) struct Options {
     /// Duration of each fixed-length phase, in seconds.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
-    /// Run only this phase.
+    /// Run only this phase. Without --output, `cost` and `large` update docs/scale.md.
     #[arg(long, value_enum)]
     phase: Option<Phase>,
     /// Write the keys of `--phase restart` in random order.
@@ -82,14 +84,36 @@ pub(crate) struct Options {
     /// Also write the tables to this file.
     #[arg(long)]
     output: Option<PathBuf>,
-    /// Skip the build and use the optimized binaries next to this executable.
-    #[arg(long, hide = true)]
-    built: bool,
+    #[command(flatten)]
+    setup: Setup,
 }
 
 impl Options {
     fn includes(&self, phase: Phase) -> bool {
         self.phase.is_none_or(|only| only == phase)
+    }
+
+    /// Returns the section of docs/scale.md that has this phase, and the command that repeats it.
+    fn section(&self) -> Option<(String, String)> {
+        let phase = self.phase?;
+        let flags = match phase {
+            Phase::Cost => {
+                let keys: Vec<_> = self.keys.iter().map(u64::to_string).collect();
+                format!(
+                    "--keys {} --value-bytes {} --nodes {}",
+                    keys.join(","),
+                    self.value_bytes,
+                    self.nodes
+                )
+            }
+            Phase::Large => format!(
+                "--data-gb {} --memory-mib {} --rate {}",
+                self.data_gb, self.memory_mib, self.rate
+            ),
+            _ => return None,
+        };
+        let task = format!("scale --phase {phase} {flags} --seconds {}", self.seconds);
+        Some((phase.to_string(), task))
     }
 }
 
@@ -174,18 +198,18 @@ struct Cost {
 
 /// Runs the measurements and prints the tables.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if !options.built {
-        return shell::rebuild_and_exec("dist", true);
-    }
-    let runtime = hstore_harness::runtime()?;
-    let binaries = std::env::current_exe()?;
-    let binaries = binaries.parent().context("no binary directory")?;
-    let text = runtime.block_on(interrupt::cancel_on_signal(measure(options, binaries)))?;
-    println!("{text}");
-    if let Some(path) = &options.output {
-        std::fs::write(path, text)?;
-    }
-    Ok(())
+    let (setup, systems) = (&options.setup, [System::Hstore]);
+    setup.run(&systems, async |binaries| {
+        let text = measure(options, binaries).await?;
+        println!("{text}");
+        if let Some(path) = &options.output {
+            std::fs::write(path, text)?;
+        } else if let Some((section, task)) = options.section().filter(|_| setup.is_own_build()) {
+            let text = conditions(&task, &systems, binaries).await? + "\n" + text.trim();
+            document::write_section(document::SCALE_PATH, &section, &text)?;
+        }
+        Ok(())
+    })
 }
 
 async fn measure(options: &Options, binaries: &Path) -> Result<String> {

@@ -22,15 +22,18 @@ pub(crate) struct Setup {
     /// Measure this server binary instead of building one, and update no document.
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
+    /// Update the documents even with --server, which must be an optimized build of this tree.
+    #[arg(long, requires = "server")]
+    publish: bool,
     /// Skip the build and use the optimized binaries next to this executable.
     #[arg(long, hide = true)]
-    built: bool,
+    pub(crate) built: bool,
 }
 
 impl Setup {
     /// Returns whether this tree's server is measured, whose results may be published.
     pub(crate) fn is_own_build(&self) -> bool {
-        self.server.is_none()
+        self.server.is_none() || self.publish
     }
 
     /// Builds the optimized binaries, and runs `measure` with a directory that links to those of
@@ -42,23 +45,29 @@ impl Setup {
     ) -> Result<()> {
         if !self.built {
             // An unoptimized load generator would be the bottleneck.
-            return shell::rebuild_and_exec("dist", self.is_own_build());
+            return shell::rebuild_and_exec("dist", self.server.is_none());
         }
         let directory = self.link_binaries(systems)?;
         let measuring = Box::pin(measure(directory.path()));
         hstore_harness::runtime()?.block_on(interrupt::cancel_on_signal(measuring))
     }
 
-    /// Like `run`, and prints the table that `measure` returns with the conditions of `task`.
-    pub(crate) fn print(
+    /// Like `run`, and prints the table that `measure` returns with the conditions of `task`. For
+    /// this tree's server, they replace `section` of docs/benchmarks.md.
+    pub(crate) fn publish(
         &self,
+        section: &str,
         task: &str,
         systems: &[System],
         measure: impl AsyncFnOnce(&Path) -> Result<String>,
     ) -> Result<()> {
         self.run(systems, async |binaries| {
             let conditions = conditions(task, systems, binaries).await?;
-            println!("\n{}\n{conditions}", measure(binaries).await?);
+            let text = format!("{conditions}\n{}", measure(binaries).await?);
+            println!("\n{text}");
+            if self.is_own_build() {
+                document::write_section(document::PATH, section, &text)?;
+            }
             Ok(())
         })
     }
@@ -95,7 +104,7 @@ pub(crate) async fn conditions(task: &str, systems: &[System], binaries: &Path) 
 
 /// The options of a comparison with etcd that has a section in docs/benchmarks.md.
 #[derive(clap::Args)]
-#[command(after_help = "With --only or --server, docs/benchmarks.md is not updated.")]
+#[command(after_help = "With --only, no document is updated.")]
 pub(crate) struct Comparison {
     /// Measure only this store.
     #[arg(long, value_parser = ["etcd", "hstore"])]
@@ -117,13 +126,21 @@ impl Comparison {
         self.only.is_none() && self.setup.is_own_build()
     }
 
-    /// Runs `measure` with the stores and the directory of their binaries, and prints the report:
-    /// `introduction`, the conditions of the run, and the result of `measure`. The report of a full
-    /// run replaces `section`.
+    /// Prints `text`. After a full run, it also replaces `section` of `page`.
+    pub(crate) fn report(&self, page: &str, section: &str, text: &str) -> Result<()> {
+        println!("\n{text}");
+        if self.is_full_run() {
+            document::write_section(page, section, text)?;
+            chart::update()?;
+        }
+        Ok(())
+    }
+
+    /// Runs `measure` with the stores and the directory of their binaries, and reports its result
+    /// with the conditions of the run.
     pub(crate) fn publish(
         &self,
         section: &str,
-        introduction: &str,
         task: &str,
         measure: impl AsyncFnOnce(&[System], &Path) -> Result<String>,
     ) -> Result<()> {
@@ -131,13 +148,7 @@ impl Comparison {
         self.setup.run(&systems, async |binaries| {
             let conditions = conditions(task, &systems, binaries).await?;
             let results = measure(&systems, binaries).await?;
-            let text = format!("{introduction}\n{conditions}{results}");
-            println!("\n{text}");
-            if self.is_full_run() {
-                document::write_section(section, &text)?;
-                chart::update()?;
-            }
-            Ok(())
+            self.report(document::PATH, section, &(conditions + &results))
         })
     }
 }

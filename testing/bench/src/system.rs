@@ -2,9 +2,10 @@
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
+use hstore_harness::shell;
 use tokio::time::timeout;
 
 use super::custom::CustomServer;
@@ -67,7 +68,8 @@ impl System {
         let mut version = format!("{} {number}", self.name());
         if self == System::Hstore {
             let profile = cargo_profile(&program).unwrap_or_else(|| "unknown".to_owned());
-            write!(version, " (Cargo profile: {profile})")?;
+            let linkage = if is_static(&program) { ", static" } else { "" };
+            write!(version, " (Cargo profile: {profile}{linkage})")?;
         }
         Ok(version)
     }
@@ -87,6 +89,12 @@ fn cargo_profile(program: &Path) -> Option<String> {
     let dir = program.parent().filter(|dir| dir.join("deps").is_dir())?;
     let name = dir.file_name()?.to_str()?;
     Some(if name == "debug" { "dev" } else { name }.to_owned())
+}
+
+/// Returns whether `program` is known to be linked statically, as in the released packages.
+fn is_static(program: &Path) -> bool {
+    let section = shell::read(Command::new("readelf").arg("--dynamic").arg(program));
+    section.is_ok_and(|section| !section.contains("(NEEDED)"))
 }
 
 #[cfg(test)]

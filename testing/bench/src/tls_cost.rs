@@ -12,7 +12,7 @@ use crate::operation::{Dataset, Operation};
 use crate::results::{Metric, Phase};
 use crate::setup::{Setup, conditions};
 use crate::system::System;
-use crate::{compare, document, paired};
+use crate::{compare, paired};
 
 const CLIENTS: usize = 256;
 const NODES: usize = 3;
@@ -34,7 +34,7 @@ pub(crate) struct Options {
     setup: Setup,
 }
 
-/// Runs the comparison and writes the report.
+/// Runs the comparison and prints the report.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let (rounds, seconds, keys) = (options.rounds, options.seconds, options.keys);
     let task = format!("tls-cost --rounds {rounds} --seconds {seconds} --keys {keys}");
@@ -53,9 +53,6 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             conditions(&task, &[System::Hstore], binaries).await?,
         );
         println!("\n{text}");
-        if options.setup.is_own_build() {
-            document::write_section("tls-cost", &text)?;
-        }
         Ok(())
     })
 }

@@ -46,17 +46,9 @@ pub(super) async fn drive(
 ) -> Result<LoadResult> {
     sleep(SETTLE_TIME).await;
     let per_key = streams == Streams::Shared && watchers >= PER_KEY_THRESHOLD;
-    let delivered = Arc::new(AtomicU64::new(0));
-    let mut tasks = JoinSet::new();
-    let connections = servers.endpoints().count();
-    for (index, address) in servers.endpoints().enumerate() {
-        let numbers = (index as u64..watchers).step_by(connections);
-        let requests = numbers.map(|number| request(number, per_key, 0)).collect();
-        let connection = servers.connect(address).await?;
-        let watcher =
-            WatchStream::open(connection, requests, streams, Arc::clone(&delivered)).await?;
-        tasks.spawn(watcher.run());
-    }
+    let endpoints: Vec<_> = servers.endpoints().collect();
+    let request = |number| request(number, per_key, 0);
+    let mut open = Watchers::open(servers, &endpoints, watchers, streams, request).await?;
     let start = Instant::now();
     let load = Load {
         operation: Operation::Put,
@@ -70,26 +62,61 @@ pub(super) async fn drive(
     };
     let written = servers.drive(load).await?;
     let expected = written.operations * if per_key { 1 } else { watchers };
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    while delivered.load(Ordering::Relaxed) < expected {
-        if let Some(result) = tasks.try_join_next() {
-            result??;
-            bail!("a watch stream ended");
-        }
-        let count = delivered.load(Ordering::Relaxed);
-        ensure!(
-            Instant::now() < deadline,
-            "received only {count} of {expected} events"
-        );
-        sleep(POLL_INTERVAL).await;
-    }
-    let count = delivered.load(Ordering::Relaxed);
-    ensure!(count == expected, "expected {expected} events, got {count}");
+    open.wait_for(expected).await?;
     Ok(LoadResult {
         seconds: start.elapsed().as_secs_f64(),
-        operations: count,
+        operations: expected,
         latency: written.latency,
     })
+}
+
+/// Open watches, whose events are counted until they are dropped.
+pub(super) struct Watchers {
+    tasks: JoinSet<Result<()>>,
+    delivered: Arc<AtomicU64>,
+}
+
+impl Watchers {
+    /// Spreads `request(0)` to `request(count - 1)` over one connection to each of `endpoints`.
+    pub(super) async fn open(
+        servers: &Servers,
+        endpoints: &[&String],
+        count: u64,
+        streams: Streams,
+        request: impl Fn(u64) -> WatchRequest,
+    ) -> Result<Watchers> {
+        let (mut tasks, delivered) = (JoinSet::new(), Arc::default());
+        for (first, address) in (0..).zip(endpoints) {
+            let numbers = (first..count).step_by(endpoints.len());
+            let requests = numbers.map(&request).collect();
+            let connection = servers.connect(address).await?;
+            let watcher =
+                WatchStream::open(connection, requests, streams, Arc::clone(&delivered)).await?;
+            tasks.spawn(watcher.run());
+        }
+        Ok(Watchers { tasks, delivered })
+    }
+
+    /// Waits until exactly `expected` events have arrived.
+    pub(super) async fn wait_for(&mut self, expected: u64) -> Result<()> {
+        let Watchers { tasks, delivered } = self;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        while delivered.load(Ordering::Relaxed) < expected {
+            if let Some(result) = tasks.try_join_next() {
+                result??;
+                bail!("a watch stream ended");
+            }
+            let count = delivered.load(Ordering::Relaxed);
+            ensure!(
+                Instant::now() < deadline,
+                "received only {count} of {expected} events"
+            );
+            sleep(POLL_INTERVAL).await;
+        }
+        let count = delivered.load(Ordering::Relaxed);
+        ensure!(count == expected, "expected {expected} events, got {count}");
+        Ok(())
+    }
 }
 
 /// Watches all keys from the first revision until `events` have arrived, and returns their number.
@@ -108,7 +135,8 @@ pub(super) async fn replay(address: &str, events: u64) -> Result<u64> {
     Ok(events)
 }
 
-fn request(number: u64, per_key: bool, start_revision: i64) -> WatchRequest {
+/// Returns a watch of the key `number` if `per_key`, and otherwise of all keys.
+pub(super) fn request(number: u64, per_key: bool, start_revision: i64) -> WatchRequest {
     let create = WatchCreateRequest {
         key: if per_key { key(number) } else { key(0) },
         range_end: if per_key { Bytes::new() } else { key(u64::MAX) },

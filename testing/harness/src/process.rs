@@ -114,7 +114,7 @@ impl Process {
 
     /// Returns the user and system CPU time consumed so far.
     pub fn cpu_seconds(&self) -> Result<f64> {
-        cpu_seconds(&self.id().to_string(), USER_TIME_FIELD)
+        cpu_seconds(&self.id().to_string())
     }
 
     pub fn resident_bytes(&self) -> Result<u64> {
@@ -197,26 +197,20 @@ pub fn raise_open_file_limit() -> Result<()> {
 
 /// Returns the user and system CPU time consumed by this process.
 pub fn own_cpu_seconds() -> Result<f64> {
-    cpu_seconds("self", USER_TIME_FIELD)
+    cpu_seconds("self")
 }
 
-/// Returns the CPU time of the children that this process has waited for.
-#[doc(hidden)]
-pub fn children_cpu_seconds() -> Result<f64> {
-    cpu_seconds("self", USER_TIME_FIELD + 2)
-}
-
-/// In `/proc/PID/stat`, this field is followed by the system time, and by both times of the children.
+/// In `/proc/PID/stat`, this field is followed by the system time.
 const USER_TIME_FIELD: usize = 14;
 
-fn cpu_seconds(process: &str, field: usize) -> Result<f64> {
+fn cpu_seconds(process: &str) -> Result<f64> {
     let text = fs::read_to_string(format!("/proc/{process}/stat"))?;
     // The name in parentheses may contain any character. Field 3, the state, follows it.
     let rest = text
         .rsplit_once(')')
         .context("malformed /proc stat file")?
         .1;
-    let mut fields = rest.split_ascii_whitespace().skip(field - 3);
+    let mut fields = rest.split_ascii_whitespace().skip(USER_TIME_FIELD - 3);
     let mut ticks = 0.0;
     for _ in 0..2 {
         ticks += fields

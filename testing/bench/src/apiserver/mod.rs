@@ -82,7 +82,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         let samples = compare(options, systems.to_vec(), binaries, &apiserver).await?;
         report::render(version.trim(), &samples)
     };
-    comparison.publish("apiserver", report::INTRODUCTION, &task, measure)
+    comparison.publish("apiserver", &task, measure)
 }
 
 async fn compare(

@@ -37,22 +37,6 @@ const ROWS: [Row; 10] = [
     }),
 ];
 
-pub(super) const INTRODUCTION: &str = "\
-## Under kube-apiserver
-
-An unmodified kube-apiserver with default settings runs on three nodes of each store, in alternating
-order. Requests follow a fixed schedule, and latency is measured at the API server's client. Every
-response, list and watch event is checked against the acknowledged writes.
-
-The API server reads every page of events from the store. It serves pods from its watch cache, after
-asking the store for the current revision. It compacts every 5 minutes, so a shorter run includes no
-compaction.
-
-Memory is the highest value of any node during the load. etcd's resident memory includes the pages
-of its mapped database that it has touched. hstore reads its files through the page cache, which is
-not counted. Anonymous memory excludes file pages for both, including those of the program.
-";
-
 /// Describes the load, and renders the medians.
 pub(super) fn render(version: &str, samples: &[Sample]) -> Result<String> {
     let [pod, lease, event] = samples.last().context("no run was measured")?.object_bytes;

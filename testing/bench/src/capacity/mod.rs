@@ -22,7 +22,7 @@ use self::light::LightClient;
 use crate::cluster::Cluster;
 use crate::layout::Layout;
 use crate::scale::cgroup::MemoryCgroup;
-use crate::setup::{Comparison, conditions};
+use crate::setup::Comparison;
 use crate::system::System;
 
 const MIB: f64 = 1024.0 * 1024.0;
@@ -57,40 +57,51 @@ pub(crate) struct Options {
     comparison: Comparison,
 }
 
-/// Runs the benchmark and prints the report.
+/// Runs the benchmark and publishes the report.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let systems = options.comparison.systems();
-    let (task, header, sizes): (_, _, &[u64]) = if options.idle {
+    let (section, header, sizes): (_, _, &[u64]) = if options.idle {
         let header = "| Store | Leases | MiB written in a minute |\n| --- | ---: | ---: |\n";
-        ("bench-capacity --idle", header, &[20_000])
+        ("idle", header, &[20_000])
     } else {
-        ("bench-capacity", HEADER, &[100_000, 1_000_000])
+        ("capacity", HEADER, &[100_000, 1_000_000])
     };
     let sizes = if options.sizes.is_empty() {
         sizes
     } else {
         &options.sizes
     };
-    options.comparison.setup.run(&systems, async |binaries| {
-        print!("{}\n{header}", conditions(task, &systems, binaries).await?);
+    let list: Vec<_> = sizes.iter().map(u64::to_string).collect();
+    let mut task = format!("bench-capacity --sizes {}", list.join(","));
+    if options.idle {
+        task += " --idle";
+    } else {
+        write!(task, " --memory-mib {}", options.memory_mib)?;
+    }
+    if let Some(seconds) = options.seconds {
+        write!(task, " --seconds {seconds}")?;
+    }
+    let comparison = &options.comparison;
+    comparison.publish(section, &task, async |systems, binaries| {
+        let mut table = format!("\n{header}");
+        print!("{table}");
         let mut has_failed = false;
         for &size in sizes {
-            for &system in &systems {
+            for &system in systems {
                 if options.idle {
-                    measure_idle(system, size, binaries).await?;
+                    table += &measure_idle(system, size, binaries).await?;
                 } else {
-                    let is_complete = measure(system, size, options, binaries).await?;
+                    let is_complete = measure(system, size, options, binaries, &mut table).await?;
                     has_failed |= system == System::Hstore && !is_complete;
                 }
             }
         }
         ensure!(!has_failed, "hstore did not complete every phase");
-        Ok(())
+        Ok(table)
     })
 }
 
 /// The bytes are those of the whole device, so nothing else may write to it.
-async fn measure_idle(system: System, leases: u64, binaries: &Path) -> Result<()> {
+async fn measure_idle(system: System, leases: u64, binaries: &Path) -> Result<String> {
     let cluster = Cluster::start(system, Layout::local(3), false, binaries).await?;
     let written = || {
         cluster
@@ -107,12 +118,17 @@ async fn measure_idle(system: System, leases: u64, binaries: &Path) -> Result<()
         count_keys(&cluster.addresses[0]).await? == leases,
         "keys expired early"
     );
-    println!("| {} | {leases} | {mib:.2} |", system.name());
-    Ok(())
+    Ok(format!("| {} | {leases} | {mib:.2} |\n", system.name()))
 }
 
-/// Returns whether every phase completed.
-async fn measure(system: System, size: u64, options: &Options, binaries: &Path) -> Result<bool> {
+/// Appends a row for each phase to `table`, and returns whether every phase completed.
+async fn measure(
+    system: System,
+    size: u64,
+    options: &Options,
+    binaries: &Path,
+    table: &mut String,
+) -> Result<bool> {
     let cgroup = MemoryCgroup::create(u64::from(options.memory_mib) << 20)?;
     let dir = TempDir::with_prefix_in("capacity-", binaries)?;
     cgroup.write_launcher(&system.program(dir.path()), &system.program(binaries))?;
@@ -122,6 +138,7 @@ async fn measure(system: System, size: u64, options: &Options, binaries: &Path) 
     let mut run = Run {
         cluster: &cluster,
         cgroup: &cgroup,
+        table,
         label,
         limit,
         is_complete: true,
@@ -179,13 +196,14 @@ async fn measure(system: System, size: u64, options: &Options, binaries: &Path) 
 struct Run<'a> {
     cluster: &'a Cluster,
     cgroup: &'a MemoryCgroup,
+    table: &'a mut String,
     label: String,
     limit: Duration,
     is_complete: bool,
 }
 
 impl Run<'_> {
-    /// Runs `work` beside a light client and prints its row, unless the node was killed earlier.
+    /// Runs `work` beside a light client and records its row, unless the node was killed earlier.
     async fn phase(
         &mut self,
         name: &str,
@@ -215,10 +233,11 @@ impl Run<'_> {
         let [resident, peak] = [self.cluster.resident_bytes(), self.cluster.peak_bytes()]
             .map(|bytes| bytes.map_or_else(|_| "-".to_owned(), |it| (it >> 20).to_string()));
         let [p99, max] = [latency.value_at_quantile(0.99), latency.max()].map(|us| us as f64 / 1e3);
-        println!(
+        let row = format!(
             "| {} | {name} | {done} | {seconds:.1} | {resident} | {peak} | {p99:.1} | {max:.1} | {result} |",
             self.label
         );
-        Ok(())
+        println!("{row}");
+        Ok(writeln!(self.table, "{row}")?)
     }
 }

@@ -1,7 +1,8 @@
 //! `cargo xtask bench-nodes`: finds the largest number of simulated Kubernetes nodes that hstore and
 //! etcd each sustain within a latency limit.
 //!
-//! One cluster per store serves the whole search. Between runs, objects are added or deleted.
+//! One cluster per store serves the whole search. Between runs, objects are added or deleted. The
+//! stores take turns, so that a drift in the machine's speed affects both.
 
 mod client;
 mod model;
@@ -21,7 +22,7 @@ use tokio::time::sleep;
 use self::model::NODES_PER_NAMESPACE;
 use self::report::Capacity;
 use self::search::Search;
-use self::simulation::Simulation;
+use self::simulation::{Outcome, Simulation};
 use crate::cluster::Cluster;
 use crate::layout::Layout;
 use crate::setup::Comparison;
@@ -64,26 +65,46 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         "bench-nodes --seconds {} --nodes-first {} --nodes-max {}",
         options.seconds, options.nodes_first, options.nodes_max
     );
-    let introduction = report::introduction(Duration::from_secs(options.seconds))?;
     let measure = async |systems: &[System], binaries: &Path| {
         println!("{}", report::RUN_HEADER);
-        let mut capacities = Vec::new();
+        let mut stores = Vec::new();
         for &system in systems {
-            let capacity = search(options, system, binaries).await;
-            capacities.push(capacity.context(system.name())?);
+            let cluster = Cluster::start(system, Layout::local(3), false, binaries).await?;
+            stores.push(Store {
+                system,
+                simulation: Simulation::new(cluster),
+                search: Search::new(options.nodes_first, options.nodes_max),
+                outcomes: BTreeMap::new(),
+            });
         }
+        while stores.iter().any(|store| store.search.next().is_some()) {
+            for store in &mut stores {
+                store.step(options).await.context(store.system.name())?;
+            }
+        }
+        let capacities: Vec<_> = stores.into_iter().map(Store::into_capacity).collect();
         report::results(&capacities)
     };
     let comparison = &options.comparison;
-    comparison.publish("nodes", &introduction, &command, measure)
+    comparison.publish("nodes", &command, measure)
 }
 
-async fn search(options: &Options, system: System, binaries: &Path) -> Result<Capacity> {
-    let cluster = Cluster::start(system, Layout::local(3), false, binaries).await?;
-    let mut simulation = Simulation::new(cluster);
-    let mut search = Search::new(options.nodes_first, options.nodes_max);
-    let mut outcomes = BTreeMap::new();
-    while let Some(nodes) = search.next() {
+/// One store and the state of its search.
+struct Store {
+    system: System,
+    simulation: Simulation,
+    search: Search,
+    /// The last run with each node count.
+    outcomes: BTreeMap<u64, Outcome>,
+}
+
+impl Store {
+    /// Does the next run, unless the search is complete.
+    async fn step(&mut self, options: &Options) -> Result<()> {
+        let Some(nodes) = self.search.next() else {
+            return Ok(());
+        };
+        let simulation = &mut self.simulation;
         let mut resized = simulation.resize(nodes).await;
         for _ in 0..RESIZE_RETRIES {
             let Err(error) = &resized else { break };
@@ -94,14 +115,18 @@ async fn search(options: &Options, system: System, binaries: &Path) -> Result<Ca
         resized.with_context(|| format!("cannot load {nodes} nodes"))?;
         let outcome = simulation.run(Duration::from_secs(options.seconds)).await;
         let outcome = outcome.with_context(|| format!("with {nodes} nodes"))?;
-        println!("{}", report::row(system, &outcome));
-        search.record(outcome.has_passed);
-        outcomes.insert(nodes, outcome);
+        println!("{}", report::row(self.system, &outcome));
+        self.search.record(outcome.has_passed);
+        self.outcomes.insert(nodes, outcome);
+        simulation.wait_until_idle().await
     }
-    let (passed, failed) = search.bounds();
-    Ok(Capacity {
-        system,
-        passed: outcomes.remove(&passed),
-        failed: failed.and_then(|nodes| outcomes.remove(&nodes)),
-    })
+
+    fn into_capacity(mut self) -> Capacity {
+        let (passed, failed) = self.search.bounds();
+        Capacity {
+            system: self.system,
+            passed: self.outcomes.remove(&passed),
+            failed: failed.and_then(|nodes| self.outcomes.remove(&nodes)),
+        }
+    }
 }

@@ -1,13 +1,11 @@
-//! Describes the workload of `bench-nodes` and renders its results.
+//! Renders the results of `bench-nodes`.
 
 use std::fmt::Write as _;
-use std::time::Duration;
 
 use anyhow::Result;
 
-use super::client::REQUEST_AGE_MAX;
-use super::model::{EVENT_LEASE_REUSE, EVENT_TTL, LIST_INTERVAL, PODS_PER_NAMESPACE, Resource};
-use super::run::{COMPACTION_INTERVAL, COMPACTION_WINDOW, LATENCY_LIMIT, WARM_UP, p99};
+use super::model::Resource;
+use super::run::{LATENCY_LIMIT, p99};
 use super::simulation::Outcome;
 use crate::chart::LOWER_BOUND;
 use crate::report::{cell, ratio};
@@ -38,71 +36,6 @@ impl Capacity {
                 .then_some("the generator could not keep its schedule"),
         }
     }
-}
-
-pub(super) fn introduction(duration: Duration) -> Result<String> {
-    let (interval, window) = (COMPACTION_INTERVAL.as_secs(), COMPACTION_WINDOW.as_secs());
-    let mut text = String::from(
-        "## Simulated Kubernetes nodes\n\n\
-         This benchmark sends the storage requests of three API servers directly to a three-node \
-         store, and searches for\n\
-         the largest number of Kubernetes nodes that it sustains. Each simulated node causes this \
-         load:\n\n\
-         | key prefix | stored objects | value bytes | request | mean interval |\n\
-         | --- | --- | --- | --- | --- |\n",
-    );
-    for resource in Resource::ALL {
-        let request = match resource {
-            Resource::Lease => "heartbeat: guarded update",
-            Resource::Node | Resource::Pod => "status: guarded update",
-            Resource::Event => "guarded create with a lease",
-        };
-        writeln!(
-            text,
-            "| `{}` | {} | {} | {request} | {} s |",
-            resource.prefix(),
-            resource.objects_per_node(),
-            resource.value_bytes(),
-            resource.write_interval().as_secs()
-        )?;
-    }
-    writeln!(
-        text,
-        "\n\
-         Every API server watches the first three prefixes with `prev_kv`. Each namespace has \
-         {PODS_PER_NAMESPACE} pods and is listed\n\
-         every {} s on average, in pages of 500. Values are random. The sizes and the pod, event \
-         and list rates are\n\
-         assumptions for a busy cluster. To fit a run, events expire after {} s instead of an \
-         hour, and each API server takes\n\
-         a new lease every {} s. The result compares the stores; it does not predict the size of a \
-         real cluster, which has\n\
-         other limits.\n\n\
-         Before a run, every node of the store reads all its values. A run has {} s of warm-up, \
-         {} s of steady load, and\n\
-         {window} s of the same load that begin with a compaction. Kubernetes compacts every \
-         {interval} s, so latencies are weighted:\n\
-         the last part counts as {window} s and the steady part as the other {} s. The compaction \
-         scans all objects, but removes\n\
-         only the history of the previous run, so it is shorter than one after {interval} s of \
-         writes.\n\n\
-         A run passes if two weighted p99 latencies, both measured from the scheduled send time, \
-         are under {} ms: that of all\n\
-         writes, lease grants and list pages together, and that of all watch deliveries. An error \
-         counts as a late request.\n\
-         A run stops early and fails if it cannot pass, or if a request waits for {} s. A node \
-         count fails if two runs in a\n\
-         row fail.",
-        LIST_INTERVAL.as_secs(),
-        EVENT_TTL.as_secs(),
-        EVENT_LEASE_REUSE.as_secs(),
-        WARM_UP.as_secs(),
-        duration.as_secs(),
-        interval - window,
-        LATENCY_LIMIT.as_millis(),
-        REQUEST_AGE_MAX.as_secs()
-    )?;
-    Ok(text)
 }
 
 pub(super) fn results(capacities: &[Capacity]) -> Result<String> {

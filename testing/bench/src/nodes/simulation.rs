@@ -80,6 +80,11 @@ impl Simulation {
         self.servers.read_all(&ranges).await
     }
 
+    /// Waits for the work that the last run left behind.
+    pub(super) async fn wait_until_idle(&self) -> Result<()> {
+        self.cluster.wait_until_idle().await
+    }
+
     /// Runs the load, with a steady window of `duration`.
     pub(super) async fn run(&mut self, duration: Duration) -> Result<Outcome> {
         let (run, clients) = self.connect(duration).await?;

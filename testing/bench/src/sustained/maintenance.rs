@@ -26,14 +26,14 @@ const LAG_MAX: Duration = Duration::from_secs(1);
 
 /// Streams a snapshot from the leader and discards it. The load began at `origin`.
 pub(super) async fn snapshot(cluster: &Cluster, origin: Instant) -> Result<Activity> {
-    let leader = leader(cluster).await?;
+    let leader = cluster.leader().await?;
     let streaming = backup(&cluster.addresses[leader], std::io::sink());
     observe("snapshot", cluster, leader, origin, streaming).await
 }
 
 /// Adds a learner, waits until it has caught up, and removes it. The load began at `origin`.
 pub(super) async fn join(cluster: &Cluster, system: System, origin: Instant) -> Result<Activity> {
-    let (fleet, leader) = (&cluster.fleet, leader(cluster).await?);
+    let (fleet, leader) = (&cluster.fleet, cluster.leader().await?);
     let client = || ClusterClient::new(fleet.connections[leader].channel());
     // A change that timed out may have been applied, so the member list decides.
     let find_learner = || async {
@@ -106,7 +106,7 @@ async fn catch_up(cluster: &Cluster, leader: usize) -> Result<()> {
 
 /// Kills a follower. Returns the time from its restart until it serves a linearizable read.
 pub(super) async fn restart(cluster: &Cluster) -> Result<Duration> {
-    let (fleet, follower) = (&cluster.fleet, (leader(cluster).await? + 1) % NODES);
+    let (fleet, follower) = (&cluster.fleet, (cluster.leader().await? + 1) % NODES);
     fleet.node(follower).kill();
     let start = Instant::now();
     fleet.node(follower).start(&StartMode::Start)?;
@@ -133,11 +133,6 @@ async fn read(cluster: &Cluster, index: usize) -> Result<()> {
         .await?;
     ensure!(response.get_ref().kvs.len() == 1, "a key is missing");
     Ok(())
-}
-
-async fn leader(cluster: &Cluster) -> Result<usize> {
-    let find = || async { cluster.fleet.leader().await.context("there is no leader") };
-    eventually(TIMEOUT, find).await
 }
 
 /// Runs `work`, and samples the disk use of the node that serves it.

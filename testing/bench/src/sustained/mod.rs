@@ -2,7 +2,7 @@
 //! joining node. docs/benchmarks.md describes the method.
 //!
 //! Invariants:
-//! - Each workload has its own directory of results, so a report never mixes workloads.
+//! - A report has only the results of one command, whose rounds alternate the order of the stores.
 //! - The run is refused or stopped before it fills the disk.
 
 mod chart;
@@ -14,17 +14,15 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::value_parser;
 use hstore_harness::shell;
 use tokio::time::sleep;
 
-use self::report::Outcome;
 use crate::compare::KEY_BYTES;
 use crate::generator::{Load, Pace};
 use crate::operation::{self, Dataset, Operation};
 use crate::setup::{self, Comparison};
-use crate::system::System;
 use crate::{disk_usage, document};
 
 const NODES: usize = 3;
@@ -52,7 +50,10 @@ pub(crate) struct Options {
     /// Send this number of puts per second instead, and update no document.
     #[arg(long, conflicts_with = "clients", value_parser = value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Duration of the load on each store, in seconds.
+    /// Number of rounds to take the median of.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Duration of each run, in seconds.
     #[arg(long, default_value_t = 600, value_parser = value_parser!(u32).range(1..))]
     seconds: u32,
     #[command(flatten)]
@@ -82,13 +83,13 @@ impl Options {
             None => format!("--clients {}", self.clients),
         };
         format!(
-            "bench-sustained --keys {} --value-bytes {} {pace} --seconds {}",
-            self.keys, self.value_bytes, self.seconds
+            "bench-sustained --keys {} --value-bytes {} {pace} --rounds {} --seconds {}",
+            self.keys, self.value_bytes, self.rounds, self.seconds
         )
     }
 }
 
-/// Measures the selected stores, and reports them with the saved results of the other.
+/// Measures the selected stores, and publishes the report.
 pub(crate) fn run(options: &Options) -> Result<()> {
     ensure!(options.value_bytes > 0, "--value-bytes must be at least 1");
     let (comparison, task, load) = (&options.comparison, options.task(), options.load());
@@ -101,43 +102,32 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         let name = task.replacen(" --", "/", 1).replace(" --", "_");
         let dir = shell::target()?.join(name.replace(' ', "-"));
         fs::create_dir_all(dir.join("images"))?;
-        for &system in &systems {
-            let conditions = setup::conditions(&task, &[system], binaries).await?;
-            println!("\n{conditions}");
-            let outcome = tokio::select! {
-                outcome = Box::pin(run::measure(system, load, conditions, binaries)) => outcome?,
-                error = watch_space(binaries) => return Err(error),
-            };
-            let path = dir.join(system.name());
-            fs::write(path.with_extension("json"), serde_json::to_vec(&outcome)?)?;
-            fs::write(path.with_extension("md"), report::windows(&outcome))?;
+        let conditions = setup::conditions(&task, &systems, binaries).await?;
+        let (mut order, mut outcomes) = (systems.clone(), Vec::new());
+        for round in 1..=options.rounds {
+            for &system in &order {
+                println!("\nround {round}: {}", system.name());
+                let outcome = tokio::select! {
+                    outcome = Box::pin(run::measure(system, load, binaries)) => outcome?,
+                    error = watch_space(binaries) => return Err(error),
+                };
+                let path = dir.join(format!("{}-{round}.md", system.name()));
+                fs::write(path, report::windows(&outcome))?;
+                outcomes.push((system, outcome));
+            }
+            order.reverse();
         }
-        let outcomes = read_outcomes(&dir)?;
-        let (text, svg) = (report::summary(&outcomes)?, chart::draw(&outcomes)?);
+        let text = conditions + &report::summary(&outcomes)?;
+        let svg = chart::draw(&outcomes[..systems.len()])?;
         fs::write(dir.join("summary.md"), &text)?;
         fs::write(dir.join(IMAGE_PATH), &svg)?;
         println!("\n{text}\nwritten to {}", dir.display());
         if comparison.is_full_run() && options.rate.is_none() {
             fs::write(shell::root().join("docs").join(IMAGE_PATH), svg)?;
-            document::write_section("sustained", &text)?;
+            document::write_section(document::PATH, "sustained", &text)?;
         }
         Ok(())
     })
-}
-
-fn read_outcomes(dir: &Path) -> Result<Vec<(System, Outcome)>> {
-    let mut outcomes = Vec::new();
-    for system in System::ALL {
-        let path = dir.join(system.name()).with_extension("json");
-        if path.exists() {
-            let outcome = serde_json::from_slice(&fs::read(&path)?).with_context(|| {
-                let (path, name) = (path.display(), system.name());
-                format!("cannot parse {path}; delete it, or run with `--only {name}`")
-            })?;
-            outcomes.push((system, outcome));
-        }
-    }
-    Ok(outcomes)
 }
 
 /// A store must keep every key's version at the compacted revision, and all later puts.

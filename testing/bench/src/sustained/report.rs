@@ -3,7 +3,6 @@
 use std::fmt::{self, Write as _};
 
 use anyhow::Result;
-use serde::{Deserialize, Serialize};
 
 use super::{IMAGE_PATH, chart, mib};
 use crate::disk_usage::Usage;
@@ -15,10 +14,9 @@ pub(super) const WINDOW_HEADER: &str = "\
 | until, s | puts /s | p99.9 ms | errors | disk MiB | retained MiB | resident MiB | disk MiB by subdirectory |
 | ---: | ---: | ---: | ---: | ---: | ---: | ---: | --- |";
 
-/// The results of one store.
-#[derive(Default, Deserialize, Serialize)]
+/// The results of one run.
+#[derive(Default)]
 pub(super) struct Outcome {
-    pub(super) conditions: String,
     pub(super) windows: Vec<Window>,
     pub(super) snapshot: Activity,
     pub(super) join: Activity,
@@ -29,7 +27,7 @@ pub(super) struct Outcome {
 }
 
 /// Sizes are the peaks of any voter. Times count from the start of the load.
-#[derive(Default, Deserialize, Serialize)]
+#[derive(Default)]
 pub(super) struct Window {
     pub(super) end_seconds: f64,
     pub(super) rate: f64,
@@ -41,7 +39,7 @@ pub(super) struct Window {
     pub(super) resident_mib: f64,
 }
 
-#[derive(Default, Deserialize, Serialize)]
+#[derive(Default)]
 pub(super) struct Activity {
     pub(super) start_seconds: f64,
     pub(super) seconds: f64,
@@ -69,7 +67,7 @@ const ROWS: &[Row] = &[
     }),
     ("p99.9, median window, ms", 1, |it| it.median(LATENCY)),
     ("p99.9, worst window, ms", 1, |it| it.peak(LATENCY)),
-    ("errors", 0, |it| {
+    ("errors", 1, |it| {
         Some(it.windows.iter().map(|it| it.errors as f64).sum())
     }),
     ("disk, median window, MiB", 0, |it| it.median(DISK)),
@@ -143,21 +141,12 @@ impl fmt::Display for Window {
 
 pub(super) fn windows(outcome: &Outcome) -> String {
     let rows: Vec<_> = outcome.windows.iter().map(Window::to_string).collect();
-    format!(
-        "{}\n{WINDOW_HEADER}\n{}\n",
-        outcome.conditions,
-        rows.join("\n")
-    )
+    format!("{WINDOW_HEADER}\n{}\n", rows.join("\n"))
 }
 
 pub(super) fn summary(outcomes: &[(System, Outcome)]) -> Result<String> {
     let mut text = String::new();
     for (system, outcome) in outcomes {
-        for line in outcome.conditions.lines() {
-            if !text.contains(line) {
-                writeln!(text, "{line}")?;
-            }
-        }
         for (name, activity) in outcome.activities() {
             if Some(activity.start_seconds + activity.seconds) > outcome.peak(TIME) {
                 writeln!(text, "- {}'s {name} ended after the load", system.name())?;
@@ -166,7 +155,11 @@ pub(super) fn summary(outcomes: &[(System, Outcome)]) -> Result<String> {
     }
     text += "\n| measure | etcd | hstore | ratio |\n| --- | ---: | ---: | ---: |\n";
     for (label, decimals, value) in ROWS {
-        let pair = System::ALL.map(|system| value(&outcomes.iter().find(|it| it.0 == system)?.1));
+        let pair = System::ALL.map(|system| {
+            let runs = outcomes.iter().filter(|it| it.0 == system);
+            let values: Vec<_> = runs.filter_map(|it| value(&it.1)).collect();
+            (!values.is_empty()).then(|| median(values))
+        });
         writeln!(text, "| {label} | {} |", compared(pair.into(), *decimals))?;
     }
     writeln!(text, "\n![{}]({IMAGE_PATH})", chart::DESCRIPTION)?;

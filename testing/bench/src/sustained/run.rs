@@ -22,12 +22,7 @@ use crate::system::System;
 /// The length of a window, the interval between compactions, and the history that they keep.
 const PERIOD: Duration = Duration::from_secs(15);
 
-pub(super) async fn measure(
-    system: System,
-    load: Load,
-    conditions: String,
-    binaries: &Path,
-) -> Result<Outcome> {
+pub(super) async fn measure(system: System, load: Load, binaries: &Path) -> Result<Outcome> {
     let mut cluster = Cluster::start(system, Layout::local(NODES), false, binaries).await?;
     // The learner, which starts later.
     cluster.fleet.add_node()?;
@@ -47,7 +42,7 @@ pub(super) async fn measure(
         start: Instant::now(),
         cluster,
     };
-    let outcome = Box::pin(run.measure(conditions)).await;
+    let outcome = Box::pin(run.measure()).await;
     let logs = run.cluster.fleet.log_tails().await;
     outcome.with_context(|| format!("the run on {} failed\n{logs}", system.name()))
 }
@@ -64,7 +59,7 @@ struct Run {
 }
 
 impl Run {
-    async fn measure(&self, conditions: String) -> Result<Outcome> {
+    async fn measure(&self) -> Result<Outcome> {
         let (cluster, start, duration) = (&self.cluster, self.start, self.load.duration);
         let cpu_seconds = own_cpu_seconds()?;
         let activities = async {
@@ -82,7 +77,6 @@ impl Run {
         let written = difference(cluster.written_bytes()?, self.initial_written_bytes);
         let values = (self.puts() - join_puts) * (NODES * self.load.dataset.value_bytes) as u64;
         Ok(Outcome {
-            conditions,
             windows,
             snapshot,
             join,
