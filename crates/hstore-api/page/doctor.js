@@ -9,18 +9,19 @@ import { card, hint, view } from "./view.js";
 /**
  * @typedef {{ severity: keyof typeof SEVERITIES, code: string, message: string, help: string }} Finding
  * @typedef {{ sync_us: number[], free_bytes: number, total_bytes: number }} Disk
- * @typedef {{ name: string, address: string, state: string, version: string | null, round_trip_us: number | null,
+ * @typedef {{ name: string, address: string, state: string, lag: number | null, version: string | null, round_trip_us: number | null,
  *   clock_ahead_us: number | null, open_files: number | null, open_files_max: number | null, disk: Disk | null }} Measured
  */
 
 const SEVERITIES = { outage: "bad", problem: "warn", note: "quiet" };
-const COLUMNS = ["Node", "Address", "State", "Version", "Round trip", "Clock", "Sync", "Free space", "Open files"];
+const COLUMNS = ["Node", "Address", "State", "Lag", "Version", "Round trip", "Clock", "Sync", "Free space", "Open files"];
 
 /** @param {Measured} node */
-const measurements = ({ name, address, state, version, round_trip_us, clock_ahead_us: ahead, disk, open_files, open_files_max }) => [
+const measurements = ({ name, address, state, lag, version, round_trip_us, clock_ahead_us: ahead, disk, open_files, open_files_max }) => [
   plain(name),
   plain(address),
   state,
+  lag === null ? "–" : count(lag),
   version ?? "–",
   micros(round_trip_us),
   ahead === null ? "–" : `${ahead < 0 ? "" : "+"}${(ahead / 1000).toFixed(1)} ms`,

@@ -12,7 +12,7 @@ const COLUMNS = [
   { name: "State", of: condition, class: "state" },
   { name: "Role", of: role },
   { name: "Address", of: (row) => row.client_address, class: "address from-medium" },
-  { name: "Lag", of: (row) => (row.state === "up" ? count(row.lag) : "–"), class: "number from-small" },
+  { name: "Lag", of: (row) => (row.lag === null ? "–" : count(row.lag)), class: "number from-small" },
   { name: "Requests/s", of: vital((told) => rate(told.requests_per_second)), class: "number from-small" },
   { name: "Latency p50 / p99", of: vital((told) => pair(told.requests)), class: "number from-medium" },
   { name: "WAL sync p50 / p99", of: vital((told) => pair(told.log_sync)), class: "number from-wide" },

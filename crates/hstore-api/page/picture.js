@@ -41,9 +41,9 @@ function label({ radius, many, out }) {
   return { x: out.x * (radius + 7), y: out.y * (radius + 9) + 4, anchor };
 }
 
-/** The IDs of the nodes whose names fit without overlapping. The leader and failed nodes come first. */
+/** The IDs of the nodes whose names fit without overlapping. The leader and failed nodes come first, and learners last. */
 function named(rows, at) {
-  const ordinary = (row) => Number(kind(row) === "follower");
+  const ordinary = (row) => ["follower", "learner"].indexOf(kind(row));
   const boxes = [];
   for (const row of [...rows].sort((a, b) => ordinary(a) - ordinary(b))) {
     const place = at.get(row.id);

@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use hstore_client::health::ClusterHealth;
 use hstore_client::v1::{
     ClusterDescription, DiskExamination, ExamineResponse, GetBackupStatusResponse,
     GetSecurityStatusResponse, GetTrustResponse, MemberStatus, NodeStatusResponse, ProbeResponse,
-    Role, Vitals,
+    Role, Setting, Vitals,
 };
 
 use crate::{Takeover, TakeoverPhase, nodes};
@@ -50,11 +51,12 @@ pub(crate) struct NodeFacts {
     pub(crate) id: u64,
     /// The client address, as `host:port`.
     pub(crate) address: String,
+    pub(crate) is_learner: bool,
     pub(crate) probe: Probe,
     pub(crate) status: Option<NodeStatusResponse>,
     /// Why the status is missing.
     pub(crate) status_error: Option<String>,
-    /// The node's own view of the cluster.
+    /// The node's own view of the cluster. A learner is asked only if it has no leader.
     pub(crate) view: Option<ClusterDescription>,
     /// Round-trip times of small requests.
     pub(crate) rtts: Vec<Duration>,
@@ -71,6 +73,8 @@ pub(crate) struct NodeFacts {
     /// The node's seeds that belong to another cluster.
     pub(crate) foreign_seeds: Vec<String>,
     pub(crate) takeover: Option<Takeover>,
+    /// The cluster settings, if this node is the leader.
+    pub(crate) settings: Vec<Setting>,
 }
 
 /// The result of probing a node's client port.
@@ -148,6 +152,7 @@ impl NodeFacts {
         NodeFacts {
             name: nodes::name(row),
             id: member.node_id,
+            is_learner: !row.voter,
             probe: if !row.reachable && row.role() == Role::Stopped {
                 Probe::Standby
             } else {
@@ -238,14 +243,26 @@ impl Facts {
         others.any(|view| nodes::find(view, id).is_some_and(|row| row.reachable))
     }
 
-    /// Returns the names of the responding nodes that cannot reach node `id`.
+    /// Returns the names of the responding voters that cannot reach node `id`.
     pub(crate) fn not_reached_by(&self, id: u64) -> Vec<String> {
-        let others = self.nodes.iter().filter(|node| node.id != id);
+        let others = self
+            .nodes
+            .iter()
+            .filter(|node| node.id != id && !node.is_learner);
         let partitioned = others.filter(|node| {
             let row = node.view.as_ref().and_then(|view| nodes::find(view, id));
             row.is_some_and(|row| !row.reachable)
         });
         partitioned.map(|node| node.name.clone()).collect()
+    }
+
+    /// Returns the lag of node `id`. Without a quorum, the newest entry is unknown.
+    pub(crate) fn lag(&self, id: u64) -> Option<u64> {
+        let cluster = self
+            .cluster
+            .as_ref()
+            .filter(|it| ClusterHealth::of(it).has_quorum)?;
+        nodes::lag(nodes::find(cluster, id)?)
     }
 
     pub(crate) fn name_of(&self, id: u64) -> String {

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The meaning of a code never changes.
-//! - Every code is documented in `docs/guide/doctor.md`, which a test enforces.
+//! - Every code is documented in `docs/reference/doctor.md`, which a test enforces.
 
 use hstore_term::Exit;
 
@@ -102,6 +102,7 @@ codes! {
     TakeoverProblem = "takeover_problem", "A member reports a fault in its takeover from etcd.";
     TakeoverUnfinished = "takeover_unfinished", "A takeover from etcd is in progress.";
     LimitNear = "limit_near", "At least 80% of a limit is used.";
+    LeaderPriority = "leader_priority", "`leader-priority` names a node that is not a member.";
 }
 
 /// A diagnosed problem and its suggested fix.

@@ -4,7 +4,7 @@
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures::future::{join, join_all, join3, try_join};
+use futures::future::{OptionFuture, join, join_all, join3, try_join};
 use hstore_client::local::RunningNode;
 use hstore_client::v1::{ClusterDescription, ExamineResponse, ProbeResponse};
 use hstore_client::{Address, Client, Error, ErrorCode, health};
@@ -230,18 +230,24 @@ async fn probe_node(
             node.name.clone_from(&member.name);
         }
     }
+    let leader = status.leader;
     node.status = Some(status);
     measure_rtt(&direct, node).await;
     if let Examination::Completed(_) = node.examination {
         let slow = direct.clone().with_timeout(DISK_PROBE_TIMEOUT);
         node.examination = examination(slow.examine(true).await);
     }
-    let (view, trust, backup) =
-        join3(direct.describe(), direct.trust(), direct.backup_status()).await;
+    // A view costs a connection to every member, and learners need none to each other.
+    let needs_view = !node.is_learner || leader == 0;
+    let view = OptionFuture::from(needs_view.then(|| direct.describe()));
+    let (view, trust, backup) = join3(view, direct.trust(), direct.backup_status()).await;
     node.backup = backup.ok().filter(|backup| !backup.target.is_empty());
-    (node.view, node.trust) = (view.ok(), trust.ok());
+    (node.view, node.trust) = (view.and_then(Result::ok), trust.ok());
     let (scrub, security) = join(direct.scrub_status(), direct.security_status()).await;
     (node.scrub, node.security) = (scrub.ok(), security.unwrap_or_default());
+    if leader == node.id {
+        node.settings = direct.settings().await.unwrap_or_default().settings;
+    }
     Ok(())
 }
 

@@ -74,6 +74,12 @@ pub fn role(member: &MemberStatus) -> &'static str {
     role_name(member.role())
 }
 
+/// Returns the member's lag, if it is known. The leader may know that of an unreachable learner.
+#[doc(hidden)]
+pub fn lag(member: &MemberStatus) -> Option<u64> {
+    (member.reachable || !member.voter && member.lag > 0).then_some(member.lag)
+}
+
 /// Returns the member's name, falling back to its ID.
 pub fn name(member: &MemberStatus) -> String {
     match &member.member {

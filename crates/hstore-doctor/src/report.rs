@@ -40,7 +40,10 @@ impl Diagnosis {
     pub fn rows(&self) -> impl Iterator<Item = (Vec<String>, bool)> {
         self.facts.nodes.iter().map(|node| {
             let is_expected = matches!(node.probe, Probe::Etcd | Probe::TakingOver(_));
-            (row(node), node.status.is_none() && !is_expected)
+            (
+                row(node, self.facts.lag(node.id)),
+                node.status.is_none() && !is_expected,
+            )
         })
     }
 
@@ -79,7 +82,7 @@ impl Diagnosis {
             })),
             "worst": self.worst().map(Severity::as_str),
             "findings": findings.collect::<Vec<_>>(),
-            "nodes": facts.nodes.iter().map(node).collect::<Vec<_>>(),
+            "nodes": facts.nodes.iter().map(|it| node(it, facts.lag(it.id))).collect::<Vec<_>>(),
             "folder": facts.local_disk.as_ref().map(|dir| {
                 json!({"path": dir.path.display().to_string(), "disk": disk(&dir.disk)})
             }),
@@ -87,7 +90,7 @@ impl Diagnosis {
     }
 }
 
-fn row(node: &NodeFacts) -> Vec<String> {
+fn row(node: &NodeFacts, lag: Option<u64>) -> Vec<String> {
     let unknown = || "-".to_owned();
     let disk = node.host_report().and_then(|report| report.disk.as_ref());
     let files = node.stats().map(|stats| match stats.open_files_max {
@@ -97,7 +100,10 @@ fn row(node: &NodeFacts) -> Vec<String> {
     vec![
         node.name.clone(),
         node.address.clone(),
-        node.state().to_owned(),
+        match lag {
+            Some(lag) if node.is_learner => format!("{}, lag {lag}", node.state()),
+            _ => node.state().to_owned(),
+        },
         node.version().map_or_else(unknown, str::to_owned),
         node.rtt_us().map_or_else(unknown, text::latency),
         node.clock.map_or_else(unknown, |clock| {
@@ -122,13 +128,14 @@ fn free_space(disk: &DiskExamination) -> String {
     }
 }
 
-fn node(node: &NodeFacts) -> Value {
+fn node(node: &NodeFacts, lag: Option<u64>) -> Value {
     let report = node.host_report();
     json!({
         "name": node.name,
         "id": node.id,
         "address": node.address,
         "state": node.state(),
+        "lag": lag,
         "version": node.version(),
         "takeover": node.takeover.as_ref().map(Takeover::to_json),
         "round_trip_us": node.rtt_us(),

@@ -27,7 +27,7 @@ pub(super) fn table(
             MemberHealth::of(cluster, status).as_str().to_owned(),
             nodes::role(status).to_owned(),
             if_reachable(status.term.to_string()),
-            if_reachable(status.lag.to_string()),
+            nodes::lag(status).map_or_else(|| "-".into(), |lag| lag.to_string()),
             if_reachable(status.revision.to_string()),
             if_reachable(text::duration(status.uptime_ms)),
             if_reachable(status.version.clone()),

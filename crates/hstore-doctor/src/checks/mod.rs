@@ -3,6 +3,7 @@
 mod backup;
 mod disk_health;
 mod limits;
+mod priority;
 mod resources;
 mod scrub;
 mod security;
@@ -47,6 +48,7 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
     check_alarms(facts, &mut findings);
     check_examined(facts, &mut findings);
     limits::check(facts, &mut findings);
+    priority::check(facts, &mut findings);
     backup::check(facts, &mut findings);
     security::check(facts, &mut findings);
     if let Some(local) = &facts.local_disk {
@@ -200,6 +202,9 @@ fn check_reachability(facts: &Facts, node: &NodeFacts, findings: &mut Vec<Findin
         let message =
             format!("{name} is reachable from its peers but not from this host: {message}");
         findings.push(Note.finding(Code::NotExamined, &[name], message, help));
+    } else if node.is_learner {
+        let message = format!("{message}; it is a learner, so the quorum is unaffected");
+        findings.push(Problem.finding(code, &[name], message, help));
     } else {
         findings.push(Problem.finding(code, &[name], message, help));
     }
@@ -233,7 +238,9 @@ fn check_leader(facts: &Facts, node: &NodeFacts, findings: &mut Vec<Finding>) {
 fn check_partitions(facts: &Facts, findings: &mut Vec<Finding>) {
     for node in &facts.nodes {
         let peers = facts.not_reached_by(node.id);
-        if node.probe != Probe::Responding || peers.is_empty() {
+        let is_reported = |it: &Finding| it.code == Code::NoLeader && it.nodes.contains(&node.name);
+        let is_cut_off_learner = node.is_learner && findings.iter().any(is_reported);
+        if node.probe != Probe::Responding || peers.is_empty() || is_cut_off_learner {
             continue;
         }
         let name = &node.name;
@@ -249,7 +256,12 @@ fn check_partitions(facts: &Facts, findings: &mut Vec<Finding>) {
 /// Reports high round-trip times from this host to `node`, and from `node` to its followers.
 fn check_rtt(facts: &Facts, node: &NodeFacts, findings: &mut Vec<Finding>) {
     let mut check = |name: &str, rtt_us: u64, from: &str| {
-        if rtt_us > ROUND_TRIP_US {
+        // A distant learner delays neither commits nor elections.
+        let is_learner = facts
+            .nodes
+            .iter()
+            .any(|it| it.is_learner && it.name == name);
+        if rtt_us > ROUND_TRIP_US && !is_learner {
             let rtt = text::latency(rtt_us);
             let message = format!("{name} has a round-trip time of {rtt} from {from}");
             let help = "move the nodes closer together, or set the election timeout (--election, or etcd's \

@@ -117,6 +117,53 @@ fn probe_and_local_process_determine_cause_and_fix() {
 }
 
 #[test]
+fn learner_is_reported_once_and_never_as_a_risk_to_the_quorum() {
+    let with_learners = |expected, change: fn(&mut Facts)| {
+        check(expected, |facts| {
+            let view = cluster(&format!("LFF{}", "l".repeat(21)));
+            facts.nodes.extend((4..=24).map(healthy_node));
+            for (node, row) in facts.nodes.iter_mut().zip(&view.members) {
+                node.is_learner = !row.voter;
+                node.view.insert(view.clone()).node_id = node.id;
+            }
+            facts.cluster = Some(view);
+            change(facts);
+        })
+    };
+    with_learners("", |facts| {
+        facts.nodes[3].rtts = vec![Duration::from_millis(150)]
+    });
+    with_learners("problem lag n4", |facts| {
+        facts.view().members[3].lag = 5_000
+    });
+    with_learners("problem no_leader n4", |facts| {
+        facts.view().members[3].leader = 0;
+        for view in facts.nodes.iter_mut().filter_map(|node| node.view.as_mut()) {
+            for row in &mut view.members {
+                row.reachable = (view.node_id == 4) == (nodes::id(row) == 4);
+            }
+        }
+    });
+}
+
+#[test]
+fn priority_of_an_unknown_name_is_a_note() {
+    for (value, expected) in [
+        ("off", ""),
+        ("n1=10,n3=0", ""),
+        ("n1=10,n9=0", "note leader_priority"),
+    ] {
+        check(expected, |facts| {
+            facts.nodes[0].settings.push(hstore_client::v1::Setting {
+                key: "leader-priority".to_owned(),
+                value: value.to_owned(),
+                ..Default::default()
+            });
+        });
+    }
+}
+
+#[test]
 fn node_unreachable_only_from_client_is_a_note() {
     let probe = Probe::Unresolved("no".to_owned());
     check("note not_examined n3", |facts| facts.nodes[2].probe = probe);
@@ -369,12 +416,12 @@ fn hosts_or_seeds_in_another_cluster_are_an_outage() {
 
 #[test]
 fn every_code_is_documented_in_guide() {
-    let guide = include_str!("../../../../docs/guide/doctor.md");
+    let guide = include_str!("../../../../docs/reference/doctor.md");
     for code in Code::ALL {
         let line = format!("| `{}` |", code.as_str());
         assert!(
             guide.contains(&line),
-            "docs/guide/doctor.md has no line {line}"
+            "docs/reference/doctor.md has no line {line}"
         );
     }
 }

@@ -9,7 +9,7 @@ use hstore_term::Table;
 use serde::Serialize;
 
 /// A cluster member, or a stopped node known only from the local registry. The optional fields are
-/// `None` if the node did not respond.
+/// `None` if they are unknown because the node did not respond.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct MemberRow {
     /// The cluster's name.
@@ -49,7 +49,7 @@ impl MemberRow {
             kind: kind(status),
             voter: status.voter,
             term: reachable.then_some(status.term),
-            lag: reachable.then_some(status.lag),
+            lag: hstore_doctor::nodes::lag(status),
             version: reachable.then(|| status.version.clone()),
             uptime_ms: reachable.then_some(status.uptime_ms),
         }
