@@ -96,17 +96,29 @@ impl<'a> Assessment<'a> {
         warnings.push("the history is lost, so watchers must read the keys again".to_owned());
         if !membership.is_voter(own) {
             warnings.push("this node is not a voter, so it may be far behind".to_owned());
+            let text = "voters that are only cut off from here still accept writes; stop them or \
+                        their clients";
+            warnings.push(text.to_owned());
         }
         let running = self.names(Presence::Running);
         let is_up = |node| node == own || self.old.members.get(&node) == Some(&Presence::Running);
         if self.check().is_ok() && !running.is_empty() {
             warnings.push(if is_quorum(membership, is_up) {
                 format!("starting this node restores a quorum with {running}, and loses nothing")
+            } else if let Some(name) = self.newer_member() {
+                format!("{name} has acknowledged writes that this node lacks; recover it instead")
             } else {
                 format!("newer data may be on {running}; stop and compare with --dry-run")
             });
         }
         warnings
+    }
+
+    /// Returns the running member that has applied the most entries beyond the survivor's log.
+    fn newer_member(&self) -> Option<&str> {
+        let (node, applied) = self.old.applied.iter().max_by_key(|(_, index)| **index)?;
+        let member = self.survivor.membership.members.get(node)?;
+        (*applied > self.survivor.last.index).then_some(&*member.name)
     }
 
     fn members(&self) -> impl Iterator<Item = (&str, &str, bool, &'static str)> {

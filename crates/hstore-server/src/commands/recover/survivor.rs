@@ -23,8 +23,8 @@ use super::losses::Losses;
 use super::rebuild::rebuild;
 use super::sources::Sources;
 
-/// The recorded settings that refer to the old cluster's other members.
-const OLD_CLUSTER_SETTINGS: [&str; 3] = ["seeds", "bootstrap-expect", "join-peers"];
+/// The recorded settings that refer to the old cluster's other members, or to a role in it.
+const OLD_CLUSTER_SETTINGS: [&str; 4] = ["seeds", "bootstrap-expect", "join-peers", "replica"];
 
 const DAMAGE_HINT: &str = "nothing was changed; recover another survivor, or restore a backup";
 const DISCARD_HINT: &str =

@@ -8,9 +8,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
-use hstore_core::id::NodeId;
+use hstore_core::id::{LogIndex, NodeId};
 use hstore_core::membership::Membership;
 use hstore_core::trust::TrustDocument;
+use hstore_doctor::nodes;
 use hstore_node::Identity;
 use hstore_runtime::StartRecord;
 use hstore_term::CommandError;
@@ -39,6 +40,8 @@ pub(crate) enum Presence {
 #[derive(Debug)]
 pub(crate) struct OldCluster {
     pub(crate) members: BTreeMap<NodeId, Presence>,
+    /// The applied index of each running node that reported one.
+    pub(crate) applied: BTreeMap<NodeId, LogIndex>,
     /// Whether a running node reports a quorum, possibly of members that the stopped node does not
     /// know.
     pub(crate) reports_quorum: bool,
@@ -86,6 +89,10 @@ impl OldCluster {
         });
         Ok(OldCluster {
             members: members.collect(),
+            applied: found
+                .iter()
+                .flat_map(|found| found.applied.clone())
+                .collect(),
             reports_quorum: found.iter().any(|found| found.reports_quorum),
             successor: found.iter().find_map(|found| found.successor.clone()),
         })
@@ -97,6 +104,7 @@ impl OldCluster {
 struct Found {
     /// The nodes of the cluster that responded.
     nodes: Vec<NodeId>,
+    applied: Vec<(NodeId, LogIndex)>,
     is_unidentified: bool,
     successor: Option<String>,
     reports_quorum: bool,
@@ -119,6 +127,14 @@ async fn probe(security: &Security, own: &Identity, address: &str) -> Found {
                     member.describe().await.ok()
                 };
                 let view = timeout(STEP_TIMEOUT, describe).await.ok().flatten();
+                if let Some(row) = view
+                    .as_ref()
+                    .and_then(|view| nodes::find(view, node.node_id))
+                {
+                    found
+                        .applied
+                        .push((NodeId(node.node_id), LogIndex(row.applied_index)));
+                }
                 found.reports_quorum |= view.is_some_and(|view| view.quorum);
             }
             Ok(node) if node.cluster_id != 0 && node.cluster_name == own.cluster_name => {
