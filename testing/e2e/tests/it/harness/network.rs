@@ -7,6 +7,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use super::{Args, CommandOutput, Process, World, cli_binary, probe, server_binary, until};
 
@@ -16,11 +17,14 @@ const BRIDGE_IP: &str = "10.77.0.254";
 /// A bridge that connects hosts.
 pub(crate) struct Network {
     switch: Host,
+    /// Carries the packets between sites.
+    forwarder: Option<Process>,
 }
 
 /// A machine with its own addresses, host name, home directory and node registry.
 pub(crate) struct Host {
     pub(crate) world: World,
+    pub(crate) name: String,
     pub(crate) ip: Ipv4Addr,
     /// Holds the namespaces. It exits when its stdin closes, even if the test process is killed.
     holder: Process,
@@ -57,7 +61,54 @@ impl Network {
             ));
             host
         });
-        Ok((Network { switch }, hosts))
+        Ok((
+            Network {
+                switch,
+                forwarder: None,
+            },
+            hosts,
+        ))
+    }
+
+    /// Moves each group of hosts to a bridge of its own, `round_trip` away from the others. Open
+    /// connections survive. Fails without Python.
+    pub(crate) fn split_into_sites(
+        &mut self,
+        sites: &[&[&Host]],
+        round_trip: Duration,
+    ) -> anyhow::Result<()> {
+        probe("python3 --version")?;
+        let delay = (round_trip / 2).as_secs_f64().to_string();
+        let mut command = self
+            .switch
+            .command("python3", &["-c", include_str!("delay.py"), &delay]);
+        let mut moves = Vec::new();
+        for (site, hosts) in sites.iter().enumerate() {
+            self.switch.shell(&format!(
+                "ip link add name site{site} up type bridge
+                 ip link add name uplink{site} up master site{site} type veth peer name wan{site}
+                 ip link set wan{site} up"
+            ));
+            command.arg(format!("wan{site}"));
+            let names = hosts.iter().map(|host| &host.name);
+            moves.extend(names.map(|name| format!("link set port-{name} master site{site}")));
+        }
+        let forwarder = self.switch.world.spawn("delay", &mut command);
+        self.forwarder.insert(forwarder).await_output("ready");
+        self.switch
+            .shell(&format!("ip -batch - <<<'{}'", moves.join("\n")));
+        Ok(())
+    }
+
+    /// Silently drops all packets between a site and the others.
+    pub(crate) fn cut_site(&self, site: usize) {
+        self.switch
+            .shell(&format!("ip link set uplink{site} nomaster"));
+    }
+
+    pub(crate) fn restore_site(&self, site: usize) {
+        self.switch
+            .shell(&format!("ip link set uplink{site} master site{site}"));
     }
 
     /// Starts the hosts' name server for the domain `test`, with records given as dnsmasq options.
@@ -125,7 +176,12 @@ impl Host {
         let mut command = world.command("unshare", "--net --mount --uts sh -ec");
         let mut holder = world.spawn("holder", command.arg(script).stdin(Stdio::piped()));
         holder.await_output("ready");
-        Host { world, ip, holder }
+        Host {
+            world,
+            name: name.to_owned(),
+            ip,
+            holder,
+        }
     }
 
     /// Creates a command that runs on this host, in its home directory.
