@@ -26,7 +26,7 @@ RUN mkdir /out /volume && mkdir -m 1777 /out/tmp \
     && for name in $(busybox --list | grep -vx busybox); do ln -s busybox "/out/bin/$name"; done \
     && printf 'root:x:0:0::/:/bin/sh\nhstore:x:10001:10001::/tmp:/bin/sh\n' >/out/etc/passwd \
     && printf 'root:x:0:\nhstore:x:10001:\n' >/out/etc/group \
-    && mkdir -m 700 /volume/hstore && mkdir -p /out/var/lib
+    && mkdir -m 770 /volume/hstore && mkdir -p /out/var/lib
 COPY LICENSE packaging/glibc.txt /out/usr/share/doc/hstore/
 
 FROM scratch AS base
@@ -43,7 +43,8 @@ RUN ln -s hstore-server /usr/local/bin/etcd
 CMD ["/usr/local/bin/etcd"]
 
 FROM base AS hstore
-COPY --from=system --chown=10001:10001 /volume/ /var/lib/
+# A UID that the platform assigns has group 0.
+COPY --from=system --chown=10001:0 /volume/ /var/lib/
 USER 10001
 WORKDIR /var/lib/hstore
 VOLUME /var/lib/hstore

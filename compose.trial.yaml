@@ -10,7 +10,7 @@ name: hstore-trial
 x-node: &node
   build: .
   command: >-
-    start --insecure --no-mdns --listen 0.0.0.0:2379 --peer-listen 0.0.0.0:2380
+    start --insecure --no-mdns --listen *:2379 --peer-listen *:2380
     --cluster trial --bootstrap-expect 3 --seeds n1:2379,n2:2379,n3:2379
   # Makes `up --wait` last until the cluster accepts writes.
   healthcheck:

@@ -18,8 +18,8 @@ x-node: &node
 
 x-settings: &settings
   HSTORE_CLUSTER: compose
-  HSTORE_LISTEN: 0.0.0.0:2379
-  HSTORE_PEER_LISTEN: 0.0.0.0:2380
+  HSTORE_LISTEN: "*:2379"
+  HSTORE_PEER_LISTEN: "*:2380"
   HSTORE_SECRET_FILE: /run/secrets/cluster
   HSTORE_NO_MDNS: "true"
 

@@ -6,11 +6,14 @@
 up() { docker-compose up --no-build --pull never --wait --wait-timeout 300; }
 on() { docker-compose exec -T "$@"; }
 offline() { docker-compose run --rm -T --pull never "$@"; }
+accepts_ipv6() { for port in 2379 2380; do on n1 nc ::1 $port -e true; done; }
 
 step 'images'
 build_images
 podman tag hstore:local hstore{,-trial}-n{1,2,3}
 podman run --rm --entrypoint grep hstore:local -q CERTIFICATE /etc/ssl/certs/ca-certificates.crt
+# Unlike Docker, podman would give a volume to the container's user.
+podman run --rm --user 12345 --passwd=false --image-volume ignore --entrypoint sh hstore:local -ec 'hstore-server start --detach; hstore-cli set foo bar'
 export DOCKER_HOST=unix:///run/podman.sock COMPOSE_PROGRESS=quiet
 daemon podman system service --time 0 $DOCKER_HOST
 # Podman leaves the scheduling of health checks to systemd.
@@ -22,6 +25,7 @@ cp "$SOURCE"/compose*.yaml .
 step 'the trial needs no preparation'
 export COMPOSE_FILE=compose.trial.yaml
 up
+accepts_ipv6
 curl -fsS -X PUT -d '{"foo":"bar"}' localhost:8080/api/test
 prints 'foo.*bar' curl -fsS localhost:8080/api/test
 [ "$(podman port --all | awk '/->/ {print $NF}')" = 127.0.0.1:8080 ]
@@ -32,6 +36,7 @@ unset COMPOSE_FILE
 mkdir -m 700 secrets && openssl rand -hex 32 >secrets/cluster && chmod 644 secrets/cluster
 up
 eventually has_voters 3 on n1
+accepts_ipv6
 on n1 hstore-cli set foo bar
 on n1 hstore-server credentials app --role root --dir /tmp/app
 docker-compose cp n1:/tmp/app .

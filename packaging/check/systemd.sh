@@ -60,6 +60,7 @@ done
 on_all systemctl enable --now --no-block hstore
 eventually has_voters 3 on 1
 on 1 hstore-cli set foo bar
+on 1 'bash -c ": </dev/tcp/::1/2379 </dev/tcp/::1/2380"'
 
 step 'rolling restart, kill and a wiped node'
 on 1 systemd-run --pipe -p EnvironmentFile=/etc/hstore/hstore.env hstore-server config check --data /var/lib/hstore/data
