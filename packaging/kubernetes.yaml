@@ -57,24 +57,30 @@ spec:
     matchLabels: {app.kubernetes.io/name: hstore}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: hstore}
+      labels:
+        app.kubernetes.io/name: hstore
     spec:
       automountServiceAccountToken: false
       # Kubernetes would otherwise set HSTORE_PORT and similar variables for the Service.
       enableServiceLinks: false
       securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        # `Always` would make the private keys group-readable at every mount.
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app.kubernetes.io/name: hstore}}}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {matchLabels: {app.kubernetes.io/name: hstore}}
       initContainers:
         - name: prepare
           image: hstore:local
@@ -89,14 +95,14 @@ spec:
             - {name: cluster, mountPath: /etc/cluster, readOnly: true}
             - {name: tmp, mountPath: /tmp}
           env:
-            - name: HSTORE_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {name: POD_COUNT_FILE, value: /etc/cluster/replicas}
+            - {name: HSTORE_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
           command:
             - sh
             - -c
             - |
               #!/bin/sh
-              # Runs once in each new pod, before the node starts.
+              # Runs once in each new pod, before the node starts. $1 is the name of the voters' StatefulSet.
               set -eu
               trap 'exit 1' TERM
               pause() {
@@ -104,11 +110,12 @@ spec:
                 reason=$1
                 sleep 1
               }
+              pod=$(hostname)
               while :; do
                 if [ -e /etc/cluster/maintenance ]; then
-                  pause "to end the maintenance, delete the ConfigMap ${HSTORE_NAME%-*}-maintenance"
-                elif [ -e /etc/cluster/managed ] && [ "${HSTORE_NAME##*-}" -ge "$(cat /etc/cluster/replicas)" ]; then
-                  pause "the disruption budget does not cover this pod; scale with helm upgrade --set replicas=N"
+                  pause "to end the maintenance, delete the ConfigMap $1-maintenance"
+                elif [ -e /etc/cluster/managed ] && ! [ "${pod##*-}" -lt "$(cat "$POD_COUNT_FILE")" ]; then
+                  pause "the release does not include this pod; scale with helm upgrade --set replicas=N or readReplicas.count=N"
                 else
                   break
                 fi
@@ -119,6 +126,8 @@ spec:
                 rm -rf removed
                 mv data removed
               fi
+            - prepare
+            - hstore
       containers:
         - name: hstore
           image: hstore:local
@@ -133,28 +142,24 @@ spec:
             - {name: cluster, mountPath: /etc/cluster, readOnly: true}
             - {name: tmp, mountPath: /tmp}
           env:
-            - name: HSTORE_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: NAMESPACE
-              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            - {name: DOMAIN, value: hstore-peers.$(NAMESPACE).svc}
-            - {name: HSTORE_ADVERTISE, value: $(HSTORE_NAME).$(DOMAIN)}
-            # The names of the client Service, which the certificates must cover.
-            - name: HSTORE_ALLOWED_HOSTS
-              value: hstore,hstore.$(NAMESPACE),hstore.$(NAMESPACE).svc,hstore.$(NAMESPACE).svc.cluster.local
-            - {name: HSTORE_LISTEN, value: "0.0.0.0:2379"}
-            - {name: HSTORE_PEER_LISTEN, value: "0.0.0.0:2380"}
-            - {name: HSTORE_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381"}
+            - {name: POD_COUNT_FILE, value: /etc/cluster/replicas}
+            - {name: HSTORE_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: HSTORE_ADVERTISE, value: $(HSTORE_NAME).hstore-peers.$(NAMESPACE).svc}
+            - {name: HSTORE_ALLOWED_HOSTS, value: "hstore,hstore.$(NAMESPACE),hstore.$(NAMESPACE).svc,hstore.$(NAMESPACE).svc.cluster.local"}
+            - {name: HSTORE_LISTEN, value: "*:2379"}
+            - {name: HSTORE_PEER_LISTEN, value: "*:2380"}
+            - {name: HSTORE_LISTEN_METRICS_URLS, value: "http://*:2381"}
             - {name: HSTORE_SECRET_FILE, value: /etc/hstore/secret}
             - {name: HSTORE_NO_MDNS, value: "true"}
-          # The seeds name every member, so that empty pods found no cluster while one has data.
+          # The seeds name every voter, so that empty pods found no cluster while one has data.
           command:
             - sh
             - -ec
             - |
               count=$(cat /etc/cluster/replicas)
-              seeds=$(seq 0 $((count - 1)) | sed "s/.*/hstore-&.$DOMAIN:2379/" | xargs | tr ' ' ,)
-              exec hstore-server start --bootstrap-expect "$count" --seeds "$seeds"
+              seeds=$(seq 0 $((count - 1)) | sed "s/.*/hstore-&.hstore-peers.$NAMESPACE.svc:2379/" | xargs | tr ' ' ,)
+              exec hstore-server start --bootstrap-expect "${HSTORE_BOOTSTRAP_EXPECT:-$count}" --seeds "${HSTORE_SEEDS:-$seeds}"
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}

@@ -36,3 +36,21 @@ tests:
       - eval_time: 3h
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="HstoreClusterDown"}', value: 1}]
+  # A replica that is cut off remembers five voters. The only voter disappears after an hour.
+  - interval: 1m
+    input_series:
+      - {series: 'hstore_info{instance="voter"}', values: 1x60}
+      - {series: 'hstore_has_quorum{instance="voter"}', values: 1x60}
+      - {series: 'hstore_voters{instance="voter"}', values: 1x60}
+      - {series: 'etcd_server_is_learner{instance="voter"}', values: 0x60}
+      - {series: 'hstore_info{instance="replica"}', values: 1x120}
+      - {series: 'hstore_has_quorum{instance="replica"}', values: 0x120}
+      - {series: 'hstore_voters{instance="replica"}', values: 5x120}
+      - {series: 'etcd_server_is_learner{instance="replica"}', values: 1x120}
+    promql_expr_test:
+      - {eval_time: 1h, expr: ALERTS, exp_samples: []}
+      - eval_time: 2h
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="HstoreClusterDown"}', value: 1}
+          - {labels: '{alertname="HstoreNoQuorum"}', value: 1}

@@ -1,14 +1,36 @@
 # shellcheck shell=bash
 # Starts a one-node Kubernetes. Its store is kubeadm's static pod with hstore's etcd image. The other
 # components are plain processes, so that no image is pulled.
-address=10.0.0.1 config=/etc/kubernetes
+# The argument is the cluster's only address family.
+case $1 in
+  ipv4) address=10.0.0.1 prefix=24 pods=10.1.0.0/24 services=10.96.0.0/12 loopback=127.0.0.1 ;;
+  ipv6) address=fd00::1 prefix=64 pods=fd01::/64 services=fd02::/112 loopback='[::1]' ;;
+esac
+config=/etc/kubernetes
 export KUBECONFIG=$config/super-admin.conf
 
 phase() { kubeadm init phase "$@" --config kubeadm.yaml; }
 
+on() { kubectl exec "hstore-$1" -c hstore -- "${@:2}"; }
+offline() { kubectl exec "hstore-$1" -c prepare -- "${@:2}"; }
+upgrade() { helm upgrade hstore "$SOURCE/packaging/helm" --reuse-values --force-conflicts --set "$1"; }
+status() { kubectl get "$1" hstore -o "jsonpath=$2"; }
+pause_new_pods() { kubectl create configmap hstore-maintenance --from-literal maintenance=on; }
+resume() { kubectl delete configmap hstore-maintenance; }
+
+evict() {
+  echo '{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "'"$1"'"}}' \
+    | kubectl create --raw "/api/v1/namespaces/default/pods/$1/eviction" -f -
+}
+
+await_pods() { eventually prints "^$1/$1$" status statefulset '{.status.readyReplicas}/{.status.replicas}'; }
+
+build_images
+trap 'kubectl get pods,events -A &>/var/log/objects.log' EXIT
+sysctl net.ipv6.conf.default.accept_dad=0
 ip link add node up type bridge
-ip address add $address/24 dev node
-ip route add 10.96.0.0/12 dev node
+ip address add "$address/$prefix" dev node
+ip route add "$services" dev node
 # The kubelet requires these machine-wide settings, so it sees private files in their place.
 for setting in vm/{overcommit_memory=1,panic_on_oom=0} kernel/{panic=10,panic_on_oops=1}; do
   echo "${setting#*=}" >"/run/${setting#*/}"
@@ -18,7 +40,7 @@ done
 mkdir -p pause /etc/cni/net.d
 cat >/etc/cni/net.d/pods.conflist <<EOF
 {"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "bridge", "isDefaultGateway": true,
-  "hairpinMode": true, "ipam": {"type": "host-local", "subnet": "10.1.0.0/24"}}]}
+  "hairpinMode": true, "ipam": {"type": "host-local", "subnet": "$pods"}}]}
 EOF
 cat >containerd.toml <<EOF
 version = 2
@@ -39,11 +61,12 @@ ctr --namespace k8s.io images import images.tar
 cat >kubeadm.yaml <<EOF
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: InitConfiguration
-localAPIEndpoint: {advertiseAddress: $address}
+localAPIEndpoint: {advertiseAddress: "$address"}
 ---
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 kubernetesVersion: $(kubeadm version -o short)
+networking: {serviceSubnet: "$services"}
 controllerManager: {extraArgs: [{name: flex-volume-plugin-dir, value: /var/lib/volume-plugins}]}
 etcd: {local: {imageRepository: localhost, imageTag: local}}
 EOF
@@ -57,7 +80,7 @@ failSwapOn: false
 oomScoreAdj: 0
 maxOpenFiles: $(ulimit -Hn)
 syncFrequency: 10s
-clusterDNS: [$address]
+clusterDNS: ["$address"]
 clusterDomain: cluster.local
 evictionHard: {nodefs.available: 1%}
 imageGCHighThresholdPercent: 100
@@ -66,8 +89,8 @@ EOF
 for name in certs kubeconfig control-plane; do phase $name all; done
 mv $config/manifests/kube-* .
 phase etcd local
-daemon kubelet --config kubelet.yaml --kubeconfig $config/kubelet.conf --node-ip $address
-eventually curl -fsS localhost:2381/readyz
+daemon kubelet --config kubelet.yaml --kubeconfig $config/kubelet.conf --node-ip "$address"
+eventually curl -fsS "$loopback:2381/readyz"
 
 for name in kube-{apiserver,controller-manager,scheduler}; do
   mapfile -t flags < <(sed -n 's/leader-elect=true/leader-elect=false/; s/^ *- --/--/p' "$name.yaml")
@@ -78,7 +101,7 @@ kubectl create clusterrolebinding admins --clusterrole cluster-admin --group kub
   --user kube-apiserver-kubelet-client
 daemon kube-proxy --kubeconfig $KUBECONFIG --oom-score-adj=0 \
   --conntrack-{max-per-core,tcp-timeout-established,tcp-timeout-close-wait}=0
-printf '. {\nbind %s\nkubernetes cluster.local {\nkubeconfig %s\n}\n}\n' $address $KUBECONFIG >Corefile
+printf '. {\nbind %s\nkubernetes cluster.local {\nkubeconfig %s\n}\n}\n' "$address" $KUBECONFIG >Corefile
 daemon coredns
 
 for n in {1..16}; do

@@ -3,21 +3,6 @@
 # shellcheck source=/dev/null
 . "${0%/*}/common.sh" || exit
 
-chart=$SOURCE/packaging/helm
-on() { kubectl exec "hstore-$1" -c hstore -- "${@:2}"; }
-offline() { kubectl exec "hstore-$1" -c prepare -- "${@:2}"; }
-upgrade() { helm upgrade hstore "$chart" --reuse-values --force-conflicts --set "$1"; }
-status() { kubectl get "$1" hstore -o "jsonpath=$2"; }
-pause_new_pods() { kubectl create configmap hstore-maintenance --from-literal maintenance=on; }
-resume() { kubectl delete configmap hstore-maintenance; }
-
-evict() {
-  echo '{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "'"$1"'"}}' \
-    | kubectl create --raw "/api/v1/namespaces/default/pods/$1/eviction" -f -
-}
-
-await_pods() { eventually prints "^$1/$1$" status statefulset '{.status.readyReplicas}/{.status.replicas}'; }
-
 expect_cluster() {
   eventually has_voters "$1" on $(($1 - 1))
   await_pods "$1"
@@ -40,25 +25,17 @@ keep_writing() {
   done
 }
 
-step 'the chart validates its values, and kubernetes.yaml matches it'
-helm lint --strict "$chart" --set monitoring.operator=true,monitoring.dashboard=true,antiAffinity.required=true
-for value in replicas=0 replicas=4 replica=3; do refuses replica helm template "$chart" --set $value; done
-refuses hosts helm template "$chart" --set 'hosts={*.test}'
-prints 'storageClassName: ""' helm template "$chart" --set enabled=true,hosts=null,persistence.storageClass=- >/dev/null
-"$SOURCE/packaging/render-manifest" | diff - "$SOURCE/packaging/kubernetes.yaml"
-
 step "kubeadm's unchanged static pod"
-build_images
-trap 'kubectl get pods,events -A &>/var/log/objects.log' EXIT
 # shellcheck source=/dev/null
-. "${0%/*}/control-plane.sh"
+. "${0%/*}/control-plane.sh" ipv4
 pki=/etc/kubernetes/pki/etcd
 tls=(--cacert "$pki/ca.crt" --cert "$pki/healthcheck-client.crt" --key "$pki/healthcheck-client.key")
 etcdctl --endpoints https://127.0.0.1:2379 "${tls[@]}" snapshot save etcd.db
 eventually kubectl -n kube-system exec etcd-sandbox -- hstore-cli -h 127.0.0.1 "${tls[@]}" status
 
-step 'install, and connect through the Service'
-helm install hstore "$chart" --set image=localhost/hstore:local,monitoring.dashboard=true,resources.requests.cpu=200m
+step 'install the first released chart, and connect through the Service'
+git -c safe.directory="$SOURCE" -C "$SOURCE" archive --prefix released/ c0fab928:packaging/helm | tar -x
+helm install hstore ./released --set image=localhost/hstore:local,monitoring.dashboard=true,resources.requests.cpu=200m
 await_pods 3
 on 0 hstore-server credentials app --role root --dir /tmp/app
 mkdir -m 700 app && kubectl cp -c hstore hstore-0:/tmp/app app
@@ -67,7 +44,7 @@ eventually on 0 hstore-cli -h hstore.default.svc --cacert /tmp/app/ca.pem --cert
 on 0 hstore-cli snapshot save /tmp/saved.snap
 kubectl cp -c hstore hstore-0:/tmp/saved.snap saved.snap
 
-step 'a rolling upgrade keeps the secret and fails no write, and a lost volume is replaced'
+step 'a rolling upgrade to this chart keeps the secret and fails no write, and a lost volume is replaced'
 secret=$(status secret '{.data}')
 keep_writing &>/var/log/writes.log &
 upgrade 'env[0].name=HSTORE_QUOTA_BYTES,env[0].value=4GiB'
@@ -76,6 +53,7 @@ touch stop
 wait $!
 awk '/ status / { all++; failed += $NF != 200 } END { print failed, "of", all, "writes failed"; exit failed || all < 50 }' /var/log/writes.log
 [ "$(status secret '{.data}')" = "$secret" ]
+prints '^10001$' status statefulset '{..fsGroup}'
 kubectl delete pvc/data-hstore-0 pod/hstore-0
 expect_cluster 3
 
@@ -146,8 +124,9 @@ resume
 expect_cluster 3
 
 step 'uninstalling keeps the data, and kubernetes.yaml runs on it'
-helm uninstall hstore --cascade foreground --wait
-refuses 'a cluster of 3' helm install hstore "$chart" --set replicas=1
+helm uninstall hstore --cascade foreground
+kubectl wait --for delete --timeout 5m statefulset/hstore service/hstore{,-peers} pdb/hstore secret/hstore
+refuses 'a cluster of 3' helm install hstore "$SOURCE/packaging/helm" --set replicas=1
 kubectl create secret generic hstore --from-literal=secret="$(openssl rand -hex 32)"
 sed 's|image: |&localhost/|' "$SOURCE/packaging/kubernetes.yaml" | kubectl apply -f -
 expect_cluster 3

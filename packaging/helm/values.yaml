@@ -2,22 +2,45 @@
 
 # Build the Dockerfile, push the image to your registry and name it here.
 image: hstore:local
+# Always, IfNotPresent or Never. Empty is Kubernetes' default for the tag.
+imagePullPolicy: ""
 imagePullSecrets: []
 
-# The number of voters: 1, 3, 5, 7 or 9.
+# The number of voters: 1, 3, 5, 7 or 9. The disruption budget allows one eviction while all are ready,
+# which interrupts a cluster of one.
 replicas: 3
+
+# Members that serve clients but do not vote. Their StatefulSet, Service and disruption budget are
+# named NAME-read. They share the voters' values, unless you replace `resources`, `nodeSelector`,
+# `tolerations`, `serviceType` or `hosts` here. Scaling down or uninstalling deletes their volumes.
+# Before a rollback to a chart without this value, set the count to 0.
+readReplicas:
+  count: 0
+
 # Whether only `helm upgrade` changes the number of members. Turn this off if you apply the output of
 # `helm template`, and then remove members yourself before you scale down.
+# - A job checks the quorum before each upgrade or rollback, and another removes surplus members. If
+#   the first pod or the quorum is down, a rollback to the same size needs `--no-hooks`.
+# - The second job mounts the first pod's volume on that pod's machine. Under SELinux both need the same
+#   level, which `podSecurityContext.seLinuxOptions` can set.
+# - If an upgrade fails after that job, run `helm rollback`. The removed members rejoin within ten
+#   minutes, or at once if you delete their pods.
+# - After `kubectl scale`, additional pods wait and missing voters block evictions. Helm 4 then needs
+#   `--force-conflicts` to change the size.
+# - The ConfigMap NAME-size outlasts `helm uninstall`, so that a smaller installation is refused.
 managedScaling: true
 
-# A Secret whose key `secret` admits nodes to the cluster. By default, the chart generates one.
+# A Secret whose key `secret` admits nodes to the cluster, and so grants full access. By default, the
+# chart generates one. Change the secret and the size in separate upgrades.
 existingSecret: ""
-# More names for the nodes' certificates, such as a load balancer's. Wildcards are not supported.
+# More names for the nodes' certificates, such as a load balancer's. Wildcards are not supported. The nodes
+# issue and renew these from their own CA; the chart has no values for other certificates.
 hosts: []
 clusterDomain: cluster.local
 serviceType: ClusterIP
 
 # Kubernetes does not allow changing these later. An empty class is the cluster's default, and "-" is none.
+# A pod that returns to a removed voter's volume moves the files to removed/, replacing earlier ones.
 persistence:
   size: 10Gi
   storageClass: ""
@@ -31,16 +54,33 @@ resources:
 antiAffinity:
   topologyKey: kubernetes.io/hostname
   required: false
+# The pods prefer an even spread over the values of this node label. If `required`, they insist on it,
+# and avoid machines without the label. Voters and read replicas are placed independently.
+zoneSpread:
+  topologyKey: topology.kubernetes.io/zone
+  required: false
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podAnnotations: {}
+# For all pods, including the jobs'. The label app.kubernetes.io/name is reserved.
+podLabels: {}
 
-# Additions to the pods, for HSTORE_* settings, S3 credentials or a backup directory.
+# The pods meet the `restricted` security profile, and use 10001 as runAsUser, runAsGroup and fsGroup.
+# Turn this on to omit the three where the platform assigns them, as OpenShift does.
+assignedUser: false
+# Adds or replaces fields of the pods' security context. Choose the user before installing, because it
+# owns the files.
+podSecurityContext: {}
+
+# Additions to the pods, for HSTORE_* settings, S3 credentials or a backup directory. A variable
+# replaces the chart's variable of the same name. The probes and jobs rely on the chart's ports, and
+# scaling down on its HSTORE_NAME and HSTORE_ADVERTISE.
 env: []
 volumes: []
 volumeMounts: []
 
+# Port 2381 of each pod serves /metrics and the probes, without TLS or authentication.
 monitoring:
   # Creates a PodMonitor and a PrometheusRule, with `labels`, for the Prometheus Operator.
   operator: false

@@ -9,13 +9,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has no quorum. Start the members that are down, or restore their links."
       - alert: HstoreClusterDown
-        expr: count by (job) (max_over_time(hstore_info[6h])) unless count by (job) (hstore_info)
+        expr: count by (job) (max_over_time(hstore_info[6h])) unless count by (job) (hstore_info unless on (job, instance) etcd_server_is_learner == 1)
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "No member of {{ $labels.job }} responds. Check their logs."
+          summary: "No voter of {{ $labels.job }} responds. Check their logs."
       - alert: HstoreVoterMissing
-        expr: max by (job) (hstore_voters) > sum by (job) (hstore_has_quorum * (1 - etcd_server_is_learner))
+        expr: max by (job) (hstore_voters unless etcd_server_is_learner == 1) > sum by (job) (hstore_has_quorum * (1 - etcd_server_is_learner))
         for: 5m
         labels: {severity: warning}
         annotations:

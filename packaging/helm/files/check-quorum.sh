@@ -16,8 +16,12 @@ may_stop() {
 
 ready=0 voters=9 ordinal=0 last=0 down='' skipped=''
 while [ "$ordinal" -lt "$voters" ]; do
-  if fetch "$ordinal" readyz >/dev/null && metrics=$(fetch "$ordinal" metrics); then
-    voters=$(echo "$metrics" | sed -n 's/^hstore_voters //p')
+  if fetch "$ordinal" readyz >/dev/null; then
+    voters=$(fetch "$ordinal" metrics | sed -n 's/^hstore_voters //p')
+    [ "$voters" -ge 1 ] 2>/dev/null || {
+      echo "error: cannot parse hstore_voters in the metrics of $NAME-$ordinal; check the quorum yourself, and add --no-hooks"
+      exit 1
+    }
     ready=$((ready + 1)) last=$ordinal skipped=$down
   else
     down=$NAME-$ordinal

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs once in each new pod, before the node starts.
+# Runs once in each new pod, before the node starts. $1 is the name of the voters' StatefulSet.
 set -eu
 trap 'exit 1' TERM
 
@@ -9,11 +9,12 @@ pause() {
   sleep 1
 }
 
+pod=$(hostname)
 while :; do
   if [ -e /etc/cluster/maintenance ]; then
-    pause "to end the maintenance, delete the ConfigMap ${HSTORE_NAME%-*}-maintenance"
-  elif [ -e /etc/cluster/managed ] && [ "${HSTORE_NAME##*-}" -ge "$(cat /etc/cluster/replicas)" ]; then
-    pause "the disruption budget does not cover this pod; scale with helm upgrade --set replicas=N"
+    pause "to end the maintenance, delete the ConfigMap $1-maintenance"
+  elif [ -e /etc/cluster/managed ] && ! [ "${pod##*-}" -lt "$(cat "$POD_COUNT_FILE")" ]; then
+    pause "the release does not include this pod; scale with helm upgrade --set replicas=N or readReplicas.count=N"
   else
     break
   fi

@@ -1,12 +1,25 @@
 #!/bin/sh
-# Removes the members from ordinal $REPLICAS on, while their pods still run.
+# Removes the voters from ordinal $REPLICAS on and the read replicas from $READ_REPLICAS on, while
+# their pods still run.
 set -eu
 export HSTORE_HOST="https://$NAME-0.$DOMAIN:2379"
 export HSTORE_CACERT=/tls/ca.pem HSTORE_CERT=/tls/admin.pem HSTORE_KEY=/tls/admin.pem
 
 members=$(hstore-cli member list --output json)
-ordinals=$(echo "$members" | grep -o "[0-9]*\.$DOMAIN:" | cut -d. -f1 | sort -nru)
-for surplus in $ordinals; do
+
+# ordinals STATEFULSET DOMAIN: prints the ordinals of its members, highest first.
+ordinals() {
+  echo "$members" | tr , '\n' | sed -n "s/.*\"client_address\": *\"$1-\([0-9]\+\)\.$2:2379\".*/\1/p" | sort -nru
+}
+
+# The image has no JSON parser. The node that responded is a member, so the pattern must find it.
+ordinals "$NAME" "$DOMAIN" | grep -qx 0 || {
+  echo "error: cannot parse the address of $NAME-0 in the member list; remove the surplus members yourself, and add --no-hooks"
+  echo "$members"
+  exit 1
+}
+
+for surplus in $(ordinals "$NAME" "$DOMAIN"); do
   [ "$surplus" -ge "$REPLICAS" ] || break
   for kept in $(seq 0 $((REPLICAS - 1))); do
     timeout 10 wget -qO/dev/null "http://$NAME-$kept.$DOMAIN:2381/readyz" || {
@@ -15,4 +28,8 @@ for surplus in $ordinals; do
     }
   done
   hstore-server remove --yes --host "$HSTORE_HOST" "$NAME-$surplus.$DOMAIN:2379"
+done
+for surplus in $(ordinals "$NAME-read" "$READ_DOMAIN"); do
+  [ "$surplus" -ge "$READ_REPLICAS" ] || break
+  hstore-server remove --yes --host "$HSTORE_HOST" "$NAME-read-$surplus.$READ_DOMAIN:2379"
 done

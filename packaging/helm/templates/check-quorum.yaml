@@ -13,6 +13,7 @@ spec:
   activeDeadlineSeconds: 240
   ttlSecondsAfterFinished: 600
   template:
+    metadata: {labels: {{ default dict .Values.podLabels | toJson }}}
     spec:
       {{- include "hstore.pod" . | nindent 6 }}
       restartPolicy: Never

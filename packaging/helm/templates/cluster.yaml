@@ -1,10 +1,12 @@
 {{- $name := include "hstore.name" . }}
-{{- $labels := include "hstore.labels" . -}}
+{{- range include "hstore.groups" . | fromYamlArray }}
+{{- $labels := include "hstore.labels" . }}
+---
 # Gives each pod a stable host name.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $name }}-peers
+  name: {{ .name }}-peers
 spec:
   clusterIP: None
   # A node becomes ready only after it has reached its peers.
@@ -19,7 +21,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $name }}
+  name: {{ .name }}
 spec:
   type: {{ .Values.serviceType }}
   selector: {{ $labels }}
@@ -29,9 +31,12 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ $name }}
+  name: {{ .name }}
 spec:
-  {{- if .Values.managedScaling }}
+  {{- if not .isVoter }}
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  {{- else if .Values.managedScaling }}
   # Unlike maxUnavailable, this still counts the members whose pods `kubectl scale` has deleted.
   minAvailable: {{ sub .Values.replicas 1 }}
   {{- else }}
@@ -39,6 +44,7 @@ spec:
   {{- end }}
   selector:
     matchLabels: {{ $labels }}
+{{- end }}
 ---
 # The size is not in the pod template, so that scaling restarts no pod.
 apiVersion: v1
@@ -52,6 +58,7 @@ metadata:
 data:
   replicas: {{ quote .Values.replicas }}
   {{- if .Values.managedScaling }}
+  readReplicas: {{ include "hstore.readReplicas" . | quote }}
   managed: "true"
   {{- end }}
 {{- if not .Values.existingSecret }}

@@ -7,7 +7,7 @@ metadata:
   labels: {{ toJson .Values.monitoring.labels }}
 spec:
   selector:
-    matchLabels: {{ include "hstore.labels" . }}
+    matchExpressions: [{key: app.kubernetes.io/name, operator: In, values: [{{ $name }}, {{ $name }}-read]}]
   podMetricsEndpoints:
     - port: metrics
       # A pod's address changes at every restart.

@@ -1,8 +1,11 @@
 {{- if .Values.managedScaling }}
 {{- $name := include "hstore.name" . }}
-{{- $size := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-size") | dig "data" "replicas" "0" -}}
-{{- if and .Release.IsInstall (gt (int $size) (int .Values.replicas)) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name)) }}
-{{- fail (printf "the retained volumes hold a cluster of %s; install with --set replicas=%s, and then scale down" $size $size) }}
+{{- $size := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-size") }}
+{{- $voters := dig "data" "replicas" "0" $size | int }}
+{{- $read := dig "data" "readReplicas" "0" $size | int }}
+{{- $shrinks := or (gt $voters (int .Values.replicas)) (gt $read (include "hstore.readReplicas" . | int)) }}
+{{- if and .Release.IsInstall $shrinks (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name)) }}
+{{- fail (printf "the retained volumes hold a cluster of %d; install with --set replicas=%d,readReplicas.count=%d, and then scale down" (add $voters $read) $voters $read) }}
 {{- end -}}
 apiVersion: batch/v1
 kind: Job
@@ -10,7 +13,7 @@ metadata:
   name: {{ $name }}-scale-down
   annotations:
     # Other upgrades must work without a quorum. A rollback is not rendered again, so it always checks.
-    helm.sh/hook: pre-rollback{{ if gt (int $size) (int .Values.replicas) }},pre-upgrade{{ end }}
+    helm.sh/hook: pre-rollback{{ if $shrinks }},pre-upgrade{{ end }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 0
@@ -19,6 +22,7 @@ spec:
   # A failed job would keep the volume from being deleted.
   ttlSecondsAfterFinished: 600
   template:
+    metadata: {labels: {{ default dict .Values.podLabels | toJson }}}
     spec:
       {{- include "hstore.pod" . | nindent 6 }}
       restartPolicy: Never

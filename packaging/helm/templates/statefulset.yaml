@@ -1,19 +1,25 @@
 {{- $name := include "hstore.name" . }}
-{{- $labels := include "hstore.labels" . -}}
+{{- range include "hstore.groups" . | fromYamlArray }}
+{{- $labels := include "hstore.labels" . }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
+  name: {{ .name }}
 spec:
-  serviceName: {{ $name }}-peers
-  replicas: {{ .Values.replicas }}
+  serviceName: {{ .name }}-peers
+  replicas: {{ .count }}
   # The first pod cannot become ready alone.
   podManagementPolicy: Parallel
+  {{- if not .isVoter }}
+  # A removed replica can only return empty, and its volume holds secrets.
+  persistentVolumeClaimRetentionPolicy: {whenScaled: Delete, whenDeleted: Delete}
+  {{- end }}
   selector:
     matchLabels: {{ $labels }}
   template:
     metadata:
-      labels: {{ $labels }}
+      labels: {{- merge (fromYaml $labels) (default dict .Values.podLabels) | toYaml | nindent 8 }}
       {{- with .Values.podAnnotations }}
       annotations: {{ toJson . }}
       {{- end }}
@@ -29,30 +35,25 @@ spec:
             - weight: 100
               podAffinityTerm: {{ $term }}
           {{- end }}
+      topologySpreadConstraints:
+        - topologyKey: {{ (.Values.zoneSpread).topologyKey | default "topology.kubernetes.io/zone" }}
+          maxSkew: 1
+          whenUnsatisfiable: {{ if (.Values.zoneSpread).required }}DoNotSchedule{{ else }}ScheduleAnyway{{ end }}
+          labelSelector: {matchLabels: {{ $labels }}}
       initContainers:
         - name: prepare
           {{- include "hstore.node" . | nindent 10 }}
           command:
             - sh
             - -c
-            - | {{- .Files.Get "files/prepare.sh" | trim | replace "\n\n" "\n" | nindent 14 }}
+            - | {{- $.Files.Get "files/prepare.sh" | trim | replace "\n\n" "\n" | nindent 14 }}
+            - prepare
+            - {{ $name }}
       containers:
         - name: hstore
           {{- include "hstore.node" . | nindent 10 }}
-            - name: NAMESPACE
-              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            - {name: DOMAIN, value: {{ $name }}-peers.$(NAMESPACE).svc}
-            - {name: HSTORE_ADVERTISE, value: $(HSTORE_NAME).$(DOMAIN)}
-            # The names of the client Service, which the certificates must cover.
-            - name: HSTORE_ALLOWED_HOSTS
-              {{- $service := print $name ".$(NAMESPACE)" }}
-              value: {{ $name }},{{ $service }},{{ $service }}.svc,{{ $service }}.svc.{{ prepend (default list .Values.hosts) .Values.clusterDomain | join "," }}
-            - {name: HSTORE_LISTEN, value: "0.0.0.0:2379"}
-            - {name: HSTORE_PEER_LISTEN, value: "0.0.0.0:2380"}
-            - {name: HSTORE_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381"}
-            - {name: HSTORE_SECRET_FILE, value: /etc/hstore/secret}
-            - {name: HSTORE_NO_MDNS, value: "true"}
-          # The seeds name every member, so that empty pods found no cluster while one has data.
+            {{- include "hstore.unlessInEnv" (list . (include "hstore.settings" .)) | trim | nindent 12 }}
+          # The seeds name every voter, so that empty pods found no cluster while one has data.
           command:
             - sh
             - -ec
@@ -63,14 +64,14 @@ spec:
                 echo "this member was removed; it rejoins in five minutes if the pod is still needed"
                 trap 'exit 0' TERM
                 sleep 300 & wait
-                [ "${HSTORE_NAME##*-}" -lt "$(cat /etc/cluster/replicas)" ]
+                [ "${HOSTNAME##*-}" -lt "$(cat "$POD_COUNT_FILE")" ]
                 rm -rf removed
                 mv data removed
               fi
               {{- end }}
               count=$(cat /etc/cluster/replicas)
-              seeds=$(seq 0 $((count - 1)) | sed "s/.*/{{ $name }}-&.$DOMAIN:2379/" | xargs | tr ' ' ,)
-              exec hstore-server start --bootstrap-expect "$count" --seeds "$seeds"
+              seeds=$(seq 0 $((count - 1)) | sed "s/.*/{{ $name }}-&.{{ $name }}-peers.$NAMESPACE.svc:2379/" | xargs | tr ' ' ,)
+              exec hstore-server start {{ if .isVoter }}--bootstrap-expect "${HSTORE_BOOTSTRAP_EXPECT:-$count}"{{ else }}--replica{{ end }} --seeds "${HSTORE_SEEDS:-$seeds}"
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
@@ -117,3 +118,4 @@ spec:
         {{- end }}
         resources:
           requests: {storage: {{ .Values.persistence.size }}}
+{{- end }}

@@ -10,7 +10,14 @@ use super::{PROGRAMS, deb, tree};
 use crate::shell;
 
 /// The scripts in `packaging/check`, shortest first.
-pub(crate) const DEPLOYMENTS: [&str; 4] = ["monitoring", "systemd", "compose", "kubelet"];
+pub(crate) const DEPLOYMENTS: [&str; 6] = [
+    "chart",
+    "monitoring",
+    "systemd",
+    "compose",
+    "replicas",
+    "kubelet",
+];
 
 /// Options of `deploy-check`.
 #[derive(clap::Args)]

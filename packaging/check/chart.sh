@@ -1,0 +1,43 @@
+# shellcheck shell=bash
+# Renders the chart, and runs its scripts on prepared responses.
+# shellcheck source=/dev/null
+. "${0%/*}/common.sh" || exit
+
+chart=$SOURCE/packaging/helm
+render() { helm template hstore "$chart" --set "$1"; }
+
+# job SCRIPT RESPONSE: runs the script for one voter and one replica. Every query gets that response.
+job() {
+  PATH=$PWD/fakes:$PATH RESPONSE=$2 NAME=s DOMAIN=peers REPLICAS=1 READ_DOMAIN=read READ_REPLICAS=1 sh "$chart/files/$1.sh"
+}
+
+step 'the chart validates its values, and kubernetes.yaml matches it'
+helm lint --strict "$chart" --set monitoring.operator=true,monitoring.dashboard=true,antiAffinity.required=true,readReplicas.count=1
+for value in replicas=0 replicas=4 replica=3; do refuses replica helm template "$chart" --set $value; done
+for value in readReplicas{=2,.count=-1,.size=1} zoneSpread=true imagePullPolicy=never 'podLabels.app\.kubernetes\.io/name=a'; do
+  refuses "at '/${value%%[.=]*}" render "$value"
+done
+refuses hosts helm template "$chart" --set 'hosts={*.test}'
+prints 'storageClassName: ""' helm template "$chart" --set enabled=true,hosts=null,persistence.storageClass=- >/dev/null
+"$SOURCE/packaging/render-manifest" | diff - "$SOURCE/packaging/kubernetes.yaml"
+
+step 'no pod names a user if the platform assigns one'
+render assignedUser=true,readReplicas.count=1 >assigned.yaml
+refuses '^0$' grep -cE '(runAsUser|runAsGroup|fsGroup):' assigned.yaml
+
+step 'env replaces each setting of the chart'
+grep -oP 'name: \KHSTORE_\w+' assigned.yaml | sort -u | while read -r name; do
+  [ "$(render "env[0].name=$name,env[0].value=mine" | grep -E "name\W+$name\b" | tr -d ' ' | uniq)" = "-{\"name\":\"$name\",\"value\":\"mine\"}" ]
+done
+
+step 'the jobs fail on a response that they cannot parse'
+mkdir fakes
+printf '#!/bin/sh\nprintenv RESPONSE\n' | tee fakes/wget >fakes/hstore-cli
+printf '#!/bin/sh\necho "$*" >>removals\n' >fakes/hstore-server
+chmod +x fakes/*
+for response in '' '<html>' '{"members":[]}' '{"members":[{"client_address":"s-1.peers:2379"}]}' 'hstore_voters three'; do
+  for script in check-quorum scale-down; do refuses 'cannot parse' job $script "$response"; done
+done
+prints 'ready pods: 3' job check-quorum 'hstore_voters 3'
+job scale-down "$(jq -nc '{members: $ARGS.positional | map({client_address: .})}' --args {s-{0,1}.peers,s-read-{0,2,10}.read,other-5}:2379)"
+awk '{print $NF}' removals | diff - <(printf '%s:2379\n' s-1.peers s-read-{10,2}.read)
