@@ -12,6 +12,7 @@
 
 mod accept;
 mod relay;
+mod resolve;
 #[cfg(test)]
 mod tests;
 mod transport;

@@ -1,13 +1,15 @@
 //! Opens outgoing peer connections.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hstore_core::error::ErrorCode;
+use hstore_core::id::NodeId;
 use hstore_core::peer_url::host_port;
 use hstore_net::address::Address;
 use hstore_net::dial::{Dial, Wire};
@@ -16,10 +18,11 @@ use hstore_node::{Duplex, Hello, PeerAddress, Transport, TransportError};
 use hstore_telemetry::metrics::PEERS;
 use hstore_tls::Security;
 use tokio::io::split;
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use super::relay::relay_pair;
+use super::resolve;
 use super::wire::{FrameReader, FrameWriter, PREFACE};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,6 +36,8 @@ pub struct PeerTransport {
     /// The local address to bind, or `None` to let the OS choose.
     source: Option<IpAddr>,
     security: Security,
+    /// The address at which each member last accepted a hello.
+    verified: Arc<Mutex<BTreeMap<NodeId, SocketAddr>>>,
 }
 
 impl PeerTransport {
@@ -70,12 +75,17 @@ impl Transport for PeerTransport {
             dial,
             source,
             security,
+            verified,
         } = self.clone();
         async move {
+            let verified = || verified.lock().unwrap_or_else(PoisonError::into_inner);
+            let last = verified().get(&to.node).copied();
+            let mut reached = None;
             let opening = async {
                 let socket = match &dial {
-                    None => connect_tcp(host_port(&to.address), source)
+                    None => connect_tcp(host_port(&to.address), last, source)
                         .await
+                        .inspect(|tcp| reached = tcp.peer_addr().ok())
                         .map(|tcp| Box::new(tcp) as _),
                     Some(dial) => dial.dial(host_port(&to.address)).await,
                 };
@@ -91,6 +101,12 @@ impl Transport for PeerTransport {
                 Ok(Err(error)) => Err(error),
                 Err(elapsed) => Err(connect_error(&elapsed.into())),
             };
+            match (reached, &connected) {
+                (Some(address), Ok(_)) => verified().insert(to.node, address),
+                // Another host may have that address now.
+                (Some(_), Err(_)) => verified().remove(&to.node),
+                (None, _) => None,
+            };
             connected.inspect_err(|_unreachable| meter.failures.add_one())
         }
         .boxed()
@@ -101,27 +117,13 @@ impl Transport for PeerTransport {
     }
 }
 
-/// Resolves `address` and connects to the first result that accepts.
-async fn connect_tcp(address: &str, source: Option<IpAddr>) -> io::Result<TcpStream> {
-    let mut last_error = io::ErrorKind::NotFound.into();
+async fn connect_tcp(
+    address: &str,
+    last: Option<SocketAddr>,
+    source: Option<IpAddr>,
+) -> io::Result<TcpStream> {
     let address: Address = address.parse().map_err(io::Error::other)?;
-    for to in lookup_host((address.host(), address.port())).await? {
-        let socket = match to {
-            SocketAddr::V4(_) => TcpSocket::new_v4()?,
-            SocketAddr::V6(_) => TcpSocket::new_v6()?,
-        };
-        if let Some(source) = source {
-            socket.bind(SocketAddr::new(source, 0))?;
-        }
-        match socket.connect(to).await {
-            Ok(stream) => {
-                stream.set_nodelay(true)?;
-                return Ok(stream);
-            }
-            Err(error) => last_error = error,
-        }
-    }
-    Err(last_error)
+    resolve::connect(lookup_host((address.host(), address.port())), last, source).await
 }
 
 /// Sends the hello and, if the peer accepts it, spawns the relay task.
