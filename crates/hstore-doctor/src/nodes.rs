@@ -66,6 +66,20 @@ pub fn health(cluster: &ClusterDescription) -> Health {
     }
 }
 
+/// Describes the cluster in text output. Unlike [`health`], it takes alarms into account.
+#[doc(hidden)]
+pub fn headline(cluster: &ClusterDescription) -> String {
+    let alarm = match cluster.alarms.first().map(|alarm| alarm.kind.as_str()) {
+        None => return health(cluster).to_string(),
+        Some("NOSPACE") => "out of space and rejecting writes (alarm NOSPACE)".to_owned(),
+        Some(kind) => format!("alarm {kind}"),
+    };
+    match health(cluster) {
+        Health::Healthy { .. } => alarm,
+        health => format!("{alarm}; {health}"),
+    }
+}
+
 /// Returns the member's Raft role, or just `voter` or `learner` if it is unreachable.
 pub fn role(member: &MemberStatus) -> &'static str {
     if !member.reachable {

@@ -25,7 +25,7 @@ impl Diagnosis {
             .facts
             .cluster
             .iter()
-            .map(|it| format!("cluster {}: {}", it.cluster_name, nodes::health(it)));
+            .map(|it| format!("cluster {}: {}", it.cluster_name, nodes::headline(it)));
         cluster.chain(self.facts.backup().map(|backup| {
             let (target, age) = (&backup.target, text::duration(backup.age_ms));
             if backup.restorable {

@@ -356,6 +356,17 @@ pub(crate) fn running(cluster: Option<&str>) -> Vec<RunningNode> {
     running
 }
 
+/// Returns the local nodes that wait for their cluster to form, unregistering those that exited.
+pub(crate) fn waiting(cluster: Option<&str>) -> Vec<RunningNode> {
+    let registry = Registry::for_current_user().waiting();
+    let mut nodes = registry.known();
+    for exited in nodes.extract_if(.., |node| !node.is_alive()) {
+        let _only_a_hint = registry.withdraw(&exited);
+    }
+    nodes.retain(|node| in_cluster(node, cluster));
+    nodes
+}
+
 fn by_data_dir(dir: &Path, known: &[RunningNode]) -> Result<Target, CommandError> {
     if let Some(node) = known
         .iter()

@@ -53,7 +53,7 @@ pub(super) fn status(
 
     let (name, id) = (&node.cluster_name, node.cluster_id);
     row("cluster", format!("{name} ({id:016x})"))?;
-    let health = cluster.map(|cluster| nodes::health(cluster).to_string());
+    let health = cluster.map(nodes::headline);
     row("health", health.unwrap_or_else(|| "unknown".to_owned()))?;
     let (name, id, role) = (member.name, member.node_id, nodes::role_name(node.role()));
     row("node", format!("{name} (id {id}, {role}) at {address}"))?;

@@ -143,7 +143,12 @@ fn host(node: &NodeFacts) -> &str {
 /// Reports a node that does not respond, with the likely cause.
 fn check_reachability(facts: &Facts, node: &NodeFacts, findings: &mut Vec<Finding>) {
     let (name, address) = (&node.name, &node.address);
-    let restart = format!("run `hstore-server restart {name}` on its host");
+    // Neither a member list nor the registry knows a node that is named after its address.
+    let restart = if name == address {
+        "check the address, or run `hstore-server start` on its host".to_owned()
+    } else {
+        format!("run `hstore-server restart {name}` on its host")
+    };
     let (code, message, help) = match (&node.probe, node.process) {
         (Probe::Responding | Probe::Etcd | Probe::TakingOver(_), _) => return,
         (Probe::TlsFailed(reason), _) => {

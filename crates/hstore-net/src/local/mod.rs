@@ -113,6 +113,8 @@ pub struct Registry {
     session: Option<PathBuf>,
     /// Whether the directory may belong to another user.
     is_service: bool,
+    /// Whether this is the view that [`Registry::waiting`] returns.
+    is_waiting: bool,
 }
 
 impl Registry {
@@ -158,6 +160,18 @@ impl Registry {
             durable: Vec::new(),
             session: None,
             is_service: false,
+            is_waiting: false,
+        }
+    }
+
+    /// Returns the registry of the processes that wait for their cluster to form. Their records have
+    /// another extension, so that no reader takes them for members.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn waiting(&self) -> Registry {
+        Registry {
+            is_waiting: true,
+            ..self.clone()
         }
     }
 
@@ -195,7 +209,7 @@ impl Registry {
     pub fn peers(&self, node: &RunningNode) -> Vec<String> {
         let copies = self
             .dirs()
-            .filter_map(|dir| read(&dir.join(node.file_name())));
+            .filter_map(|dir| read(&dir.join(self.file_name(node))));
         current(copies)
             .map(|record| record.peers)
             .unwrap_or_default()
@@ -204,7 +218,7 @@ impl Registry {
     /// Removes a node's record, unless another running process has since replaced it.
     pub fn withdraw(&self, node: &RunningNode) -> io::Result<()> {
         let mut result = Ok(());
-        for path in self.dirs().map(|dir| dir.join(node.file_name())) {
+        for path in self.dirs().map(|dir| dir.join(self.file_name(node))) {
             if read(&path).is_some_and(|it| it.node.pid == node.pid || !it.node.is_alive())
                 && let Err(error) = fs::remove_file(&path)
                 && error.kind() != io::ErrorKind::NotFound
@@ -219,9 +233,10 @@ impl Registry {
     /// directory counts as empty.
     pub fn known(&self) -> Vec<RunningNode> {
         let mut copies: BTreeMap<String, Vec<Record>> = BTreeMap::new();
-        for record in self.dirs().flat_map(read_all) {
+        let extension = if self.is_waiting { "waiting" } else { "json" };
+        for record in self.dirs().flat_map(|dir| read_all(dir, extension)) {
             copies
-                .entry(record.node.file_name())
+                .entry(self.file_name(&record.node))
                 .or_default()
                 .push(record);
         }
@@ -273,6 +288,13 @@ impl Registry {
         nodes.into_iter().filter_map(first_of_cluster).collect()
     }
 
+    fn file_name(&self, node: &RunningNode) -> String {
+        if self.is_waiting {
+            return format!("{}.waiting", node.pid);
+        }
+        node.file_name()
+    }
+
     /// Returns the directories that exist and can be trusted.
     fn dirs(&self) -> impl Iterator<Item = &Path> {
         let others = self
@@ -291,7 +313,7 @@ impl Registry {
             .create(dir)?;
         self.check_owner(dir)?;
         let text = serde_json::to_vec_pretty(record).map_err(io::Error::other)?;
-        let target = dir.join(record.node.file_name());
+        let target = dir.join(self.file_name(&record.node));
         let temp_path = target.with_extension(format!("{}.tmp", std::process::id()));
         let mut file = fs::OpenOptions::new()
             .write(true)
@@ -348,11 +370,11 @@ fn current(copies: impl IntoIterator<Item = Record>) -> Option<Record> {
         .max_by_key(|record| (record.node.is_alive(), record.modified))
 }
 
-fn read_all(dir: &Path) -> Vec<Record> {
+fn read_all(dir: &Path, extension: &str) -> Vec<Record> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut paths: Vec<PathBuf> = entries
         .map(|entry| entry.path())
-        .filter(|path| path.extension() == Some("json".as_ref()))
+        .filter(|path| path.extension() == Some(extension.as_ref()))
         .collect();
     paths.sort();
     paths.truncate(RECORDS_MAX);

@@ -38,6 +38,9 @@ pub(super) async fn run(mut list: List, output: Output) -> Result<Exit, CommandE
         return Err(no_nodes_error(list));
     }
     show(&listing, output);
+    if list.host.is_none() && !output.is_json() {
+        describe_waiting(list).iter().for_each(output::eprint_line);
+    }
     Ok(Exit::Ok)
 }
 
@@ -108,7 +111,21 @@ fn add_stopped(rows: &mut Vec<MemberRow>, known: &[RunningNode], cluster: Option
     rows.sort_by(|a, b| (&a.cluster, &a.cluster_id, a.id).cmp(&(&b.cluster, &b.cluster_id, b.id)));
 }
 
+fn describe_waiting(list: &List) -> Vec<String> {
+    let nodes = target::waiting(list.cluster.as_deref()).into_iter();
+    let lines = nodes.map(|node| {
+        let (pid, address, data) = (node.pid, node.client_address, output::path(&node.data));
+        format!("the node in {data} (process {pid}) is waiting for its cluster at {address}")
+    });
+    lines.collect()
+}
+
 fn no_nodes_error(list: &List) -> CommandError {
+    let waiting = describe_waiting(list);
+    if !waiting.is_empty() {
+        return CommandError::new(ErrorCode::NodeNotFound, waiting.join("; "))
+            .hint("start the other nodes, or end the wait with hstore-server stop DIR");
+    }
     match &list.cluster {
         Some(cluster) => command_error!(
             NodeNotFound,

@@ -2,6 +2,7 @@
 //! its removal. Its data directory is kept, except for the files with its keys.
 
 use hstore_client::AdminClient;
+use hstore_client::health::ClusterHealth;
 use hstore_proto::hstore::v1::Member;
 use hstore_term::{CommandError, Exit, command_error, output};
 use serde_json::json;
@@ -9,12 +10,21 @@ use tokio::time::Instant;
 
 use crate::args::{Output, Remove};
 use crate::discover::{self, ClusterView};
+use crate::render::members::health_summary;
 
 pub(super) async fn run(remove: &Remove, output: Output) -> Result<Exit, CommandError> {
     let mut view = discover::find_cluster(&remove.selector, Some(&remove.node)).await?;
     let member = view.member(&remove.node)?.clone();
     if !remove.yes {
         confirm(&view, &member)?;
+    }
+    if !output.is_json() && !ClusterHealth::of(&view.description).has_quorum {
+        output::eprint_line(format_args!(
+            "{}\nwaiting up to {} for a quorum, which a removal needs; start the voters that are \
+             down or, if they are lost, see hstore-server recover --help",
+            health_summary(&view.description),
+            output::duration(remove.timeout)
+        ));
     }
     let deadline = Instant::now() + remove.timeout;
     // Try the member itself last.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::future::{join_all, ready};
 use hstore_client::local::RunningNode;
+use hstore_runtime::data_dir::same_dir;
 use hstore_term::{CommandError, ErrorCode, Exit, command_error, output, prompt};
 use rustix::process::{Pid, Signal};
 use tokio::time::{Instant, sleep, timeout};
@@ -36,7 +37,10 @@ pub(super) async fn run(stop: &Stop, output: Output) -> Result<Exit, CommandErro
     };
     let mut targets = Vec::new();
     if stop.all {
-        let running = target::running(stop.targets.cluster.as_deref());
+        let mut running = target::running(stop.targets.cluster.as_deref());
+        if !stop.standby {
+            running.extend(target::waiting(stop.targets.cluster.as_deref()));
+        }
         if running.is_empty() {
             output::eprint_line("no node is running on this machine");
         }
@@ -171,7 +175,7 @@ pub(super) async fn is_in_standby(host: &str) -> bool {
 
 async fn stop_one(target: &Target, time_limit: Duration) -> Result<Outcome, CommandError> {
     let started_at = Instant::now();
-    match target {
+    match &or_waiting(target) {
         Target::Stopped(_) => return Ok(ALREADY_STOPPED),
         Target::Running(node) if !node.is_alive() => return Ok(ALREADY_STOPPED),
         Target::Running(node) => {
@@ -188,7 +192,7 @@ async fn stop_one(target: &Target, time_limit: Duration) -> Result<Outcome, Comm
 }
 
 async fn kill_one(target: &Target, deadline: Instant) -> Result<Outcome, CommandError> {
-    match target {
+    match &or_waiting(target) {
         Target::Stopped(_) => return Ok(ALREADY_STOPPED),
         Target::Running(node) => {
             if node.pid == 1 {
@@ -205,6 +209,13 @@ async fn kill_one(target: &Target, deadline: Instant) -> Result<Outcome, Command
         }
     }
     Ok(("killed", None))
+}
+
+/// A node that waits for its cluster is no member, so a lookup reports its directory as stopped.
+fn or_waiting(target: &Target) -> Target {
+    let is_same = |node: &RunningNode| matches!(target, Target::Stopped(it) if same_dir(&it.data, &node.data));
+    let waiting = target::waiting(None).into_iter().find(is_same);
+    waiting.map_or_else(|| target.clone(), Target::Running)
 }
 
 /// Sends the `Stop` RPC, falling back to `SIGTERM` if it fails.

@@ -374,16 +374,18 @@ fn local_addr(listener: &TcpListener) -> Result<SocketAddr, CommandError> {
 pub(crate) fn default_port_note(hosts: &[String], local_nodes: &[RunningNode]) -> Option<String> {
     let is_default = |host: &String| host.ends_with(&format!(":{CLIENT_PORT}"));
     let host = hosts.first().filter(|_| !hosts.iter().any(is_default))?;
-    let owner = local_nodes
-        .iter()
-        .find(|node| is_default(&node.client_address));
-    let cause = owner.map_or_else(String::new, |owner| {
-        let data = output::path(&owner.data);
+    let cause = default_port_owner(local_nodes).map_or_else(String::new, |data| {
         format!("\nThe node in {data} reserves that port until its directory is deleted.")
     });
     Some(format!(
         "This cluster does not use port {CLIENT_PORT}; point etcdctl and curl to {host}.{cause}"
     ))
+}
+
+/// Returns the data directory of the local node that has the default client port.
+pub(crate) fn default_port_owner(local_nodes: &[RunningNode]) -> Option<String> {
+    let is_owner = |node: &&RunningNode| node.client_address.ends_with(&format!(":{CLIENT_PORT}"));
+    Some(output::path(&local_nodes.iter().find(is_owner)?.data))
 }
 
 /// Returns the last ports of stopped local nodes, which reuse them on restart.

@@ -116,6 +116,12 @@ pub(crate) fn health_summary(cluster: &ClusterDescription) -> String {
         };
         return format!("cluster {name}: no quorum, {up} of {all} voters respond {cause}");
     }
+    if !cluster.alarms.is_empty() {
+        return format!(
+            "cluster {name}: {}",
+            hstore_doctor::nodes::headline(cluster)
+        );
+    }
     let state = if health.healthy == all {
         "healthy"
     } else {

@@ -163,6 +163,27 @@ fn node_with_a_wrong_secret_holds_up_the_bootstrap_and_is_named() {
 }
 
 #[test]
+fn waiting_nodes_are_listed_and_can_be_stopped() {
+    let world = World::new();
+    let mut nodes = ["n1", "n2"].map(|name| launch(&world, name, ""));
+    until("both nodes are listed", || {
+        (world.server("list").stderr.matches("is waiting").count() == 2).then_some(())
+    });
+    let selectors = [world.data("n1").display().to_string(), "--all".to_owned()];
+    for (node, selector) in nodes.iter_mut().zip(selectors) {
+        assert!(!node.process.has_exited());
+        world.server(format!("stop {selector}")).ok();
+        until("the node exits", || node.process.has_exited().then_some(()));
+    }
+    world.server("list").stderr_has("no hstore node is running");
+    let doctor = world.cli(format!(
+        "-h {} --timeout 1s doctor",
+        world.addresses("n1").client
+    ));
+    assert_contains(&doctor.stdout, "`hstore-server start`");
+}
+
+#[test]
 fn two_clusters_among_the_same_seeds_are_reported() {
     let world = World::new();
     let flags = format!("--seeds {}", seeds(&world));

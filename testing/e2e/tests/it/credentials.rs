@@ -196,12 +196,10 @@ fn failed_credentials_command_leaves_nothing_behind() {
     let world = World::new();
     let node = world.start("n1", "--tls");
     for user in ["typo", "root"] {
-        assert_ne!(
-            world
-                .server(format!("credentials {user} --role missing --dir dir"))
-                .code,
-            0
-        );
+        let output = world.server(format!("credentials {user} --role missing --dir dir"));
+        output
+            .failed(3, "role_not_found")
+            .stderr_has("role add missing");
     }
     assert_eq!(node.cli("user list").ok(), "root\n");
     assert!(!world.path("dir").exists() && !world.server("certificate list").ok().contains("root"));

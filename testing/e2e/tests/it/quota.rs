@@ -55,6 +55,16 @@ fn full_store_restarts_and_accepts_writes_after_deletion() {
         free_space(&node);
     }
     fill(&node);
+    for text in [
+        node.cli("status").stdout,
+        node.cli("doctor").stdout,
+        world.server("list").stderr,
+    ] {
+        assert!(
+            text.contains("rejecting writes") && !text.contains("healthy;"),
+            "{text}"
+        );
+    }
     node.stop();
     let node = world.start("n1", SETTINGS);
     let error = node.kv().put("small", "x").unwrap_err();

@@ -128,7 +128,13 @@ async fn issue(
         prepare_dir(dir, user_exists && !is_upgraded)?;
         is_created = !user_exists && create_user(node, args, dir, is_upgraded).await?;
         for role in &args.roles {
-            node.grant_role(user, role).await?;
+            match node.grant_role(user, role).await {
+                Err(error) if error.code == ErrorCode::RoleNotFound => {
+                    let hint = format!("create it with hstore-cli role add {}", quote(role));
+                    return Err(command_error!(RoleNotFound, "there is no role {role}").hint(hint));
+                }
+                result => result?,
+            }
         }
         match existing.clone() {
             Some(issued) => Ok(issued),

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use hstore_api::WaitingApi;
+use hstore_client::CLIENT_PORT;
+use hstore_client::local::Registry;
 use hstore_client::v1::ProbeResponse;
 use hstore_core::error::ErrorCode;
 use hstore_discovery::bootstrap::{Agreement, Decision, SeedResult};
@@ -19,8 +21,9 @@ use super::enroll::NodeCredentials;
 use super::rounds::Rounds;
 use super::waiting::WaitingListeners;
 use crate::discover::ClusterView;
-use crate::ports::{Ports, Purpose};
+use crate::ports::{Ports, Purpose, default_port_owner};
 use crate::serve::progress::Progress;
+use crate::serve::run::server::register_waiting;
 use crate::settings::Settings;
 
 /// The delay between rounds grows to this, as a tenth of the time spent waiting.
@@ -51,6 +54,7 @@ impl Waiter<'_> {
             security: self.security,
             token: None,
         };
+        register_waiting(&own, self.data);
         let name = own.cluster_name.clone();
         let mut agreement = Agreement::new(own.incarnation, own.bootstrap_expect, name);
         let published = watch::Sender::new(own.clone());
@@ -77,12 +81,45 @@ impl Waiter<'_> {
                         }
                     }
                 }
-                Decision::Wait(reason) => rejection.unwrap_or(reason),
+                Decision::Wait(reason) => self
+                    .explain_port(&own, &results)
+                    .or(rejection)
+                    .unwrap_or(reason),
                 Decision::Conflict(reason) => reason,
             };
             let delay = (rounds.elapsed() / 10).clamp(ROUND_DELAY_MIN, ROUND_DELAY_MAX);
             rounds.next(Some(reason), delay).await;
         }
+    }
+
+    /// Explains the wait if the seeds expect the default ports, and this node had to choose others.
+    fn explain_port(&self, own: &ProbeResponse, results: &[SeedResult]) -> Option<String> {
+        let (mut client, mut peer) = (self.ports.client.bound, self.ports.peer.bound);
+        let port = client.port();
+        let is_default = |result: &SeedResult| {
+            let seed = result.seed.trim_end_matches(')');
+            (CLIENT_PORT..=CLIENT_PORT + 1).any(|port| seed.ends_with(&format!(":{port}")))
+        };
+        let mut responses = results.iter().flat_map(|result| &result.responses);
+        if port == CLIENT_PORT
+            || self.settings.listen.iter().any(|on| on.port.is_some())
+            || !results.iter().any(is_default)
+            || responses.any(|node| node.incarnation == own.incarnation)
+        {
+            return None;
+        }
+        let cause = default_port_owner(&Registry::for_current_user().known()).map_or_else(
+            || "was taken".to_owned(),
+            |data| format!("is reserved for the node in {data}"),
+        );
+        client.set_port(CLIENT_PORT);
+        peer.set_port(CLIENT_PORT + 1);
+        Some(format!(
+            "no seed names this node, which uses port {port} because {CLIENT_PORT} {cause}; stop \
+             it and start it with --listen {client} --peer-listen {peer}, or put {} in every \
+             node's --seeds",
+            own.client_address
+        ))
     }
 
     /// Returns the results of one round, and the first failure that waiting will not fix.

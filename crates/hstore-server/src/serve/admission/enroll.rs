@@ -4,11 +4,13 @@
 //! Invariant: addresses from seeds, DNS and the local network are only hints. A secret is sent only
 //! over a connection whose server proved that it belongs to the cluster.
 
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
 use hstore_client::v1::{EnrollResponse, ProbeResponse};
-use hstore_client::{AdminClient, AdminError, Tls};
+use hstore_client::{AdminClient, AdminError, CLIENT_PORT, Tls};
 use hstore_core::error::ErrorCode;
 use hstore_core::peer_url::{host_port, is_url, uses_tls, with_scheme};
 use hstore_discovery::Candidate;
@@ -36,23 +38,18 @@ pub(crate) struct NodeCredentials<'a> {
 impl NodeCredentials<'_> {
     /// Probes every address of a seed, which may be a client or a peer port.
     pub(crate) async fn probe(&self, seed: &str) -> Result<Vec<Probed>, CommandError> {
-        let mut dialers = vec![self.dialer(seed)?];
+        let dialer = self.dialer(seed)?;
         // With etcd's peer URLs, every seed is a peer port, and no other scheme may be tried.
         let has_urls = self.security.has_peer_urls();
-        if self.security.is_supplied() && !has_urls {
-            dialers.push(self.security.dialer(Port::Client));
-        }
         let probes = resolve_host(seed)
             .await?
             .into_iter()
             .map(async |candidate| {
-                let mut result = probe(&candidate, dialers[0].as_ref()).await;
-                if let (Err(error), Some(dialer)) = (&result, dialers.get(1))
-                    && error.code != ErrorCode::Unreachable
-                    && let Ok(response) = probe(&candidate, dialer.as_ref()).await
-                {
-                    result = Ok(response);
-                }
+                let mut result = if self.security.is_supplied() && !has_urls {
+                    self.probe_either_port(&candidate, dialer.as_ref()).await
+                } else {
+                    probe(&candidate, dialer.as_ref()).await
+                };
                 if has_urls
                     && let Ok(ProbeResponse { peer_address, .. }) = &mut result
                     && uses_tls(peer_address) != Some(true)
@@ -133,6 +130,41 @@ impl NodeCredentials<'_> {
             }
         }
         Err(last_error)
+    }
+
+    /// Probes with the certificates of both ports. The seed logs every failed handshake, so the one
+    /// that last worked for its port number is tried first.
+    async fn probe_either_port(
+        &self,
+        candidate: &Candidate,
+        peer: Option<&Tls>,
+    ) -> Result<ProbeResponse, CommandError> {
+        static IS_CLIENT: Mutex<BTreeMap<u16, bool>> = Mutex::new(BTreeMap::new());
+        let known = || IS_CLIENT.lock().unwrap_or_else(PoisonError::into_inner);
+        let (port, client) = (candidate.address.port(), self.security.dialer(Port::Client));
+        let dialer = |is_client| if is_client { client.as_ref() } else { peer };
+        let is_client = known().get(&port).copied().unwrap_or(port == CLIENT_PORT);
+        let first = match probe(candidate, dialer(is_client)).await {
+            Err(error) if error.code != ErrorCode::Unreachable => error,
+            result => return result,
+        };
+        let (as_client, as_peer) = match probe(candidate, dialer(!is_client)).await {
+            Ok(response) => {
+                known().insert(port, !is_client);
+                return Ok(response);
+            }
+            Err(second) if is_client => (first, second),
+            Err(second) => (second, first),
+        };
+        // The CA that signed the seed's certificate tells which port it is.
+        let has_other_ca = |error: &CommandError| error.message().contains("unknown CA");
+        if as_client.code == as_peer.code && has_other_ca(&as_peer) && !has_other_ca(&as_client) {
+            return Err(as_client.hint(
+                "name the seed's peer port instead (2380 by default); on a client port, this node \
+                 presents --cert-file, which must then allow clientAuth",
+            ));
+        }
+        Err(as_peer)
     }
 
     fn dialer(&self, address: &str) -> Result<Option<Tls>, CommandError> {

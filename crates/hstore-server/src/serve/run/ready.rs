@@ -73,6 +73,7 @@ pub(super) async fn become_ready(
         write_record(server);
     }
     let running = server.registry_entry();
+    let _only_a_hint = registry.waiting().withdraw(&running);
     if let Err(error) = registry.publish(&running) {
         let dir = registry.dir().display();
         tracing::warn!(%error, folder = %dir, "failed to register the node for local discovery");

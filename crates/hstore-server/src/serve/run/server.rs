@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use hstore_client::local::{Registry, RunningNode, process_start};
+use hstore_client::v1::ProbeResponse;
 use hstore_core::membership::Member;
 use hstore_node::{Identity, Node};
 use hstore_runtime::{StartRecord, ThreadExecutors};
@@ -76,6 +77,21 @@ pub(crate) fn register_resumed(
     if !registry.running().iter().any(is_same) {
         let _repeated_when_ready = registry.publish(&entry);
     }
+}
+
+/// Registers a node that has no cluster yet, so that `list` and `stop` find it until it is ready.
+pub(crate) fn register_waiting(own: &ProbeResponse, data: &Path) {
+    let pid = std::process::id();
+    let entry = RunningNode {
+        name: own.name.clone(),
+        pid,
+        process_start: process_start(pid).unwrap_or(0),
+        client_address: own.client_address.clone(),
+        cluster_name: own.cluster_name.clone(),
+        data: data.to_owned(),
+        ..RunningNode::default()
+    };
+    let _only_a_hint = Registry::for_current_user().waiting().publish(&entry);
 }
 
 fn registry_entry(member: &Member, identity: &Identity, data: &Path) -> RunningNode {
