@@ -37,6 +37,8 @@ pub(super) struct Outcome {
     pub(super) undecided: u64,
     /// The unchecked results, by kind.
     pub(super) coverage: BTreeMap<String, Count>,
+    /// The requests that learners served, and their role changes, by kind.
+    pub(super) learners: BTreeMap<String, u64>,
     #[serde(rename = "struck")]
     pub(super) injected: BTreeMap<String, u64>,
     #[serde(rename = "trace_hash")]

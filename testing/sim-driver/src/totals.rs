@@ -26,6 +26,10 @@ const SEARCH_RUNS_MIN: usize = 50;
 /// The rarest kind does so about 30 times in such a batch.
 const COVERAGE_RUNS_MIN: usize = 150;
 
+/// The scenarios whose clients must use learners in every way, given this many runs. Only some
+/// random seeds have learners.
+const LEARNER_RUNS_MIN: [(&str, usize); 2] = [("learners", 1), (super::SWARM, COVERAGE_RUNS_MIN)];
+
 /// For each kind of result, the percentage that may be unchecked in a batch of any size, and an
 /// allowance for random variation in a small one.
 const UNCHECKED_LIMITS: [(&str, u64, u64); 7] = [
@@ -52,6 +56,8 @@ pub(super) struct Totals {
     undecided: u64,
     coverage: BTreeMap<String, Count>,
     injected: BTreeMap<String, u64>,
+    /// The use of learners, by scenario and kind.
+    learners: BTreeMap<String, BTreeMap<String, u64>>,
 }
 
 impl Totals {
@@ -67,6 +73,10 @@ impl Totals {
         }
         for (kind, count) in outcome.injected {
             *self.injected.entry(kind).or_default() += count;
+        }
+        let learners = self.learners.entry(spec.scenario.clone()).or_default();
+        for (kind, count) in outcome.learners {
+            *learners.entry(kind).or_default() += count;
         }
         let (invalid, runs) = self.scenarios.entry(spec.scenario.clone()).or_default();
         *runs += 1;
@@ -108,6 +118,11 @@ impl Totals {
                 return Some(format!("all {runs} seeds of {scenario} are invalid"));
             }
         }
+        for (scenario, counts) in self.required_learner_use() {
+            if let Some((kind, _zero)) = counts.iter().find(|(_kind, count)| **count == 0) {
+                return Some(format!("learners had no {kind} in scenario {scenario}"));
+            }
+        }
         let excess = undecided::excess("search windows", self.undecided, self.windows);
         if runs >= SEARCH_RUNS_MIN && excess.is_some() {
             return excess;
@@ -115,6 +130,13 @@ impl Totals {
         let mut injected = self.injected.iter();
         let (kind, _zero) = injected.find(|(_kind, count)| **count == 0)?;
         (runs >= COVERAGE_RUNS_MIN).then(|| format!("{kind} had no effect in {runs} seeds"))
+    }
+
+    fn required_learner_use(&self) -> impl Iterator<Item = (&str, &BTreeMap<String, u64>)> {
+        LEARNER_RUNS_MIN.into_iter().filter_map(|(name, runs_min)| {
+            let (_invalid, runs) = self.scenarios.get(name)?;
+            (*runs >= runs_min).then_some((name, self.learners.get(name)?))
+        })
     }
 
     fn check_unchecked(&self) -> Result<()> {
@@ -142,6 +164,11 @@ impl Totals {
             kinds.len(),
             kinds.join(", ")
         );
+        for (scenario, counts) in self.required_learner_use() {
+            let counts = counts.iter().map(|(kind, count)| format!("{count} {kind}"));
+            let counts: Vec<String> = counts.collect();
+            println!("learners in scenario {scenario}: {}", counts.join(", "));
+        }
         let coverage = self.coverage.iter();
         let counts: Vec<String> = coverage
             .map(|(kind, count)| format!("{} of {} {kind}", count.unchecked, count.total))
@@ -162,7 +189,7 @@ impl Totals {
             (SEARCH_RUNS_MIN, "the limit on undecided windows"),
             (
                 COVERAGE_RUNS_MIN,
-                "the check that every fault has an effect",
+                "the checks that every fault has an effect and that random seeds use learners",
             ),
         ] {
             if self.runs() < runs_min {
@@ -183,7 +210,7 @@ mod tests {
     fn add(totals: &mut Totals, scenario: &str, count: u64, fields: &Value) {
         let mut report = json!({
             "verdict": "ok", "reasons": [], "sim_seconds": 1.0, "ops": 0, "windows": 0,
-            "undecided": 0, "coverage": {}, "struck": {},
+            "undecided": 0, "coverage": {}, "struck": {}, "learners": {},
         });
         let fields = fields.as_object().unwrap().clone();
         report.as_object_mut().unwrap().extend(fields);
@@ -252,6 +279,20 @@ mod tests {
             let invalid = (scenario, invalid, json!({"verdict": "invalid"}));
             assert_eq!(problem(&[("swarm", passed, json!({})), invalid]), expected);
         }
+    }
+
+    #[test]
+    fn unused_learners_fail_their_scenario_and_a_large_random_batch() {
+        let run = |renewals: u64| json!({"learners": {"writes": 9, "renewals": renewals}});
+        for (scenario, runs) in LEARNER_RUNS_MIN {
+            let unused = (scenario, runs as u64, run(0));
+            assert_eq!(problem(&[unused.clone(), (scenario, 1, run(1))]), "");
+            assert_eq!(
+                problem(&[unused, ("settings", 1, run(1))]),
+                format!("learners had no renewals in scenario {scenario}")
+            );
+        }
+        assert_eq!(problem(&[("swarm", 149, run(0))]), "");
     }
 
     #[test]

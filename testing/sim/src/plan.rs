@@ -26,6 +26,9 @@ pub(crate) const SEGMENTS_SCENARIO: &str = "segments";
 /// The name of the scenario in which faulty leaders must be replaced within a deadline.
 pub(crate) const PARTIAL_FAILURES_SCENARIO: &str = "partial-failures";
 
+/// The name of the scenario in which members are promoted and demoted throughout.
+pub(crate) const LEARNERS_SCENARIO: &str = "learners";
+
 /// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -180,11 +183,30 @@ impl Plan {
 
     /// Returns the number of clients that renew and abandon leases.
     pub(crate) fn renewal_clients(&self) -> usize {
-        if self.scenario == RENEWALS_SCENARIO {
-            40
-        } else {
-            0
+        match self.scenario.as_str() {
+            RENEWALS_SCENARIO => 40,
+            LEARNERS_SCENARIO => 20,
+            _ => 0,
         }
+    }
+
+    /// Returns whether the run is invalid unless learners serve every kind of request.
+    pub(crate) fn requires_learners(&self) -> bool {
+        self.scenario == LEARNERS_SCENARIO
+    }
+
+    /// Returns whether the operator keeps promoting and demoting members. In a random plan, that
+    /// takes lease clients and a partition, and no other changes of members, disks or settings.
+    pub(crate) fn rotates_voters(&self) -> bool {
+        use Kind::{
+            Bridge, Flap, FlipBits, Grow, Isolate, OneWay, Pair, Replace, Ring, Shrink, Split,
+        };
+        let has = |kinds: &[Kind]| self.strikes.iter().any(|event| kinds.contains(&event.kind));
+        let is_suitable = self.mix.tenants > 0
+            && has(&[Bridge, Flap, Isolate, OneWay, Pair, Ring, Split])
+            && !has(&[FlipBits, Grow, Replace, Shrink])
+            && !self.checks_log();
+        self.requires_learners() || self.scenario == crate::scenario::DEFAULT && is_suitable
     }
 
     /// Returns whether the nodes run self-repair.

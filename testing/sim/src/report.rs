@@ -27,6 +27,10 @@ pub struct FullReport {
     pub report: Report,
     /// The results that the checks could not verify.
     pub coverage: Coverage,
+    /// The requests that learners served in the fault phase, and the role changes between requests.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub learners: BTreeMap<String, u64>,
 }
 
 /// The verdict and statistics of one run.

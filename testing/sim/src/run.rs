@@ -151,6 +151,8 @@ impl Run<'_> {
         if !has_finished {
             violations.push("workload_termination: faults or clients did not finish".to_owned());
         }
+        // The probes of the recovery phase must not count.
+        let learners = self.clients.learner_counts();
         let mut missed = Vec::new();
         if let Some(repairs) = repairs {
             match repairs
@@ -175,8 +177,8 @@ impl Run<'_> {
         let ledger = self.check_ledger();
         violations.extend(ledger.verdict.broken.iter().cloned());
         violations.extend(self.world.panics());
-        missed.extend(self.missed_minimums(&ledger.verdict));
-        self.report(seed, violations, missed, &ledger)
+        missed.extend(self.missed_minimums(&ledger.verdict, &learners));
+        self.report(seed, violations, missed, &ledger, learners)
     }
 
     /// Runs the clients and the nemesis, then heals all faults. Returns whether they finished in
@@ -216,6 +218,9 @@ impl Run<'_> {
                 .clone()
                 .run_config(self.operator.clone(), stop.clone());
             tasks.spawn(client);
+        }
+        if self.plan.rotates_voters() {
+            tasks.spawn(self.operator.clone().rotate_voters(stop.clone()));
         }
         tasks.spawn(nemesis.run(self.plan.strikes.clone()));
         sleep(self.plan.storm).await;
@@ -418,13 +423,20 @@ impl Run<'_> {
     }
 
     /// Describes the coverage minimums that the run missed.
-    fn missed_minimums(&self, log: &ledger::Verdict) -> Vec<String> {
+    fn missed_minimums(
+        &self,
+        log: &ledger::Verdict,
+        learners: &BTreeMap<String, u64>,
+    ) -> Vec<String> {
         let plan = self.plan;
         let mut missed = Vec::new();
         if plan.change_clients() > 0 {
             missed = self.clients.missing_changes();
         }
-        if plan.renewal_clients() > 0 {
+        if plan.requires_learners() {
+            let unused = learners.iter().filter(|(_kind, count)| **count == 0);
+            missed.extend(unused.map(|(kind, _zero)| format!("learners had no {kind}")));
+        } else if plan.renewal_clients() > 0 {
             missed.extend(self.clients.missing_renewals());
         }
         let (writes, _reads) = self.clients.counts();
@@ -484,6 +496,7 @@ impl Run<'_> {
         mut violations: Vec<String>,
         missed: Vec<String>,
         ledger: &Findings,
+        learners: BTreeMap<String, u64>,
     ) -> FullReport {
         // Lock operations are not in the history; the lock invariants cover them.
         let mut history = match self.plan.mix.lockers {
@@ -537,7 +550,11 @@ impl Run<'_> {
             trace_lines: trace.count(),
             trace_hash: format!("{:016x}", trace.hash()),
         };
-        FullReport { report, coverage }
+        FullReport {
+            report,
+            coverage,
+            learners,
+        }
     }
 }
 

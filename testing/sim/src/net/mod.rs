@@ -250,6 +250,12 @@ impl Net {
         self.state().dials.get(address).copied().unwrap_or(0)
     }
 
+    /// Returns whether any link is cut.
+    pub(crate) fn is_partitioned(&self) -> bool {
+        let is_cut = |rule: &Rule| matches!(rule, Rule::Cut { .. });
+        self.state().rules.values().any(is_cut)
+    }
+
     fn is_cut(&self, from: &str, to: &str) -> bool {
         self.state().hit_rule(|rule| rule.cuts(from, to))
     }

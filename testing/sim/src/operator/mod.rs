@@ -12,6 +12,7 @@
 //!    the records that it needs. Such damage may affect several members, in different revisions.
 
 mod membership;
+mod roles;
 mod supervision;
 
 use std::collections::BTreeMap;

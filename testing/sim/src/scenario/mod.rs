@@ -21,6 +21,7 @@ mod deferred_syncs;
 mod disks;
 mod etcd_bugs;
 mod gryadka;
+mod learners;
 mod locks;
 mod partial_failures;
 mod renewals;
@@ -62,6 +63,7 @@ pub fn all() -> Vec<Scenario> {
     all.push(segments::scenario());
     all.push(deferred_syncs::scenario());
     all.push(partial_failures::scenario());
+    all.push(learners::scenario());
     all
 }
 
@@ -80,7 +82,7 @@ mod tests {
     fn scenarios_have_unique_names_and_deterministic_plans() {
         let names: BTreeSet<&str> = all().iter().map(|scenario| scenario.name).collect();
         assert_eq!(names.len(), all().len());
-        assert_eq!(all().len(), 2 + 12 + 19 + 2 + 10);
+        assert_eq!(all().len(), 2 + 12 + 19 + 2 + 11);
         for scenario in all() {
             let (one, two) = ((scenario.plan)(7), (scenario.plan)(7));
             assert_eq!(one.strikes, two.strikes);

@@ -22,6 +22,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::learners::Served;
 use super::login::Login;
 use super::mix::LastSeen;
 use super::{Clients, REQUEST_TIMEOUT};
@@ -367,6 +368,9 @@ impl Client {
                 }
                 return match read {
                     Ok((header, Ok(result))) => {
+                        if consistency == hstore_node::Consistency::Linearizable {
+                            self.clients.on_served(node, Served::LinearizableRead);
+                        }
                         Attempt::Succeeded((header.revision, Reply::Range(result)))
                     }
                     Ok((_header, Err(refusal))) => Attempt::Rejected(refusal.code()),
@@ -396,7 +400,10 @@ impl Client {
         }
         match proposed {
             Ok((_header, outcome)) => match outcome.result {
-                Ok(reply) => Attempt::Succeeded((outcome.revision, reply)),
+                Ok(reply) => {
+                    self.clients.on_served(node, Served::Write);
+                    Attempt::Succeeded((outcome.revision, reply))
+                }
                 Err(refusal) => Attempt::Rejected(refusal.code()),
             },
             Err(error) => {

@@ -13,6 +13,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep};
 
+use super::learners::Served;
 use super::{Clients, REQUEST_TIMEOUT};
 
 /// Time for all leases to expire in a healthy cluster, with a margin.
@@ -55,6 +56,11 @@ impl Proposer {
         };
         let (generation, deadline) = (world.generation(host), Instant::now() + REQUEST_TIMEOUT);
         let author = self.clients.unrestricted_principal();
+        let kind = match command {
+            Command::GrantLease(_) => Served::LeaseGrant,
+            Command::RenewLease { .. } => Served::Renewal,
+            _ => Served::Write,
+        };
         let response = if let Command::RenewLease { lease } = command {
             node.renew_lease(&author, lease, deadline).await
         } else {
@@ -67,7 +73,8 @@ impl Proposer {
         };
         world.wait_unpaused(host).await;
         // The response of a terminated process is lost.
-        (world.generation(host) == generation).then_some(response.ok()?.1.result)
+        let result = (world.generation(host) == generation).then_some(response.ok()?.1.result)?;
+        Some(result.inspect(|_reply| self.clients.on_served(&node, kind)))
     }
 }
 

@@ -12,6 +12,7 @@ use hstore_workload::{Worker, kv};
 use tokio::time::{Instant, timeout};
 
 use super::REQUEST_TIMEOUT;
+use super::learners::Served;
 use super::lease::Proposer;
 
 impl LockClient for Proposer {
@@ -36,6 +37,7 @@ impl LockClient for Proposer {
         world.wait_unpaused(host).await;
         // The response of a terminated process is lost.
         let granted = (world.generation(host) == generation).then_some(result.ok()?)?;
+        clients.on_served(&node, Served::Lock);
         let (key, token, at) = (granted.key, granted.token, granted.header.revision);
         world.trace.record(&format!("lock {token} at {at}"));
         Some(Grant { key, token, at })

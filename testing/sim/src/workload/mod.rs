@@ -7,6 +7,7 @@ mod auth_admin;
 mod change;
 mod client;
 mod config;
+mod learners;
 mod lease;
 mod lock;
 mod lock_invariants;
@@ -38,6 +39,7 @@ use tokio::time::sleep;
 use self::auth_admin::AuthAdmin;
 use self::client::{Client, Route};
 use self::config::ConfigClient;
+use self::learners::LearnerUse;
 use self::lease::Proposer;
 use self::login::Login;
 pub use self::mix::Mix;
@@ -77,6 +79,7 @@ struct Shared {
     /// The completed changes.
     changes: Mutex<Vec<Change>>,
     renewals: CheckedRenewals,
+    learners: Mutex<LearnerUse>,
 }
 
 /// The state shared by all clients of a run. Clones share it too.
@@ -114,6 +117,7 @@ impl Clients {
                 repeats_writes: AtomicBool::new(false),
                 changes: Mutex::default(),
                 renewals: CheckedRenewals::default(),
+                learners: Mutex::default(),
             }),
         }
     }

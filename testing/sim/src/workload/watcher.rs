@@ -18,6 +18,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::learners::Served;
 use super::login::Login;
 use super::mix::key;
 use super::{Clients, auth_admin};
@@ -394,6 +395,7 @@ impl Watcher {
                 let newest = newest.filter(|_| !watch.uses_header).unwrap_or(revision);
                 watch.next = watch.next.max(newest.next());
                 self.record_events(watch, &delivered, node);
+                self.clients.on_served(node, Served::WatchResponse);
                 let response = WatchMessage::Events {
                     at,
                     revision,
