@@ -72,6 +72,7 @@ faults! {
     HangFollower = "hang-follower", Tracing, "block a follower's fsyncs; the others must serve";
     SlowLeader = "slow-leader", Tracing, "delay the leader's fsyncs by 600 ms; it must hand over";
     FreezeLeader = "freeze-leader", Nothing, "pause the leader; it must be replaced in time";
+    Demote = "demote", Nothing, "demote, partition and promote a node; it must serve as a learner";
 }
 
 impl Fault {

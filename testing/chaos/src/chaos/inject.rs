@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 
 use super::fault::Fault;
 use super::nemesis::{Outcome, World};
-use super::progress;
 use super::schedule::Injection;
+use super::{demotion, progress};
 
 /// How long an injection holds a restarted node while waiting for it to rejoin.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -57,6 +57,11 @@ pub(super) async fn run(world: &World, injection: &Injection) -> Result<Outcome>
             drop(shared);
             let _alone = world.exclusion.write().await;
             progress::inject(world, injection).await
+        }
+        Fault::Demote => {
+            drop(shared);
+            let _alone = world.exclusion.write().await;
+            Box::pin(demotion::inject(world, injection)).await
         }
     }
 }

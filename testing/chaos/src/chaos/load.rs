@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use hstore_check::history::{ClientId, History, Lock, LogEntry};
-use hstore_client::Read;
+use hstore_client::{Client, Read};
 use hstore_core::concurrency;
 use hstore_core::key::KeyRange;
 use hstore_harness::fleet::NodeConnection;
@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 
 use super::auth_admin::AuthAdmin;
 use super::auth_user::RestrictedUser;
+use super::learner_clients::{Route, RoutedClient};
 use super::users::{self, Connector};
 
 /// Keys of the key-value workload.
@@ -70,9 +71,16 @@ pub(super) fn pinned(node: &NodeConnection, id: ClientId, timeout: Duration) -> 
     }
 }
 
+/// Returns a client that retries until the request timeout.
+pub(super) fn connect(connector: &Connector) -> Result<Client> {
+    let client = connector.workload_client()?.wait_for_ready();
+    Ok(client.with_timeout(Duration::from_millis(REQUEST_TIMEOUT_MS)))
+}
+
 /// The inputs of all workloads.
 pub(super) struct Load<'a> {
     pub(super) connector: &'a Connector,
+    pub(super) route: &'a Route,
     pub(super) recorder: &'a SharedRecorder,
     pub(super) nodes: &'a [NodeConnection],
     pub(super) seed: u64,
@@ -90,7 +98,11 @@ impl Load<'_> {
         for id in 1..=kv_clients {
             let mut client = self.client(id, None)?;
             // Some timeouts are shorter than a failover, which produces unknown outcomes.
-            client.timeout_ms = 200..=4_000;
+            client.cluster.timeout_ms = 200..=4_000;
+            if id % 2 == 1 {
+                // These keep writing through the voters while a learner is cut off.
+                client.route = Route::default();
+            }
             tasks.spawn(KV.run(worker(id), client));
         }
         // Clients fail over from unresponsive nodes. A pinned reader detects stale reads from a
@@ -159,15 +171,17 @@ impl Load<'_> {
         self.seed ^ (id + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 
-    fn client(&self, id: u64, lease_id: Option<i64>) -> Result<ClusterClient> {
-        let client = self.connector.workload_client()?.wait_for_ready();
+    fn client(&self, id: u64, lease_id: Option<i64>) -> Result<RoutedClient> {
+        let client = connect(self.connector)?;
         client.start_at(id as usize);
-        Ok(ClusterClient {
+        let cluster = ClusterClient {
             id: ClientId(id),
-            client: client.with_timeout(Duration::from_millis(REQUEST_TIMEOUT_MS)),
+            client,
             timeout_ms: REQUEST_TIMEOUT_MS..=REQUEST_TIMEOUT_MS,
             lease_id,
-        })
+        };
+        let route = self.route.clone();
+        Ok(RoutedClient { cluster, route })
     }
 }
 

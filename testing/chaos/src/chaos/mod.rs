@@ -12,8 +12,10 @@
 
 mod auth_admin;
 mod auth_user;
+mod demotion;
 mod fault;
 mod inject;
+mod learner_clients;
 mod load;
 mod log_reader;
 mod migration;
@@ -256,7 +258,8 @@ async fn run_under_load(
         }
     }
     let load = Load {
-        connector: &connector,
+        connector: world.connector.get_or_init(|| connector.clone()),
+        route: &world.route,
         recorder: &world.recorder,
         nodes: &world.fleet.connections,
         seed: summary.seed,

@@ -7,7 +7,7 @@
 //! - A node that exits without a process or disk fault fails the run.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -19,7 +19,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use super::fault::Fault;
 use super::inject;
+use super::learner_clients::Route;
 use super::schedule::Injection;
+use super::users::Connector;
 
 /// How often to check for exited nodes.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
@@ -33,6 +35,9 @@ pub(super) struct World {
     pub(super) stats: Mutex<FaultStats>,
     /// Held by every injection, and exclusively by one that checks progress.
     pub(super) exclusion: RwLock<()>,
+    /// Set when the workloads start.
+    pub(super) connector: OnceLock<Connector>,
+    pub(super) route: Route,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -63,6 +68,8 @@ impl World {
             recorder: SharedRecorder::new(move || started_at.elapsed()),
             stats: Mutex::default(),
             exclusion: RwLock::default(),
+            connector: OnceLock::new(),
+            route: Route::default(),
         }
     }
 

@@ -33,7 +33,7 @@ const WRITE_LIMIT: Duration = Duration::from_secs(2);
 
 pub(super) async fn inject(world: &World, injection: &Injection) -> Result<Outcome> {
     let (fleet, fault) = (&world.fleet, injection.fault);
-    let Ok(leader) = eventually(HEALTHY_TIMEOUT, || ready_leader(fleet)).await else {
+    let Some(leader) = wait_until_ready(fleet).await else {
         return Ok(Outcome::Skipped("not all nodes are ready".to_owned()));
     };
     let target = (leader + usize::from(fault == Fault::HangFollower)) % fleet.nodes.len();
@@ -94,6 +94,13 @@ async fn check_progress(
     Ok(())
 }
 
+/// Returns the leader's index once all nodes are ready, or `None` on timeout.
+pub(super) async fn wait_until_ready(fleet: &Fleet) -> Option<usize> {
+    eventually(HEALTHY_TIMEOUT, || ready_leader(fleet))
+        .await
+        .ok()
+}
+
 async fn ready_leader(fleet: &Fleet) -> Result<usize> {
     for index in 0..fleet.nodes.len() {
         ensure!(get(fleet, index, "/readyz").await? == "ok\n");
@@ -116,7 +123,7 @@ async fn leader_timeout(fleet: &Fleet, leader: usize) -> Result<Duration> {
     Ok(longest)
 }
 
-async fn get(fleet: &Fleet, index: usize, path: &str) -> Result<String> {
+pub(super) async fn get(fleet: &Fleet, index: usize, path: &str) -> Result<String> {
     let (address, line) = (fleet.endpoints[index].to_string(), format!("GET {path}"));
     let response = timeout(HEALTHY_TIMEOUT, http::fetch(&address, &line, &[], ""));
     Ok(response.await??.into_body())

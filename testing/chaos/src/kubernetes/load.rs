@@ -50,9 +50,13 @@ struct Progress {
 
 impl Workload {
     pub(super) fn new(resource: &str) -> Workload {
+        Workload::in_namespace("default", resource)
+    }
+
+    pub(super) fn in_namespace(namespace: &str, resource: &str) -> Workload {
         Workload {
             paused: Cell::new(false),
-            path: format!("/api/v1/namespaces/default/{resource}"),
+            path: format!("/api/v1/namespaces/{namespace}/{resource}"),
             checker: RefCell::default(),
             progress: RefCell::default(),
         }

@@ -2,12 +2,13 @@
 //!
 //! The run fails on a lost object, a stale read, a missed or reordered watch event, or if requests
 //! stop succeeding while a majority of the nodes is connected. It also checks kubeadm's command
-//! line, and a rolling takeover from etcd.
+//! line, a rolling takeover from etcd, and an API server that uses only a replica.
 
 mod checker;
 mod kubeadm;
 mod load;
 mod manifest;
+mod replica;
 mod takeover;
 
 use std::path::{Path, PathBuf};
@@ -65,7 +66,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     };
     let faults = interrupt::cancel_on_signal(async {
         let fleet = Fleet::start(&config).await?;
-        let result = test(&fleet, &program, &logs, options.rounds).await;
+        let mut result = test(&fleet, &program, &logs, options.rounds).await;
+        if result.is_ok() {
+            result = replica::test(&fleet, &config, &program, &logs).await;
+        }
         fleet.save_logs(&logs).await?;
         result
     });
