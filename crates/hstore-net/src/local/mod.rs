@@ -27,6 +27,8 @@ use serde::{Deserialize, Serialize};
 use crate::address::Address;
 use crate::tls::{NODE_NAME, Tls};
 
+const SERVICE_DIR: &str = "/run/hstore";
+
 /// Larger files are not records and are skipped.
 const RECORD_BYTES_MAX: u64 = 64 * 1024;
 /// Only this many records are read from a directory, in file name order.
@@ -149,7 +151,7 @@ impl Registry {
     pub fn for_system_service() -> Option<Registry> {
         rustix::process::getuid().is_root().then(|| Registry {
             is_service: true,
-            ..Registry::at("/run/hstore")
+            ..Registry::at(SERVICE_DIR)
         })
     }
 
@@ -389,7 +391,12 @@ fn read(path: &Path) -> Option<Record> {
     let mut record: Record = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
     record.modified = (metadata.mtime(), metadata.mtime_nsec());
     let boot_id = host::boot_id();
-    if !record.boot_id.is_empty() && !boot_id.is_empty() && record.boot_id != boot_id {
+    // A reboot empties that directory, and in a container the service may see another boot ID.
+    if !path.starts_with(SERVICE_DIR)
+        && !record.boot_id.is_empty()
+        && !boot_id.is_empty()
+        && record.boot_id != boot_id
+    {
         // PIDs and start times repeat after a reboot, but no process has this start time.
         record.node.process_start = u64::MAX;
     }
