@@ -114,8 +114,12 @@ impl Members {
             return Ok(JoinProgress::Voter);
         }
         self.reject_outdated(&membership, node).await?;
+        // A replica that was promoted, and then lost its directory, takes back its vote.
+        let mut old_ids = same_name_ids(&membership, node, &member).into_iter();
+        let is_replica =
+            self.monitor.is_replica(node) && !old_ids.any(|id| membership.is_voter(id));
         match self.consensus.replication_lag(node) {
-            Some(_) if self.is_ready(node) && self.stays_learner(node) => {
+            Some(_) if self.is_ready(node) && (is_replica || self.stays_learner(node)) => {
                 self.remove_old_ids(&membership, node, &member).await?;
                 Ok(JoinProgress::Waits)
             }
@@ -161,10 +165,7 @@ impl Members {
         match self.consensus.settings().borrow().node_type(node) {
             Some(NodeType::Learner) => true,
             Some(NodeType::Voter) => false,
-            None => {
-                self.monitor.is_replica(node)
-                    || self.consensus.store().notices().learners.contains(&node)
-            }
+            None => self.consensus.store().notices().learners.contains(&node),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use hstore_import::{Cutover, TlsFiles};
 use hstore_runtime::owner::start_hint;
+use hstore_term::phrase::count;
 use hstore_term::{CommandError, Exit, output};
 use serde_json::json;
 
@@ -46,9 +47,9 @@ pub(super) async fn run(import: &ImportEtcd, output: Output) -> Result<Exit, Com
     output::eprint_line(format_args!("  data    {data}"));
     output::eprint_line(format_args!("  start   {}", start_hint(&builder.data, "")));
     output::print_line(format_args!(
-        "imported {} keys and {} leases, revision {}; etcd and hstore agree at revision {}",
-        imported.keys,
-        imported.leases,
+        "imported {} and {}, revision {}; etcd and hstore agree at revision {}",
+        count(imported.keys, "key"),
+        count(imported.leases, "lease"),
         imported.revision + imported.later_revisions,
         imported.revision
     ));

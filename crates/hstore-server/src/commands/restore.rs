@@ -10,6 +10,7 @@ use hstore_encryption::Identities;
 use hstore_etcd_snapshot::is_etcd_directory;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::owner::start_hint;
+use hstore_term::phrase::count;
 use hstore_term::{CommandError, Exit, command_error, output};
 use serde_json::json;
 
@@ -101,8 +102,11 @@ fn print_result(output: Output, builder: &DataDirBuilder, restored: &Restored) {
     }
     let data = output::path(&builder.data);
     output::print_line(format_args!(
-        "restored {} keys at revision {} as node {} of the new cluster {}",
-        restored.keys, restored.revision, builder.name, builder.cluster_name
+        "restored {} at revision {} as node {} of the new cluster {}",
+        count(restored.keys, "key"),
+        restored.revision,
+        builder.name,
+        builder.cluster_name
     ));
     output::eprint_line(format_args!("  data    {data}"));
     let tls = if restored.needs_tls { " --tls" } else { "" };

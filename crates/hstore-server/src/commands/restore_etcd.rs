@@ -12,6 +12,7 @@ use hstore_runtime::owner::start_hint;
 use hstore_storage::os::OsDisk;
 use hstore_storage::snapshot::SnapshotReader;
 use hstore_storage::store::{self, StoreError};
+use hstore_term::phrase::count;
 use hstore_term::progress::Progress;
 use hstore_term::{CommandError, Exit, command_error, output};
 use serde_json::json;
@@ -128,8 +129,11 @@ impl Restored<'_> {
             output::eprint_line(format_args!("warning: {warning}"));
         }
         output::print_line(format_args!(
-            "restored {} keys at revision {} as node {} of the new cluster {}",
-            self.keys, self.revision, builder.name, builder.cluster_name
+            "restored {} at revision {} as node {} of the new cluster {}",
+            count(self.keys, "key"),
+            self.revision,
+            builder.name,
+            builder.cluster_name
         ));
         let auth = if is_auth_enabled {
             "enabled"

@@ -3,9 +3,7 @@
 use hstore_links::{Addresses, LinkFault, Proxy, between};
 use tokio::runtime::Runtime;
 
-use crate::harness::{
-    ETCDCTL, Node, World, cli_binary, code_of, host_list, http, probe, require, wait_for,
-};
+use crate::harness::{Node, World, cli_binary, code_of, host_list, http, require, wait_for};
 
 fn readiness(node: &Node, check: &str) -> u16 {
     http(&node.address(), &format!("GET /readyz{check}"), "").0
@@ -31,8 +29,28 @@ fn replica_joins_with_a_token_and_stays_one_without_the_flag() {
 }
 
 #[test]
+fn member_that_lost_its_directory_keeps_its_role_whatever_its_flags() {
+    let world = World::new();
+    let voters = world.cluster(2, "");
+    let rejoin = |mut node: Node, flags: &str| {
+        node.kill();
+        std::fs::remove_dir_all(world.data("n3")).unwrap();
+        let node = world.join("n3", &voters[0], flags);
+        wait_for("the old ID is removed", || {
+            node.members().is_some_and(|it| it.len() == 3)
+        });
+        node
+    };
+    let replica = rejoin(world.join("n3", &voters[0], "--replica"), "");
+    assert_eq!(readiness(&replica, "/non_learner"), 503);
+    replica.cli("member promote n3").ok();
+    rejoin(replica, "--replica").await_voters(3);
+}
+
+#[test]
 fn etcd_clients_use_a_replica_and_leave_it_when_it_is_cut_off() {
-    require!(probe(ETCDCTL));
+    // The client of etcd 3.4 does not retry a refused write.
+    let program = require!(hstore_harness::tools::find("etcd", "etcdctl"));
     let (world, runtime, mut proxy) = (World::new(), Runtime::new().unwrap(), Proxy::new());
     let mut nodes: Vec<Node> = Vec::new();
     for number in 1..=2 {
@@ -48,7 +66,11 @@ fn etcd_clients_use_a_replica_and_leave_it_when_it_is_cut_off() {
         nodes.push(node.ready());
     }
     let (replica, both) = (&nodes[1], host_list(&nodes));
-    let run = |line: &str| world.etcdctl(&replica.address(), line).ok();
+    let etcdctl = |hosts: &str, line: &str| {
+        let mut command = world.command(&program, format!("--endpoints {hosts} {line}"));
+        world.run(&mut command).ok()
+    };
+    let run = |line: &str| etcdctl(&replica.address(), line);
     assert_eq!(run("lock job echo held"), "held\n");
     let granted = run("lease grant 600");
     let lease = granted.split_whitespace().nth(1).unwrap();
@@ -67,17 +89,18 @@ fn etcd_clients_use_a_replica_and_leave_it_when_it_is_cut_off() {
     });
 
     proxy.links().add_rule(between(&[2], &[1]), LinkFault::Cut);
-    wait_for("the replica refuses reads", || {
-        let read = replica.kv().get("a");
-        read.is_err_and(|status| code_of(&status).1 == "not_for_learners")
+    wait_for("the replica notices", || {
+        replica.output().contains("refusing clients")
     });
+    let refusal = replica.kv().get("a").unwrap_err();
+    assert_eq!(code_of(&refusal).1, "not_for_learners");
     assert_eq!(readiness(replica, ""), 503);
     assert_eq!(
         replica.kv().get_serializable("a").unwrap().unwrap(),
         "second"
     );
     for _ in 0..10 {
-        world.etcdctl(&both, "put a third").ok();
+        etcdctl(&both, "put a third");
     }
     watch.await_output("third");
 

@@ -73,6 +73,7 @@ fn replica_site_takes_over_and_hands_back() {
     let report = a.cli("doctor").stdout;
     assert_contains(&report, "it is a learner, so the quorum is unaffected");
     assert_contains(&report, "learner, lag ");
+    assert_contains(&report, "not running, lag ");
     assert!(!report.contains("quorum_risk"), "{report}");
     network.cut_site(0);
     a.cli("set unreplicated yes").ok();

@@ -29,7 +29,8 @@ impl<'a> Assessment<'a> {
         })
     }
 
-    /// Fails if the old cluster has, or may have, a quorum, or if its successor is running.
+    /// Fails if the old cluster has, or may have, a quorum, or if its successor is running. A
+    /// learner also yields to a running member with newer data.
     pub(super) fn check(&self) -> Result<(), CommandError> {
         let Survivor {
             identity,
@@ -63,6 +64,16 @@ impl<'a> Assessment<'a> {
                 self.names(Presence::Unidentified)
             )
             .hint("stop them; if another program has their peer addresses, pass --assume-down"));
+        }
+        if let Some(name) = self
+            .newer_member()
+            .filter(|_| !membership.is_voter(identity.node))
+        {
+            return Err(command_error!(
+                Conflict,
+                "{name} has acknowledged writes that this learner lacks, so nothing was changed"
+            )
+            .hint("recover that member instead, or stop it to give up those writes"));
         }
         Ok(())
     }
@@ -114,11 +125,11 @@ impl<'a> Assessment<'a> {
         warnings
     }
 
-    /// Returns the running member that has applied the most entries beyond the survivor's log.
+    /// Returns the running member with the highest revision, if that exceeds the survivor's.
     fn newer_member(&self) -> Option<&str> {
-        let (node, applied) = self.old.applied.iter().max_by_key(|(_, index)| **index)?;
+        let (node, revision) = self.old.revisions.iter().max_by_key(|it| *it.1)?;
         let member = self.survivor.membership.members.get(node)?;
-        (*applied > self.survivor.last.index).then_some(&*member.name)
+        (*revision > self.survivor.store().revision()).then_some(&*member.name)
     }
 
     fn members(&self) -> impl Iterator<Item = (&str, &str, bool, &'static str)> {

@@ -189,7 +189,7 @@ impl Refusal<'_> {
             }
             Refusal::ReplicaUnsupported => {
                 return command_error!(Unsupported, "a member's release does not support replicas")
-                    .hint("upgrade all members first; hstore-server nodes shows their versions");
+                    .hint("upgrade all members first; hstore-server list shows their versions");
             }
             Refusal::LostIdentity => {
                 return command_error!(DataCorrupt, "{dir} has lost its `identity` file")

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
-use hstore_core::id::{LogIndex, NodeId};
+use hstore_core::id::{NodeId, Revision};
 use hstore_core::membership::Membership;
 use hstore_core::trust::TrustDocument;
 use hstore_doctor::nodes;
@@ -40,8 +40,8 @@ pub(crate) enum Presence {
 #[derive(Debug)]
 pub(crate) struct OldCluster {
     pub(crate) members: BTreeMap<NodeId, Presence>,
-    /// The applied index of each running node that reported one.
-    pub(crate) applied: BTreeMap<NodeId, LogIndex>,
+    /// The revision of each running node that reported one.
+    pub(crate) revisions: BTreeMap<NodeId, Revision>,
     /// Whether a running node reports a quorum, possibly of members that the stopped node does not
     /// know.
     pub(crate) reports_quorum: bool,
@@ -89,9 +89,9 @@ impl OldCluster {
         });
         Ok(OldCluster {
             members: members.collect(),
-            applied: found
+            revisions: found
                 .iter()
-                .flat_map(|found| found.applied.clone())
+                .flat_map(|found| found.revisions.clone())
                 .collect(),
             reports_quorum: found.iter().any(|found| found.reports_quorum),
             successor: found.iter().find_map(|found| found.successor.clone()),
@@ -104,7 +104,7 @@ impl OldCluster {
 struct Found {
     /// The nodes of the cluster that responded.
     nodes: Vec<NodeId>,
-    applied: Vec<(NodeId, LogIndex)>,
+    revisions: Vec<(NodeId, Revision)>,
     is_unidentified: bool,
     successor: Option<String>,
     reports_quorum: bool,
@@ -132,8 +132,8 @@ async fn probe(security: &Security, own: &Identity, address: &str) -> Found {
                     .and_then(|view| nodes::find(view, node.node_id))
                 {
                     found
-                        .applied
-                        .push((NodeId(node.node_id), LogIndex(row.applied_index)));
+                        .revisions
+                        .push((NodeId(node.node_id), Revision(row.revision)));
                 }
                 found.reports_quorum |= view.is_some_and(|view| view.quorum);
             }

@@ -6,9 +6,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use hstore_client::local::{Registry, RunningNode};
+use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
 use hstore_core::membership::Membership;
 use hstore_core::peer_url::{is_url, with_scheme};
+use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValue};
 use hstore_core::version::ClusterVersion;
 use hstore_node::{JoinProgress, Stage};
 use hstore_runtime::data_dir;
@@ -53,6 +55,9 @@ pub(super) async fn become_ready(
     if joined {
         join_cluster(server, options.progress).await?;
         server.node.await_lag(Instant::now() + LEADER_TIMEOUT).await;
+        if server.settings.is_replica {
+            Box::pin(record_learner(server)).await;
+        }
     } else if server.record.joining.is_some() {
         finish_join(server).await;
     }
@@ -105,6 +110,32 @@ pub(super) async fn become_ready(
     }
     options.progress.ready(&banner);
     Ok(running)
+}
+
+/// Keeps a node that replaces this replica from becoming a voter, even without `--replica`.
+async fn record_learner(server: &RunningServer) {
+    let (node, deadline) = (&server.node, Instant::now() + LEADER_TIMEOUT);
+    let id = server.identity.node;
+    let record = async {
+        node.caught_up(deadline).await?;
+        if node.roster().membership.is_voter(id) {
+            return Ok(());
+        }
+        let changes = vec![SettingChange::set(
+            Some(id),
+            SettingValue::Type(NodeType::Learner),
+        )];
+        let command = ChangeSettings {
+            expected: None,
+            changes,
+        };
+        node.change_settings(&Principal::Node, command, deadline)
+            .await
+            .map(drop)
+    };
+    if let Err(error) = record.await {
+        tracing::warn!(%error, "failed to record that this member is a learner");
+    }
 }
 
 fn warn_about_peer_url(server: &RunningServer) {
