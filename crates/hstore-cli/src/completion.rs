@@ -26,6 +26,7 @@ pub const SETTINGS: &[&str] = &[
     "backup-retention",
     "cache-bytes",
     "heartbeat",
+    "leader-priority",
     "log-level",
     "name",
     "quota-bytes",

@@ -1,7 +1,7 @@
 //! Runs change functions written in WebAssembly.
 //!
 //! A [`Module`] exports `change` and optionally `query`, and exchanges data through the functions
-//! that it imports from `hstore`. docs/guide/change-functions.md describes this interface.
+//! that it imports from `hstore`. docs/reference/change-functions.md describes this interface.
 //!
 //! Invariants:
 //! - A call's result depends only on the module, the value, the argument and the [`Context`]. This

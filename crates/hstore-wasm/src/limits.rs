@@ -1,4 +1,4 @@
-//! The resource limits of modules and calls. docs/guide/change-functions.md lists them.
+//! The resource limits of modules and calls. docs/reference/change-functions.md lists them.
 
 pub use hstore_core::functions::MODULE_BYTES_MAX;
 use wasmi::{

@@ -35,11 +35,25 @@ pub(crate) async fn describe(
     with_stats: bool,
     deadline: Option<Instant>,
 ) -> ClusterDescription {
-    let (members, stalled) = survey(|until| node.cluster(until), deadline).await;
+    let lags = async {
+        let membership = node.leader_state().borrow().membership.clone();
+        membership
+            .members
+            .keys()
+            .find(|it| !membership.is_voter(**it))?;
+        let until = Instant::now() + MEMBER_REPORT_TIMEOUT;
+        node.learner_lags(until.min(deadline.unwrap_or(until)))
+            .await
+    };
+    let ((members, stalled), lags) =
+        tokio::join!(survey(|until| node.cluster(until), deadline), lags);
+    let lags = lags.unwrap_or_default();
     let mut description = render::description(node.status(), members, with_stats);
     for row in &mut description.members {
         let id = NodeId(row.member.as_ref().map_or(0, |member| member.node_id));
-        if row.reachable && node.is_short_of_space(id) {
+        if !row.reachable {
+            row.lag = lags.get(&id.0).copied().unwrap_or(0);
+        } else if node.is_short_of_space(id) {
             "too little free disk space".clone_into(&mut row.problem);
         } else if stalled.contains(&id) {
             row.problem = format!("did not apply committed entries within {CATCH_UP:?}");

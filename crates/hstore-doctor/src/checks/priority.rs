@@ -4,17 +4,17 @@ use crate::Severity::Note;
 use crate::{Code, Facts, Finding};
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
-    let settings = || facts.nodes.iter().flat_map(|node| &node.settings);
-    let Some(priorities) = settings().find(|it| it.key == "leader-priority") else {
+    let mut settings = facts.nodes.iter().flat_map(|node| &node.settings);
+    let Some(priorities) = settings.find(|it| it.key == "leader-priority") else {
         return;
     };
-    // A renamed member also matches the name that it started with, which clients cannot see.
-    if settings().any(|it| it.key == "name") {
-        return;
-    }
+    let rows = || facts.cluster.iter().flat_map(|cluster| &cluster.members);
+    let members = || rows().filter_map(|row| row.member.as_ref());
     let items = priorities.value.split(',');
     for (name, _priority) in items.filter_map(|item| item.split_once('=')) {
-        if facts.nodes.iter().all(|node| node.name != name) {
+        if facts.nodes.iter().all(|node| node.name != name)
+            && members().all(|it| it.started_as != name)
+        {
             let message = format!("leader-priority names {name}, which is not a member");
             let help = "unless it will join, correct the list with `hstore-server config set \
                         leader-priority LIST`";

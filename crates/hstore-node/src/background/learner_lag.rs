@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 use crate::error::NodeError;
 use crate::shared::Shared;
@@ -20,16 +20,30 @@ const LAG_MAX: Duration = Duration::from_secs(2);
 pub(crate) async fn run(shared: Arc<Shared>) {
     let limit = LAG_MAX.max(3 * shared.config.election_max);
     loop {
+        let started_at = Instant::now();
         let is_behind = !shared.is_voter()
-            && shared.reads.ready(Instant::now() + limit).await == Err(NodeError::Timeout);
+            && !is_plainly_current(&shared)
+            && match shared.reads.ready(started_at + limit).await {
+                Ok(()) => false,
+                Err(NodeError::Timeout) => true,
+                // A full queue shows nothing about the lag.
+                Err(_) => *shared.is_behind.borrow() || !shared.leader_state.borrow().quorum,
+            };
         let update = |was: &mut bool| std::mem::replace(was, is_behind) != is_behind;
         match (shared.is_behind.send_if_modified(update), is_behind) {
             (true, true) => tracing::warn!("this learner is behind or cut off; refusing clients"),
             (true, false) => tracing::info!("this learner has caught up; serving clients"),
             (false, _) => {}
         }
-        if !is_behind {
-            sleep(INTERVAL).await;
-        }
+        sleep_until(started_at + INTERVAL).await;
     }
+}
+
+/// Returns whether the latest probe of the leader makes the read unnecessary. A read may cost the
+/// leader a heartbeat to every member.
+fn is_plainly_current(shared: &Shared) -> bool {
+    let leader = shared.leader_state.borrow().leader;
+    let report = leader.and_then(|leader| shared.monitor.report(leader));
+    let applied = shared.consensus.applied().borrow().index();
+    report.is_some_and(|report| (1..=applied.0).contains(&report.applied))
 }

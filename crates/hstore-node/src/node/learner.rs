@@ -1,18 +1,37 @@
-//! Whether a learner serves clients (ADR 0034).
+//! Whether a learner serves clients, and how far behind it is (ADR 0034).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Node;
 use crate::error::NodeError;
+use crate::peer::{decode, encode, kind};
+use crate::raft::Consensus;
 
 /// How long open streams outlast the refusal of new requests. Moving them is expensive.
 const STREAM_GRACE: Duration = Duration::from_secs(3);
 
 #[doc(hidden)]
 impl Node {
+    /// Returns the lag of the learners that have responded to the current leader, by node ID.
+    pub async fn learner_lags(&self, deadline: Instant) -> Option<BTreeMap<u64, u64>> {
+        let shared = &self.shared;
+        let leader = shared.reported_state().leader?;
+        let body = if leader == shared.identity.node {
+            encode_lags(&shared.consensus)
+        } else {
+            let call = shared
+                .rpc
+                .call(leader, kind::LEARNER_LAGS, Bytes::new(), deadline);
+            call.await.ok()?
+        };
+        decode::<LagsWire>(&body).map(|wire| wire.lags)
+    }
+
     /// Returns whether this node is a learner that serves only what etcd's learners do.
     pub fn is_passive_learner(&self) -> bool {
         !self.shared.config.serves_as_learner && self.is_learner()
@@ -53,6 +72,24 @@ impl Node {
             }
         }
     }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct LagsWire {
+    #[prost(btree_map = "uint64, uint64", tag = "1")]
+    lags: BTreeMap<u64, u64>,
+}
+
+pub(super) fn encode_lags(consensus: &Consensus) -> Bytes {
+    let membership = consensus.membership();
+    let learners = membership
+        .members
+        .keys()
+        .filter(|it| !membership.is_voter(**it));
+    let lags = learners.filter_map(|it| Some((it.0, consensus.replication_lag(*it)?)));
+    encode(&LagsWire {
+        lags: lags.collect(),
+    })
 }
 
 /// With this code, etcd's client sends even a write to another endpoint.

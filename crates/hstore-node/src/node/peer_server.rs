@@ -151,6 +151,7 @@ async fn handle_rpc(
             shared.monitor.demand.requested.notify_one();
             Ok(Bytes::new())
         }
+        kind::LEARNER_LAGS => Ok(super::learner::encode_lags(&shared.consensus)),
         kind::STATUS => Ok(encode_report(&shared.member_report())),
         kind::ARCHIVE => Ok(shared.archive.respond(from, &body)),
         kind::IN_SERVICE => {

@@ -50,3 +50,5 @@ pub(crate) const LEADER_SILENT: u32 = 41;
 pub(crate) const TEST_DISK: u32 = 42;
 /// Requests the peer's records in a range of positions, to repair a segment.
 pub(crate) const RECORDS: u32 = 43;
+/// Requests the lag of each learner. Leader only.
+pub(crate) const LEARNER_LAGS: u32 = 44;

@@ -61,7 +61,11 @@ async fn second_copy_does_not_pace_writes() {
 
 #[tokio::test(start_paused = true)]
 async fn replica_that_is_catching_up_refuses_clients() {
-    let (_hosts, nodes, host) = with_outdated_replica().await;
+    let (hosts, nodes, host) = with_outdated_replica().await;
+    hosts[0]
+        .network
+        .transfer_slowdown
+        .store(3, Ordering::Relaxed);
     let replica = host.start_with("d", as_replica).await;
     until(|| replica.check_lag().is_err()).await;
     assert!(replica.status().standing.quorum);

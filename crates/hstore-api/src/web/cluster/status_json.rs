@@ -167,7 +167,7 @@ fn row(status: &MemberStatus, health: MemberHealth, local: &impl Observations) -
         "leader": nonzero(status.leader),
         "commit": up.then_some(status.commit_index),
         "applied": up.then_some(status.applied_index),
-        "lag": up.then_some(status.lag),
+        "lag": hstore_doctor::nodes::lag(status),
         "revision": up.then_some(status.revision),
         "settings": up.then_some(status.settings_version),
         "state_hash": up.then(|| format!("{:016x}", status.state_hash)),
