@@ -131,10 +131,10 @@ fn learner_is_reported_once_and_never_as_a_risk_to_the_quorum() {
         })
     };
     with_learners("", |facts| {
-        facts.nodes[3].rtts = vec![Duration::from_millis(150)]
+        facts.nodes[3].rtts = vec![Duration::from_millis(150)];
     });
     with_learners("problem lag n4", |facts| {
-        facts.view().members[3].lag = 5_000
+        facts.view().members[3].lag = 5_000;
     });
     with_learners("problem no_leader n4", |facts| {
         facts.view().members[3].leader = 0;

@@ -40,7 +40,7 @@ async fn replica_is_promoted_only_on_request() {
     assert_eq!(voters(&nodes[0]), before);
     nodes[0].start_self_repair().await;
     configure(&nodes, |it| {
-        it.replace_voter_after = Some(Duration::from_secs(5))
+        it.replace_voter_after = Some(Duration::from_secs(5));
     });
     nodes[2].abort();
     sleep(Duration::from_secs(30)).await;

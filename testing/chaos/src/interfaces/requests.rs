@@ -88,7 +88,7 @@ impl Cluster {
                     });
                 }
                 Err(_) => {
-                    println!("upgrade: not compared, because it fails in the release: {line}")
+                    println!("upgrade: not compared, because it fails in the release: {line}");
                 }
             }
         }

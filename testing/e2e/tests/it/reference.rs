@@ -84,7 +84,7 @@ impl Help {
                 // Groups of commands have various headings, but precede the options.
                 _ if help.arguments.is_empty() => help.commands.extend(entries(body)),
                 _ if section.contains("\n  ") => {
-                    help.notes.push(format!("```text\n{section}\n```"))
+                    help.notes.push(format!("```text\n{section}\n```"));
                 }
                 _ => help.notes.push(prose(section)),
             }

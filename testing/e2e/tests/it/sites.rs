@@ -1,6 +1,7 @@
 //! The two layouts of `docs/guide/sites.md`, with TLS and a round trip of 40 ms between sites.
 //!
 //! A site is lost by dropping its packets. Its nodes keep running, and no connection is reset.
+#![expect(clippy::many_single_char_names, reason = "the hosts have these names")]
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
