@@ -9,7 +9,7 @@ use hstore_core::settings::{ChangeSettings, SettingChange, SettingValue};
 use hstore_node::{Node, NodeOptions};
 use tokio::time::{sleep, timeout};
 
-use super::repair::{configure, hash, propose, voters};
+use super::repair::{compact, configure, hash, propose, put, voters};
 use super::segments::SEGMENTS;
 use super::transfers::{DATA_BYTES, KEYS, flood, loaded, update};
 use super::{Host, deadline, join_with, until};
@@ -87,32 +87,33 @@ async fn replica_that_is_catching_up_refuses_clients() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_copy_does_not_exhaust_the_quota() {
-    let (hosts, nodes, host) = with_outdated_replica().await;
-    let (leader, quota) = (&nodes[1], DATA_BYTES * 7 / 4);
+async fn slow_copy_retains_no_more_than_the_quota() {
+    // A sender reads 4 MiB ahead, so only larger data is retained for it.
+    const VALUE_BYTES: u64 = 200_000;
+    let (hosts, nodes) = loaded(1).await;
+    let (network, leader) = (&hosts[0].network, &nodes[0]);
+    let (host, replica) = join_with(network, leader, 1, as_replica).await;
+    replica.stop(deadline()).await;
+    let quota = KEYS * VALUE_BYTES * 3 / 2;
     let value = SettingValue::QuotaBytes(Some(quota));
     let (expected, changes) = (None, vec![SettingChange::set(None, value)]);
-    propose(
-        leader,
-        Command::ChangeSettings(ChangeSettings { expected, changes }),
-    )
-    .await;
-    hosts[0]
-        .network
-        .transfer_slowdown
-        .store(10, Ordering::Relaxed);
-    let replica = host.start_with("d", as_replica).await;
-    for round in 0..3 * KEYS {
-        update(leader, round).await;
-        sleep(Duration::from_millis(100)).await;
-        let segments = hosts[1].bytes(SEGMENTS);
-        assert!(segments < 2 * DATA_BYTES, "{segments} at {round}");
-        assert_eq!(leader.notices().alarms, [], "at {round}");
-    }
-    hosts[0]
-        .network
-        .transfer_slowdown
-        .store(0, Ordering::Relaxed);
+    let command = Command::ChangeSettings(ChangeSettings { expected, changes });
+    propose(leader, command).await;
+    let rewrite = async || {
+        for key in (0..KEYS).rev() {
+            put(leader, key, VALUE_BYTES as usize).await;
+            compact(leader).await;
+            sleep(Duration::from_millis(200)).await;
+            assert!(hosts[0].bytes(SEGMENTS) < quota, "at {key}");
+        }
+    };
+    rewrite().await;
+    network.transfer_slowdown.store(10, Ordering::Relaxed);
+    let replica = host.start_with("b", as_replica).await;
+    until(|| replica.snapshot_progress() > 0).await;
+    rewrite().await;
+    network.transfer_slowdown.store(0, Ordering::Relaxed);
+    sleep(Duration::from_mins(1)).await;
     assert_eq!(hash(&replica).await, hash(leader).await);
 }
 
