@@ -44,7 +44,8 @@ refuses 401 curl -fsS --cacert app/ca.pem https://localhost:2379/api/foo
 hstore-cli -h 127.0.0.1 --cacert app/ca.pem --cert app/cert.pem --key app/key.pem snapshot save saved.snap
 
 step 'kill ends the first process of a container'
-on n3 hstore-server kill n3 || [ $? = 137 ]
+# The command ends with its container, so its status may be lost. The restart shows that it worked.
+on n3 hstore-server kill n3 || true
 eventually prints 1 podman inspect --format '{{.RestartCount}}' hstore-n3-1
 eventually has_voters 3 on n1
 
