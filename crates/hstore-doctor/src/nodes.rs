@@ -66,7 +66,7 @@ pub fn health(cluster: &ClusterDescription) -> Health {
     }
 }
 
-/// Describes the cluster in text output. Unlike [`health`], it takes alarms into account.
+/// Describes the cluster. Unlike [`health`], it takes alarms into account.
 #[doc(hidden)]
 pub fn headline(cluster: &ClusterDescription) -> String {
     let alarm = match cluster.alarms.first().map(|alarm| alarm.kind.as_str()) {
@@ -75,8 +75,17 @@ pub fn headline(cluster: &ClusterDescription) -> String {
         Some(kind) => format!("alarm {kind}"),
     };
     match health(cluster) {
-        Health::Healthy { .. } => alarm,
-        health => format!("{alarm}; {health}"),
+        Health::Healthy { .. } => format!("degraded; {alarm}"),
+        health => format!("{health}; {alarm}"),
+    }
+}
+
+/// Like [`headline`], but names only one problem: that of the voters, or else an alarm.
+#[doc(hidden)]
+pub fn summary(cluster: &ClusterDescription) -> String {
+    match health(cluster) {
+        Health::Healthy { .. } => headline(cluster),
+        health => health.to_string(),
     }
 }
 

@@ -73,7 +73,7 @@ impl Diagnosis {
         json!({
             "cluster_id": cluster.map(|it| format!("{:016x}", it.cluster_id)),
             "cluster_name": cluster.map(|it| it.cluster_name.clone()),
-            "health": cluster.map(|it| nodes::health(it).to_string()),
+            "health": cluster.map(nodes::summary),
             "backup": facts.backup().map(|backup| json!({
                 "target": backup.target,
                 "restorable": backup.restorable,

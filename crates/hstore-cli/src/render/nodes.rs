@@ -109,7 +109,7 @@ pub(super) fn json(cluster: &ClusterDescription) -> Value {
         "leader": cluster.leader,
         "term": cluster.term,
         "revision": cluster.revision,
-        "health": nodes::health(cluster).to_string(),
+        "health": nodes::summary(cluster),
         "nodes": cluster.members.iter().map(|row| member_json(cluster, row)).collect::<Value>(),
     })
 }

@@ -82,6 +82,7 @@ fn prompt(description: Option<&ClusterDescription>) -> (String, String) {
         _ => "",
     };
     let (status, color) = match nodes::health(cluster) {
+        Health::Healthy { .. } if !cluster.alarms.is_empty() => (" alarm".to_owned(), "33"),
         Health::Healthy { .. } => (String::new(), "32"),
         Health::Degraded { up, total } => (format!(" {up}/{total}"), "33"),
         _no_quorum => (" no quorum".to_owned(), "31"),
@@ -115,7 +116,7 @@ async fn refresh_loop(client: Client, sender: watch::Sender<State>) {
 
 /// Summarizes the cluster's health and leader in one line.
 pub(crate) fn summary(cluster: &ClusterDescription) -> String {
-    let (health, mut members) = (nodes::health(cluster), cluster.members.iter());
+    let (health, mut members) = (nodes::headline(cluster), cluster.members.iter());
     match members.find(|member| member.role() == Role::Leader) {
         Some(leader) => format!("{health}; {} is the leader", nodes::name(leader)),
         None => format!("{health}; no leader"),
@@ -140,6 +141,9 @@ mod tests {
             (cluster.node_id, cluster.leader) = (node, leader);
             assert_eq!(prompt(Some(&cluster)).0, expected);
         }
+        let mut cluster = crate::fixtures::cluster("L");
+        cluster.alarms.push(hstore_client::v1::Alarm::default());
+        assert_eq!(prompt(Some(&cluster)).0, "dev n1* alarm > ");
         assert_eq!(prompt(None).0, "not connected > ");
     }
 }

@@ -9,7 +9,7 @@ use crate::nodes::{self, Health};
 pub(super) struct ConnectionState {
     connected: bool,
     node: Option<Node>,
-    health: Option<Health>,
+    health: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ impl ConnectionState {
         // A node that has just started does not know the members yet.
         let health = cluster
             .filter(|cluster| !cluster.members.is_empty())
-            .map(nodes::health);
+            .map(describe_health);
         ConnectionState {
             connected,
             node,
@@ -46,8 +46,8 @@ impl ConnectionState {
             Some(node) => format!("{} at {}", node.name, node.address),
             None => "the cluster".to_owned(),
         };
-        let health = || match next.health {
-            Some(health) if self.health != next.health => format!("; {}", describe_health(health)),
+        let health = || match &next.health {
+            Some(health) if self.health != next.health => format!("; {health}"),
             _ => String::new(),
         };
         match (self.connected, next.connected) {
@@ -65,7 +65,7 @@ impl ConnectionState {
                     target(),
                     health()
                 )),
-                _ if self.health != next.health => next.health.map(describe_health),
+                _ if self.health != next.health => next.health.clone(),
                 _ => None,
             },
             _ => None,
@@ -73,8 +73,9 @@ impl ConnectionState {
     }
 }
 
-fn describe_health(health: Health) -> String {
-    match health {
+fn describe_health(cluster: &ClusterDescription) -> String {
+    let health = nodes::headline(cluster);
+    match nodes::health(cluster) {
         Health::Healthy { .. } | Health::Degraded { .. } => format!("the cluster is {health}"),
         _no_quorum => format!("the cluster has {health}"),
     }

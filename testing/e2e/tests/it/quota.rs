@@ -58,6 +58,10 @@ fn full_store_restarts_and_accepts_writes_after_deletion() {
     for text in [
         node.cli("status").stdout,
         node.cli("doctor").stdout,
+        node.cli("top --once").stdout,
+        node.cli("-o json nodes").stdout,
+        node.cli("-o json doctor").stdout,
+        node.cli("-o json top --once").stdout,
         world.server("list").stderr,
     ] {
         assert!(

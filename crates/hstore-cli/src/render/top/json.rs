@@ -20,7 +20,7 @@ pub(crate) fn json(state: &TopState) -> Value {
     });
     json!({
         "cluster_name": cluster.cluster_name,
-        "health": nodes::health(cluster).to_string(),
+        "health": nodes::summary(cluster),
         "told_by": cluster.node_id,
         "leader": cluster.leader,
         "term": cluster.term,

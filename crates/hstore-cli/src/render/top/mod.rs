@@ -122,10 +122,10 @@ impl Renderer<'_> {
     }
 
     fn header(&self, cluster: &ClusterDescription, area: Rect, buffer: &mut Buffer) {
-        let health = nodes::health(cluster);
-        let mut style = match health {
-            Health::Healthy { .. } => self.colored(Color::Green),
-            Health::Degraded { .. } => self.colored(Color::Yellow),
+        let health = nodes::summary(cluster);
+        let mut style = match nodes::health(cluster) {
+            Health::Healthy { .. } if cluster.alarms.is_empty() => self.colored(Color::Green),
+            Health::Healthy { .. } | Health::Degraded { .. } => self.colored(Color::Yellow),
             _no_quorum => self.colored(Color::Red),
         };
         let mut first = format!("cluster {}: {health}", cluster.cluster_name);
