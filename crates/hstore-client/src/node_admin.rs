@@ -5,6 +5,7 @@
 mod security;
 mod standby;
 
+use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -322,9 +323,15 @@ impl AdminClient {
         time_limit: Duration,
         call: impl Future<Output = Result<T, Status>>,
     ) -> Result<T> {
+        // The channel also enforces the timeout of a request, and may do so first.
+        let is_timeout = |status: &Status| {
+            std::iter::successors(status.source(), |&error| error.source())
+                .any(<dyn Error>::is::<tonic::TimeoutExpired>)
+        };
         match timeout(time_limit, call).await {
-            Ok(result) => result.map_err(|status| self.status_error(&status)),
-            Err(_elapsed) => Err(AdminError {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(status)) if !is_timeout(&status) => Err(self.status_error(&status)),
+            _ => Err(AdminError {
                 code: ErrorCode::Timeout,
                 message: format!("{} did not respond within {time_limit:.1?}", self.host),
                 hint: None,
@@ -360,7 +367,7 @@ fn connector(host: &str, tls: Option<&Tls>) -> Result<Option<Connector>> {
 }
 
 /// Converts a transport error, which may be a TLS failure.
-fn transport_error(host: &str, error: &(dyn std::error::Error + 'static)) -> AdminError {
+fn transport_error(host: &str, error: &(dyn Error + 'static)) -> AdminError {
     let cause = root_cause(error);
     let reason = cause.downcast_ref().and_then(h2::Error::reason);
     match Failure::find(error) {
@@ -379,8 +386,6 @@ fn transport_error(host: &str, error: &(dyn std::error::Error + 'static)) -> Adm
     }
 }
 
-fn root_cause<'e>(
-    error: &'e (dyn std::error::Error + 'static),
-) -> &'e (dyn std::error::Error + 'static) {
+fn root_cause<'e>(error: &'e (dyn Error + 'static)) -> &'e (dyn Error + 'static) {
     error.source().map_or(error, root_cause)
 }

@@ -28,6 +28,17 @@ async fn dead_address() -> String {
 }
 
 #[tokio::test]
+async fn admin_request_to_a_silent_node_times_out() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let node = hstore_client::AdminClient::lazy(listener.local_addr().unwrap(), LONG).unwrap();
+    // Either the channel's timer or the client's fires first.
+    for _ in 0..20 {
+        let result = node.remove_member(1, Duration::from_millis(5)).await;
+        assert_eq!(result.unwrap_err().code, ErrorCode::Timeout);
+    }
+}
+
+#[tokio::test]
 async fn retry_reuses_request_id() {
     let cases = [
         Reset,

@@ -30,10 +30,11 @@ pub(super) async fn run(remove: &Remove, output: Output) -> Result<Exit, Command
     // Try the member itself last.
     view.nodes
         .sort_by_key(|node| node.host == member.client_address);
-    let advice = rotations(&view.nodes[0]).await;
     let (name, id) = (member.name, member.node_id);
-    view.on_first_reachable(async |node| node.remove_member(id, deadline - Instant::now()).await)
-        .await?;
+    let removal = view
+        .on_first_reachable(async |node| node.remove_member(id, deadline - Instant::now()).await);
+    // Both wait for a quorum, so the advice must not use up the time of the removal.
+    let (advice, ()) = tokio::try_join!(async { Ok(rotations(&view.nodes[0]).await) }, removal)?;
     let cluster = view.description.cluster_name;
     if output.is_json() {
         output::print_line(

@@ -169,3 +169,16 @@ fn logs_follow_a_restart_and_outlast_a_background_node() {
     world.file("data-n1/server.log", b"\x1b[2J\n");
     assert_eq!(world.server("logs n1").ok(), "\\u001b[2J\n");
 }
+
+#[test]
+fn remove_with_a_short_timeout_reports_the_lost_quorum() {
+    let world = World::new();
+    let mut nodes = world.cluster(3, "");
+    nodes[1].kill();
+    nodes[2].kill();
+    until("the node reports the cause in time", || {
+        let error = world.server("remove n3 --yes --timeout 1s").stderr;
+        assert!(!error.contains("error[unreachable]"), "{error}");
+        error.contains("error[no_quorum]").then_some(())
+    });
+}
