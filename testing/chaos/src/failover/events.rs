@@ -3,6 +3,7 @@
 //! Invariant: each scenario starts only when all nodes are healthy and writes are succeeding.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -58,32 +59,32 @@ events! {
 /// The measured gaps of each event, one per round.
 pub(super) type Gaps = BTreeMap<Event, Vec<Duration>>;
 
-/// Measures each event `rounds` times.
+/// Measures each event once per round, and adds the results to `gaps`.
 pub(super) async fn measure(
     name: &str,
     mut config: FleetConfig,
-    rounds: usize,
+    rounds: RangeInclusive<usize>,
     kills_only: bool,
-) -> Result<Gaps> {
-    let mut gaps = Gaps::new();
+    gaps: &mut Gaps,
+) -> Result<()> {
     let mut cluster = Fleet::start(&config).await?;
     let mut load = Load::start(&cluster.connections);
     wait_for_writes(&load).await?;
-    for round in 1..=rounds {
+    for round in rounds.clone() {
         let start = Instant::now();
         sleep(RATE_WINDOW).await;
-        record_gap(&mut gaps, Event::Baseline, &load, start);
-        kill_leader(&cluster, &load, &mut gaps).await?;
+        record_gap(gaps, Event::Baseline, &load, start);
+        kill_leader(&cluster, &load, gaps).await?;
         if !kills_only {
-            pause_leader(&cluster, &load, &mut gaps).await?;
-            transfer_leader(&cluster, &load, &mut gaps).await?;
-            rolling_restart(&cluster, &load, &mut gaps).await?;
+            pause_leader(&cluster, &load, gaps).await?;
+            transfer_leader(&cluster, &load, gaps).await?;
+            rolling_restart(&cluster, &load, gaps).await?;
         }
         load.forget_before(start);
-        println!("{name}: round {round} of {rounds}");
+        println!("{name}: round {round}");
     }
     if kills_only {
-        return Ok(gaps);
+        return Ok(());
     }
     // Partitions need the proxy. A separate cluster keeps its latency out of the other results.
     drop(load);
@@ -92,13 +93,13 @@ pub(super) async fn measure(
     cluster = Fleet::start(&config).await?;
     load = Load::start(&cluster.connections);
     wait_for_writes(&load).await?;
-    for round in 1..=rounds {
+    for round in rounds {
         let start = Instant::now();
-        partition_leader(&cluster, &load, &mut gaps).await?;
+        partition_leader(&cluster, &load, gaps).await?;
         load.forget_before(start);
-        println!("{name}: partition {round} of {rounds}");
+        println!("{name}: partition {round}");
     }
-    Ok(gaps)
+    Ok(())
 }
 
 async fn kill_leader(cluster: &Fleet, load: &Load, gaps: &mut Gaps) -> Result<()> {

@@ -20,6 +20,9 @@ use hstore_term::units::duration_arg;
 
 use self::events::Gaps;
 
+/// The systems take turns, each on new clusters, so that a change in the machine's speed affects both.
+const ROUNDS_PER_TURN: usize = 3;
+
 /// Options of `failover`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
@@ -76,23 +79,28 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 async fn measure(options: &Options, server: PathBuf) -> Result<String> {
     let only = options.only.as_deref();
     let mut systems = vec![("hstore", Flavor::Hstore, server)];
-    let mut columns = Vec::new();
     let mut notes = Vec::new();
     match tools::find("etcd", "etcd") {
         Ok(etcd) => systems.push(("etcd", Flavor::Etcd, etcd)),
         Err(error) => notes.push(format!("etcd: not run: {error}")),
     }
     systems.retain(|(name, ..)| only.is_none_or(|only| only == *name));
-    for (name, flavor, server) in systems {
-        let config = FleetConfig {
-            flavor,
-            quiet: true,
-            ..FleetConfig::new(server, events::NODES)
-        };
-        let gaps: Gaps = events::measure(name, config, options.rounds, options.kills_only)
-            .await
-            .context(name)?;
-        columns.push((name, gaps));
+    let mut columns: Vec<_> = systems
+        .iter()
+        .map(|(name, ..)| (*name, Gaps::new()))
+        .collect();
+    for first in (1..=options.rounds).step_by(ROUNDS_PER_TURN) {
+        let last = options.rounds.min(first + ROUNDS_PER_TURN - 1);
+        for ((name, flavor, server), (_, gaps)) in systems.iter().zip(&mut columns) {
+            let config = FleetConfig {
+                flavor: *flavor,
+                quiet: true,
+                ..FleetConfig::new(server.clone(), events::NODES)
+            };
+            events::measure(name, config, first..=last, options.kills_only, gaps)
+                .await
+                .context(*name)?;
+        }
     }
     Ok(table::render(&columns, options.rounds, &notes))
 }
