@@ -134,7 +134,11 @@ fn all_steps() -> Vec<Step> {
     // The soak includes the upgrade from the latest release.
     let earlier = RELEASES.iter().map(|release| release.name);
     let earlier = earlier.filter(|name| *name != Release::latest().name);
-    let mut steps = vec![step("api", "api-check")];
+    let mut steps = vec![
+        step("lints", "verify --no-tests"),
+        step("api", "api-check"),
+        step("counts", "count"),
+    ];
     steps.extend(earlier.map(|name| {
         step(
             &format!("upgrade-{name}"),
