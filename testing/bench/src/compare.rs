@@ -259,9 +259,15 @@ async fn measure_cluster(
     record(ResultKind::FirstWrite, cluster.first_write.as_secs_f64());
     record(ResultKind::AllVoters, cluster.all_voters.as_secs_f64());
     let mut servers = cluster.servers();
-    // A single client uses the first address. Rotate it, because hstore's first node is always the
-    // leader while the other systems elect a random one.
-    servers.addresses.rotate_left(round % layout.nodes);
+    // A single client uses the first address, which must have the same role in etcd and hstore.
+    let leader = if system.is_required() {
+        cluster.leader().await?
+    } else {
+        0
+    };
+    servers
+        .addresses
+        .rotate_left((leader + round) % layout.nodes);
     // Reading the counter syncs the whole file system, which is too slow for a run of single phases.
     let written_bytes = || {
         let written = options.phase.is_empty().then(|| cluster.written_bytes());
