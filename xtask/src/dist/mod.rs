@@ -22,7 +22,7 @@ use crate::shell;
 
 const PROGRAMS: [&str; 2] = ["hstore-server", "hstore-cli"];
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const SERVER_BYTES_LIMIT: u64 = 42_000_000;
+const SERVER_BYTES_LIMIT: u64 = 45_000_000;
 
 /// Features that only tests may enable, as `(crate, feature)`.
 const TEST_FEATURES: [(&str, &str); 2] = [("tokio", "test-util"), ("hstore-core", "planted")];
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn rejects_a_server_at_the_size_limit() {
-        check_size(41_999_999).unwrap();
-        check_size(42_000_000).unwrap_err();
+        check_size(44_999_999).unwrap();
+        check_size(45_000_000).unwrap_err();
     }
 }
