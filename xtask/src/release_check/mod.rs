@@ -17,7 +17,6 @@ use anyhow::{Result, ensure};
 use self::progress::Progress;
 use crate::dist::deploy::DEPLOYMENTS;
 use crate::releases::{RELEASES, Release};
-use crate::test_counts::{self, NOT_RUN_VARIABLE};
 use crate::{shell, soak};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -109,15 +108,14 @@ fn resume(
 
 /// Runs a step, and returns the note for its record.
 fn execute(step: &Step, binaries: Option<&Path>) -> Result<String> {
-    let (start, notes) = (Instant::now(), test_counts::empty_notes()?);
+    let start = Instant::now();
     let mut command = soak::command(&step.task);
     let binaries = binaries.filter(|_| DEPLOYMENTS.contains(&step.name.as_str()));
     if let Some(dir) = binaries {
         command.arg("--binaries").arg(std::path::absolute(dir)?);
     }
-    shell::run(command.env(NOT_RUN_VARIABLE, &notes))?;
-    let notes = fs::read_to_string(notes)?;
-    ensure!(notes.is_empty(), "some tests did not run:\n{notes}");
+    // With this variable, a check that lacks a tool fails instead of being skipped.
+    shell::run(command.env("CI", "true"))?;
     let origin = binaries.map_or("", |_| " with --binaries");
     Ok(format!(
         "passed after {} s{origin}",
