@@ -37,10 +37,11 @@ pub const ADDITIONAL_RUNS: &[&str] = &[
 ];
 
 /// The runs that the runner executes itself.
-const OWN_RUNS: [&str; 3] = [
+const OWN_RUNS: [&str; 4] = [
     "test --profile ci simultaneous_starts_found_exactly_one_cluster",
     "test --profile ci random_points_under_load",
     "test --profile ci restorable_archive_restores",
+    "test --profile ci real_words_and_documents",
 ];
 
 /// Arguments of `cargo`. The test needs `.ci/install-tools patroni`.
@@ -70,6 +71,7 @@ pub(crate) fn command(arguments: &str) -> Command {
     command.env("HSTORE_TEST_BOOTSTRAP_ROUNDS", "100");
     command.env("HSTORE_TEST_RESTORE_POINTS", "100");
     command.env("HSTORE_TEST_ARCHIVE_SEEDS", "0..200");
+    command.env("HSTORE_TEST_DOCUMENTS_MB", "80");
     command.args(arguments.split(' '));
     command
 }

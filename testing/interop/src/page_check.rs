@@ -111,7 +111,10 @@ impl DetachedCluster {
 
     /// Returns a server command with a private runtime directory, which isolates node discovery.
     fn command(&self) -> Command {
-        launch::command(&self.server, self.dir.path())
+        let mut command = launch::command(&self.server, self.dir.path());
+        // Explicit timing disables early elections, which a busy debug build could cause.
+        command.env("HSTORE_HEARTBEAT", "100ms");
+        command
     }
 
     fn data(&self, number: u32) -> PathBuf {

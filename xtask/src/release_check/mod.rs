@@ -136,6 +136,8 @@ fn all_steps() -> Vec<Step> {
         step("lints", "verify --no-tests"),
         step("api", "api-check"),
         step("counts", "count"),
+        step("dashboard", "page-check"),
+        step("rest", "rest-check"),
     ];
     steps.extend(earlier.map(|name| {
         step(

@@ -1,6 +1,6 @@
 //! The record of the steps of `release-check` that have passed.
 //!
-//! Each line is `CODE STEP NOTE`. `CODE` is a hash of the committed files other than documentation,
+//! Each line is `CODE STEP NOTE`. `CODE` is a hash of the committed files that the steps depend on,
 //! so it is the same in every clone. Lines for other code are ignored.
 
 use std::fs::{self, File};
@@ -12,8 +12,8 @@ use anyhow::{Context, Result, ensure};
 
 use crate::shell;
 
-/// The pathspecs of the code.
-const CODE: [&str; 4] = ["--", ":!*.md", ":!docs", ":!book.toml"];
+/// The pathspecs of the code. No step executes the CI script.
+const CODE: [&str; 5] = ["--", ":!*.md", ":!docs", ":!book.toml", ":!.ci/run"];
 
 pub(super) struct Progress {
     root: PathBuf,

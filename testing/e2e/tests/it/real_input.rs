@@ -15,9 +15,8 @@ const WORDS: &str = "/usr/share/dict/american-english";
 const DOCUMENTS: &str = "/usr/share/doc";
 /// Larger files are skipped to stay within the request size limit.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Maximum total size of the documents, which are selected in path order.
-const DOCUMENT_BYTES_MAX: usize = 80 << 20;
 
+/// `HSTORE_TEST_DOCUMENTS_MB` limits the total size of the documents; `cargo xtask soak` uses 80.
 #[test]
 fn real_words_and_documents_survive_a_dead_leader_and_reach_a_new_node() {
     let words = require!(fs::read(WORDS).or(Err("no word list found (package wamerican)")));
@@ -84,6 +83,8 @@ fn real_words_and_documents_survive_a_dead_leader_and_reach_a_new_node() {
 /// Adds the files under `dir` that fit the size limits to `pairs`, keyed by path.
 fn load_documents(dir: &Path, pairs: &mut BTreeMap<Bytes, Bytes>) {
     let mut pending = vec![dir.to_path_buf()];
+    let megabytes: usize =
+        std::env::var("HSTORE_TEST_DOCUMENTS_MB").map_or(8, |it| it.parse().unwrap());
     let mut total = 0;
     while let Some(dir) = pending.pop() {
         let mut entries: Vec<_> = fs::read_dir(&dir).into_iter().flatten().flatten().collect();
@@ -97,7 +98,7 @@ fn load_documents(dir: &Path, pairs: &mut BTreeMap<Bytes, Bytes>) {
                 pending.push(path);
             } else if metadata.is_file()
                 && metadata.len() <= FILE_BYTES_MAX
-                && total + metadata.len() as usize <= DOCUMENT_BYTES_MAX
+                && total + metadata.len() as usize <= megabytes << 20
                 && let Ok(content) = fs::read(&path)
             {
                 total += content.len();

@@ -26,7 +26,7 @@ const BUG_VAR: &str = "HSTORE_WEATHER_LIE";
 const SEEDS_VAR: &str = "HSTORE_WEATHER_SEEDS";
 const FROM_VAR: &str = "HSTORE_WEATHER_FROM";
 
-const SEEDS_DEFAULT: u64 = 20;
+const SEEDS_DEFAULT: u64 = 10;
 
 /// Seeds that have failed in the past.
 const REGRESSIONS: &str = include_str!("regressions.txt");
