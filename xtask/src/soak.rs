@@ -45,11 +45,11 @@ const OWN_RUNS: [&str; 4] = [
 ];
 
 /// Arguments of `cargo`. The test needs `.ci/install-tools patroni`.
-const PATRONI: &str = "test --package hstore-e2e --test it -- --ignored patroni";
+const PATRONI: &str = "test --workspace --test it -- --ignored patroni";
 
 /// Arguments of `cargo`. The tests print their counts and times, so they run one at a time.
 const DAMAGE_MATRIX: &str =
-    "test --package hstore-e2e --test it -- --ignored --nocapture --test-threads=1 damage_matrix";
+    "test --workspace --test it -- --ignored --nocapture --test-threads=1 damage_matrix";
 
 /// Returns the name of each run, and its arguments of `cargo`. The runs of a task are numbered.
 pub(crate) fn runs() -> Vec<(String, String)> {

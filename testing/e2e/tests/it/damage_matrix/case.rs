@@ -13,6 +13,9 @@ use crate::harness::{assert_contains, until, wait_for};
 /// How long a single node may fail reads before that counts as a refusal.
 const REPAIR_TIME: Duration = Duration::from_secs(5);
 
+/// A block overlaps at most two of the model's transactions.
+const BLOCK_KEYS_MAX: usize = 20;
+
 /// The files that must get their exact contents back, as must their copies.
 const MIRRORED: [&str; 4] = [
     "settings.toml",
@@ -74,17 +77,21 @@ impl Case {
             cluster.scrub();
             cluster.processes[0].kill();
         }
-        let (before, started) = (files::with_data(&data), Instant::now());
+        let (mut before, started) = (files::with_data(&data), Instant::now());
         cluster.restart();
         let Some(restart_time) = supervise(cluster, &model) else {
             assert!(files::holds_data(&path), "metadata must be repaired");
+            // A running node merges intact segments, and deletes the output of an interrupted merge.
+            let is_running = !cluster.processes[0].has_exited();
+            before.retain(|(file, _)| !is_running || *file == path);
             cluster.processes[0].kill();
             let after = files::with_data(&data);
             assert!(
                 before.iter().all(|it| after.contains(it)),
                 "{before:?} became {after:?}"
             );
-            let outcome = recover(cluster, &model);
+            let (outcome, lost) = recover(cluster, &model);
+            assert!(!is_running || lost <= BLOCK_KEYS_MAX, "lost {lost} keys");
             let has_store = self.moment == Moment::Stopped && self.kind.starts_with("wal");
             assert!(
                 outcome == Outcome::Recovered || !has_store,
@@ -144,7 +151,8 @@ fn supervise(cluster: &mut Cluster, model: &Model) -> Option<Duration> {
     })
 }
 
-fn recover(cluster: &mut Cluster, model: &Model) -> Outcome {
+/// Returns the outcome, and the number of keys that differ afterwards.
+fn recover(cluster: &mut Cluster, model: &Model) -> (Outcome, usize) {
     let command = "recover --data data-a --yes --json";
     let (mut output, mut outcome) = (cluster.world.server(command), Outcome::Recovered);
     if output.code != 0 {
@@ -157,12 +165,13 @@ fn recover(cluster: &mut Cluster, model: &Model) -> Outcome {
     let (named, report) = (output.stderr.clone(), output.json());
     cluster.restart();
     let actual = until("the recovered node serves", || cluster.kv().scan(b"").ok());
-    for (key, revision) in model.differences(actual) {
+    let differences = model.differences(actual);
+    for &(key, revision) in &differences {
         let is_named = named.contains(&format!("lost key: \"{key}\""));
         assert!(
             outcome == Outcome::Salvaged && (is_named || is_reported(&report["lost"], revision)),
             "{key} of revision {revision} was lost silently: {report}"
         );
     }
-    outcome
+    (outcome, differences.len())
 }
