@@ -299,10 +299,11 @@ impl Operator {
 
     /// Returns whether the host's node runs, and is not in the middle of replacing itself.
     fn is_healed(&self, index: usize) -> bool {
+        // A failed write can leave the directory without this file, which the node ignores.
         let is_replacing = self
             .world
             .disk(index)
-            .exists(&data_dir().join("replacement"));
+            .exists(&data_dir().join("replacement/identity"));
         let node = self.world.node(index);
         node.is_some_and(|it| it.pending_replacement().is_none()) && !is_replacing.unwrap_or(true)
     }
