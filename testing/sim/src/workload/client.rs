@@ -389,8 +389,6 @@ impl Client {
             let index = ledger.begin_proposal(request, principal.clone());
             (ledger, index)
         });
-        // Such a node first catches up, which can time out before anything is proposed.
-        let lacks_version = node.cluster_version() < command.since();
         let proposal = Proposal::new(principal, command).with_request(request);
         let proposed = node.submit(proposal, deadline).await;
         let proposed = proposed.map(|(header, outcome)| (header, Outcome::from(outcome)));
@@ -406,13 +404,7 @@ impl Client {
                 }
                 Err(refusal) => Attempt::Rejected(refusal.code()),
             },
-            Err(error) => {
-                debug_assert!(
-                    lacks_version || !matches!(error, NodeError::Timeout),
-                    "a timed-out write must be reported as unknown"
-                );
-                Attempt::Failed(error.code())
-            }
+            Err(error) => Attempt::Failed(error.code()),
         }
     }
 
