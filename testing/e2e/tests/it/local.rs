@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::process::Command;
 
 use hstore_client::local::Registry;
+use rustix::process::{Pid, kill_process};
 
 use crate::harness::{CommandOutput, Signal, World, assert_contains, server_binary};
 use crate::lifecycle::DetachedGuard;
@@ -118,6 +119,9 @@ fn running_node_without_its_directory_is_reported_and_left_alone() {
     let world = World::new();
     let _guard = DetachedGuard { world: &world };
     world.run(&mut local(&world, "--nodes 1 --detach")).ok();
+    // A node that is not paused exits as soon as it fails to write a file in its directory.
+    let pid = Pid::from_raw(world.running()[0].pid.cast_signed()).unwrap();
+    kill_process(pid, Signal::STOP).unwrap();
     fs::rename(world.path("hstore-data"), world.path("trash")).unwrap();
     let output = script(&world, "", "");
     output.failed(4, "conflict").stderr_has("stop --all");
