@@ -24,6 +24,7 @@ mod lock;
 mod node_admin;
 mod page;
 mod pool;
+mod race;
 mod retry;
 mod scrub;
 mod session;
@@ -55,6 +56,8 @@ pub use lock::{Fence, HeldLock, Leadership, Observation, Session};
 pub use node_admin::AdminClient;
 pub use page::{Page, Pages};
 pub use pem::TlsError;
+#[doc(hidden)]
+pub use race::Race;
 pub use snapshot::Snapshot;
 #[doc(hidden)]
 pub use takeover::TAKEOVER_METADATA;

@@ -38,6 +38,8 @@ pub(crate) struct Pool {
     connect_timeout: Duration,
     /// Index of the node that requests try first.
     current: usize,
+    /// Whether that node has responded since it became the current one.
+    has_responded: bool,
     /// Whether discovered addresses are ignored.
     pinned: bool,
 }
@@ -61,6 +63,7 @@ impl Pool {
             uses_system_resolver: true,
             connect_timeout: CONNECT_TIMEOUT,
             current: 0,
+            has_responded: false,
             pinned: false,
         })
     }
@@ -94,6 +97,7 @@ impl Pool {
             channels: BTreeMap::new(),
             dial: self.dial.clone(),
             current: 0,
+            has_responded: false,
             ..*self
         }
     }
@@ -113,30 +117,36 @@ impl Pool {
 
     pub(crate) fn start_at(&mut self, index: usize) {
         self.current = index % self.addresses.len();
+        self.has_responded = false;
     }
 
-    /// Returns the first address not in `tried`, starting at the current one and wrapping around.
-    pub(crate) fn pick(&self, tried: &BTreeSet<Address>) -> Option<&Address> {
+    /// Returns the current node if it has responded, or if there is no other.
+    pub(crate) fn settled(&self) -> Option<&Address> {
+        (self.has_responded || self.addresses.len() == 1).then(|| self.current())
+    }
+
+    /// Returns the addresses not in `tried`, starting at the current one and wrapping around.
+    pub(crate) fn untried(&self, tried: &BTreeSet<Address>) -> Vec<Address> {
         let (before, from) = self.addresses.split_at(self.current);
-        from.iter()
-            .chain(before)
-            .find(|address| !tried.contains(*address))
+        let all = from.iter().chain(before);
+        all.filter(|it| !tried.contains(it)).cloned().collect()
     }
 
     /// Moves on from `failed` to the next node, unless a concurrent request already did.
     pub(crate) fn fail_over(&mut self, failed: &Address) {
         if self.current() == failed {
-            self.current = (self.current + 1) % self.addresses.len();
+            self.start_at(self.current + 1);
         }
     }
 
-    /// Directs future requests to a node that has just succeeded.
+    /// Directs future requests to a node that has just responded.
     pub(crate) fn prefer(&mut self, healthy: &Address) {
         if self.current() != healthy
             && let Some(index) = self.addresses.iter().position(|address| address == healthy)
         {
             self.current = index;
         }
+        self.has_responded |= self.current() == healthy;
     }
 
     /// Returns the channel to a node. It connects on first use.
@@ -191,6 +201,7 @@ impl Pool {
             .iter()
             .position(|address| *address == current)
             .unwrap_or_default();
+        self.has_responded &= *self.current() == current;
         self.channels
             .retain(|address, _| self.addresses.contains(address));
     }
@@ -221,7 +232,7 @@ mod tests {
         pool.fail_over(&list("a:1")[0]); // Another request that saw the same failure.
         let mut tried = BTreeSet::new();
         let mut order = Vec::new();
-        while let Some(address) = pool.pick(&tried).cloned() {
+        while let Some(address) = pool.untried(&tried).first().cloned() {
             order.push(address.to_string());
             tried.insert(address);
         }

@@ -8,6 +8,7 @@
 //!   have reached the log, the result is `OutcomeUnknown`.
 
 mod diagnose;
+mod select;
 mod state;
 mod token;
 
@@ -201,12 +202,7 @@ impl Shared {
         };
         let mut id = self.allocate_id(kind, timeouts, retry.deadline).await?;
         loop {
-            let picked = self.pool().pick(&retry.tried).cloned();
-            let Some(address) = picked else {
-                let delay = retry.backoff(&mut locked(&self.rng))?;
-                sleep(delay).await;
-                continue;
-            };
+            let address = self.select_node(&mut retry).await?;
             let (channel, has_fallback) = {
                 let mut pool = self.pool();
                 (pool.channel(&address)?, pool.addresses().len() > 1)
@@ -281,10 +277,7 @@ impl Shared {
                 let delay = retry.backoff(&mut locked(&self.rng))?;
                 sleep(delay).await;
             } else {
-                self.pool().fail_over(&address);
-                self.discovery.store(DISCOVERY_DUE, Ordering::Relaxed);
-                retry.tried.insert(address.clone());
-                retry.record(&address, failure);
+                self.fail_over(&mut retry, &address, failure);
             }
         }
     }

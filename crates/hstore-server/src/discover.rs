@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use hstore_client::health::{self, ClusterHealth, MemberHealth};
 use hstore_client::local::Registry;
-use hstore_client::{AdminClient, AdminError};
+use hstore_client::{AdminClient, AdminError, Race};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::ClusterId;
 use hstore_core::settings::is_node_name;
@@ -155,17 +155,15 @@ pub(crate) async fn replace_names(
 pub(crate) async fn via_hosts(hosts: &str) -> Result<ClusterView, CommandError> {
     let mut last_error = command_error!(InvalidArgument, "no host specified");
     let mut responses = Vec::new();
-    let hosts: Vec<&str> = split_list(hosts).collect();
-    for (index, host) in hosts.iter().enumerate() {
-        match query(host).await {
+    let mut queries = Race::new(split_list(hosts).map(query).collect());
+    while let Some(result) = queries.next().await {
+        match result {
             Ok((node, view)) => {
-                let has_quorum = ClusterHealth::of(&view).has_quorum;
+                let is_enough = responses.is_empty() && ClusterHealth::of(&view).has_quorum;
                 responses.push((node, view));
-                if !has_quorum {
-                    let others = join_all(hosts[index + 1..].iter().copied().map(query));
-                    responses.extend(others.await.into_iter().flatten());
+                if is_enough {
+                    break;
                 }
-                break;
             }
             // A rejection explains more than another host that is down.
             Err(_) if is_auth_error(last_error.code) => {}

@@ -17,6 +17,9 @@ pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(10);
 pub(crate) const BACKOFF_MAX: Duration = Duration::from_millis(400);
 /// Minimum timeout of an attempt when time is being reserved for other nodes.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// Timeout of a ping in the first round. It exceeds the timeouts for connecting, whose errors say
+/// more.
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// No retry starts with less time remaining than this. The node could not respond in time, and the
 /// timeout would turn a definite rejection into an unknown outcome.
 const RETRY_TIME_MIN: Duration = Duration::from_millis(300);
@@ -90,6 +93,13 @@ impl RetryState {
         } else {
             Ok(remaining)
         }
+    }
+
+    /// Returns the timeout for the next ping. It grows with each round, so that a call with a long
+    /// timeout gets through even if every node is slow.
+    pub(super) fn ping_budget(&self) -> Result<Duration, Error> {
+        let limit = PING_TIMEOUT.saturating_mul(self.rounds + 1);
+        Ok(self.attempt_budget(true)?.min(limit))
     }
 
     /// Starts a new round and returns the delay before it. Fails if that would pass the deadline,

@@ -255,6 +255,45 @@ async fn unresponsive_host_does_not_consume_whole_deadline() {
     assert_eq!((one.state().reads, two.state().reads), (1, 1));
 }
 
+/// Returns a listener that never accepts a connection, as in a hung process, and its address.
+async fn hung_host() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    (listener, address)
+}
+
+/// Waiting for a share of the deadline, or for the connection's keepalive, would exceed `LONG`.
+#[tokio::test]
+async fn hung_hosts_are_skipped_regardless_of_the_timeout() {
+    let node = FakeNode::start(&[]);
+    let hung = futures::future::join_all((0..3).map(|_| hung_host())).await;
+    let hosts: Vec<_> = hung.iter().map(|it| &it.1).chain([&node.address]).collect();
+    let client = Client::connect(&hosts).unwrap().with_timeout(100 * LONG);
+    timeout(LONG, client.put("k", "v")).await.unwrap().unwrap();
+    assert_eq!(client.address().to_string(), node.address);
+}
+
+#[tokio::test]
+async fn write_is_not_sent_to_a_hung_host_after_a_failover() {
+    let node = FakeNode::start(&[Reject(ErrorCode::NoQuorum)]);
+    // Without a request ID, a write that a hung host received could not be retried.
+    node.state().is_etcd = true;
+    let (_listener, hung) = hung_host().await;
+    let client = Client::connect(&[&node.address, &hung]).unwrap();
+    client.with_timeout(LONG).put("k", "v").await.unwrap();
+    assert_eq!(node.state().request_ids.len(), 2);
+}
+
+#[tokio::test]
+async fn hung_host_does_not_turn_a_rejected_write_into_an_unknown_outcome() {
+    let node = FakeNode::start(&[Reject(ErrorCode::NoQuorum); 100]);
+    let (_listener, hung) = hung_host().await;
+    let client = Client::connect(&[&node.address, &hung]).unwrap();
+    let client = client.with_timeout(Duration::from_secs(2));
+    let error = client.put("k", "v").await.unwrap_err();
+    assert_eq!(error.code(), ErrorCode::NoQuorum);
+}
+
 #[tokio::test]
 async fn connection_refused_is_unreachable_not_unknown_outcome() {
     let (one, two) = (dead_address().await, dead_address().await);
