@@ -26,11 +26,11 @@ pub enum Error {
     /// The operation requires an existing key.
     #[error("key not found")]
     KeyNotFound,
-    /// The key of the lock holder or waiter no longer exists.
-    #[error("lock lost: its key was deleted or its session expired")]
+    /// The key of the lock holder or waiter no longer exists, or may have expired.
+    #[error("lock lost: its key was deleted, or its lease was not renewed in time")]
     LockLost,
-    /// The key of the leader or candidate no longer exists.
-    #[error("leadership lost: its key was deleted or its session expired")]
+    /// The key of the leader or candidate no longer exists, or may have expired.
+    #[error("leadership lost: its key was deleted, or its lease was not renewed in time")]
     ElectionLost,
     /// A watch needs history that has been compacted.
     #[error("the watch revision has been compacted; the oldest available is {compacted}")]

@@ -27,7 +27,8 @@ pub(super) async fn close_session(session: Session) {
     let ttl = session.ttl().as_secs();
     if let Err(error) = session.close().await {
         eprint_line(format_args!(
-            "note: could not revoke the session's lease ({error}); it expires within {ttl} s"
+            "note: could not revoke the session's lease ({error}); it expires within {ttl} s \
+             once the cluster has a quorum"
         ));
     }
 }

@@ -96,6 +96,7 @@ fn job_of_a_holder_that_is_cut_off_ends_before_its_lease() {
     node.cli_as("root", &["lock", "l", "--", "sh", "-c", &check])
         .ok();
     assert_eq!(holder.await_exit(), 4);
+    holder.await_output("not renewed in time");
 }
 
 #[test]
