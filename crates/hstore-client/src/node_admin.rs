@@ -39,6 +39,8 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a probe keeps waiting after the server-side deadline.
 const PROBE_GRACE: Duration = Duration::from_millis(500);
+const TIMEOUT_HINT: &str =
+    "if the node hangs, run hstore-server kill on its host, and then start it again";
 
 type Result<T, E = AdminError> = std::result::Result<T, E>;
 
@@ -334,7 +336,7 @@ impl AdminClient {
             _ => Err(AdminError {
                 code: ErrorCode::Timeout,
                 message: format!("{} did not respond within {time_limit:.1?}", self.host),
-                hint: None,
+                hint: Some(TIMEOUT_HINT.to_owned()),
             }),
         }
     }

@@ -145,6 +145,24 @@ fn restart_all_starts_stopped_nodes_before_it_restarts_running_ones() {
 }
 
 #[test]
+fn restart_waits_for_a_hung_node_and_then_names_the_remedy() {
+    let world = World::new();
+    let _cleanup = Cleanup(&world);
+    let node = world.start("n1", "");
+    node.pause(true);
+    let mut patient = world.command(server_binary(), "restart n1 --timeout 10m");
+    let patient = world.spawn("restart", &mut patient);
+    // Two commands in a row outlast the first request of the other.
+    for command in ["restart n1 --timeout 1s", "status n1"] {
+        world.server(command).failed(7, "run hstore-server kill");
+    }
+    node.pause(false);
+    until("the node has restarted", || {
+        patient.output().contains("n1 restarted").then_some(())
+    });
+}
+
+#[test]
 fn logs_follow_a_restart_and_outlast_a_background_node() {
     let (world, laptop) = (World::new(), World::new());
     let _cleanup = Cleanup(&world);
