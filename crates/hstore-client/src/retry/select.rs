@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hstore_proto::grpc::health::v1::HealthCheckRequest;
 use hstore_proto::grpc::health::v1::health_client::HealthClient;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::state::RetryState;
 use super::{DISCOVERY_DUE, Shared, locked};
@@ -31,18 +31,17 @@ impl Shared {
                 sleep(delay).await;
                 continue;
             }
-            let limit = retry.ping_budget()?;
-            let pings = candidates.iter().map(|address| self.ping(address, limit));
-            let first = Race::new(pings.collect()).next().await;
-            match first.expect("there is a candidate")? {
-                (address, None) => {
+            let (limit, deadline) = (retry.ping_budget()?, retry.deadline);
+            let pings = candidates.iter().map(|it| self.ping(it, limit, deadline));
+            let mut race = Race::new(pings.collect());
+            while let Some((address, failure)) = race.next().await.transpose()? {
+                let Some(failure) = failure else {
                     self.pool().prefer(address);
+                    retry.record_ping();
                     return Ok(address.clone());
-                }
-                (address, Some(failure)) => {
-                    let failure = Box::pin(self.diagnose(address, failure)).await;
-                    self.fail_over(retry, address, failure);
-                }
+                };
+                let failure = Box::pin(self.diagnose(address, failure)).await;
+                self.fail_over(retry, address, failure);
             }
         }
     }
@@ -60,12 +59,14 @@ impl Shared {
         &self,
         address: &'a Address,
         limit: Duration,
+        deadline: Instant,
     ) -> Result<(&'a Address, Option<AttemptError>), Error> {
+        let deadline = deadline.min(Instant::now() + limit);
         let mut health = HealthClient::new(self.pool().channel(address)?);
         let check = async move { health.check(HealthCheckRequest::default()).await };
         // A channel connects only while a request waits. If the loser of a race were canceled, its
         // half-open connection would fail the next request.
-        let failure = match tokio::spawn(timeout(limit, check)).await {
+        let failure = match tokio::spawn(timeout_at(deadline, check)).await {
             Ok(Ok(result)) => result.err().as_ref().map(AttemptError::from_status),
             _ => Some(AttemptError::timed_out()),
         };

@@ -139,6 +139,14 @@ impl RetryState {
         }
     }
 
+    /// Records that a node has answered a ping. A failure to reach another node then no longer
+    /// explains the call's result.
+    pub(super) fn record_ping(&mut self) {
+        if !self.may_be_applied {
+            self.last.take_if(|last| !last.from_node);
+        }
+    }
+
     /// Returns the caller's error for a failure that cannot be retried.
     pub(super) fn permanent_error(&self, failure: AttemptError) -> Error {
         let unknown = self.kind == Kind::Write && self.may_be_applied;

@@ -11,7 +11,7 @@ use hstore_client::{
 };
 use hstore_fake_node::FakeNode;
 use hstore_fake_node::Step::{Hang, Reject, Reset, Succeed};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::{Instant, timeout};
 
 use crate::{LONG, SHORT, client};
@@ -271,6 +271,22 @@ async fn hung_hosts_are_skipped_regardless_of_the_timeout() {
     let client = Client::connect(&hosts).unwrap().with_timeout(100 * LONG);
     timeout(LONG, client.put("k", "v")).await.unwrap().unwrap();
     assert_eq!(client.address().to_string(), node.address);
+}
+
+/// A second head start for the hung host after each refusal would add up to 10 s.
+#[tokio::test]
+async fn dead_hosts_after_a_hung_one_add_no_delay() {
+    let node = FakeNode::start(&[]);
+    let (_listener, hung) = hung_host().await;
+    let sockets = [(); 40].map(|()| TcpSocket::new_v4().unwrap());
+    let mut hosts = vec![hung];
+    for socket in &sockets {
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        hosts.push(socket.local_addr().unwrap().to_string());
+    }
+    hosts.push(node.address.clone());
+    let client = Client::connect(&hosts).unwrap();
+    client.get("k", Read::default()).await.unwrap();
 }
 
 #[tokio::test]
