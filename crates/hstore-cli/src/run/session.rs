@@ -25,10 +25,16 @@ pub(super) async fn open_session(
 /// because the lease expires anyway.
 pub(super) async fn close_session(session: Session) {
     let ttl = session.ttl().as_secs();
-    if let Err(error) = session.close().await {
+    let result = tokio::select! {
+        biased;
+        // A supervisor takes the running process for the holder, so it must not outlast the lease.
+        () = session.lost() => return,
+        result = session.clone().close() => result,
+    };
+    if let Err(error) = result {
         eprint_line(format_args!(
-            "note: could not revoke the session's lease ({error}); it expires within {ttl} s \
-             once the cluster has a quorum"
+            "note: the lease expires within {ttl} s once the cluster has a quorum; revoking it \
+             failed: {error}"
         ));
     }
 }

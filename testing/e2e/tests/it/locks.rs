@@ -90,6 +90,17 @@ fn election_observer_sees_leader_change() {
 }
 
 #[test]
+fn holder_that_cannot_renew_exits_without_waiting_for_the_cluster() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    let mut leader = spawn_cli(&world, &node, "leader", "--timeout 10m elect e v --ttl 3");
+    leader.await_output("e/");
+    node.pause(true);
+    assert_eq!(leader.await_exit(), 4);
+    leader.await_output("not renewed in time");
+}
+
+#[test]
 fn txn_accepts_arguments_stdin_and_etcdctl_syntax() {
     let world = World::new();
     let node = world.start("n1", "");
