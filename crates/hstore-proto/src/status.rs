@@ -198,7 +198,7 @@ pub fn advice(code: ErrorCode) -> &'static str {
              If they are lost for good, hstore-cli doctor names the next step."
         }
         ErrorCode::OutcomeUnknown => {
-            "Read the key, or the member list, to see whether the change was applied."
+            "The change may still be applied, so repeat it only in a way that is safe to apply twice."
         }
         ErrorCode::Overloaded => "Wait a moment, then try again.",
         ErrorCode::Partial => "Resume from where the command stopped.",
