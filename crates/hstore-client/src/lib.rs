@@ -54,6 +54,8 @@ pub use lease::Lease;
 pub use local_members::local_tls_for;
 pub use lock::{Fence, HeldLock, Leadership, Observation, Session};
 pub use node_admin::AdminClient;
+#[doc(hidden)]
+pub use node_admin::NO_RESPONSE_HINT;
 pub use page::{Page, Pages};
 pub use pem::TlsError;
 #[doc(hidden)]

@@ -14,6 +14,8 @@ use hstore_core::error::ErrorCode;
 use hstore_proto::etcdserverpb::auth_client::AuthClient;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
 use hstore_proto::etcdserverpb::{AuthenticateRequest, PutRequest, RangeRequest};
+use hstore_proto::grpc::health::v1::HealthCheckRequest;
+use hstore_proto::grpc::health::v1::health_client::HealthClient;
 use hstore_proto::hstore::v1;
 use hstore_proto::hstore::v1::cluster_client::ClusterClient;
 use hstore_proto::hstore::v1::node_client::NodeClient;
@@ -39,8 +41,10 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a probe keeps waiting after the server-side deadline.
 const PROBE_GRACE: Duration = Duration::from_millis(500);
-const TIMEOUT_HINT: &str =
-    "if the node hangs, run hstore-server kill on its host, and then start it again";
+/// The hint of every error that says only that a node did not respond in time.
+#[doc(hidden)]
+pub const NO_RESPONSE_HINT: &str = "check the address and the network; if the node hangs, run \
+                                    hstore-server kill NODE on its host, and start it again";
 
 type Result<T, E = AdminError> = std::result::Result<T, E>;
 
@@ -97,7 +101,9 @@ impl AdminClient {
         tls: Option<&Tls>,
         user: Option<AuthenticateRequest>,
     ) -> Result<Self> {
-        let (endpoint, connector) = (endpoint(address, CONNECT_TIMEOUT)?, connector(host, tls)?);
+        // The endpoint's own timeout must not fire first, because its error has no type to match.
+        let endpoint = endpoint(address, 2 * CONNECT_TIMEOUT)?;
+        let connector = connector(host, tls)?;
         let connect = Box::pin(async move {
             match connector {
                 Some(connector) => endpoint.connect_with_connector(connector).await,
@@ -107,7 +113,12 @@ impl AdminClient {
         let channel = match timeout(CONNECT_TIMEOUT, connect).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(error)) => return Err(transport_error(host, &error)),
-            Err(_elapsed) => return Err(AdminError::unreachable(host, "connection timed out")),
+            Err(_elapsed) => {
+                return Err(AdminError {
+                    hint: Some(NO_RESPONSE_HINT.to_owned()),
+                    ..AdminError::unreachable(host, "connection timed out")
+                });
+            }
         };
         let mut client = AdminClient {
             host: host.to_owned(),
@@ -152,6 +163,14 @@ impl AdminClient {
             ..v1::DescribeRequest::default()
         });
         self.call(self.cluster().describe(request)).await
+    }
+
+    /// Sends a request that needs neither credentials nor the node's state.
+    #[doc(hidden)]
+    pub async fn ping(&self) -> Result<()> {
+        let mut health = HealthClient::new(self.channel.clone());
+        let check = health.check(HealthCheckRequest::default());
+        self.call(check).await.map(drop)
     }
 
     /// Returns the node's status.
@@ -336,7 +355,7 @@ impl AdminClient {
             _ => Err(AdminError {
                 code: ErrorCode::Timeout,
                 message: format!("{} did not respond within {time_limit:.1?}", self.host),
-                hint: Some(TIMEOUT_HINT.to_owned()),
+                hint: Some(NO_RESPONSE_HINT.to_owned()),
             }),
         }
     }

@@ -7,10 +7,11 @@ use std::sync::OnceLock;
 
 use hstore_cli::SavedContext;
 use hstore_client::local::Registry;
-use hstore_client::{AdminClient, AdminError, CLIENT_PORT, Tls, local_tls_for};
+use hstore_client::{AdminClient, AdminError, CLIENT_PORT, NO_RESPONSE_HINT, Tls, local_tls_for};
 use hstore_discovery::{Candidate, ResolveError};
 use hstore_term::text::split_list;
 use hstore_term::{CommandError, command_error};
+use tokio::time::{Instant, timeout_at};
 
 use crate::admin_credentials::auth_request;
 use crate::args::Certificates;
@@ -86,6 +87,37 @@ pub(crate) async fn connect(host: &str) -> Result<AdminClient, CommandError> {
         }
     }
     Err(last_error)
+}
+
+/// Like [`connect`], but waits until `deadline` for a node that hangs. A request that is sent to
+/// such a node could be executed when it resumes, after the command has reported a failure.
+pub(crate) async fn connect_by(host: &str, deadline: Instant) -> Result<AdminClient, CommandError> {
+    let attempt = async || {
+        let client = connect(host).await?;
+        match client.ping().await.map_err(CommandError::from) {
+            Err(error) if is_silent(&error) => Err(error),
+            _responded_or_failed => Ok(client),
+        }
+    };
+    let mut result = attempt().await;
+    while let Some(code) = result
+        .as_ref()
+        .err()
+        .filter(|it| is_silent(it))
+        .map(|it| it.code)
+    {
+        result = timeout_at(deadline, attempt()).await.map_err(|_elapsed| {
+            let message = format!("{host} does not respond, so the request was not sent");
+            CommandError::new(code, message).hint(NO_RESPONSE_HINT)
+        })?;
+    }
+    result
+}
+
+/// Returns whether a node did not respond in time. The code does not tell, because it is
+/// `Unreachable` if the node hangs in the TLS handshake.
+pub(crate) fn is_silent(error: &CommandError) -> bool {
+    error.hint_text() == Some(NO_RESPONSE_HINT)
 }
 
 /// Connects with the user's certificates if there are any. Otherwise uses those of a local node of

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use futures::future::join_all;
 use hstore_client::AdminClient;
 use hstore_client::health::{ClusterHealth, MemberHealth};
@@ -13,12 +12,12 @@ use hstore_client::local::{Registry, RunningNode};
 use hstore_client::v1::MemberStatus;
 use hstore_term::{CommandError, ErrorCode, Exit, command_error, output};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::batch::{self, Outcome};
 use super::stop::is_in_standby;
 use crate::args::{Output, Restart, Targets};
-use crate::connect::connect;
+use crate::connect::{connect, connect_by, is_silent};
 use crate::discover::{self, is_row_of};
 use crate::serve::{self, Progress};
 use crate::target::{self, Scope, Target};
@@ -68,7 +67,7 @@ async fn restart_all(args: &Targets, output: Output) -> Result<Exit, CommandErro
         let restarts = group.iter().map(async |target| {
             if let (Target::Running(node), 1..) = (target, index) {
                 let deadline = Instant::now() + args.timeout;
-                wait_for_response(target, &node.client_address, deadline).await?;
+                connect_by(&node.client_address, deadline).await?;
                 wait_for_others(node, deadline).await?;
             }
             batch::print(
@@ -158,10 +157,19 @@ async fn restart_running(
     host: &str,
     deadline: Instant,
 ) -> Result<(&'static str, String), CommandError> {
-    let (client, initial_uptime) = wait_for_response(target, host, deadline).await?;
-    let (status, initial_uptime) = match initial_uptime {
-        Some(uptime) => ("restarted", uptime),
-        None => ("started", Duration::MAX),
+    let client = connect_by(host, deadline).await;
+    let client = client.map_err(|error| match target {
+        Target::Remote { name, .. }
+            if error.code == ErrorCode::Unreachable && !is_silent(&error) =>
+        {
+            error.hint(format!("if it has exited, {}", start_hint(name)))
+        }
+        _ => error,
+    })?;
+    let (status, initial_uptime) = match uptime(&client).await {
+        // A node in standby reports no uptime until it runs again.
+        Err(error) if error.code == ErrorCode::ShuttingDown => ("started", Duration::MAX),
+        uptime => ("restarted", uptime?),
     };
     let started_at = Instant::now();
     client.restart().await?;
@@ -190,48 +198,6 @@ async fn restart_running(
             return Err(error.hint("hstore-server list   shows its current state"));
         }
     }
-}
-
-/// Connects to a node, waiting for one that hangs. Also returns its uptime, unless it is in standby.
-async fn wait_for_response(
-    target: &Target,
-    host: &str,
-    deadline: Instant,
-) -> Result<(AdminClient, Option<Duration>), CommandError> {
-    let request = async || {
-        let client = connect(host).await?;
-        match uptime(&client).await {
-            Err(error) if error.code == ErrorCode::ShuttingDown => Ok((client, None)),
-            uptime => Ok((client, Some(uptime?))),
-        }
-    };
-    let name = target.name();
-    let mut result: Result<_, CommandError> = request().await;
-    while let Err(error) = result {
-        let hint = match (target, error.code) {
-            // A hung node that uses TLS does not complete the handshake, so it is unreachable.
-            (Target::Running(node), ErrorCode::Timeout | ErrorCode::Unreachable)
-                if node.is_alive() =>
-            {
-                format!(
-                    "run hstore-server kill {name}, and then restart it; no acknowledged write is lost"
-                )
-            }
-            (Target::Remote { .. }, ErrorCode::Timeout) => {
-                "run hstore-server kill on its own host, and then start it there".to_owned()
-            }
-            (Target::Remote { .. }, ErrorCode::Unreachable) => {
-                return Err(error.hint(format!("if it has exited, {}", start_hint(name))));
-            }
-            _ => return Err(error),
-        };
-        let retry = sleep(POLL_INTERVAL).then(|()| request());
-        let message = format!("{name} was not restarted, because it does not respond at {host}");
-        result = timeout_at(deadline, retry)
-            .await
-            .map_err(|_elapsed| CommandError::new(error.code, message).hint(hint))?;
-    }
-    result
 }
 
 /// Returns a local node's address, which changes if another process takes its port during the

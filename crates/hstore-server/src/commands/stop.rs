@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::batch::{self, Outcome};
 use super::restart::start_hint;
 use crate::args::{Output, Stop, Targets};
-use crate::connect::connect;
+use crate::connect::{connect, connect_by};
 use crate::context;
 use crate::target::{self, Scope, Target};
 
@@ -138,7 +138,8 @@ async fn enter_standby(target: &Target, stop: &Stop) -> Result<Outcome, CommandE
         return Ok(ALREADY_STOPPED);
     };
     let (name, deadline) = (target.name(), Instant::now() + stop.targets.timeout);
-    match connect(host).await?.enter_standby(stop.force).await {
+    let node = connect_by(host, deadline).await?;
+    match node.enter_standby(stop.force).await {
         Err(error) if error.code == ErrorCode::Unsupported => {
             return Err(command_error!(
                 Unsupported,
@@ -183,7 +184,10 @@ async fn stop_one(target: &Target, time_limit: Duration) -> Result<Outcome, Comm
             wait_for_exit(node, started_at + time_limit).await?;
         }
         Target::Remote { host, .. } => {
-            connect(host).await?.stop().await?;
+            connect_by(host, started_at + time_limit)
+                .await?
+                .stop()
+                .await?;
             wait_until_unreachable(host, started_at + time_limit).await?;
         }
     }

@@ -145,21 +145,21 @@ fn restart_all_starts_stopped_nodes_before_it_restarts_running_ones() {
 }
 
 #[test]
-fn restart_waits_for_a_hung_node_and_then_names_the_remedy() {
-    let world = World::new();
+fn commands_wait_for_a_hung_node_and_then_name_the_remedy() {
+    let (world, laptop) = (World::new(), World::new());
     let _cleanup = Cleanup(&world);
     let node = world.start("n1", "");
     node.pause(true);
-    let mut patient = world.command(server_binary(), "restart n1 --timeout 10m");
-    let patient = world.spawn("restart", &mut patient);
-    // Two commands in a row outlast the first request of the other.
-    for command in ["restart n1 --timeout 1s", "status n1"] {
-        world.server(command).failed(7, "run hstore-server kill");
-    }
+    let mut restart = world.command(server_binary(), "restart n1 --timeout 10m");
+    let mut restart = world.spawn("restart", &mut restart);
+    // This outlasts the first request of `restart`, and must not stop the node when it resumes.
+    let stop = format!("stop -h {} --timeout 6s", node.address());
+    let output = laptop.server(stop);
+    assert_contains(&output.stderr, "the request was not sent");
+    output.failed(7, "run hstore-server kill");
     node.pause(false);
-    until("the node has restarted", || {
-        patient.output().contains("n1 restarted").then_some(())
-    });
+    restart.await_output("n1 restarted");
+    node.put("k", "v");
 }
 
 #[test]
