@@ -126,7 +126,7 @@ async fn interactive(app: &App, client: Client) -> Exit {
     if !cluster.connected() {
         let tried: Vec<String> = client.addresses().iter().map(ToString::to_string).collect();
         eprint_line(format_args!(
-            "note: no node is reachable at {}; retrying",
+            "note: no response yet from {}; retrying",
             tried.join(", ")
         ));
     }

@@ -12,8 +12,9 @@ use tokio::time::{sleep, timeout};
 use crate::failure::Failure;
 use crate::nodes::{self, Health};
 
-/// Maximum wait for the first update before the prompt is shown.
-const FIRST_UPDATE_TIMEOUT: Duration = Duration::from_millis(800);
+/// Maximum wait for the first update before the prompt is shown. A hung member delays it twice:
+/// the client pings that member, and then another node queries it.
+const FIRST_UPDATE_TIMEOUT: Duration = Duration::from_millis(1500);
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 
 /// A handle to the latest cluster description.
