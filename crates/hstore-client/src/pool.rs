@@ -121,7 +121,7 @@ impl Pool {
     }
 
     /// Returns the current node if it has responded, or if there is no other.
-    pub(crate) fn settled(&self) -> Option<&Address> {
+    pub(crate) fn usable_without_ping(&self) -> Option<&Address> {
         (self.has_responded || self.addresses.len() == 1).then(|| self.current())
     }
 

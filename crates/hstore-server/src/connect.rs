@@ -91,21 +91,22 @@ pub(crate) async fn connect(host: &str) -> Result<AdminClient, CommandError> {
 
 /// Like [`connect`], but waits until `deadline` for a node that hangs. A request that is sent to
 /// such a node could be executed when it resumes, after the command has reported a failure.
-pub(crate) async fn connect_by(host: &str, deadline: Instant) -> Result<AdminClient, CommandError> {
+pub(crate) async fn connect_with_deadline(
+    host: &str,
+    deadline: Instant,
+) -> Result<AdminClient, CommandError> {
     let attempt = async || {
         let client = connect(host).await?;
         match client.ping().await.map_err(CommandError::from) {
-            Err(error) if is_silent(&error) => Err(error),
+            Err(error) if is_no_response(&error) => Err(error),
             _responded_or_failed => Ok(client),
         }
     };
     let mut result = attempt().await;
-    while let Some(code) = result
-        .as_ref()
-        .err()
-        .filter(|it| is_silent(it))
-        .map(|it| it.code)
+    while let Err(error) = &result
+        && is_no_response(error)
     {
+        let code = error.code;
         result = timeout_at(deadline, attempt()).await.map_err(|_elapsed| {
             let message = format!("{host} does not respond, so the request was not sent");
             CommandError::new(code, message).hint(NO_RESPONSE_HINT)
@@ -114,9 +115,9 @@ pub(crate) async fn connect_by(host: &str, deadline: Instant) -> Result<AdminCli
     result
 }
 
-/// Returns whether a node did not respond in time. The code does not tell, because it is
-/// `Unreachable` if the node hangs in the TLS handshake.
-pub(crate) fn is_silent(error: &CommandError) -> bool {
+/// Returns whether a node did not respond in time. The error code is not sufficient, because a
+/// timeout in the TLS handshake has the code `Unreachable`.
+pub(crate) fn is_no_response(error: &CommandError) -> bool {
     error.hint_text() == Some(NO_RESPONSE_HINT)
 }
 

@@ -27,7 +27,7 @@ pub(super) async fn close_session(session: Session) {
     let ttl = session.ttl().as_secs();
     let result = tokio::select! {
         biased;
-        // A supervisor takes the running process for the holder, so it must not outlast the lease.
+        // Exit when the lease may have expired, so that a supervisor never sees two holders.
         () = session.lost() => return,
         result = session.clone().close() => result,
     };

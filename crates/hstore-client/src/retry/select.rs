@@ -1,7 +1,7 @@
 //! Selects the node for each attempt.
 //!
-//! The kernel accepts connections for a hung process, and the client cannot tell its silence from
-//! a slow request. So a node that has alternatives gets no request until it has answered a ping.
+//! The kernel accepts connections for a hung process, which then looks like a slow request. With
+//! several addresses, the client therefore pings a node before it sends the first request.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,8 +21,8 @@ impl Shared {
     /// Returns a node that has not failed in this round, and starts a new round if all have.
     pub(super) async fn select_node(&self, retry: &mut RetryState) -> Result<Address, Error> {
         loop {
-            let settled = self.pool().settled().cloned();
-            if let Some(address) = settled.filter(|address| !retry.tried.contains(address)) {
+            let current = self.pool().usable_without_ping().cloned();
+            if let Some(address) = current.filter(|address| !retry.tried.contains(address)) {
                 return Ok(address);
             }
             let candidates = self.pool().untried(&retry.tried);
@@ -64,8 +64,8 @@ impl Shared {
         let deadline = deadline.min(Instant::now() + limit);
         let mut health = HealthClient::new(self.pool().channel(address)?);
         let check = async move { health.check(HealthCheckRequest::default()).await };
-        // A channel connects only while a request waits. If the loser of a race were canceled, its
-        // half-open connection would fail the next request.
+        // A channel connects only while a request waits. The task outlives the race, because a
+        // canceled ping would leave a half-open connection that fails the next request.
         let failure = match tokio::spawn(timeout_at(deadline, check)).await {
             Ok(Ok(result)) => result.err().as_ref().map(AttemptError::from_status),
             _ => Some(AttemptError::timed_out()),

@@ -17,8 +17,8 @@ pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(10);
 pub(crate) const BACKOFF_MAX: Duration = Duration::from_millis(400);
 /// Minimum timeout of an attempt when time is being reserved for other nodes.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// Timeout of a ping in the first round. It exceeds the timeouts for connecting, whose errors say
-/// more.
+/// Timeout of a ping in the first round. It exceeds the timeouts for connecting, whose errors are
+/// more specific.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// No retry starts with less time remaining than this. The node could not respond in time, and the
 /// timeout would turn a definite rejection into an unknown outcome.
@@ -139,8 +139,7 @@ impl RetryState {
         }
     }
 
-    /// Records that a node has answered a ping. A failure to reach another node then no longer
-    /// explains the call's result.
+    /// Records a successful ping, and discards an earlier failure to reach another node.
     pub(super) fn record_ping(&mut self) {
         if !self.may_be_applied {
             self.last.take_if(|last| !last.from_node);

@@ -21,10 +21,16 @@ fn request_ids(node: &FakeNode) -> Vec<hstore_core::command::RequestId> {
     ids.iter().map(|id| id.unwrap()).collect()
 }
 
+/// Returns a listener that never accepts a connection, as in a hung process, and its address.
+async fn hung_host() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    (listener, address)
+}
+
 /// Returns an address with no listener.
 async fn dead_address() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    listener.local_addr().unwrap().to_string()
+    hung_host().await.1
 }
 
 #[tokio::test]
@@ -146,8 +152,7 @@ async fn deadline_yields_unknown_outcome_for_write_and_timeout_for_read() {
 /// A call with a long timeout holds the auth lock while it waits for an unresponsive node.
 #[tokio::test]
 async fn call_meets_its_deadline_while_another_authenticates() {
-    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let host = silent.local_addr().unwrap().to_string();
+    let (_listener, host) = hung_host().await;
     let client = Client::connect(&[host])
         .unwrap()
         .as_user(Credentials::new("alice", "secret"));
@@ -255,13 +260,6 @@ async fn unresponsive_host_does_not_consume_whole_deadline() {
     assert_eq!((one.state().reads, two.state().reads), (1, 1));
 }
 
-/// Returns a listener that never accepts a connection, as in a hung process, and its address.
-async fn hung_host() -> (TcpListener, String) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    (listener, address)
-}
-
 /// Waiting for a share of the deadline, or for the connection's keepalive, would exceed `LONG`.
 #[tokio::test]
 async fn hung_hosts_are_skipped_regardless_of_the_timeout() {
@@ -273,7 +271,7 @@ async fn hung_hosts_are_skipped_regardless_of_the_timeout() {
     assert_eq!(client.address().to_string(), node.address);
 }
 
-/// A second head start for the hung host after each refusal would add up to 10 s.
+/// Waiting for the hung host again after each refusal would take 10 s, twice the call's timeout.
 #[tokio::test]
 async fn dead_hosts_after_a_hung_one_add_no_delay() {
     let node = FakeNode::start(&[]);

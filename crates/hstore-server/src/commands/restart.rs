@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::batch::{self, Outcome};
 use super::stop::is_in_standby;
 use crate::args::{Output, Restart, Targets};
-use crate::connect::{connect, connect_by, is_silent};
+use crate::connect::{connect, connect_with_deadline, is_no_response};
 use crate::discover::{self, is_row_of};
 use crate::serve::{self, Progress};
 use crate::target::{self, Scope, Target};
@@ -67,7 +67,7 @@ async fn restart_all(args: &Targets, output: Output) -> Result<Exit, CommandErro
         let restarts = group.iter().map(async |target| {
             if let (Target::Running(node), 1..) = (target, index) {
                 let deadline = Instant::now() + args.timeout;
-                connect_by(&node.client_address, deadline).await?;
+                connect_with_deadline(&node.client_address, deadline).await?;
                 wait_for_others(node, deadline).await?;
             }
             batch::print(
@@ -157,10 +157,10 @@ async fn restart_running(
     host: &str,
     deadline: Instant,
 ) -> Result<(&'static str, String), CommandError> {
-    let client = connect_by(host, deadline).await;
+    let client = connect_with_deadline(host, deadline).await;
     let client = client.map_err(|error| match target {
         Target::Remote { name, .. }
-            if error.code == ErrorCode::Unreachable && !is_silent(&error) =>
+            if error.code == ErrorCode::Unreachable && !is_no_response(&error) =>
         {
             error.hint(format!("if it has exited, {}", start_hint(name)))
         }

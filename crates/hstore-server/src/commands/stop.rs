@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::batch::{self, Outcome};
 use super::restart::start_hint;
 use crate::args::{Output, Stop, Targets};
-use crate::connect::{connect, connect_by};
+use crate::connect::{connect, connect_with_deadline};
 use crate::context;
 use crate::target::{self, Scope, Target};
 
@@ -138,7 +138,7 @@ async fn enter_standby(target: &Target, stop: &Stop) -> Result<Outcome, CommandE
         return Ok(ALREADY_STOPPED);
     };
     let (name, deadline) = (target.name(), Instant::now() + stop.targets.timeout);
-    let node = connect_by(host, deadline).await?;
+    let node = connect_with_deadline(host, deadline).await?;
     match node.enter_standby(stop.force).await {
         Err(error) if error.code == ErrorCode::Unsupported => {
             return Err(command_error!(
@@ -184,11 +184,9 @@ async fn stop_one(target: &Target, time_limit: Duration) -> Result<Outcome, Comm
             wait_for_exit(node, started_at + time_limit).await?;
         }
         Target::Remote { host, .. } => {
-            connect_by(host, started_at + time_limit)
-                .await?
-                .stop()
-                .await?;
-            wait_until_unreachable(host, started_at + time_limit).await?;
+            let deadline = started_at + time_limit;
+            connect_with_deadline(host, deadline).await?.stop().await?;
+            wait_until_unreachable(host, deadline).await?;
         }
     }
     let elapsed = output::duration(started_at.elapsed());
