@@ -63,10 +63,12 @@ impl Cluster {
     fn found(&mut self, megabytes: usize) {
         let (world, quarter) = (self.world.clone(), megabytes * 1_000_000 / 4);
         let mut node = world.start("a", "--tls");
-        // The client reloads its files, so it needs copies that no case damages.
-        world
-            .run(&mut world.command("cp", "-r data-a/tls tls"))
-            .ok();
+        // The client reloads its files, so it needs copies that no case damages. They are copied by
+        // name, because the node creates and renames temporary files in the same directory.
+        fs::create_dir(world.path("tls")).unwrap();
+        for file in ["tls/ca.pem", "tls/admin.pem"] {
+            fs::copy(node.data.join(file), world.path(file)).unwrap();
+        }
         let mut record = node.record().clone();
         record.data = world.dir().into();
         self.tls = record.tls();
