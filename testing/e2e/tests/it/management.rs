@@ -1,8 +1,10 @@
 //! How the management commands select their nodes: contexts, stale records and `--all`.
 
 use std::fs;
+use std::io::{ErrorKind, Read as _};
+use std::net::TcpListener;
 
-use crate::harness::{Node, World, assert_contains, server_binary, until};
+use crate::harness::{Node, World, assert_contains, concurrently, server_binary, until};
 
 /// Kills the background nodes of a world, which have no process handle.
 struct Cleanup<'a>(&'a World);
@@ -146,20 +148,51 @@ fn restart_all_starts_stopped_nodes_before_it_restarts_running_ones() {
 
 #[test]
 fn commands_wait_for_a_hung_node_and_then_name_the_remedy() {
-    let (world, laptop) = (World::new(), World::new());
-    let _cleanup = Cleanup(&world);
-    let node = world.start("n1", "");
-    node.pause(true);
-    let mut restart = world.command(server_binary(), "restart n1 --timeout 10m");
-    let mut restart = world.spawn("restart", &mut restart);
-    // This outlasts the first request of `restart`, and must not stop the node when it resumes.
-    let stop = format!("stop -h {} --timeout 6s", node.address());
-    let output = laptop.server(stop);
-    assert_contains(&output.stderr, "the request was not sent");
-    output.failed(7, "run hstore-server kill");
-    node.pause(false);
-    restart.await_output("n1 restarted");
-    node.put("k", "v");
+    // With TLS, the handshake already fails, so the node counts as unreachable.
+    concurrently(&[("", 7), ("--tls", 5)], |&(flags, code)| {
+        let (world, laptop) = (World::new(), World::new());
+        let _cleanup = Cleanup(&world);
+        let node = world.start("n1", flags);
+        let mut target = format!("-h {} --timeout 6s", node.address());
+        if !flags.is_empty() {
+            let tls = node.data.join("tls");
+            target = format!(
+                "{target} --cacert {0}/ca.pem --cert {0}/admin.pem",
+                tls.display()
+            );
+        }
+        node.pause(true);
+        let mut restart = world.command(server_binary(), "restart n1 --timeout 10m");
+        let mut restart = world.spawn("restart", &mut restart);
+        // These outlast the first request of `restart`, and must not stop the node when it resumes.
+        concurrently(&["stop", "stop --standby --force"], |command| {
+            let output = laptop.server(format!("{command} {target}"));
+            assert_contains(&output.stderr, "the request was not sent");
+            output.failed(code, "run hstore-server kill");
+        });
+        node.pause(false);
+        restart.await_output("n1 restarted");
+        node.cli("set k v").ok();
+    });
+}
+
+#[test]
+fn next_host_is_tried_while_the_first_one_hangs() {
+    let world = World::new();
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let [first, second] = listeners.each_ref().map(|it| it.local_addr().unwrap());
+    let mut list = world.command(server_binary(), format!("list -h {first},{second}"));
+    let _list = world.spawn("list", &mut list);
+    let [mut first, _second] = listeners.each_ref().map(|listener| {
+        listener.set_nonblocking(true).unwrap();
+        until("the host is dialed", || listener.accept().ok()).0
+    });
+    first.set_nonblocking(true).unwrap();
+    let read = first.read_to_end(&mut Vec::new());
+    assert!(
+        read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock),
+        "the command gave up on the first host before it tried the second"
+    );
 }
 
 #[test]
