@@ -37,6 +37,14 @@ pub const RELEASES: &[Release] = &[
         has_tls: true,
         promises_hidden_items: true,
     },
+    Release {
+        name: "93ac19b9",
+        commit: "93ac19b988d76a592485bbbdc99b95c55c4f82b3",
+        version: "0.3.0",
+        cluster_version: 4,
+        has_tls: true,
+        promises_hidden_items: false,
+    },
 ];
 
 /// Where [`Release::export`] puts the protobuf code of a release that generates it in a build
