@@ -23,7 +23,7 @@ mod release_check;
 pub mod releases;
 pub mod shell;
 pub mod soak;
-mod test_counts;
+mod test;
 mod tidy;
 mod verify;
 
@@ -109,8 +109,8 @@ enum Task {
     ReleaseCheck(release_check::Options),
     /// Run the long versions of the simulator and fault tests. Takes hours.
     Soak,
-    /// Build everything and run every test.
-    Test(verify::TestOptions),
+    /// Build everything and run every test, or a selection with --quick.
+    Test(test::Options),
     /// Check repository rules: crate dependencies, file sizes, module docs and paths.
     Tidy,
     /// Run all pre-merge checks without modifying the source tree.
@@ -145,7 +145,7 @@ pub fn run() -> Result<()> {
         Task::InstallCheck => dist::installation(),
         Task::ReleaseCheck(options) => release_check::run(&options),
         Task::Soak => soak::run(),
-        Task::Test(options) => verify::test(&options),
+        Task::Test(options) => test::run(&options),
         Task::Tidy => tidy::run(),
         Task::Verify(options) => verify::run(&options),
     }

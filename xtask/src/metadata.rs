@@ -34,6 +34,8 @@ pub(crate) struct Metadata {
 #[derive(serde::Deserialize)]
 pub(crate) struct Package {
     pub(crate) name: String,
+    #[serde(default)]
+    pub(crate) manifest_path: PathBuf,
     /// Normal, dev and build dependencies.
     pub(crate) dependencies: Vec<Dependency>,
     /// Maps each feature to the features that it enables.
@@ -49,6 +51,9 @@ pub(crate) struct Target {
     pub(crate) name: String,
     pub(crate) kind: Vec<String>,
     pub(crate) src_path: PathBuf,
+    /// Whether `cargo test` builds it as a test executable.
+    #[serde(default)]
+    pub(crate) test: bool,
 }
 
 impl Target {
