@@ -21,6 +21,7 @@ mod dist;
 mod metadata;
 mod release_check;
 pub mod releases;
+mod rustflags;
 pub mod shell;
 pub mod soak;
 mod test;
@@ -119,6 +120,7 @@ enum Task {
 
 /// Runs the task named on the command line.
 pub fn run() -> Result<()> {
+    rustflags::restore()?;
     // A tool parses its own arguments, which includes `help TASK`.
     let name = std::env::args_os()
         .skip(1)
