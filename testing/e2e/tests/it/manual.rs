@@ -1,17 +1,22 @@
 //! Runs the `console` blocks of the manual as printed and in order, and compares their output.
 //!
-//! Each page gets one shell on a host of its own. In a block, `$ ` starts a command, a final `\`
-//! continues it, and the line `...` stands for omitted output. A command must fail if and only if
-//! the page shows an error or a problem.
+//! Each page gets one shell on a host of its own. The tutorial also runs without root and outside
+//! programs, on free ports. In a block, `$ ` starts a command, a final `\` continues it, and the
+//! line `...` stands for omitted output. A command must fail if and only if the page shows an error
+//! or a problem.
 
 use std::io::{PipeWriter, Write as _};
+use std::process::Command;
 use std::sync::LazyLock;
 use std::{env, fs};
 
 use hstore_harness::shell;
-use regex::Regex;
+use regex::{Captures, Regex};
 
 use crate::harness::*;
+use crate::lifecycle::DetachedGuard;
+
+const TUTORIAL: &str = "docs/guide/getting-started.md";
 
 /// The pages of `docs/guide` that assume a new node.
 const RECIPES: [&str; 10] = [
@@ -76,7 +81,7 @@ fn steps(page: &str) -> Vec<(&str, &str)> {
         .collect()
 }
 
-/// A shell in its own PID namespace, so that detached nodes and background jobs end with it.
+/// A shell that has the programs under test in its `PATH`.
 struct Shell {
     input: PipeWriter,
     process: Process,
@@ -84,15 +89,20 @@ struct Shell {
 }
 
 impl Shell {
+    /// Uses a PID namespace, so that detached nodes and background jobs end with the shell.
     fn open(host: &Host) -> Shell {
+        let command = host.command("unshare", "--pid --kill-child --mount-proc bash");
+        Shell::start(&host.world, command)
+    }
+
+    fn start(world: &World, mut command: Command) -> Shell {
         let (stdin, input) = std::io::pipe().unwrap();
         let programs = cli_binary().with_file_name("");
         let path = format!("{}:{}", programs.display(), env::var("PATH").unwrap());
-        let mut command = host.command("unshare", "--pid --kill-child --mount-proc bash");
         command.env("PATH", path).stdin(stdin);
         Shell {
             input,
-            process: host.world.spawn("shell", &mut command),
+            process: world.spawn("shell", &mut command),
             consumed_bytes: 0,
         }
     }
@@ -111,35 +121,80 @@ impl Shell {
     }
 
     fn follow(&mut self, page: &str) {
-        let text = fs::read_to_string(shell::root().join(page)).unwrap();
-        let steps = steps(&text);
-        assert!(!steps.is_empty(), "{page} has no console block");
-        for (command, shown) in steps {
-            let is_polled = POLLED
-                .iter()
-                .any(|name| command.starts_with(&format!("hstore-cli {name}")));
-            let must_fail = shown.contains("error[") || shown.contains("problem[");
-            let expected = normalize(shown);
-            let expected: Vec<_> = expected.lines().collect();
-            let (mut succeeded, mut output) = (false, String::new());
-            let matched = poll("the output matches", TIMEOUT, || {
-                (succeeded, output) = self.run(command);
-                let matches = succeeded != must_fail
-                    && lines_match(&expected, &normalize(&output).lines().collect::<Vec<_>>());
-                (matches || !is_polled).then_some(matches)
-            });
-            assert!(
-                matched.unwrap_or(false),
-                "{page}: `{command}` (succeeded: {succeeded}) printed\n{output}\ninstead of\n{shown}"
-            );
-        }
+        follow(page, &read(page), |command| self.run(command));
     }
+}
+
+fn read(page: &str) -> String {
+    fs::read_to_string(shell::root().join(page)).unwrap()
+}
+
+/// Passes each command in `text` to `run`, and compares the output.
+fn follow(page: &str, text: &str, mut run: impl FnMut(&str) -> (bool, String)) {
+    let steps = steps(text);
+    assert!(!steps.is_empty(), "{page} has no console block");
+    for (command, shown) in steps {
+        let is_polled = POLLED
+            .iter()
+            .any(|name| command.starts_with(&format!("hstore-cli {name}")));
+        let must_fail = shown.contains("error[") || shown.contains("problem[");
+        let expected = normalize(shown);
+        let expected: Vec<_> = expected.lines().collect();
+        let (mut succeeded, mut output) = (false, String::new());
+        let matched = poll("the output matches", TIMEOUT, || {
+            (succeeded, output) = run(command);
+            let matches = succeeded != must_fail
+                && lines_match(&expected, &normalize(&output).lines().collect::<Vec<_>>());
+            (matches || !is_polled).then_some(matches)
+        });
+        assert!(
+            matched.unwrap_or(false),
+            "{page}: `{command}` (succeeded: {succeeded}) printed\n{output}\ninstead of\n{shown}"
+        );
+    }
+}
+
+#[test]
+fn tutorial_works_without_root_or_outside_programs() {
+    let world = World::new();
+    let _guard = DetachedGuard { world: &world };
+    let nodes = ["n1", "n2", "n3"].map(|name| world.addresses(name));
+    let ports = nodes.iter().flat_map(|node| [node.client, node.peer]);
+    let ports: Vec<_> = ports.map(|address| address.port()).collect();
+    let default_port = Regex::new(r":(23\d\d)\b").unwrap();
+    let text = read(TUTORIAL);
+    let text = default_port.replace_all(&text, |found: &Captures<'_>| {
+        format!(":{}", ports[found[1].parse::<usize>().unwrap() - 2379])
+    });
+
+    let mut shell = Shell::start(&world, world.command("sh", ""));
+    let (first, mut unstarted) = (nodes[0].client.to_string(), nodes.iter());
+    follow(TUTORIAL, &text, |command| {
+        match command.split(' ').collect::<Vec<_>>()[..] {
+            ["hstore-server", "start" | "join", ..] => {
+                let node = unstarted.next().unwrap();
+                let (client, peer) = (node.client, node.peer);
+                shell.run(&format!("{command} --listen {client} --peer-listen {peer}"))
+            }
+            ["curl", "-s", url] => {
+                let path = &url[url.find('/').unwrap()..];
+                let (status, body) = http(&first, &format!("GET {path}"), "");
+                (status == 200, body)
+            }
+            ["etcdctl", "get", key] => {
+                let value = Kv::connect(&first).get(key).unwrap().unwrap();
+                (true, format!("{key}\n{}", String::from_utf8_lossy(&value)))
+            }
+            _ => shell.run(command),
+        }
+    });
+    assert_eq!(unstarted.len(), 0, "the tutorial starts three nodes");
 }
 
 #[test]
 fn readme_and_tutorial_work_as_printed() {
     require!(probe(ETCDCTL).and(probe("curl --version")));
-    for page in ["README.md", "docs/guide/getting-started.md"] {
+    for page in ["README.md", TUTORIAL] {
         let host = require!(Host::isolated());
         Shell::open(&host).follow(page);
     }
