@@ -35,7 +35,7 @@ struct Contents {
     is_extended: bool,
 }
 
-const SAMPLES: [Contents; 3] = [
+const SAMPLES: [Contents; 4] = [
     Contents {
         release: "7bff71c",
         user: "root",
@@ -61,6 +61,15 @@ const SAMPLES: [Contents; 3] = [
         versioned_at: 18,
         deleted_key: (2, 20),
         lease: "2803df7ebb256fe3",
+        is_extended: true,
+    },
+    Contents {
+        release: "93ac19b9",
+        user: "ops",
+        revision: 26,
+        versioned_at: 18,
+        deleted_key: (4, 20),
+        lease: "45ad9fe810f2542f",
         is_extended: true,
     },
 ];
