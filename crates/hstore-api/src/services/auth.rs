@@ -140,306 +140,308 @@ impl AuthService {
     }
 }
 
-#[tonic::async_trait]
-impl Auth for AuthService {
-    async fn auth_enable(
-        &self,
-        request: Request<AuthEnableRequest>,
-    ) -> RpcResult<AuthEnableResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        // A fresh key ensures that re-enabling authentication revokes all earlier tokens.
-        let key = TokenKey(rand::random());
-        let header = Some(self.propose(call, AuthCommand::Enable { key }).await?);
-        Ok(Response::new(AuthEnableResponse { header }))
-    }
-
-    async fn auth_disable(
-        &self,
-        request: Request<AuthDisableRequest>,
-    ) -> RpcResult<AuthDisableResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let header = Some(self.propose(call, AuthCommand::Disable).await?);
-        Ok(Response::new(AuthDisableResponse { header }))
-    }
-
-    async fn auth_status(
-        &self,
-        request: Request<AuthStatusRequest>,
-    ) -> RpcResult<AuthStatusResponse> {
-        let call = CallContext::anonymous(&request)?;
-        let (header, state) = self.read_state(&call).await?;
-        Ok(Response::new(AuthStatusResponse {
-            header: Some(header),
-            enabled: state.is_enabled(),
-            auth_revision: state.revision().0,
-        }))
-    }
-
-    async fn authenticate(
-        &self,
-        request: Request<AuthenticateRequest>,
-    ) -> RpcResult<AuthenticateResponse> {
-        let call = CallContext::anonymous(&request)?;
-        let client_ip = remote_ip(&request);
-        let (deadline, _) = deadlines(request.metadata().as_ref(), LOGIN_TIMEOUT);
-        let jwt_key = connection(&request)?.caller.jwt_key.clone();
-        let AuthenticateRequest { name, password } = request.into_inner();
-        let password = Zeroizing::new(password);
-        // Verify against the latest password, and bind the token to that auth revision.
-        let (header, state) = self.read_state(&call).await?;
-        let attempt = Attempt {
-            name,
-            password,
-            cluster: self.node.cluster_id(),
-            version: self.node.cluster_version(),
-            jwt_key,
-            client_ip,
-            deadline,
-        };
-        let (token, credential) = self.logins.log_in(&state, attempt).await?;
-        let mut response = Response::new(AuthenticateResponse {
-            header: Some(header),
-            token,
-        });
-        if let Some(credential) = credential {
-            crate::pipeline::audit::name_credential(&mut response, credential.id);
+implement!(
+    #[service]
+    impl Auth for AuthService {
+        async fn auth_enable(
+            &self,
+            request: Request<AuthEnableRequest>,
+        ) -> RpcResult<AuthEnableResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            // A fresh key ensures that re-enabling authentication revokes all earlier tokens.
+            let key = TokenKey(rand::random());
+            let header = Some(self.propose(call, AuthCommand::Enable { key }).await?);
+            Ok(Response::new(AuthEnableResponse { header }))
         }
-        Ok(response)
-    }
 
-    async fn user_add(
-        &self,
-        request: Request<AuthUserAddRequest>,
-    ) -> RpcResult<AuthUserAddResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let AuthUserAddRequest {
-            name,
-            password,
-            options,
-            hashed_password,
-        } = request.into_inner();
-        let password = Zeroizing::new(password);
-        let password = if options.is_some_and(|options| options.no_password) {
-            None
-        } else if password.is_empty() && !hashed_password.is_empty() {
-            Some(self.supplied_hash(&hashed_password)?)
-        } else {
-            Some(self.hash(password, call.deadline).await?)
-        };
-        let name = name.into();
-        let command = AuthCommand::UserAdd { name, password };
-        let header = Some(self.propose(call, command).await?);
-        Ok(Response::new(AuthUserAddResponse { header }))
-    }
-
-    async fn user_get(
-        &self,
-        request: Request<AuthUserGetRequest>,
-    ) -> RpcResult<AuthUserGetResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let name = request.into_inner().name;
-        let (header, state) = self.read_state(&call).await?;
-        let own = matches!(&call.principal, Principal::User(Identity { name: own, .. }) if **own == *name);
-        let allowed = match state.check_root(&call.principal) {
-            Err(_denied) if own => state.check_user(&call.principal),
-            allowed => allowed,
-        };
-        allowed.map_err(auth_error)?;
-        let user = state
-            .user(&name)
-            .ok_or_else(|| auth_error(AuthRefusal::UserNotFound))?;
-        Ok(Response::new(AuthUserGetResponse {
-            header: Some(header),
-            roles: user.roles().map(str::to_owned).collect(),
-        }))
-    }
-
-    async fn user_list(
-        &self,
-        request: Request<AuthUserListRequest>,
-    ) -> RpcResult<AuthUserListResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let (header, state) = self.read_state(&call).await?;
-        state.check_root(&call.principal).map_err(auth_error)?;
-        Ok(Response::new(AuthUserListResponse {
-            header: Some(header),
-            users: state.users().map(str::to_owned).collect(),
-        }))
-    }
-
-    async fn user_delete(
-        &self,
-        request: Request<AuthUserDeleteRequest>,
-    ) -> RpcResult<AuthUserDeleteResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let name = request.into_inner().name.into();
-        let header = Some(self.propose(call, AuthCommand::UserDelete { name }).await?);
-        Ok(Response::new(AuthUserDeleteResponse { header }))
-    }
-
-    async fn user_change_password(
-        &self,
-        request: Request<AuthUserChangePasswordRequest>,
-    ) -> RpcResult<AuthUserChangePasswordResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let AuthUserChangePasswordRequest {
-            name,
-            password,
-            hashed_password,
-        } = request.into_inner();
-        let password = match (password.is_empty(), hashed_password.is_empty()) {
-            (false, _) => self.hash(Zeroizing::new(password), call.deadline).await?,
-            (true, false) => self.supplied_hash(&hashed_password)?,
-            // As in etcd, this does not set an empty password.
-            (true, true) => PasswordHash::new(NO_LOGIN),
-        };
-        if self
-            .node
-            .auth()
-            .user(&name)
-            .is_some_and(|user| user.password().is_none())
-        {
-            // Before this version, the command would succeed and set nothing.
-            let required = self
-                .node
-                .await_cluster_version(ClusterVersion::CREDENTIALS, call.deadline);
-            required.await.map_err(node_error)?;
+        async fn auth_disable(
+            &self,
+            request: Request<AuthDisableRequest>,
+        ) -> RpcResult<AuthDisableResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let header = Some(self.propose(call, AuthCommand::Disable).await?);
+            Ok(Response::new(AuthDisableResponse { header }))
         }
-        let name = name.into();
-        let command = AuthCommand::UserPassword { name, password };
-        let header = Some(self.propose(call, command).await?);
-        Ok(Response::new(AuthUserChangePasswordResponse { header }))
-    }
 
-    async fn user_grant_role(
-        &self,
-        request: Request<AuthUserGrantRoleRequest>,
-    ) -> RpcResult<AuthUserGrantRoleResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let AuthUserGrantRoleRequest { user, role } = request.into_inner();
-        let command = AuthCommand::GrantRole {
-            user: user.into(),
-            role: role.into(),
-        };
-        let header = Some(self.propose(call, command).await?);
-        Ok(Response::new(AuthUserGrantRoleResponse { header }))
-    }
+        async fn auth_status(
+            &self,
+            request: Request<AuthStatusRequest>,
+        ) -> RpcResult<AuthStatusResponse> {
+            let call = CallContext::anonymous(&request)?;
+            let (header, state) = self.read_state(&call).await?;
+            Ok(Response::new(AuthStatusResponse {
+                header: Some(header),
+                enabled: state.is_enabled(),
+                auth_revision: state.revision().0,
+            }))
+        }
 
-    async fn user_revoke_role(
-        &self,
-        request: Request<AuthUserRevokeRoleRequest>,
-    ) -> RpcResult<AuthUserRevokeRoleResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let AuthUserRevokeRoleRequest { name, role } = request.into_inner();
-        let command = AuthCommand::RevokeRole {
-            user: name.into(),
-            role: role.into(),
-        };
-        let header = Some(self.propose(call, command).await?);
-        Ok(Response::new(AuthUserRevokeRoleResponse { header }))
-    }
-
-    async fn role_add(
-        &self,
-        request: Request<AuthRoleAddRequest>,
-    ) -> RpcResult<AuthRoleAddResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let name = request.into_inner().name.into();
-        let header = Some(self.propose(call, AuthCommand::RoleAdd { name }).await?);
-        Ok(Response::new(AuthRoleAddResponse { header }))
-    }
-
-    async fn role_get(
-        &self,
-        request: Request<AuthRoleGetRequest>,
-    ) -> RpcResult<AuthRoleGetResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let name = request.into_inner().role;
-        let (header, state) = self.read_state(&call).await?;
-        let allowed = match state.check_root(&call.principal) {
-            Err(_denied) if has_role(&state, &call.principal, &name) => {
-                state.check_user(&call.principal)
+        async fn authenticate(
+            &self,
+            request: Request<AuthenticateRequest>,
+        ) -> RpcResult<AuthenticateResponse> {
+            let call = CallContext::anonymous(&request)?;
+            let client_ip = remote_ip(&request);
+            let (deadline, _) = deadlines(request.metadata().as_ref(), LOGIN_TIMEOUT);
+            let jwt_key = connection(&request)?.caller.jwt_key.clone();
+            let AuthenticateRequest { name, password } = request.into_inner();
+            let password = Zeroizing::new(password);
+            // Verify against the latest password, and bind the token to that auth revision.
+            let (header, state) = self.read_state(&call).await?;
+            let attempt = Attempt {
+                name,
+                password,
+                cluster: self.node.cluster_id(),
+                version: self.node.cluster_version(),
+                jwt_key,
+                client_ip,
+                deadline,
+            };
+            let (token, credential) = self.logins.log_in(&state, attempt).await?;
+            let mut response = Response::new(AuthenticateResponse {
+                header: Some(header),
+                token,
+            });
+            if let Some(credential) = credential {
+                crate::pipeline::audit::name_credential(&mut response, credential.id);
             }
-            allowed => allowed,
-        };
-        allowed.map_err(auth_error)?;
-        let role = state
-            .role(&name)
-            .ok_or_else(|| auth_error(AuthRefusal::RoleNotFound))?;
-        let perm = if name == ROOT_ROLE {
-            vec![root_permission()]
-        } else {
-            let permissions = role.permissions().iter().cloned();
-            permissions.map(permission::to_wire).collect()
-        };
-        Ok(Response::new(AuthRoleGetResponse {
-            header: Some(header),
-            perm,
-        }))
-    }
+            Ok(response)
+        }
 
-    async fn role_list(
-        &self,
-        request: Request<AuthRoleListRequest>,
-    ) -> RpcResult<AuthRoleListResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let (header, state) = self.read_state(&call).await?;
-        state.check_root(&call.principal).map_err(auth_error)?;
-        Ok(Response::new(AuthRoleListResponse {
-            header: Some(header),
-            roles: state.roles().map(str::to_owned).collect(),
-        }))
-    }
+        async fn user_add(
+            &self,
+            request: Request<AuthUserAddRequest>,
+        ) -> RpcResult<AuthUserAddResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let AuthUserAddRequest {
+                name,
+                password,
+                options,
+                hashed_password,
+            } = request.into_inner();
+            let password = Zeroizing::new(password);
+            let password = if options.is_some_and(|options| options.no_password) {
+                None
+            } else if password.is_empty() && !hashed_password.is_empty() {
+                Some(self.supplied_hash(&hashed_password)?)
+            } else {
+                Some(self.hash(password, call.deadline).await?)
+            };
+            let name = name.into();
+            let command = AuthCommand::UserAdd { name, password };
+            let header = Some(self.propose(call, command).await?);
+            Ok(Response::new(AuthUserAddResponse { header }))
+        }
 
-    async fn role_delete(
-        &self,
-        request: Request<AuthRoleDeleteRequest>,
-    ) -> RpcResult<AuthRoleDeleteResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let name = request.into_inner().role.into();
-        let header = Some(self.propose(call, AuthCommand::RoleDelete { name }).await?);
-        Ok(Response::new(AuthRoleDeleteResponse { header }))
-    }
+        async fn user_get(
+            &self,
+            request: Request<AuthUserGetRequest>,
+        ) -> RpcResult<AuthUserGetResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let name = request.into_inner().name;
+            let (header, state) = self.read_state(&call).await?;
+            let own = matches!(&call.principal, Principal::User(Identity { name: own, .. }) if **own == *name);
+            let allowed = match state.check_root(&call.principal) {
+                Err(_denied) if own => state.check_user(&call.principal),
+                allowed => allowed,
+            };
+            allowed.map_err(auth_error)?;
+            let user = state
+                .user(&name)
+                .ok_or_else(|| auth_error(AuthRefusal::UserNotFound))?;
+            Ok(Response::new(AuthUserGetResponse {
+                header: Some(header),
+                roles: user.roles().map(str::to_owned).collect(),
+            }))
+        }
 
-    async fn role_grant_permission(
-        &self,
-        request: Request<AuthRoleGrantPermissionRequest>,
-    ) -> RpcResult<AuthRoleGrantPermissionResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let AuthRoleGrantPermissionRequest { name, perm } = request.into_inner();
-        let Some(perm) = perm else {
-            let detail = "the request specifies no permission";
-            return Err(status::failure(ErrorCode::PermissionNotGiven, detail));
-        };
-        let permission: Permission = permission::from_wire(perm).ok_or_else(|| {
-            status::failure(ErrorCode::InvalidArgument, "unknown permission type")
-        })?;
-        let command = AuthCommand::GrantPermission {
-            role: name.into(),
-            permission,
-        };
-        let header = Some(self.propose(call, command).await?);
-        Ok(Response::new(AuthRoleGrantPermissionResponse { header }))
-    }
+        async fn user_list(
+            &self,
+            request: Request<AuthUserListRequest>,
+        ) -> RpcResult<AuthUserListResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let (header, state) = self.read_state(&call).await?;
+            state.check_root(&call.principal).map_err(auth_error)?;
+            Ok(Response::new(AuthUserListResponse {
+                header: Some(header),
+                users: state.users().map(str::to_owned).collect(),
+            }))
+        }
 
-    async fn role_revoke_permission(
-        &self,
-        request: Request<AuthRoleRevokePermissionRequest>,
-    ) -> RpcResult<AuthRoleRevokePermissionResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let AuthRoleRevokePermissionRequest {
-            role,
-            key,
-            range_end,
-        } = request.into_inner();
-        let command = AuthCommand::RevokePermission {
-            role: role.into(),
-            keys: keys::from_wire(key, range_end),
-        };
-        let header = Some(self.propose(call, command).await?);
-        Ok(Response::new(AuthRoleRevokePermissionResponse { header }))
+        async fn user_delete(
+            &self,
+            request: Request<AuthUserDeleteRequest>,
+        ) -> RpcResult<AuthUserDeleteResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let name = request.into_inner().name.into();
+            let header = Some(self.propose(call, AuthCommand::UserDelete { name }).await?);
+            Ok(Response::new(AuthUserDeleteResponse { header }))
+        }
+
+        async fn user_change_password(
+            &self,
+            request: Request<AuthUserChangePasswordRequest>,
+        ) -> RpcResult<AuthUserChangePasswordResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let AuthUserChangePasswordRequest {
+                name,
+                password,
+                hashed_password,
+            } = request.into_inner();
+            let password = match (password.is_empty(), hashed_password.is_empty()) {
+                (false, _) => self.hash(Zeroizing::new(password), call.deadline).await?,
+                (true, false) => self.supplied_hash(&hashed_password)?,
+                // As in etcd, this does not set an empty password.
+                (true, true) => PasswordHash::new(NO_LOGIN),
+            };
+            if self
+                .node
+                .auth()
+                .user(&name)
+                .is_some_and(|user| user.password().is_none())
+            {
+                // Before this version, the command would succeed and set nothing.
+                let required = self
+                    .node
+                    .await_cluster_version(ClusterVersion::CREDENTIALS, call.deadline);
+                required.await.map_err(node_error)?;
+            }
+            let name = name.into();
+            let command = AuthCommand::UserPassword { name, password };
+            let header = Some(self.propose(call, command).await?);
+            Ok(Response::new(AuthUserChangePasswordResponse { header }))
+        }
+
+        async fn user_grant_role(
+            &self,
+            request: Request<AuthUserGrantRoleRequest>,
+        ) -> RpcResult<AuthUserGrantRoleResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let AuthUserGrantRoleRequest { user, role } = request.into_inner();
+            let command = AuthCommand::GrantRole {
+                user: user.into(),
+                role: role.into(),
+            };
+            let header = Some(self.propose(call, command).await?);
+            Ok(Response::new(AuthUserGrantRoleResponse { header }))
+        }
+
+        async fn user_revoke_role(
+            &self,
+            request: Request<AuthUserRevokeRoleRequest>,
+        ) -> RpcResult<AuthUserRevokeRoleResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let AuthUserRevokeRoleRequest { name, role } = request.into_inner();
+            let command = AuthCommand::RevokeRole {
+                user: name.into(),
+                role: role.into(),
+            };
+            let header = Some(self.propose(call, command).await?);
+            Ok(Response::new(AuthUserRevokeRoleResponse { header }))
+        }
+
+        async fn role_add(
+            &self,
+            request: Request<AuthRoleAddRequest>,
+        ) -> RpcResult<AuthRoleAddResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let name = request.into_inner().name.into();
+            let header = Some(self.propose(call, AuthCommand::RoleAdd { name }).await?);
+            Ok(Response::new(AuthRoleAddResponse { header }))
+        }
+
+        async fn role_get(
+            &self,
+            request: Request<AuthRoleGetRequest>,
+        ) -> RpcResult<AuthRoleGetResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let name = request.into_inner().role;
+            let (header, state) = self.read_state(&call).await?;
+            let allowed = match state.check_root(&call.principal) {
+                Err(_denied) if has_role(&state, &call.principal, &name) => {
+                    state.check_user(&call.principal)
+                }
+                allowed => allowed,
+            };
+            allowed.map_err(auth_error)?;
+            let role = state
+                .role(&name)
+                .ok_or_else(|| auth_error(AuthRefusal::RoleNotFound))?;
+            let perm = if name == ROOT_ROLE {
+                vec![root_permission()]
+            } else {
+                let permissions = role.permissions().iter().cloned();
+                permissions.map(permission::to_wire).collect()
+            };
+            Ok(Response::new(AuthRoleGetResponse {
+                header: Some(header),
+                perm,
+            }))
+        }
+
+        async fn role_list(
+            &self,
+            request: Request<AuthRoleListRequest>,
+        ) -> RpcResult<AuthRoleListResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let (header, state) = self.read_state(&call).await?;
+            state.check_root(&call.principal).map_err(auth_error)?;
+            Ok(Response::new(AuthRoleListResponse {
+                header: Some(header),
+                roles: state.roles().map(str::to_owned).collect(),
+            }))
+        }
+
+        async fn role_delete(
+            &self,
+            request: Request<AuthRoleDeleteRequest>,
+        ) -> RpcResult<AuthRoleDeleteResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let name = request.into_inner().role.into();
+            let header = Some(self.propose(call, AuthCommand::RoleDelete { name }).await?);
+            Ok(Response::new(AuthRoleDeleteResponse { header }))
+        }
+
+        async fn role_grant_permission(
+            &self,
+            request: Request<AuthRoleGrantPermissionRequest>,
+        ) -> RpcResult<AuthRoleGrantPermissionResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let AuthRoleGrantPermissionRequest { name, perm } = request.into_inner();
+            let Some(perm) = perm else {
+                let detail = "the request specifies no permission";
+                return Err(status::failure(ErrorCode::PermissionNotGiven, detail));
+            };
+            let permission: Permission = permission::from_wire(perm).ok_or_else(|| {
+                status::failure(ErrorCode::InvalidArgument, "unknown permission type")
+            })?;
+            let command = AuthCommand::GrantPermission {
+                role: name.into(),
+                permission,
+            };
+            let header = Some(self.propose(call, command).await?);
+            Ok(Response::new(AuthRoleGrantPermissionResponse { header }))
+        }
+
+        async fn role_revoke_permission(
+            &self,
+            request: Request<AuthRoleRevokePermissionRequest>,
+        ) -> RpcResult<AuthRoleRevokePermissionResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let AuthRoleRevokePermissionRequest {
+                role,
+                key,
+                range_end,
+            } = request.into_inner();
+            let command = AuthCommand::RevokePermission {
+                role: role.into(),
+                keys: keys::from_wire(key, range_end),
+            };
+            let header = Some(self.propose(call, command).await?);
+            Ok(Response::new(AuthRoleRevokePermissionResponse { header }))
+        }
     }
-}
+);
 
 /// Returns the permission that etcd reports for the root role: read and write on all keys.
 fn root_permission() -> authpb::Permission {

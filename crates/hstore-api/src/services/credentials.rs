@@ -57,118 +57,120 @@ impl CredentialsService {
     }
 }
 
-#[tonic::async_trait]
-impl Credentials for CredentialsService {
-    async fn issue_credentials(
-        &self,
-        request: Request<IssueCredentialsRequest>,
-    ) -> RpcResult<IssueCredentialsResponse> {
-        self.authorize(&request).await?;
-        let IssueCredentialsRequest {
-            user,
-            ttl_s,
-            with_password,
-        } = request.get_ref();
-        let password = with_password.then(|| format!("{:032x}", rand::random::<u128>()));
-        let digest = password
-            .as_ref()
-            .map(|text| PasswordDigest::new(Sha256::digest(text).into()));
-        let (serial, certificate) = self.trust.issue(&request, user, *ttl_s, digest).await?;
-        let mut response = Response::new(IssueCredentialsResponse {
-            certificate: Some(certificate),
-            serial,
-            password: password.unwrap_or_default(),
-        });
-        name_credential(&mut response, serial);
-        Ok(response)
-    }
-
-    async fn list_credentials(
-        &self,
-        request: Request<ListCredentialsRequest>,
-    ) -> RpcResult<ListCredentialsResponse> {
-        self.authorize(&request).await?;
-        self.require_own_ca()?;
-        let (auth, mut response) = (self.trust.node.auth(), ListCredentialsResponse::default());
-        for (name, user) in auth
-            .users()
-            .filter_map(|name| Some((name, auth.user(name)?)))
-        {
-            let valid = user
-                .credentials()
-                .iter()
-                .filter(|listed| listed.expires >= now_s());
-            response
-                .credentials
-                .extend(valid.map(|listed| CredentialInfo {
-                    serial: listed.id,
-                    user: name.to_owned(),
-                    issued_s: listed.issued as i64,
-                    expires_s: listed.expires as i64,
-                    has_password: listed.password.is_some(),
-                }));
-            if user.accepts_unlisted() && name != ROOT_USER {
-                response.users_with_unlisted.push(name.to_owned());
-            }
+implement!(
+    #[service]
+    impl Credentials for CredentialsService {
+        async fn issue_credentials(
+            &self,
+            request: Request<IssueCredentialsRequest>,
+        ) -> RpcResult<IssueCredentialsResponse> {
+            self.authorize(&request).await?;
+            let IssueCredentialsRequest {
+                user,
+                ttl_s,
+                with_password,
+            } = request.get_ref();
+            let password = with_password.then(|| format!("{:032x}", rand::random::<u128>()));
+            let digest = password
+                .as_ref()
+                .map(|text| PasswordDigest::new(Sha256::digest(text).into()));
+            let (serial, certificate) = self.trust.issue(&request, user, *ttl_s, digest).await?;
+            let mut response = Response::new(IssueCredentialsResponse {
+                certificate: Some(certificate),
+                serial,
+                password: password.unwrap_or_default(),
+            });
+            name_credential(&mut response, serial);
+            Ok(response)
         }
-        Ok(Response::new(response))
-    }
 
-    async fn revoke_credentials(
-        &self,
-        request: Request<RevokeCredentialsRequest>,
-    ) -> RpcResult<RevokeCredentialsResponse> {
-        let call = self.authorize(&request).await?;
-        self.require_own_ca()?;
-        let command = match request.into_inner().target {
-            Some(Target::Serial(id)) => CredentialsCommand::Revoke { id },
-            Some(Target::User(user)) => CredentialsCommand::RevokeUser { user: user.into() },
-            None => {
-                return Err(status::failure(
-                    ErrorCode::InvalidArgument,
-                    "the target is missing",
-                ));
+        async fn list_credentials(
+            &self,
+            request: Request<ListCredentialsRequest>,
+        ) -> RpcResult<ListCredentialsResponse> {
+            self.authorize(&request).await?;
+            self.require_own_ca()?;
+            let (auth, mut response) = (self.trust.node.auth(), ListCredentialsResponse::default());
+            for (name, user) in auth
+                .users()
+                .filter_map(|name| Some((name, auth.user(name)?)))
+            {
+                let valid = user
+                    .credentials()
+                    .iter()
+                    .filter(|listed| listed.expires >= now_s());
+                response
+                    .credentials
+                    .extend(valid.map(|listed| CredentialInfo {
+                        serial: listed.id,
+                        user: name.to_owned(),
+                        issued_s: listed.issued as i64,
+                        expires_s: listed.expires as i64,
+                        has_password: listed.password.is_some(),
+                    }));
+                if user.accepts_unlisted() && name != ROOT_USER {
+                    response.users_with_unlisted.push(name.to_owned());
+                }
             }
-        };
-        propose_credentials(&self.trust.node, &call, command).await?;
-        Ok(Response::new(RevokeCredentialsResponse {}))
-    }
-
-    async fn rotate_signing_key(
-        &self,
-        request: Request<RotateSigningKeyRequest>,
-    ) -> RpcResult<RotateSigningKeyResponse> {
-        let (call, node) = (self.authorize(&request).await?, &self.trust.node);
-        if !node.auth().is_enabled() {
-            let detail = "authentication is not enabled, so there is no signing key";
-            return Err(status::failure(ErrorCode::AuthNotEnabled, detail));
+            Ok(Response::new(response))
         }
-        let key = TokenKey(rand::random());
-        propose_credentials(node, &call, CredentialsCommand::RotateKey { key }).await?;
-        Ok(Response::new(RotateSigningKeyResponse {}))
-    }
 
-    async fn create_single_use_token(
-        &self,
-        request: Request<CreateTokenRequest>,
-    ) -> RpcResult<CreateTokenResponse> {
-        self.authorize(&request).await?;
-        self.trust
-            .create(request, Trust::create_single_use_token)
-            .await
-    }
+        async fn revoke_credentials(
+            &self,
+            request: Request<RevokeCredentialsRequest>,
+        ) -> RpcResult<RevokeCredentialsResponse> {
+            let call = self.authorize(&request).await?;
+            self.require_own_ca()?;
+            let command = match request.into_inner().target {
+                Some(Target::Serial(id)) => CredentialsCommand::Revoke { id },
+                Some(Target::User(user)) => CredentialsCommand::RevokeUser { user: user.into() },
+                None => {
+                    return Err(status::failure(
+                        ErrorCode::InvalidArgument,
+                        "the target is missing",
+                    ));
+                }
+            };
+            propose_credentials(&self.trust.node, &call, command).await?;
+            Ok(Response::new(RevokeCredentialsResponse {}))
+        }
 
-    async fn get_security_status(
-        &self,
-        _request: Request<GetSecurityStatusRequest>,
-    ) -> RpcResult<GetSecurityStatusResponse> {
-        let security = &self.trust.security;
-        Ok(Response::new(GetSecurityStatusResponse {
-            revocation_list_errors: security.revocation_errors(),
-            ca_exposed: security
-                .trust()
-                .is_some_and(|(_, trust)| trust.is_exposed()),
-            audit_log_error: self.audit_log.error().unwrap_or_default(),
-        }))
+        async fn rotate_signing_key(
+            &self,
+            request: Request<RotateSigningKeyRequest>,
+        ) -> RpcResult<RotateSigningKeyResponse> {
+            let (call, node) = (self.authorize(&request).await?, &self.trust.node);
+            if !node.auth().is_enabled() {
+                let detail = "authentication is not enabled, so there is no signing key";
+                return Err(status::failure(ErrorCode::AuthNotEnabled, detail));
+            }
+            let key = TokenKey(rand::random());
+            propose_credentials(node, &call, CredentialsCommand::RotateKey { key }).await?;
+            Ok(Response::new(RotateSigningKeyResponse {}))
+        }
+
+        async fn create_single_use_token(
+            &self,
+            request: Request<CreateTokenRequest>,
+        ) -> RpcResult<CreateTokenResponse> {
+            self.authorize(&request).await?;
+            self.trust
+                .create(request, Trust::create_single_use_token)
+                .await
+        }
+
+        async fn get_security_status(
+            &self,
+            _request: Request<GetSecurityStatusRequest>,
+        ) -> RpcResult<GetSecurityStatusResponse> {
+            let security = &self.trust.security;
+            Ok(Response::new(GetSecurityStatusResponse {
+                revocation_list_errors: security.revocation_errors(),
+                ca_exposed: security
+                    .trust()
+                    .is_some_and(|(_, trust)| trust.is_exposed()),
+                audit_log_error: self.audit_log.error().unwrap_or_default(),
+            }))
+        }
     }
-}
+);

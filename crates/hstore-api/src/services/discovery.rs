@@ -33,77 +33,80 @@ pub(crate) struct DiscoveryService {
     pub(crate) options: ApiConfig,
 }
 
-#[tonic::async_trait]
-impl Discovery for DiscoveryService {
-    async fn probe(&self, request: Request<ProbeRequest>) -> RpcResult<ProbeResponse> {
-        let status = self.node.status();
-        let foreign_seeds = self.options.foreign_seeds.lock();
-        let foreign_seeds = foreign_seeds.unwrap_or_else(PoisonError::into_inner);
-        let mut response = Response::new(ProbeResponse {
-            incarnation: status.incarnation.0,
-            cluster_id: status.cluster.0,
-            cluster_name: status.cluster_name,
-            node_id: status.node.0,
-            name: status.member.name,
-            peer_address: status.member.peer_address,
-            client_address: status.member.client_address,
-            bootstrap_expect: 0,
-            observed: Vec::new(),
-            forming: self.options.is_forming() && self.lifecycle.awaits_members(),
-            foreign_seeds: foreign_seeds.clone(),
-        });
-        *response.metadata_mut() = probe_metadata(
-            &*self.lifecycle,
-            &connection(&request)?.caller,
-            request.metadata(),
-        );
-        Ok(response)
-    }
+implement!(
+    #[service]
+    impl Discovery for DiscoveryService {
+        async fn probe(&self, request: Request<ProbeRequest>) -> RpcResult<ProbeResponse> {
+            let status = self.node.status();
+            let foreign_seeds = self.options.foreign_seeds.lock();
+            let foreign_seeds = foreign_seeds.unwrap_or_else(PoisonError::into_inner);
+            let mut response = Response::new(ProbeResponse {
+                incarnation: status.incarnation.0,
+                cluster_id: status.cluster.0,
+                cluster_name: status.cluster_name,
+                node_id: status.node.0,
+                name: status.member.name,
+                peer_address: status.member.peer_address,
+                client_address: status.member.client_address,
+                bootstrap_expect: 0,
+                observed: Vec::new(),
+                forming: self.options.is_forming() && self.lifecycle.awaits_members(),
+                foreign_seeds: foreign_seeds.clone(),
+            });
+            *response.metadata_mut() = probe_metadata(
+                &*self.lifecycle,
+                &connection(&request)?.caller,
+                request.metadata(),
+            );
+            Ok(response)
+        }
 
-    async fn enroll(&self, request: Request<EnrollRequest>) -> RpcResult<EnrollResponse> {
-        let call = CallContext::anonymous(&request)?;
-        let credentials = Credentials::new(&request)?;
-        let caller = &credentials.caller;
-        if !caller.is_tls() {
-            return Err(tls_required());
+        async fn enroll(&self, request: Request<EnrollRequest>) -> RpcResult<EnrollResponse> {
+            let call = CallContext::anonymous(&request)?;
+            let credentials = Credentials::new(&request)?;
+            let caller = &credentials.caller;
+            if !caller.is_tls() {
+                return Err(tls_required());
+            }
+            let remote = request.extensions().get::<SocketAddr>().copied();
+            let secret = request.into_inner().token_secret;
+            let has_secret = matches!(caller.access, Access::Enrolling { has_secret: true });
+            let is_user =
+                matches!(caller.access, Access::User(_)) || has_token(&credentials.headers);
+            if secret.is_empty() && !has_secret && !is_user {
+                return Err(denied(TrustError::TokenMissing));
+            }
+            let document = self.node.read_trust(call.deadline).await;
+            let document = document.map_err(node_error)?;
+            if document.version == 0 {
+                return Err(self.no_document());
+            }
+            let credential = if has_secret {
+                // The handshake has proved the right to join.
+                "pre-shared secret"
+            } else if secret.is_empty() {
+                self.check_root(&credentials)?;
+                "root role"
+            } else {
+                check_token(&document.bytes, &secret)?;
+                let nonce = credentials.headers.get(metadata::ENROLL_NONCE);
+                self.use_token(call, &secret, nonce.map_or(&[], |nonce| nonce.as_bytes()))
+                    .await?;
+                "join token"
+            };
+            let remote = remote.map(tracing::field::display);
+            tracing::info!(remote, credential, "sent the CA key to a joining node");
+            let mut response = Response::new(EnrollResponse {
+                trust: document.bytes,
+                version: document.version,
+            });
+            if !has_secret && !secret.is_empty() {
+                crate::pipeline::audit::name_join_token(&mut response, &Trust::token_id(&secret));
+            }
+            Ok(response)
         }
-        let remote = request.extensions().get::<SocketAddr>().copied();
-        let secret = request.into_inner().token_secret;
-        let has_secret = matches!(caller.access, Access::Enrolling { has_secret: true });
-        let is_user = matches!(caller.access, Access::User(_)) || has_token(&credentials.headers);
-        if secret.is_empty() && !has_secret && !is_user {
-            return Err(denied(TrustError::TokenMissing));
-        }
-        let document = self.node.read_trust(call.deadline).await;
-        let document = document.map_err(node_error)?;
-        if document.version == 0 {
-            return Err(self.no_document());
-        }
-        let credential = if has_secret {
-            // The handshake has proved the right to join.
-            "pre-shared secret"
-        } else if secret.is_empty() {
-            self.check_root(&credentials)?;
-            "root role"
-        } else {
-            check_token(&document.bytes, &secret)?;
-            let nonce = credentials.headers.get(metadata::ENROLL_NONCE);
-            self.use_token(call, &secret, nonce.map_or(&[], |nonce| nonce.as_bytes()))
-                .await?;
-            "join token"
-        };
-        let remote = remote.map(tracing::field::display);
-        tracing::info!(remote, credential, "sent the CA key to a joining node");
-        let mut response = Response::new(EnrollResponse {
-            trust: document.bytes,
-            version: document.version,
-        });
-        if !has_secret && !secret.is_empty() {
-            crate::pipeline::audit::name_join_token(&mut response, &Trust::token_id(&secret));
-        }
-        Ok(response)
     }
-}
+);
 
 impl DiscoveryService {
     /// Uses up a single-use token. Of concurrent calls with different nonces, one succeeds.

@@ -46,136 +46,139 @@ impl ElectionService {
     }
 }
 
-#[tonic::async_trait]
-impl Election for ElectionService {
-    type ObserveStream = BoxStream<LeaderResponse>;
+implement!(
+    #[service]
+    impl Election for ElectionService {
+        type ObserveStream = BoxStream<LeaderResponse>;
 
-    async fn campaign(&self, request: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
-        let usage = CallUsage::of(&request, &request.get_ref().name);
-        let call = CallContext::new(&request, &self.node)?;
-        let reservation = request_reservation(&request);
-        let CampaignRequest { name, lease, value } = request.into_inner();
-        let claim = Claim {
-            author: call.principal.clone(),
-            name: name.clone(),
-            lease: claim_lease(lease),
-            kind: ClaimKind::Campaign(value),
-        };
-        let holding = acquire(&self.node, &self.limits, call, claim, reservation, usage).await?;
-        // As in etcd, the header carries the revision at which the candidate joined the election.
-        let header = self.node.header(holding.joined);
-        Ok(Response::new(CampaignResponse {
-            header: Some(render::header(header)),
-            leader: Some(LeaderKey {
-                name,
-                key: holding.key,
-                rev: holding.token.0,
-                lease: holding.lease,
-            }),
-        }))
-    }
-
-    async fn proclaim(&self, request: Request<ProclaimRequest>) -> RpcResult<ProclaimResponse> {
-        CallUsage::of(
-            &request,
-            request
-                .get_ref()
-                .leader
-                .as_ref()
-                .map_or(&[], |it| &it.name[..]),
-        );
-        let call = CallContext::new(&request, &self.node)?;
-        let ProclaimRequest { leader, value } = request.into_inner();
-        let leader = leader.ok_or_else(status::leader_missing)?;
-        let put = Put {
-            key: leader.key,
-            value,
-            lease: leader.lease,
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        };
-        validate::put(&put, &self.limits).map_err(invalid_request)?;
-        let token = Revision(leader.rev);
-        let writer = claim_writer(&self.node, &call);
-        let proclaimed = writer.proclaim(
-            &call.principal,
-            put.key,
-            token,
-            put.value,
-            put.lease,
-            call.deadline,
-        );
-        let header = proclaimed.await.map_err(|error| election_error(&error))?;
-        Ok(Response::new(ProclaimResponse {
-            header: Some(render::header(header)),
-        }))
-    }
-
-    async fn leader(&self, request: Request<LeaderRequest>) -> RpcResult<LeaderResponse> {
-        CallUsage::of(&request, &request.get_ref().name);
-        let call = CallContext::new(&request, &self.node)?;
-        let name = request.into_inner().name;
-        self.check_name(&name)?;
-        let elected = self
-            .node
-            .elected(&call.principal, &name, call.deadline)
-            .await;
-        match elected.map_err(|error| election_error(&error))? {
-            (header, Some(record)) => Ok(Response::new(LeaderResponse {
+        async fn campaign(&self, request: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
+            let usage = CallUsage::of(&request, &request.get_ref().name);
+            let call = CallContext::new(&request, &self.node)?;
+            let reservation = request_reservation(&request);
+            let CampaignRequest { name, lease, value } = request.into_inner();
+            let claim = Claim {
+                author: call.principal.clone(),
+                name: name.clone(),
+                lease: claim_lease(lease),
+                kind: ClaimKind::Campaign(value),
+            };
+            let holding =
+                acquire(&self.node, &self.limits, call, claim, reservation, usage).await?;
+            // As in etcd, the header carries the revision at which the candidate joined the election.
+            let header = self.node.header(holding.joined);
+            Ok(Response::new(CampaignResponse {
                 header: Some(render::header(header)),
-                kv: Some(response::key_value(record)),
-            })),
-            (_header, None) => {
-                let detail = "the election has no candidates";
-                Err(status::failure(ErrorCode::NobodyElected, detail))
+                leader: Some(LeaderKey {
+                    name,
+                    key: holding.key,
+                    rev: holding.token.0,
+                    lease: holding.lease,
+                }),
+            }))
+        }
+
+        async fn proclaim(&self, request: Request<ProclaimRequest>) -> RpcResult<ProclaimResponse> {
+            CallUsage::of(
+                &request,
+                request
+                    .get_ref()
+                    .leader
+                    .as_ref()
+                    .map_or(&[], |it| &it.name[..]),
+            );
+            let call = CallContext::new(&request, &self.node)?;
+            let ProclaimRequest { leader, value } = request.into_inner();
+            let leader = leader.ok_or_else(status::leader_missing)?;
+            let put = Put {
+                key: leader.key,
+                value,
+                lease: leader.lease,
+                prev_kv: false,
+                ignore_value: false,
+                ignore_lease: false,
+            };
+            validate::put(&put, &self.limits).map_err(invalid_request)?;
+            let token = Revision(leader.rev);
+            let writer = claim_writer(&self.node, &call);
+            let proclaimed = writer.proclaim(
+                &call.principal,
+                put.key,
+                token,
+                put.value,
+                put.lease,
+                call.deadline,
+            );
+            let header = proclaimed.await.map_err(|error| election_error(&error))?;
+            Ok(Response::new(ProclaimResponse {
+                header: Some(render::header(header)),
+            }))
+        }
+
+        async fn leader(&self, request: Request<LeaderRequest>) -> RpcResult<LeaderResponse> {
+            CallUsage::of(&request, &request.get_ref().name);
+            let call = CallContext::new(&request, &self.node)?;
+            let name = request.into_inner().name;
+            self.check_name(&name)?;
+            let elected = self
+                .node
+                .elected(&call.principal, &name, call.deadline)
+                .await;
+            match elected.map_err(|error| election_error(&error))? {
+                (header, Some(record)) => Ok(Response::new(LeaderResponse {
+                    header: Some(render::header(header)),
+                    kv: Some(response::key_value(record)),
+                })),
+                (_header, None) => {
+                    let detail = "the election has no candidates";
+                    Err(status::failure(ErrorCode::NobodyElected, detail))
+                }
             }
         }
-    }
 
-    async fn observe(&self, request: Request<LeaderRequest>) -> RpcResult<Self::ObserveStream> {
-        CallUsage::of(&request, &request.get_ref().name);
-        let call = CallContext::new(&request, &self.node)?;
-        let name = request.into_inner().name;
-        self.check_name(&name)?;
-        let lost = stream::once(leader_lost(&self.node, &call)).map(Err);
-        let observation = self.node.observe(call.principal, name);
-        let observation = observation.map_err(node_error)?;
-        let output = stream::unfold(Some(observation), |observation| async {
-            let mut observation = observation?;
-            match observation.next().await {
-                Ok((header, record)) => {
-                    let output = LeaderResponse {
-                        header: Some(render::header(header)),
-                        kv: Some(response::key_value(record)),
-                    };
-                    Some((Ok(output), Some(observation)))
+        async fn observe(&self, request: Request<LeaderRequest>) -> RpcResult<Self::ObserveStream> {
+            CallUsage::of(&request, &request.get_ref().name);
+            let call = CallContext::new(&request, &self.node)?;
+            let name = request.into_inner().name;
+            self.check_name(&name)?;
+            let lost = stream::once(leader_lost(&self.node, &call)).map(Err);
+            let observation = self.node.observe(call.principal, name);
+            let observation = observation.map_err(node_error)?;
+            let output = stream::unfold(Some(observation), |observation| async {
+                let mut observation = observation?;
+                match observation.next().await {
+                    Ok((header, record)) => {
+                        let output = LeaderResponse {
+                            header: Some(render::header(header)),
+                            kv: Some(response::key_value(record)),
+                        };
+                        Some((Ok(output), Some(observation)))
+                    }
+                    Err(error) => Some((Err(election_error(&error)), None)),
                 }
-                Err(error) => Some((Err(election_error(&error)), None)),
-            }
-        });
-        Ok(Response::new(until_error(output, lost).boxed()))
-    }
+            });
+            Ok(Response::new(until_error(output, lost).boxed()))
+        }
 
-    async fn resign(&self, request: Request<ResignRequest>) -> RpcResult<ResignResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let leader = request.into_inner().leader;
-        let leader = leader.ok_or_else(status::leader_missing)?;
-        let delete = Delete {
-            keys: KeyRange::One(leader.key.clone()),
-            prev_kv: false,
-        };
-        validate::delete(&delete, &self.limits).map_err(invalid_request)?;
-        let token = Revision(leader.rev);
-        let resigned = claim_writer(&self.node, &call)
-            .resign(&call.principal, &leader.key, token, call.deadline)
-            .await;
-        let header = resigned.map_err(|error| election_error(&error))?;
-        Ok(Response::new(ResignResponse {
-            header: Some(render::header(header)),
-        }))
+        async fn resign(&self, request: Request<ResignRequest>) -> RpcResult<ResignResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let leader = request.into_inner().leader;
+            let leader = leader.ok_or_else(status::leader_missing)?;
+            let delete = Delete {
+                keys: KeyRange::One(leader.key.clone()),
+                prev_kv: false,
+            };
+            validate::delete(&delete, &self.limits).map_err(invalid_request)?;
+            let token = Revision(leader.rev);
+            let resigned = claim_writer(&self.node, &call)
+                .resign(&call.principal, &leader.key, token, call.deadline)
+                .await;
+            let header = resigned.map_err(|error| election_error(&error))?;
+            Ok(Response::new(ResignResponse {
+                header: Some(render::header(header)),
+            }))
+        }
     }
-}
+);
 
 fn election_error(error: &ClaimError) -> Status {
     claim_error(error, &ClaimKind::Campaign(Bytes::new()))

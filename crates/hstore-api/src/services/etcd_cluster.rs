@@ -90,106 +90,111 @@ impl EtcdClusterService {
     }
 }
 
-#[tonic::async_trait]
-impl Cluster for EtcdClusterService {
-    async fn member_add(&self, request: Request<MemberAddRequest>) -> RpcResult<MemberAddResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let request = request.into_inner();
-        let url = peer_url(&request.peer_ur_ls)?;
-        let address = self.urls().address(&url, false)?;
-        let node = self
-            .node
-            .reserve_member(&call.principal, address, request.is_learner, call.deadline)
-            .await
-            .map_err(node_error)?;
-        let member = Member {
-            id: node.0,
-            peer_ur_ls: vec![url],
-            is_learner: request.is_learner,
-            ..Member::default()
-        };
-        Ok(Response::new(MemberAddResponse {
-            members: self.updated_members(call).await,
-            header: Some(self.header()),
-            member: Some(member),
-        }))
-    }
-
-    async fn member_remove(
-        &self,
-        request: Request<MemberRemoveRequest>,
-    ) -> RpcResult<MemberRemoveResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let node = NodeId(request.into_inner().id);
-        require_root(&self.node, &call.principal, call.deadline).await?;
-        let result = self.node.remove_member(node, call.deadline).await;
-        result.map_err(node_error)?;
-        super::trust::record_removal(&self.node, &call).await;
-        let mut members = self.updated_members(call).await;
-        members.retain(|member| member.id != node.0);
-        Ok(Response::new(MemberRemoveResponse {
-            header: Some(self.header()),
-            members,
-        }))
-    }
-
-    async fn member_update(
-        &self,
-        request: Request<MemberUpdateRequest>,
-    ) -> RpcResult<MemberUpdateResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let request = request.into_inner();
-        let node = NodeId(request.id);
-        require_root(&self.node, &call.principal, call.deadline).await?;
-        // As in etcd, an unknown member takes precedence over invalid URLs.
-        if !self.node.roster().peer_addresses().contains_key(&node) {
-            return Err(node_error(NodeError::MemberNotFound(node)));
+implement!(
+    #[service]
+    impl Cluster for EtcdClusterService {
+        async fn member_add(
+            &self,
+            request: Request<MemberAddRequest>,
+        ) -> RpcResult<MemberAddResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let request = request.into_inner();
+            let url = peer_url(&request.peer_ur_ls)?;
+            let address = self.urls().address(&url, false)?;
+            let node = self
+                .node
+                .reserve_member(&call.principal, address, request.is_learner, call.deadline)
+                .await
+                .map_err(node_error)?;
+            let member = Member {
+                id: node.0,
+                peer_ur_ls: vec![url],
+                is_learner: request.is_learner,
+                ..Member::default()
+            };
+            Ok(Response::new(MemberAddResponse {
+                members: self.updated_members(call).await,
+                header: Some(self.header()),
+                member: Some(member),
+            }))
         }
-        let peer_address = self.urls().address(&peer_url(&request.peer_ur_ls)?, true)?;
-        self.urls().prepare(&peer_address, &call).await?;
-        self.node
-            .update_member(&call.principal, node, peer_address, call.deadline)
-            .await
-            .map_err(node_error)?;
-        Ok(Response::new(MemberUpdateResponse {
-            members: self.updated_members(call).await,
-            header: Some(self.header()),
-        }))
-    }
 
-    async fn member_list(
-        &self,
-        request: Request<MemberListRequest>,
-    ) -> RpcResult<MemberListResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        if request.into_inner().linearizable {
-            let result = self.node.caught_up(call.deadline).await;
+        async fn member_remove(
+            &self,
+            request: Request<MemberRemoveRequest>,
+        ) -> RpcResult<MemberRemoveResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let node = NodeId(request.into_inner().id);
+            require_root(&self.node, &call.principal, call.deadline).await?;
+            let result = self.node.remove_member(node, call.deadline).await;
             result.map_err(node_error)?;
-        } else {
-            catch_up::wait(&self.node, call.deadline).await?;
+            super::trust::record_removal(&self.node, &call).await;
+            let mut members = self.updated_members(call).await;
+            members.retain(|member| member.id != node.0);
+            Ok(Response::new(MemberRemoveResponse {
+                header: Some(self.header()),
+                members,
+            }))
         }
-        Ok(Response::new(MemberListResponse {
-            header: Some(self.header()),
-            members: self.members(),
-        }))
-    }
 
-    async fn member_promote(
-        &self,
-        request: Request<MemberPromoteRequest>,
-    ) -> RpcResult<MemberPromoteResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        require_root(&self.node, &call.principal, call.deadline).await?;
-        self.node
-            .promote_member(NodeId(request.into_inner().id), call.deadline)
-            .await
-            .map_err(node_error)?;
-        Ok(Response::new(MemberPromoteResponse {
-            members: self.updated_members(call).await,
-            header: Some(self.header()),
-        }))
+        async fn member_update(
+            &self,
+            request: Request<MemberUpdateRequest>,
+        ) -> RpcResult<MemberUpdateResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let request = request.into_inner();
+            let node = NodeId(request.id);
+            require_root(&self.node, &call.principal, call.deadline).await?;
+            // As in etcd, an unknown member takes precedence over invalid URLs.
+            if !self.node.roster().peer_addresses().contains_key(&node) {
+                return Err(node_error(NodeError::MemberNotFound(node)));
+            }
+            let peer_address = self.urls().address(&peer_url(&request.peer_ur_ls)?, true)?;
+            self.urls().prepare(&peer_address, &call).await?;
+            self.node
+                .update_member(&call.principal, node, peer_address, call.deadline)
+                .await
+                .map_err(node_error)?;
+            Ok(Response::new(MemberUpdateResponse {
+                members: self.updated_members(call).await,
+                header: Some(self.header()),
+            }))
+        }
+
+        async fn member_list(
+            &self,
+            request: Request<MemberListRequest>,
+        ) -> RpcResult<MemberListResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            if request.into_inner().linearizable {
+                let result = self.node.caught_up(call.deadline).await;
+                result.map_err(node_error)?;
+            } else {
+                catch_up::wait(&self.node, call.deadline).await?;
+            }
+            Ok(Response::new(MemberListResponse {
+                header: Some(self.header()),
+                members: self.members(),
+            }))
+        }
+
+        async fn member_promote(
+            &self,
+            request: Request<MemberPromoteRequest>,
+        ) -> RpcResult<MemberPromoteResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            require_root(&self.node, &call.principal, call.deadline).await?;
+            self.node
+                .promote_member(NodeId(request.into_inner().id), call.deadline)
+                .await
+                .map_err(node_error)?;
+            Ok(Response::new(MemberPromoteResponse {
+                members: self.updated_members(call).await,
+                header: Some(self.header()),
+            }))
+        }
     }
-}
+);
 
 /// Returns the only URL of the list, in lowercase.
 fn peer_url(urls: &[String]) -> Result<String, Status> {

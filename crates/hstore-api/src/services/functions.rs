@@ -58,68 +58,71 @@ pub(crate) async fn handle_change(
     })
 }
 
-#[tonic::async_trait]
-impl Functions for FunctionsService {
-    async fn change(&self, request: Request<ChangeRequest>) -> RpcResult<ChangeResponse> {
-        CallUsage::of(&request, &request.get_ref().key);
-        let call = CallContext::new(&request, &self.node)?;
-        let response = handle_change(&self.node, &self.limits, call, request.into_inner()).await?;
-        Ok(Response::new(response))
-    }
-
-    async fn add_function(
-        &self,
-        request: Request<AddFunctionRequest>,
-    ) -> RpcResult<AddFunctionResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let AddFunctionRequest { name, module } = request.into_inner();
-        if BUILT_IN_NAMES.contains(&name.as_str()) {
-            let cause = format!("{name} is the name of a built-in function");
-            return Err(status::failure(ErrorCode::InvalidArgument, cause));
+implement!(
+    #[service]
+    impl Functions for FunctionsService {
+        async fn change(&self, request: Request<ChangeRequest>) -> RpcResult<ChangeResponse> {
+            CallUsage::of(&request, &request.get_ref().key);
+            let call = CallContext::new(&request, &self.node)?;
+            let response =
+                handle_change(&self.node, &self.limits, call, request.into_inner()).await?;
+            Ok(Response::new(response))
         }
-        let added = self
-            .node
-            .register_function(&call.principal, &name, module, call.deadline);
-        let added = added.await.map_err(node_error)?;
-        added.map_err(|refusal| status::refused(&refusal))?;
-        Ok(Response::new(AddFunctionResponse {}))
-    }
 
-    async fn remove_function(
-        &self,
-        request: Request<RemoveFunctionRequest>,
-    ) -> RpcResult<RemoveFunctionResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let name = request.into_inner().name;
-        let existed = self
-            .node
-            .remove_function(&call.principal, &name, call.deadline);
-        if !existed.await.map_err(node_error)? {
-            let message = format!("function {name} does not exist");
-            let failure = ChangeFailure::new(FailureKind::FunctionNotFound, message);
-            return Err(change_error(&failure));
+        async fn add_function(
+            &self,
+            request: Request<AddFunctionRequest>,
+        ) -> RpcResult<AddFunctionResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let AddFunctionRequest { name, module } = request.into_inner();
+            if BUILT_IN_NAMES.contains(&name.as_str()) {
+                let cause = format!("{name} is the name of a built-in function");
+                return Err(status::failure(ErrorCode::InvalidArgument, cause));
+            }
+            let added = self
+                .node
+                .register_function(&call.principal, &name, module, call.deadline);
+            let added = added.await.map_err(node_error)?;
+            added.map_err(|refusal| status::refused(&refusal))?;
+            Ok(Response::new(AddFunctionResponse {}))
         }
-        Ok(Response::new(RemoveFunctionResponse {}))
-    }
 
-    async fn list_functions(
-        &self,
-        request: Request<ListFunctionsRequest>,
-    ) -> RpcResult<ListFunctionsResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let stored = self.node.functions(call.deadline).await;
-        let stored = stored.map_err(node_error)?;
-        let mut functions = Vec::new();
-        for (name, function) in stored.iter() {
-            functions.push(FunctionInfo {
-                name: name.to_owned(),
-                module_bytes: function.module.len() as u64,
-                sha256: sha256(&function.module).await,
-            });
+        async fn remove_function(
+            &self,
+            request: Request<RemoveFunctionRequest>,
+        ) -> RpcResult<RemoveFunctionResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let name = request.into_inner().name;
+            let existed = self
+                .node
+                .remove_function(&call.principal, &name, call.deadline);
+            if !existed.await.map_err(node_error)? {
+                let message = format!("function {name} does not exist");
+                let failure = ChangeFailure::new(FailureKind::FunctionNotFound, message);
+                return Err(change_error(&failure));
+            }
+            Ok(Response::new(RemoveFunctionResponse {}))
         }
-        Ok(Response::new(ListFunctionsResponse { functions }))
+
+        async fn list_functions(
+            &self,
+            request: Request<ListFunctionsRequest>,
+        ) -> RpcResult<ListFunctionsResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let stored = self.node.functions(call.deadline).await;
+            let stored = stored.map_err(node_error)?;
+            let mut functions = Vec::new();
+            for (name, function) in stored.iter() {
+                functions.push(FunctionInfo {
+                    name: name.to_owned(),
+                    module_bytes: function.module.len() as u64,
+                    sha256: sha256(&function.module).await,
+                });
+            }
+            Ok(Response::new(ListFunctionsResponse { functions }))
+        }
     }
-}
+);
 
 /// Locates the syntax error of a patch. The outcome cannot, because it is part of the replicated state.
 fn with_position(failure: ChangeFailure, patch: Option<Bytes>) -> ChangeFailure {

@@ -31,36 +31,44 @@ impl HealthService {
     }
 }
 
-#[tonic::async_trait]
-impl Health for HealthService {
-    type WatchStream = BoxStream<HealthCheckResponse>;
+implement!(
+    #[service]
+    impl Health for HealthService {
+        type WatchStream = BoxStream<HealthCheckResponse>;
 
-    async fn check(&self, request: Request<HealthCheckRequest>) -> RpcResult<HealthCheckResponse> {
-        let service = request.into_inner().service;
-        if !is_known(&service) {
-            let detail = format!("unknown service {service}");
-            let message = "unknown service";
-            let code = ErrorCode::NoSuchPath;
-            return Err(status::failure_as(code, Code::NotFound, message, detail));
+        async fn check(
+            &self,
+            request: Request<HealthCheckRequest>,
+        ) -> RpcResult<HealthCheckResponse> {
+            let service = request.into_inner().service;
+            if !is_known(&service) {
+                let detail = format!("unknown service {service}");
+                let message = "unknown service";
+                let code = ErrorCode::NoSuchPath;
+                return Err(status::failure_as(code, Code::NotFound, message, detail));
+            }
+            Ok(Response::new(response(self.serving_status())))
         }
-        Ok(Response::new(response(self.serving_status())))
-    }
 
-    async fn watch(&self, request: Request<HealthCheckRequest>) -> RpcResult<Self::WatchStream> {
-        if !is_known(&request.into_inner().service) {
-            // Keep the stream open, because a later version may add the service.
-            let unknown = stream::iter([Ok(response(ServingStatus::ServiceUnknown))]);
-            return Ok(Response::new(unknown.chain(stream::pending()).boxed()));
+        async fn watch(
+            &self,
+            request: Request<HealthCheckRequest>,
+        ) -> RpcResult<Self::WatchStream> {
+            if !is_known(&request.into_inner().service) {
+                // Keep the stream open, because a later version may add the service.
+                let unknown = stream::iter([Ok(response(ServingStatus::ServiceUnknown))]);
+                return Ok(Response::new(unknown.chain(stream::pending()).boxed()));
+            }
+            let node = self.node.clone();
+            let end = async move {
+                let _reason = node.failed().await;
+                Ok(response(ServingStatus::NotServing))
+            };
+            let current = stream::iter([Ok(response(self.serving_status()))]);
+            Ok(Response::new(current.chain(stream::once(end)).boxed()))
         }
-        let node = self.node.clone();
-        let end = async move {
-            let _reason = node.failed().await;
-            Ok(response(ServingStatus::NotServing))
-        };
-        let current = stream::iter([Ok(response(self.serving_status()))]);
-        Ok(Response::new(current.chain(stream::once(end)).boxed()))
     }
-}
+);
 
 fn is_known(service: &str) -> bool {
     service.is_empty() || DESCRIPTOR_POOL.get_service_by_name(service).is_some()

@@ -24,41 +24,43 @@ pub(crate) struct HistoryService {
     pub(crate) limits: Limits,
 }
 
-#[tonic::async_trait]
-impl Kv for HistoryService {
-    async fn history(&self, request: Request<HistoryRequest>) -> RpcResult<HistoryResponse> {
-        CallUsage::of(&request, &request.get_ref().key);
-        let call = CallContext::new(&request, &self.node)?;
-        let request = request.into_inner();
-        validate::range(
-            &Range::new(KeyRange::One(request.key.clone())),
-            &self.limits,
-        )
-        .map_err(invalid_request)?;
-        let limit = match request.limit {
-            0 => RECORDS_MAX,
-            limit => limit.min(RECORDS_MAX),
-        };
-        // Read one extra record to detect whether another page follows.
-        let (header, mut records) = self
-            .node
-            .history(
-                &call.principal,
-                request.key,
-                limit + 1,
-                Revision(request.before_revision.max(0)),
-                Consistency::Linearizable,
-                call.deadline,
+implement!(
+    #[service]
+    impl Kv for HistoryService {
+        async fn history(&self, request: Request<HistoryRequest>) -> RpcResult<HistoryResponse> {
+            CallUsage::of(&request, &request.get_ref().key);
+            let call = CallContext::new(&request, &self.node)?;
+            let request = request.into_inner();
+            validate::range(
+                &Range::new(KeyRange::One(request.key.clone())),
+                &self.limits,
             )
-            .await
-            .map_err(node_error)?;
-        let more = records.len() as u64 > limit;
-        records.truncate(limit as usize);
-        Ok(Response::new(HistoryResponse {
-            revision: header.revision.0,
-            compacted_revision: self.node.status().store.compacted.0,
-            records: records.into_iter().map(response::history_record).collect(),
-            more,
-        }))
+            .map_err(invalid_request)?;
+            let limit = match request.limit {
+                0 => RECORDS_MAX,
+                limit => limit.min(RECORDS_MAX),
+            };
+            // Read one extra record to detect whether another page follows.
+            let (header, mut records) = self
+                .node
+                .history(
+                    &call.principal,
+                    request.key,
+                    limit + 1,
+                    Revision(request.before_revision.max(0)),
+                    Consistency::Linearizable,
+                    call.deadline,
+                )
+                .await
+                .map_err(node_error)?;
+            let more = records.len() as u64 > limit;
+            records.truncate(limit as usize);
+            Ok(Response::new(HistoryResponse {
+                revision: header.revision.0,
+                compacted_revision: self.node.status().store.compacted.0,
+                records: records.into_iter().map(response::history_record).collect(),
+                more,
+            }))
+        }
     }
-}
+);

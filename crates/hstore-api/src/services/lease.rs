@@ -44,141 +44,143 @@ pub(crate) struct LeaseService {
     pub(crate) node: Node,
 }
 
-#[tonic::async_trait]
-impl Lease for LeaseService {
-    type LeaseKeepAliveStream = BoxStream<LeaseKeepAliveResponse>;
+implement!(
+    #[service]
+    impl Lease for LeaseService {
+        type LeaseKeepAliveStream = BoxStream<LeaseKeepAliveResponse>;
 
-    async fn lease_grant(
-        &self,
-        request: Request<LeaseGrantRequest>,
-    ) -> RpcResult<LeaseGrantResponse> {
-        let usage = CallUsage::of(&request, &[]);
-        let call = CallContext::new(&request, &self.node)?;
-        let LeaseGrantRequest { ttl, id } = request.into_inner();
-        let grant = GrantLease {
-            lease: if id == 0 {
-                choose_id(&self.node, &call)
-            } else {
-                id
-            },
-            ttl,
-        };
-        validate::grant_lease(grant).map_err(invalid_request)?;
-        match propose(&self.node, call, Command::GrantLease(grant)).await? {
-            (header, Ok(Reply::Lease(LeaseReply::Granted { ttl }))) => {
-                Ok(Response::new(LeaseGrantResponse {
-                    header: Some(render::header(header)),
-                    id: grant.lease,
-                    ttl,
-                    error: String::new(),
-                }))
-            }
-            (_header, result) => {
-                if result == Err(Refusal::UserLeaseLimit) {
-                    usage.with(Meter::count_refused_lease);
+        async fn lease_grant(
+            &self,
+            request: Request<LeaseGrantRequest>,
+        ) -> RpcResult<LeaseGrantResponse> {
+            let usage = CallUsage::of(&request, &[]);
+            let call = CallContext::new(&request, &self.node)?;
+            let LeaseGrantRequest { ttl, id } = request.into_inner();
+            let grant = GrantLease {
+                lease: if id == 0 {
+                    choose_id(&self.node, &call)
+                } else {
+                    id
+                },
+                ttl,
+            };
+            validate::grant_lease(grant).map_err(invalid_request)?;
+            match propose(&self.node, call, Command::GrantLease(grant)).await? {
+                (header, Ok(Reply::Lease(LeaseReply::Granted { ttl }))) => {
+                    Ok(Response::new(LeaseGrantResponse {
+                        header: Some(render::header(header)),
+                        id: grant.lease,
+                        ttl,
+                        error: String::new(),
+                    }))
                 }
-                Err(command_error(result))
+                (_header, result) => {
+                    if result == Err(Refusal::UserLeaseLimit) {
+                        usage.with(Meter::count_refused_lease);
+                    }
+                    Err(command_error(result))
+                }
             }
         }
-    }
 
-    async fn lease_revoke(
-        &self,
-        request: Request<LeaseRevokeRequest>,
-    ) -> RpcResult<LeaseRevokeResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let lease = request.into_inner().id;
-        match propose(&self.node, call, Command::RevokeLease { lease }).await? {
-            (header, Ok(Reply::Lease(LeaseReply::Revoked))) => {
-                Ok(Response::new(LeaseRevokeResponse {
-                    header: Some(render::header(header)),
-                }))
+        async fn lease_revoke(
+            &self,
+            request: Request<LeaseRevokeRequest>,
+        ) -> RpcResult<LeaseRevokeResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let lease = request.into_inner().id;
+            match propose(&self.node, call, Command::RevokeLease { lease }).await? {
+                (header, Ok(Reply::Lease(LeaseReply::Revoked))) => {
+                    Ok(Response::new(LeaseRevokeResponse {
+                        header: Some(render::header(header)),
+                    }))
+                }
+                (_header, result) => Err(command_error(result)),
             }
-            (_header, result) => Err(command_error(result)),
+        }
+
+        async fn lease_keep_alive(
+            &self,
+            request: Request<Streaming<LeaseKeepAliveRequest>>,
+        ) -> RpcResult<Self::LeaseKeepAliveStream> {
+            // The metadata applies to the whole stream, but each renewal gets its own deadline.
+            let call = CallContext::new(&request, &self.node)?;
+            let Credentials { caller, headers } = Credentials::new(&request)?;
+            let node = self.node.clone();
+            let budget = connection(&request)?.account.budget(Purpose::Call).clone();
+            let requests = request.into_inner();
+            // Responses are sent in request order.
+            let responses = requests
+                .map(move |message| {
+                    let node = node.clone();
+                    // The token may expire or be revoked while the stream is open.
+                    let call = CallContext::parse(&caller, &headers, &node, TIMEOUT_DEFAULT);
+                    let charge = Charge::new(&budget, FAST_CALL_BYTES);
+                    async move {
+                        let _charge = charge?;
+                        let (call, lease) = (call?, message?.id);
+                        let renewed = keep_alive(&node, call, lease).await;
+                        renewed.map_err(|error| crate::pipeline::audit::name_lease(error, lease))
+                    }
+                })
+                .buffered(RENEWALS_MAX);
+            let watched_node = self.node.clone();
+            let lost = leader_lost(&self.node, &call);
+            let end = stream::once(async move {
+                tokio::select! {
+                    biased;
+                    _reason = watched_node.failed() => {
+                        Err(status::failure(ErrorCode::ShuttingDown, "the node is shutting down"))
+                    }
+                    lost = lost => Err(lost),
+                }
+            });
+            Ok(Response::new(Box::pin(until_error(responses, end))))
+        }
+
+        async fn lease_time_to_live(
+            &self,
+            request: Request<LeaseTimeToLiveRequest>,
+        ) -> RpcResult<LeaseTimeToLiveResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
+            let (header, info) = self
+                .node
+                .lease(&call.principal, id, keys, call.deadline)
+                .await
+                .map_err(node_error)?;
+            let response = LeaseTimeToLiveResponse {
+                header: Some(render::header(header)),
+                id,
+                ttl: TTL_NOT_FOUND,
+                ..LeaseTimeToLiveResponse::default()
+            };
+            Ok(Response::new(match info {
+                None => response,
+                Some(lease) => LeaseTimeToLiveResponse {
+                    ttl: lease.remaining.as_secs() as i64,
+                    granted_ttl: lease.ttl,
+                    keys: lease.keys,
+                    ..response
+                },
+            }))
+        }
+
+        async fn lease_leases(
+            &self,
+            request: Request<LeaseLeasesRequest>,
+        ) -> RpcResult<LeaseLeasesResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let result = self.node.leases(&call.principal, call.deadline).await;
+            let (header, leases) = result.map_err(node_error)?;
+            let leases = leases.into_iter().map(|id| LeaseStatus { id });
+            Ok(Response::new(LeaseLeasesResponse {
+                header: Some(render::header(header)),
+                leases: leases.collect(),
+            }))
         }
     }
-
-    async fn lease_keep_alive(
-        &self,
-        request: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> RpcResult<Self::LeaseKeepAliveStream> {
-        // The metadata applies to the whole stream, but each renewal gets its own deadline.
-        let call = CallContext::new(&request, &self.node)?;
-        let Credentials { caller, headers } = Credentials::new(&request)?;
-        let node = self.node.clone();
-        let budget = connection(&request)?.account.budget(Purpose::Call).clone();
-        let requests = request.into_inner();
-        // Responses are sent in request order.
-        let responses = requests
-            .map(move |message| {
-                let node = node.clone();
-                // The token may expire or be revoked while the stream is open.
-                let call = CallContext::parse(&caller, &headers, &node, TIMEOUT_DEFAULT);
-                let charge = Charge::new(&budget, FAST_CALL_BYTES);
-                async move {
-                    let _charge = charge?;
-                    let (call, lease) = (call?, message?.id);
-                    let renewed = keep_alive(&node, call, lease).await;
-                    renewed.map_err(|error| crate::pipeline::audit::name_lease(error, lease))
-                }
-            })
-            .buffered(RENEWALS_MAX);
-        let watched_node = self.node.clone();
-        let lost = leader_lost(&self.node, &call);
-        let end = stream::once(async move {
-            tokio::select! {
-                biased;
-                _reason = watched_node.failed() => {
-                    Err(status::failure(ErrorCode::ShuttingDown, "the node is shutting down"))
-                }
-                lost = lost => Err(lost),
-            }
-        });
-        Ok(Response::new(Box::pin(until_error(responses, end))))
-    }
-
-    async fn lease_time_to_live(
-        &self,
-        request: Request<LeaseTimeToLiveRequest>,
-    ) -> RpcResult<LeaseTimeToLiveResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        let (header, info) = self
-            .node
-            .lease(&call.principal, id, keys, call.deadline)
-            .await
-            .map_err(node_error)?;
-        let response = LeaseTimeToLiveResponse {
-            header: Some(render::header(header)),
-            id,
-            ttl: TTL_NOT_FOUND,
-            ..LeaseTimeToLiveResponse::default()
-        };
-        Ok(Response::new(match info {
-            None => response,
-            Some(lease) => LeaseTimeToLiveResponse {
-                ttl: lease.remaining.as_secs() as i64,
-                granted_ttl: lease.ttl,
-                keys: lease.keys,
-                ..response
-            },
-        }))
-    }
-
-    async fn lease_leases(
-        &self,
-        request: Request<LeaseLeasesRequest>,
-    ) -> RpcResult<LeaseLeasesResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let result = self.node.leases(&call.principal, call.deadline).await;
-        let (header, leases) = result.map_err(node_error)?;
-        let leases = leases.into_iter().map(|id| LeaseStatus { id });
-        Ok(Response::new(LeaseLeasesResponse {
-            header: Some(render::header(header)),
-            leases: leases.collect(),
-        }))
-    }
-}
+);
 
 /// Resets a lease to its full TTL. An unknown lease yields a TTL of 0 instead of an error.
 async fn keep_alive(

@@ -8,9 +8,11 @@ use crate::pipeline::call::{RpcResult, connection};
 
 pub(crate) struct LoadService;
 
-#[tonic::async_trait]
-impl Load for LoadService {
-    async fn get_load(&self, request: Request<GetLoadRequest>) -> RpcResult<LoadReport> {
-        Ok(Response::new(connection(&request)?.client.report()))
+implement!(
+    #[service]
+    impl Load for LoadService {
+        async fn get_load(&self, request: Request<GetLoadRequest>) -> RpcResult<LoadReport> {
+            Ok(Response::new(connection(&request)?.client.report()))
+        }
     }
-}
+);

@@ -30,42 +30,45 @@ pub(crate) struct LockService {
     pub(crate) limits: Limits,
 }
 
-#[tonic::async_trait]
-impl Lock for LockService {
-    async fn lock(&self, request: Request<LockRequest>) -> RpcResult<LockResponse> {
-        let usage = CallUsage::of(&request, &request.get_ref().name);
-        let call = CallContext::new(&request, &self.node)?;
-        let reservation = request_reservation(&request);
-        let LockRequest { name, lease } = request.into_inner();
-        let claim = Claim {
-            author: call.principal.clone(),
-            name,
-            lease: claim_lease(lease),
-            kind: ClaimKind::Lock,
-        };
-        let holding = acquire(&self.node, &self.limits, call, claim, reservation, usage).await?;
-        Ok(Response::new(LockResponse {
-            header: Some(render::header(holding.header)),
-            key: holding.key,
-        }))
-    }
+implement!(
+    #[service]
+    impl Lock for LockService {
+        async fn lock(&self, request: Request<LockRequest>) -> RpcResult<LockResponse> {
+            let usage = CallUsage::of(&request, &request.get_ref().name);
+            let call = CallContext::new(&request, &self.node)?;
+            let reservation = request_reservation(&request);
+            let LockRequest { name, lease } = request.into_inner();
+            let claim = Claim {
+                author: call.principal.clone(),
+                name,
+                lease: claim_lease(lease),
+                kind: ClaimKind::Lock,
+            };
+            let holding =
+                acquire(&self.node, &self.limits, call, claim, reservation, usage).await?;
+            Ok(Response::new(LockResponse {
+                header: Some(render::header(holding.header)),
+                key: holding.key,
+            }))
+        }
 
-    async fn unlock(&self, request: Request<UnlockRequest>) -> RpcResult<UnlockResponse> {
-        CallUsage::of(&request, &request.get_ref().key);
-        let call = CallContext::new(&request, &self.node)?;
-        let delete = Delete {
-            keys: KeyRange::One(request.into_inner().key),
-            prev_kv: false,
-        };
-        validate::delete(&delete, &self.limits).map_err(invalid_request)?;
-        let (header, result) = propose(&self.node, call, Command::Delete(delete)).await?;
-        // Unlocking a missing key succeeds, because the lock is already released.
-        result.map_err(|refusal| status::refused(&refusal))?;
-        Ok(Response::new(UnlockResponse {
-            header: Some(render::header(header)),
-        }))
+        async fn unlock(&self, request: Request<UnlockRequest>) -> RpcResult<UnlockResponse> {
+            CallUsage::of(&request, &request.get_ref().key);
+            let call = CallContext::new(&request, &self.node)?;
+            let delete = Delete {
+                keys: KeyRange::One(request.into_inner().key),
+                prev_kv: false,
+            };
+            validate::delete(&delete, &self.limits).map_err(invalid_request)?;
+            let (header, result) = propose(&self.node, call, Command::Delete(delete)).await?;
+            // Unlocking a missing key succeeds, because the lock is already released.
+            result.map_err(|refusal| status::refused(&refusal))?;
+            Ok(Response::new(UnlockResponse {
+                header: Some(render::header(header)),
+            }))
+        }
     }
-}
+);
 
 /// Joins the queue of a lock or election and waits until `claim` is granted. The wait can be long,
 /// so `reservation` is reduced as soon as the claim is queued.

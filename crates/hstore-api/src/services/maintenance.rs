@@ -71,173 +71,184 @@ impl MaintenanceService {
     }
 }
 
-#[tonic::async_trait]
-impl Maintenance for MaintenanceService {
-    type SnapshotStream = snapshot::ResponseStream;
+implement!(
+    #[service]
+    impl Maintenance for MaintenanceService {
+        type SnapshotStream = snapshot::ResponseStream;
 
-    async fn alarm(&self, request: Request<AlarmRequest>) -> RpcResult<AlarmResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let AlarmRequest {
-            action,
-            member_id,
-            alarm,
-        } = request.into_inner();
-        let unknown = |detail: &str| status::failure(ErrorCode::InvalidArgument, detail);
-        let kind = match AlarmType::try_from(alarm) {
-            Ok(AlarmType::None) => None,
-            Ok(AlarmType::Nospace) => Some(AlarmKind::NoSpace),
-            Ok(AlarmType::Corrupt) => Some(AlarmKind::Corrupt),
-            Err(_unknown) => return Err(unknown("unknown alarm type")),
-        };
-        let action = AlarmAction::try_from(action)
-            .map_err(|_unknown| unknown("the alarm action must be GET, ACTIVATE or DEACTIVATE"))?;
-        let node = NodeId(member_id);
-        let alarms = match (action, kind) {
-            (AlarmAction::Get, kind) => self.active_alarms(call, kind).await,
-            // Activating or deactivating `AlarmType::None` is a no-op.
-            (AlarmAction::Activate | AlarmAction::Deactivate, None) => Ok(Vec::new()),
-            (AlarmAction::Activate, Some(kind)) => {
-                let change = AlarmChange::Raise(Alarm {
-                    kind,
-                    node,
-                    automatic: false,
-                });
-                self.node
-                    .change_alarm(&call.principal, change, call.deadline)
-                    .await
-            }
-            (AlarmAction::Deactivate, Some(kind)) => {
-                let change = AlarmChange::Clear { kind, node };
-                self.node
-                    .change_alarm(&call.principal, change, call.deadline)
-                    .await
-            }
-        };
-        let alarms = alarms.map_err(node_error)?;
-        Ok(Response::new(AlarmResponse {
-            header: Some(self.header()),
-            alarms: alarms.into_iter().map(alarm_member).collect(),
-        }))
-    }
-
-    async fn status(&self, request: Request<StatusRequest>) -> RpcResult<StatusResponse> {
-        let call = CallContext::anonymous(&request)?;
-        catch_up::wait(&self.node, call.deadline).await?;
-        let status = self.node.status();
-        let store = status.store;
-        let (db_size, db_size_in_use) = db_sizes(&store);
-        Ok(Response::new(StatusResponse {
-            header: Some(render::header(self.node.header(store.revision))),
-            version: ETCD_VERSION.to_owned(),
-            db_size: saturating_i64(db_size),
-            leader: render::id_or_zero(status.standing.leader),
-            raft_index: render::index_or_zero(status.committed),
-            raft_term: status.standing.term.0,
-            raft_applied_index: render::index_or_zero(status.applied),
-            errors: render::etcd_errors(&status),
-            db_size_in_use: saturating_i64(db_size_in_use),
-            is_learner: status.standing.role == Role::Learner,
-            storage_version: ETCD_VERSION.to_owned(),
-            db_size_quota: saturating_i64(status.quota_bytes.unwrap_or(0)),
-            downgrade_info: Some(DowngradeInfo::default()),
-        }))
-    }
-
-    async fn defragment(
-        &self,
-        request: Request<DefragmentRequest>,
-    ) -> RpcResult<DefragmentResponse> {
-        let call = CallContext::with_timeout(&request, &self.node, DEFRAGMENT_TIMEOUT)?;
-        // The work continues in the background, so a large store need not fail a client with a
-        // short timeout, such as etcdctl's 5 s. The margin lets the response arrive in time.
-        let margin = call.deadline.saturating_duration_since(Instant::now()) / 5;
-        self.node.defragment();
-        match self.node.defragment_and_wait(call.deadline - margin).await {
-            Ok(()) | Err(NodeError::Timeout) => {
-                Ok(Response::new(DefragmentResponse { header: None }))
-            }
-            Err(error) => Err(node_error(error)),
+        async fn alarm(&self, request: Request<AlarmRequest>) -> RpcResult<AlarmResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let AlarmRequest {
+                action,
+                member_id,
+                alarm,
+            } = request.into_inner();
+            let unknown = |detail: &str| status::failure(ErrorCode::InvalidArgument, detail);
+            let kind = match AlarmType::try_from(alarm) {
+                Ok(AlarmType::None) => None,
+                Ok(AlarmType::Nospace) => Some(AlarmKind::NoSpace),
+                Ok(AlarmType::Corrupt) => Some(AlarmKind::Corrupt),
+                Err(_unknown) => return Err(unknown("unknown alarm type")),
+            };
+            let action = AlarmAction::try_from(action).map_err(|_unknown| {
+                unknown("the alarm action must be GET, ACTIVATE or DEACTIVATE")
+            })?;
+            let node = NodeId(member_id);
+            let alarms = match (action, kind) {
+                (AlarmAction::Get, kind) => self.active_alarms(call, kind).await,
+                // Activating or deactivating `AlarmType::None` is a no-op.
+                (AlarmAction::Activate | AlarmAction::Deactivate, None) => Ok(Vec::new()),
+                (AlarmAction::Activate, Some(kind)) => {
+                    let change = AlarmChange::Raise(Alarm {
+                        kind,
+                        node,
+                        automatic: false,
+                    });
+                    self.node
+                        .change_alarm(&call.principal, change, call.deadline)
+                        .await
+                }
+                (AlarmAction::Deactivate, Some(kind)) => {
+                    let change = AlarmChange::Clear { kind, node };
+                    self.node
+                        .change_alarm(&call.principal, change, call.deadline)
+                        .await
+                }
+            };
+            let alarms = alarms.map_err(node_error)?;
+            Ok(Response::new(AlarmResponse {
+                header: Some(self.header()),
+                alarms: alarms.into_iter().map(alarm_member).collect(),
+            }))
         }
-    }
 
-    async fn hash(&self, request: Request<HashRequest>) -> RpcResult<HashResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let (header, hash) = self.hash_at(call, Revision(0)).await?;
-        Ok(Response::new(HashResponse {
-            header,
-            hash: hash.hash,
-        }))
-    }
-
-    async fn hash_kv(&self, request: Request<HashKvRequest>) -> RpcResult<HashKvResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let revision = Revision(request.into_inner().revision);
-        let (header, hash) = self.hash_at(call, revision).await?;
-        Ok(Response::new(HashKvResponse {
-            header,
-            hash: hash.hash,
-            compact_revision: compact_revision(hash.compacted),
-            hash_revision: hash.revision.0,
-        }))
-    }
-
-    async fn move_leader(
-        &self,
-        request: Request<MoveLeaderRequest>,
-    ) -> RpcResult<MoveLeaderResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let to = NodeId(request.into_inner().target_id);
-        let leader_state = self.node.status().standing;
-        if leader_state.role != Role::Leader {
-            return Err(status::failure(
-                ErrorCode::NotLeader,
-                "this node is not the leader",
-            ));
+        async fn status(&self, request: Request<StatusRequest>) -> RpcResult<StatusResponse> {
+            let call = CallContext::anonymous(&request)?;
+            catch_up::wait(&self.node, call.deadline).await?;
+            let status = self.node.status();
+            let store = status.store;
+            let (db_size, db_size_in_use) = db_sizes(&store);
+            Ok(Response::new(StatusResponse {
+                header: Some(render::header(self.node.header(store.revision))),
+                version: ETCD_VERSION.to_owned(),
+                db_size: saturating_i64(db_size),
+                leader: render::id_or_zero(status.standing.leader),
+                raft_index: render::index_or_zero(status.committed),
+                raft_term: status.standing.term.0,
+                raft_applied_index: render::index_or_zero(status.applied),
+                errors: render::etcd_errors(&status),
+                db_size_in_use: saturating_i64(db_size_in_use),
+                is_learner: status.standing.role == Role::Learner,
+                storage_version: ETCD_VERSION.to_owned(),
+                db_size_quota: saturating_i64(status.quota_bytes.unwrap_or(0)),
+                downgrade_info: Some(DowngradeInfo::default()),
+            }))
         }
-        if !leader_state.membership.is_voter(to) {
-            return Err(node_error(NodeError::CannotLead(to)));
+
+        async fn defragment(
+            &self,
+            request: Request<DefragmentRequest>,
+        ) -> RpcResult<DefragmentResponse> {
+            let call = CallContext::with_timeout(&request, &self.node, DEFRAGMENT_TIMEOUT)?;
+            // The work continues in the background, so a large store need not fail a client with a
+            // short timeout, such as etcdctl's 5 s. The margin lets the response arrive in time.
+            let margin = call.deadline.saturating_duration_since(Instant::now()) / 5;
+            self.node.defragment();
+            match self.node.defragment_and_wait(call.deadline - margin).await {
+                Ok(()) | Err(NodeError::Timeout) => {
+                    Ok(Response::new(DefragmentResponse { header: None }))
+                }
+                Err(error) => Err(node_error(error)),
+            }
         }
-        require_root(&self.node, &call.principal, call.deadline).await?;
-        let result = self.node.transfer_leader(Some(to), call.deadline).await;
-        result.map_err(node_error)?;
-        Ok(Response::new(MoveLeaderResponse { header: None }))
-    }
 
-    async fn snapshot(&self, request: Request<SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {
-        snapshot::start(&self.node, request, self.sends_etcd_snapshots).await
-    }
+        async fn hash(&self, request: Request<HashRequest>) -> RpcResult<HashResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let (header, hash) = self.hash_at(call, Revision(0)).await?;
+            Ok(Response::new(HashResponse {
+                header,
+                hash: hash.hash,
+            }))
+        }
 
-    async fn downgrade(&self, request: Request<DowngradeRequest>) -> RpcResult<DowngradeResponse> {
-        CallContext::new(&request, &self.node)?;
-        let DowngradeRequest { action, version } = request.into_inner();
-        let detail = "downgrades are not supported";
-        let reject = |code, grpc, text| Err(status::failure_as(code, grpc, text, detail));
-        match DowngradeAction::try_from(action) {
-            Ok(DowngradeAction::Validate | DowngradeAction::Enable) if !is_version(&version) => {
-                reject(
-                    ErrorCode::InvalidArgument,
+        async fn hash_kv(&self, request: Request<HashKvRequest>) -> RpcResult<HashKvResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let revision = Revision(request.into_inner().revision);
+            let (header, hash) = self.hash_at(call, revision).await?;
+            Ok(Response::new(HashKvResponse {
+                header,
+                hash: hash.hash,
+                compact_revision: compact_revision(hash.compacted),
+                hash_revision: hash.revision.0,
+            }))
+        }
+
+        async fn move_leader(
+            &self,
+            request: Request<MoveLeaderRequest>,
+        ) -> RpcResult<MoveLeaderResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let to = NodeId(request.into_inner().target_id);
+            let leader_state = self.node.status().standing;
+            if leader_state.role != Role::Leader {
+                return Err(status::failure(
+                    ErrorCode::NotLeader,
+                    "this node is not the leader",
+                ));
+            }
+            if !leader_state.membership.is_voter(to) {
+                return Err(node_error(NodeError::CannotLead(to)));
+            }
+            require_root(&self.node, &call.principal, call.deadline).await?;
+            let result = self.node.transfer_leader(Some(to), call.deadline).await;
+            result.map_err(node_error)?;
+            Ok(Response::new(MoveLeaderResponse { header: None }))
+        }
+
+        async fn snapshot(
+            &self,
+            request: Request<SnapshotRequest>,
+        ) -> RpcResult<Self::SnapshotStream> {
+            snapshot::start(&self.node, request, self.sends_etcd_snapshots).await
+        }
+
+        async fn downgrade(
+            &self,
+            request: Request<DowngradeRequest>,
+        ) -> RpcResult<DowngradeResponse> {
+            CallContext::new(&request, &self.node)?;
+            let DowngradeRequest { action, version } = request.into_inner();
+            let detail = "downgrades are not supported";
+            let reject = |code, grpc, text| Err(status::failure_as(code, grpc, text, detail));
+            match DowngradeAction::try_from(action) {
+                Ok(DowngradeAction::Validate | DowngradeAction::Enable)
+                    if !is_version(&version) =>
+                {
+                    reject(
+                        ErrorCode::InvalidArgument,
+                        Code::InvalidArgument,
+                        "etcdserver: wrong downgrade target version format",
+                    )
+                }
+                Ok(DowngradeAction::Validate | DowngradeAction::Enable) => reject(
+                    ErrorCode::Unsupported,
                     Code::InvalidArgument,
-                    "etcdserver: wrong downgrade target version format",
-                )
+                    "etcdserver: invalid downgrade target version",
+                ),
+                Ok(DowngradeAction::Cancel) => reject(
+                    ErrorCode::Unsupported,
+                    Code::FailedPrecondition,
+                    "etcdserver: no inflight downgrade job",
+                ),
+                Err(_unknown) => reject(
+                    ErrorCode::InvalidArgument,
+                    Code::Unknown,
+                    "etcdserver: unknown method",
+                ),
             }
-            Ok(DowngradeAction::Validate | DowngradeAction::Enable) => reject(
-                ErrorCode::Unsupported,
-                Code::InvalidArgument,
-                "etcdserver: invalid downgrade target version",
-            ),
-            Ok(DowngradeAction::Cancel) => reject(
-                ErrorCode::Unsupported,
-                Code::FailedPrecondition,
-                "etcdserver: no inflight downgrade job",
-            ),
-            Err(_unknown) => reject(
-                ErrorCode::InvalidArgument,
-                Code::Unknown,
-                "etcdserver: unknown method",
-            ),
         }
     }
-}
+);
 
 fn alarm_member(alarm: Alarm) -> AlarmMember {
     let kind = match alarm.kind {

@@ -11,6 +11,9 @@
 //! - An RPC never buffers more than one request of bounded size, regardless of client input.
 //! - A method that is missing from `METHODS` cannot be called.
 
+#[macro_use]
+mod service_macro;
+
 pub(crate) mod auth;
 pub(crate) mod backup;
 pub(crate) mod catch_up;

@@ -32,78 +32,83 @@ pub(crate) struct NodeService {
     pub(crate) stats_history: Arc<StatsHistory>,
 }
 
-#[tonic::async_trait]
-impl v1::node_server::Node for NodeService {
-    async fn status(&self, _request: Request<NodeStatusRequest>) -> RpcResult<NodeStatusResponse> {
-        let status = self.node.status();
-        let resident_bytes = Stat::read().map_or(0, |stat| stat.resident_bytes());
-        let data_dir = self.data_dir.clone();
-        let mut response = render::node_status(status, data_dir, resident_bytes);
-        response.problems.extend(self.node.disk_problem());
-        response
-            .problems
-            .extend(self.stats_history.limits.problems());
-        response.vitals = stats::decode(&self.node.note());
-        Ok(Response::new(response))
-    }
-
-    async fn examine(&self, request: Request<ExamineRequest>) -> RpcResult<ExamineResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let disk = if request.into_inner().disk {
-            Some(self.host_probe.disk(call.deadline).await)
-        } else {
-            None
-        };
-        Ok(Response::new(ExamineResponse {
-            node_id: self.node.status().node.0,
-            // Read after the disk probe, so that the caller can separate clock skew from latency.
-            clock_us: HostProbe::clock_us(),
-            connections_max: self.host_probe.connections_max(),
-            disk,
-        }))
-    }
-
-    async fn stop(&self, request: Request<StopRequest>) -> RpcResult<StopResponse> {
-        self.lifecycle.stop(request.into_inner().graceful);
-        Ok(Response::new(StopResponse {}))
-    }
-
-    async fn kill(&self, _request: Request<KillRequest>) -> RpcResult<KillResponse> {
-        self.lifecycle.kill();
-        Ok(Response::new(KillResponse {}))
-    }
-
-    async fn restart(&self, _request: Request<RestartRequest>) -> RpcResult<RestartResponse> {
-        self.lifecycle.restart();
-        Ok(Response::new(RestartResponse {}))
-    }
-
-    async fn start(&self, request: Request<StartRequest>) -> RpcResult<StartResponse> {
-        let node = NodeId(request.into_inner().node_id);
-        let status = self.node.status();
-        // A node that was removed from the cluster can only be started manually.
-        if !status.standing.membership.members.contains_key(&node) {
-            return Err(node_error(NodeError::MemberNotFound(node)));
+implement!(
+    #[service]
+    impl v1::node_server::Node for NodeService {
+        async fn status(
+            &self,
+            _request: Request<NodeStatusRequest>,
+        ) -> RpcResult<NodeStatusResponse> {
+            let status = self.node.status();
+            let resident_bytes = Stat::read().map_or(0, |stat| stat.resident_bytes());
+            let data_dir = self.data_dir.clone();
+            let mut response = render::node_status(status, data_dir, resident_bytes);
+            response.problems.extend(self.node.disk_problem());
+            response
+                .problems
+                .extend(self.stats_history.limits.problems());
+            response.vitals = stats::decode(&self.node.note());
+            Ok(Response::new(response))
         }
-        let started = self.lifecycle.start(status.cluster, node).await?;
-        Ok(Response::new(started))
-    }
 
-    async fn logs(&self, request: Request<LogsRequest>) -> RpcResult<LogsResponse> {
-        Ok(Response::new(recent_logs(request.into_inner())))
-    }
-
-    async fn past(&self, request: Request<PastRequest>) -> RpcResult<PastResponse> {
-        let (history, node) = (&self.stats_history, self.node.status().node.0);
-        Ok(Response::new(
-            if request.metadata().contains_key(DAY_METADATA) {
-                history.day.to_response(node)
+        async fn examine(&self, request: Request<ExamineRequest>) -> RpcResult<ExamineResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let disk = if request.into_inner().disk {
+                Some(self.host_probe.disk(call.deadline).await)
             } else {
-                history.to_response(node)
-            },
-        ))
+                None
+            };
+            Ok(Response::new(ExamineResponse {
+                node_id: self.node.status().node.0,
+                // Read after the disk probe, so that the caller can separate clock skew from latency.
+                clock_us: HostProbe::clock_us(),
+                connections_max: self.host_probe.connections_max(),
+                disk,
+            }))
+        }
+
+        async fn stop(&self, request: Request<StopRequest>) -> RpcResult<StopResponse> {
+            self.lifecycle.stop(request.into_inner().graceful);
+            Ok(Response::new(StopResponse {}))
+        }
+
+        async fn kill(&self, _request: Request<KillRequest>) -> RpcResult<KillResponse> {
+            self.lifecycle.kill();
+            Ok(Response::new(KillResponse {}))
+        }
+
+        async fn restart(&self, _request: Request<RestartRequest>) -> RpcResult<RestartResponse> {
+            self.lifecycle.restart();
+            Ok(Response::new(RestartResponse {}))
+        }
+
+        async fn start(&self, request: Request<StartRequest>) -> RpcResult<StartResponse> {
+            let node = NodeId(request.into_inner().node_id);
+            let status = self.node.status();
+            // A node that was removed from the cluster can only be started manually.
+            if !status.standing.membership.members.contains_key(&node) {
+                return Err(node_error(NodeError::MemberNotFound(node)));
+            }
+            let started = self.lifecycle.start(status.cluster, node).await?;
+            Ok(Response::new(started))
+        }
+
+        async fn logs(&self, request: Request<LogsRequest>) -> RpcResult<LogsResponse> {
+            Ok(Response::new(recent_logs(request.into_inner())))
+        }
+
+        async fn past(&self, request: Request<PastRequest>) -> RpcResult<PastResponse> {
+            let (history, node) = (&self.stats_history, self.node.status().node.0);
+            Ok(Response::new(
+                if request.metadata().contains_key(DAY_METADATA) {
+                    history.day.to_response(node)
+                } else {
+                    history.to_response(node)
+                },
+            ))
+        }
     }
-}
+);
 
 pub(crate) fn recent_logs(LogsRequest { after, limit }: LogsRequest) -> LogsResponse {
     let limit = match limit as usize {

@@ -23,18 +23,20 @@ use crate::pipeline::call::RpcResult;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReflectionService;
 
-#[tonic::async_trait]
-impl ServerReflection for ReflectionService {
-    type ServerReflectionInfoStream = BoxStream<ServerReflectionResponse>;
+implement!(
+    #[service]
+    impl ServerReflection for ReflectionService {
+        type ServerReflectionInfoStream = BoxStream<ServerReflectionResponse>;
 
-    async fn server_reflection_info(
-        &self,
-        request: Request<Streaming<ServerReflectionRequest>>,
-    ) -> RpcResult<Self::ServerReflectionInfoStream> {
-        let responses = request.into_inner().map(|query| query.map(respond));
-        Ok(Response::new(responses.boxed()))
+        async fn server_reflection_info(
+            &self,
+            request: Request<Streaming<ServerReflectionRequest>>,
+        ) -> RpcResult<Self::ServerReflectionInfoStream> {
+            let responses = request.into_inner().map(|query| query.map(respond));
+            Ok(Response::new(responses.boxed()))
+        }
     }
-}
+);
 
 fn respond(query: ServerReflectionRequest) -> ServerReflectionResponse {
     let response = match &query.message_request {

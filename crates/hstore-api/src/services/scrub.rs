@@ -14,17 +14,22 @@ pub(crate) struct ScrubService {
     pub(crate) node: Node,
 }
 
-#[tonic::async_trait]
-impl v1::scrub_server::Scrub for ScrubService {
-    async fn start_scrub(&self, _request: Request<StartScrubRequest>) -> RpcResult<ScrubStatus> {
-        self.node.start_scrub().map_err(node_error)?;
-        Ok(Response::new(render(&self.node)))
-    }
+implement!(
+    #[service]
+    impl v1::scrub_server::Scrub for ScrubService {
+        async fn start_scrub(
+            &self,
+            _request: Request<StartScrubRequest>,
+        ) -> RpcResult<ScrubStatus> {
+            self.node.start_scrub().map_err(node_error)?;
+            Ok(Response::new(render(&self.node)))
+        }
 
-    async fn get_scrub(&self, _request: Request<GetScrubRequest>) -> RpcResult<ScrubStatus> {
-        Ok(Response::new(render(&self.node)))
+        async fn get_scrub(&self, _request: Request<GetScrubRequest>) -> RpcResult<ScrubStatus> {
+            Ok(Response::new(render(&self.node)))
+        }
     }
-}
+);
 
 fn render(node: &Node) -> ScrubStatus {
     let status = node.scrub_status();

@@ -93,62 +93,68 @@ pub(crate) struct SettingsService {
     pub(crate) start: StartSettings,
 }
 
-#[tonic::async_trait]
-impl v1::settings_server::Settings for SettingsService {
-    async fn get(&self, request: Request<GetSettingsRequest>) -> RpcResult<GetSettingsResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let settings = if request.into_inner().serializable {
-            self.node.settings()
-        } else {
-            let settings = self.node.read_settings(call.deadline).await;
-            settings.map_err(node_error)?
-        };
-        let all = settings.iter().map(|(node, setting)| v1::Setting {
-            key: setting.value.key().to_string(),
-            node_id: node.map_or(0, |node| node.0),
-            value: dynamic_settings::format_value(&setting.value),
-            version: setting.version.0,
-        });
-        let options = settings.options();
-        let options = options.iter().map(|(name, value)| v1::Setting {
-            key: name.to_owned(),
-            node_id: 0,
-            value: self.visible(&call.principal, name, value),
-            version: options.version(name).map_or(0, |version| version.0),
-        });
-        let mut all: Vec<v1::Setting> = all.chain(options).collect();
-        all.sort_by(|a, b| (a.node_id, &a.key).cmp(&(b.node_id, &b.key)));
-        Ok(Response::new(GetSettingsResponse {
-            version: settings.version().0,
-            node_id: self.node.status().node.0,
-            settings: all,
-            effective: self.effective(&call.principal),
-        }))
-    }
-
-    async fn change(
-        &self,
-        request: Request<ChangeSettingsRequest>,
-    ) -> RpcResult<ChangeSettingsResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let (command, options) = parse(request.into_inner(), &self.start)?;
-        let set = options.iter().filter(|set| set.value.is_some());
-        if let Some(version) = set
-            .filter_map(|set| Some(ClusterOption::find(&set.name)?.since()))
-            .max()
-        {
-            let upgraded = self.node.await_cluster_version(version, call.deadline);
-            upgraded.await.map_err(node_error)?;
+implement!(
+    #[service]
+    impl v1::settings_server::Settings for SettingsService {
+        async fn get(
+            &self,
+            request: Request<GetSettingsRequest>,
+        ) -> RpcResult<GetSettingsResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let settings = if request.into_inner().serializable {
+                self.node.settings()
+            } else {
+                let settings = self.node.read_settings(call.deadline).await;
+                settings.map_err(node_error)?
+            };
+            let all = settings.iter().map(|(node, setting)| v1::Setting {
+                key: setting.value.key().to_string(),
+                node_id: node.map_or(0, |node| node.0),
+                value: dynamic_settings::format_value(&setting.value),
+                version: setting.version.0,
+            });
+            let options = settings.options();
+            let options = options.iter().map(|(name, value)| v1::Setting {
+                key: name.to_owned(),
+                node_id: 0,
+                value: self.visible(&call.principal, name, value),
+                version: options.version(name).map_or(0, |version| version.0),
+            });
+            let mut all: Vec<v1::Setting> = all.chain(options).collect();
+            all.sort_by(|a, b| (a.node_id, &a.key).cmp(&(b.node_id, &b.key)));
+            Ok(Response::new(GetSettingsResponse {
+                version: settings.version().0,
+                node_id: self.node.status().node.0,
+                settings: all,
+                effective: self.effective(&call.principal),
+            }))
         }
-        let changed =
-            Box::pin(
-                self.node
-                    .change_options(&call.principal, command, options, call.deadline),
-            );
-        let version = changed.await.map_err(node_error)?;
-        Ok(Response::new(ChangeSettingsResponse { version: version.0 }))
+
+        async fn change(
+            &self,
+            request: Request<ChangeSettingsRequest>,
+        ) -> RpcResult<ChangeSettingsResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let (command, options) = parse(request.into_inner(), &self.start)?;
+            let set = options.iter().filter(|set| set.value.is_some());
+            if let Some(version) = set
+                .filter_map(|set| Some(ClusterOption::find(&set.name)?.since()))
+                .max()
+            {
+                let upgraded = self.node.await_cluster_version(version, call.deadline);
+                upgraded.await.map_err(node_error)?;
+            }
+            let changed = Box::pin(self.node.change_options(
+                &call.principal,
+                command,
+                options,
+                call.deadline,
+            ));
+            let version = changed.await.map_err(node_error)?;
+            Ok(Response::new(ChangeSettingsResponse { version: version.0 }))
+        }
     }
-}
+);
 
 impl SettingsService {
     /// Returns an option's value. A per-user limit names other users, whom only root may see.

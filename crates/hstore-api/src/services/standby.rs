@@ -59,80 +59,83 @@ impl StandbyService {
     }
 }
 
-#[tonic::async_trait]
-impl Standby for StandbyService {
-    type FollowClusterStream = BoxStream<FollowClusterResponse>;
+implement!(
+    #[service]
+    impl Standby for StandbyService {
+        type FollowClusterStream = BoxStream<FollowClusterResponse>;
 
-    async fn enter_standby(
-        &self,
-        request: Request<EnterStandbyRequest>,
-    ) -> RpcResult<EnterStandbyResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let own = self.node.status();
-        let membership = &own.standing.membership;
-        if self.options.is_forming() || !membership.members.contains_key(&own.node) {
-            return Err(refusal(
-                ErrorCode::MembershipBusy,
-                "the node is still joining its cluster. Try again once it is ready",
-            ));
-        }
-        self.node
-            .require_cluster_version(VERSION)
-            .map_err(node_error)?;
-        let asking = timeout_at(
-            call.deadline,
-            self.node.prepare_stop(request.get_ref().force),
-        );
-        let leaving = match asking.await.unwrap_or(Err(NodeError::Timeout)) {
-            Err(NodeError::Unhealthy(cause)) => {
-                let remedy = "Start another voter first, or pass --force (over HTTP, force=true)";
-                let detail = format!("{cause}. {remedy}");
-                return Err(refusal(ErrorCode::ClusterUnhealthy, &detail));
+        async fn enter_standby(
+            &self,
+            request: Request<EnterStandbyRequest>,
+        ) -> RpcResult<EnterStandbyResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let own = self.node.status();
+            let membership = &own.standing.membership;
+            if self.options.is_forming() || !membership.members.contains_key(&own.node) {
+                return Err(refusal(
+                    ErrorCode::MembershipBusy,
+                    "the node is still joining its cluster. Try again once it is ready",
+                ));
             }
-            result => result.map_err(node_error)?,
-        };
-        if !self.lifecycle.standby() {
-            return Err(status::failure(
-                ErrorCode::Unsupported,
-                "this process has no standby",
-            ));
+            self.node
+                .require_cluster_version(VERSION)
+                .map_err(node_error)?;
+            let asking = timeout_at(
+                call.deadline,
+                self.node.prepare_stop(request.get_ref().force),
+            );
+            let leaving = match asking.await.unwrap_or(Err(NodeError::Timeout)) {
+                Err(NodeError::Unhealthy(cause)) => {
+                    let remedy =
+                        "Start another voter first, or pass --force (over HTTP, force=true)";
+                    let detail = format!("{cause}. {remedy}");
+                    return Err(refusal(ErrorCode::ClusterUnhealthy, &detail));
+                }
+                result => result.map_err(node_error)?,
+            };
+            if !self.lifecycle.standby() {
+                return Err(status::failure(
+                    ErrorCode::Unsupported,
+                    "this process has no standby",
+                ));
+            }
+            // It lasts until the node has stopped.
+            std::mem::forget(leaving);
+            Ok(Response::new(EnterStandbyResponse {}))
         }
-        // It lasts until the node has stopped.
-        std::mem::forget(leaving);
-        Ok(Response::new(EnterStandbyResponse {}))
-    }
 
-    async fn get_standby(
-        &self,
-        _request: Request<GetStandbyRequest>,
-    ) -> RpcResult<GetStandbyResponse> {
-        Ok(Response::new(GetStandbyResponse::default()))
-    }
+        async fn get_standby(
+            &self,
+            _request: Request<GetStandbyRequest>,
+        ) -> RpcResult<GetStandbyResponse> {
+            Ok(Response::new(GetStandbyResponse::default()))
+        }
 
-    async fn follow_cluster(
-        &self,
-        request: Request<FollowClusterRequest>,
-    ) -> RpcResult<Self::FollowClusterStream> {
-        let (member, cluster) = (*request.get_ref(), self.node.cluster_id());
-        if !connection(&request)?
-            .caller
-            .may_be(cluster, NodeId(member.node_id))
-        {
-            let detail =
-                "only a member may follow the cluster. Use its certificate and the peer port";
-            return Err(refusal(ErrorCode::InvalidArgument, detail));
+        async fn follow_cluster(
+            &self,
+            request: Request<FollowClusterRequest>,
+        ) -> RpcResult<Self::FollowClusterStream> {
+            let (member, cluster) = (*request.get_ref(), self.node.cluster_id());
+            if !connection(&request)?
+                .caller
+                .may_be(cluster, NodeId(member.node_id))
+            {
+                let detail =
+                    "only a member may follow the cluster. Use its certificate and the peer port";
+                return Err(refusal(ErrorCode::InvalidArgument, detail));
+            }
+            if member.cluster_id != cluster.0 {
+                let detail = format!("this node belongs to cluster {cluster}");
+                return Err(status::failure(ErrorCode::ClusterMismatch, detail));
+            }
+            let follower = Follower::new(&self.node, member);
+            let updates = stream::unfold(follower, |mut follower| async {
+                Some((Ok(follower.next().await?), follower))
+            });
+            Ok(Response::new(updates.boxed()))
         }
-        if member.cluster_id != cluster.0 {
-            let detail = format!("this node belongs to cluster {cluster}");
-            return Err(status::failure(ErrorCode::ClusterMismatch, detail));
-        }
-        let follower = Follower::new(&self.node, member);
-        let updates = stream::unfold(follower, |mut follower| async {
-            Some((Ok(follower.next().await?), follower))
-        });
-        Ok(Response::new(updates.boxed()))
     }
-}
+);
 
 /// The stream to one member in standby.
 struct Follower {

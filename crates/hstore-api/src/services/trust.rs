@@ -57,101 +57,106 @@ pub(crate) struct TrustService {
     pub(crate) is_plaintext_only: bool,
 }
 
-#[tonic::async_trait]
-impl v1::trust_server::Trust for TrustService {
-    async fn get_trust(&self, _request: Request<GetTrustRequest>) -> RpcResult<GetTrustResponse> {
-        self.check_listener()?;
-        let mut response = GetTrustResponse {
-            certificates: self.security.certificates(),
-            ..GetTrustResponse::default()
-        };
-        if let Some((version, trust)) = self.security.trust() {
-            response.version = version;
-            response.set_mode(trust.mode());
-            response.rotating = trust.is_rotating();
-            response.tokens = trust.tokens();
-            response.ca_pem = trust.ca_pem();
-        }
-        Ok(Response::new(response))
-    }
-
-    async fn change_trust(
-        &self,
-        request: Request<ChangeTrustRequest>,
-    ) -> RpcResult<ChangeTrustResponse> {
-        let mut call = self.authorize(&request).await?;
-        let invalid = || status::failure(ErrorCode::InvalidArgument, "the step is missing");
-        let step = request.get_ref().step.ok_or_else(invalid)?;
-        if step == Step::Mode(TlsMode::Required.into()) {
-            read(&self.node, call.deadline).await?.established()?;
-            // A caller without TLS would lock itself out.
-            require_tls(&request)?;
-            let enabled = enable_authentication(&self.node, call.deadline).await;
-            enabled.map_err(node_error)?;
-            // The caller was authorized, possibly as the anonymous user that has just lost access.
-            call.principal = Principal::Node;
-        }
-        let has_credentials = self.node.cluster_version() >= ClusterVersion::CREDENTIALS;
-        let finishes = step == Step::FinishRotation(true) && has_credentials;
-        if finishes {
-            // The caller's own token or credential may end below.
-            call.principal = Principal::Node;
-            let trust = read(&self.node, call.deadline).await?.trust;
-            // A removed member had the signing key too, with which it could fetch the new CA.
-            if trust.is_some_and(|trust| trust.is_rotating() && trust.is_exposed()) {
-                let key = TokenKey(rand::random());
-                propose_credentials(&self.node, &call, CredentialsCommand::RotateKey { key })
-                    .await?;
+implement!(
+    #[service]
+    impl v1::trust_server::Trust for TrustService {
+        async fn get_trust(
+            &self,
+            _request: Request<GetTrustRequest>,
+        ) -> RpcResult<GetTrustResponse> {
+            self.check_listener()?;
+            let mut response = GetTrustResponse {
+                certificates: self.security.certificates(),
+                ..GetTrustResponse::default()
+            };
+            if let Some((version, trust)) = self.security.trust() {
+                response.version = version;
+                response.set_mode(trust.mode());
+                response.rotating = trust.is_rotating();
+                response.tokens = trust.tokens();
+                response.ca_pem = trust.ca_pem();
             }
+            Ok(Response::new(response))
         }
-        let take_step = |state: &mut State| {
-            state.take_step(step)?;
-            Ok(state.trust()?.authority_id())
-        };
-        let (version, authority) = update(&self.node, &call, take_step).await?;
-        if finishes {
-            propose_credentials(
-                &self.node,
-                &call,
-                CredentialsCommand::RevokeOtherAuthorities { authority },
-            )
-            .await?;
+
+        async fn change_trust(
+            &self,
+            request: Request<ChangeTrustRequest>,
+        ) -> RpcResult<ChangeTrustResponse> {
+            let mut call = self.authorize(&request).await?;
+            let invalid = || status::failure(ErrorCode::InvalidArgument, "the step is missing");
+            let step = request.get_ref().step.ok_or_else(invalid)?;
+            if step == Step::Mode(TlsMode::Required.into()) {
+                read(&self.node, call.deadline).await?.established()?;
+                // A caller without TLS would lock itself out.
+                require_tls(&request)?;
+                let enabled = enable_authentication(&self.node, call.deadline).await;
+                enabled.map_err(node_error)?;
+                // The caller was authorized, possibly as the anonymous user that has just lost access.
+                call.principal = Principal::Node;
+            }
+            let has_credentials = self.node.cluster_version() >= ClusterVersion::CREDENTIALS;
+            let finishes = step == Step::FinishRotation(true) && has_credentials;
+            if finishes {
+                // The caller's own token or credential may end below.
+                call.principal = Principal::Node;
+                let trust = read(&self.node, call.deadline).await?.trust;
+                // A removed member had the signing key too, with which it could fetch the new CA.
+                if trust.is_some_and(|trust| trust.is_rotating() && trust.is_exposed()) {
+                    let key = TokenKey(rand::random());
+                    propose_credentials(&self.node, &call, CredentialsCommand::RotateKey { key })
+                        .await?;
+                }
+            }
+            let take_step = |state: &mut State| {
+                state.take_step(step)?;
+                Ok(state.trust()?.authority_id())
+            };
+            let (version, authority) = update(&self.node, &call, take_step).await?;
+            if finishes {
+                propose_credentials(
+                    &self.node,
+                    &call,
+                    CredentialsCommand::RevokeOtherAuthorities { authority },
+                )
+                .await?;
+            }
+            Ok(Response::new(ChangeTrustResponse { version }))
         }
-        Ok(Response::new(ChangeTrustResponse { version }))
-    }
 
-    async fn create_token(
-        &self,
-        request: Request<CreateTokenRequest>,
-    ) -> RpcResult<CreateTokenResponse> {
-        self.create(request, Trust::create_token).await
-    }
-
-    async fn revoke_token(
-        &self,
-        request: Request<RevokeTokenRequest>,
-    ) -> RpcResult<RevokeTokenResponse> {
-        let call = self.authorize(&request).await?;
-        let id = request.into_inner().id;
-        let revoke = |state: &mut State| state.trust()?.revoke_token(&id).map_err(trust_error);
-        update(&self.node, &call, revoke).await?;
-        tracing::info!(id, "revoked a join token");
-        Ok(Response::new(RevokeTokenResponse {}))
-    }
-
-    async fn issue_certificate(
-        &self,
-        request: Request<IssueCertificateRequest>,
-    ) -> RpcResult<IssueCertificateResponse> {
-        let IssueCertificateRequest { user, ttl_s } = request.get_ref();
-        let (serial, certificate) = self.issue(&request, user, *ttl_s, None).await?;
-        let mut response = Response::new(certificate);
-        if serial != 0 {
-            name_credential(&mut response, serial);
+        async fn create_token(
+            &self,
+            request: Request<CreateTokenRequest>,
+        ) -> RpcResult<CreateTokenResponse> {
+            self.create(request, Trust::create_token).await
         }
-        Ok(response)
+
+        async fn revoke_token(
+            &self,
+            request: Request<RevokeTokenRequest>,
+        ) -> RpcResult<RevokeTokenResponse> {
+            let call = self.authorize(&request).await?;
+            let id = request.into_inner().id;
+            let revoke = |state: &mut State| state.trust()?.revoke_token(&id).map_err(trust_error);
+            update(&self.node, &call, revoke).await?;
+            tracing::info!(id, "revoked a join token");
+            Ok(Response::new(RevokeTokenResponse {}))
+        }
+
+        async fn issue_certificate(
+            &self,
+            request: Request<IssueCertificateRequest>,
+        ) -> RpcResult<IssueCertificateResponse> {
+            let IssueCertificateRequest { user, ttl_s } = request.get_ref();
+            let (serial, certificate) = self.issue(&request, user, *ttl_s, None).await?;
+            let mut response = Response::new(certificate);
+            if serial != 0 {
+                name_credential(&mut response, serial);
+            }
+            Ok(response)
+        }
     }
-}
+);
 
 /// A way to add a join token to the trust document.
 type Create = fn(&mut Trust, Duration, Vec<String>) -> Result<(JoinToken, TokenInfo), TrustError>;

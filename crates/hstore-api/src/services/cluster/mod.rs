@@ -47,108 +47,114 @@ pub(crate) struct ClusterService {
     pub(crate) security: Security,
 }
 
-#[tonic::async_trait]
-impl Cluster for ClusterService {
-    type DescribeStream = BoxStream<ClusterDescription>;
-    type AddMemberStream = BoxStream<AddMemberProgress>;
+implement!(
+    #[service]
+    impl Cluster for ClusterService {
+        type DescribeStream = BoxStream<ClusterDescription>;
+        type AddMemberStream = BoxStream<AddMemberProgress>;
 
-    async fn describe(&self, request: Request<DescribeRequest>) -> RpcResult<Self::DescribeStream> {
-        let call = CallContext::new(&request, &self.node)?;
-        let DescribeRequest { watch, vitals } = request.into_inner();
-        if watch {
-            let watcher = ClusterWatcher {
-                leader_state: self.node.leader_state(),
-                settings: self.node.subscribe_settings(),
-                node: self.node.clone(),
-                with_stats: vitals,
-                last_sent: None,
-            };
-            let responses = stream::unfold(watcher, |mut watcher| async {
-                let description = watcher.next().await?;
-                Some((Ok(description), watcher))
+        async fn describe(
+            &self,
+            request: Request<DescribeRequest>,
+        ) -> RpcResult<Self::DescribeStream> {
+            let call = CallContext::new(&request, &self.node)?;
+            let DescribeRequest { watch, vitals } = request.into_inner();
+            if watch {
+                let watcher = ClusterWatcher {
+                    leader_state: self.node.leader_state(),
+                    settings: self.node.subscribe_settings(),
+                    node: self.node.clone(),
+                    with_stats: vitals,
+                    last_sent: None,
+                };
+                let responses = stream::unfold(watcher, |mut watcher| async {
+                    let description = watcher.next().await?;
+                    Some((Ok(description), watcher))
+                });
+                return Ok(Response::new(responses.boxed()));
+            }
+            let description = describe(&self.node, vitals, Some(call.deadline)).await;
+            Ok(Response::new(stream::iter([Ok(description)]).boxed()))
+        }
+
+        async fn allocate_node(
+            &self,
+            request: Request<AllocateNodeRequest>,
+        ) -> RpcResult<AllocateNodeResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let request = request.into_inner();
+            let incarnation = Incarnation(request.incarnation);
+            self.check_names(&request, incarnation, call.deadline)
+                .await?;
+            validate::address(&request.peer_address).map_err(invalid_request)?;
+            let (node, security) = (&self.node, &self.security);
+            let allocation =
+                Box::pin(allocate(PeerUrls { node, security }, &request, &call)).await?;
+            Ok(Response::new(AllocateNodeResponse {
+                cluster_id: allocation.cluster.0,
+                cluster_name: allocation.cluster_name,
+                node_id: allocation.node.0,
+                members: allocation
+                    .membership
+                    .members
+                    .into_iter()
+                    .map(|(node, member)| render::member(node, member))
+                    .collect(),
+            }))
+        }
+
+        async fn add_member(
+            &self,
+            request: Request<AddMemberRequest>,
+        ) -> RpcResult<Self::AddMemberStream> {
+            let call = CallContext::with_timeout(&request, &self.node, JOIN_TIMEOUT_DEFAULT)?;
+            let request = request.into_inner();
+            let moved = request.moved;
+            let (node, member) = parse_member(request)?;
+            require_root(&self.node, &call.principal, call.deadline).await?;
+            if moved {
+                let result = self.node.move_member(node, member, call.deadline).await;
+                result.map_err(node_error)?;
+                return Ok(Response::new(stream::empty().boxed()));
+            }
+            let progress = self.node.add_member(node, member, call.deadline);
+            let responses = ReceiverStream::new(progress).map(|step| match step {
+                Ok(step) => Ok(render_progress(step)),
+                Err(error) => Err(node_error(error)),
             });
-            return Ok(Response::new(responses.boxed()));
+            Ok(Response::new(responses.boxed()))
         }
-        let description = describe(&self.node, vitals, Some(call.deadline)).await;
-        Ok(Response::new(stream::iter([Ok(description)]).boxed()))
-    }
 
-    async fn allocate_node(
-        &self,
-        request: Request<AllocateNodeRequest>,
-    ) -> RpcResult<AllocateNodeResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let request = request.into_inner();
-        let incarnation = Incarnation(request.incarnation);
-        self.check_names(&request, incarnation, call.deadline)
-            .await?;
-        validate::address(&request.peer_address).map_err(invalid_request)?;
-        let (node, security) = (&self.node, &self.security);
-        let allocation = Box::pin(allocate(PeerUrls { node, security }, &request, &call)).await?;
-        Ok(Response::new(AllocateNodeResponse {
-            cluster_id: allocation.cluster.0,
-            cluster_name: allocation.cluster_name,
-            node_id: allocation.node.0,
-            members: allocation
-                .membership
-                .members
-                .into_iter()
-                .map(|(node, member)| render::member(node, member))
-                .collect(),
-        }))
-    }
-
-    async fn add_member(
-        &self,
-        request: Request<AddMemberRequest>,
-    ) -> RpcResult<Self::AddMemberStream> {
-        let call = CallContext::with_timeout(&request, &self.node, JOIN_TIMEOUT_DEFAULT)?;
-        let request = request.into_inner();
-        let moved = request.moved;
-        let (node, member) = parse_member(request)?;
-        require_root(&self.node, &call.principal, call.deadline).await?;
-        if moved {
-            let result = self.node.move_member(node, member, call.deadline).await;
-            result.map_err(node_error)?;
-            return Ok(Response::new(stream::empty().boxed()));
+        async fn remove_member(
+            &self,
+            request: Request<RemoveMemberRequest>,
+        ) -> RpcResult<RemoveMemberResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            require_root(&self.node, &call.principal, call.deadline).await?;
+            self.node
+                .remove_member(NodeId(request.into_inner().node_id), call.deadline)
+                .await
+                .map_err(node_error)?;
+            super::trust::record_removal(&self.node, &call).await;
+            Ok(Response::new(RemoveMemberResponse {}))
         }
-        let progress = self.node.add_member(node, member, call.deadline);
-        let responses = ReceiverStream::new(progress).map(|step| match step {
-            Ok(step) => Ok(render_progress(step)),
-            Err(error) => Err(node_error(error)),
-        });
-        Ok(Response::new(responses.boxed()))
-    }
 
-    async fn remove_member(
-        &self,
-        request: Request<RemoveMemberRequest>,
-    ) -> RpcResult<RemoveMemberResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        require_root(&self.node, &call.principal, call.deadline).await?;
-        self.node
-            .remove_member(NodeId(request.into_inner().node_id), call.deadline)
-            .await
-            .map_err(node_error)?;
-        super::trust::record_removal(&self.node, &call).await;
-        Ok(Response::new(RemoveMemberResponse {}))
+        async fn transfer_leader(
+            &self,
+            request: Request<TransferLeaderRequest>,
+        ) -> RpcResult<TransferLeaderResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let to = match request.into_inner().node_id {
+                0 => None,
+                node => Some(NodeId(node)),
+            };
+            require_root(&self.node, &call.principal, call.deadline).await?;
+            let result = self.node.transfer_leader(to, call.deadline).await;
+            let leader = result.map_err(node_error)?;
+            Ok(Response::new(TransferLeaderResponse { leader: leader.0 }))
+        }
     }
-
-    async fn transfer_leader(
-        &self,
-        request: Request<TransferLeaderRequest>,
-    ) -> RpcResult<TransferLeaderResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let to = match request.into_inner().node_id {
-            0 => None,
-            node => Some(NodeId(node)),
-        };
-        require_root(&self.node, &call.principal, call.deadline).await?;
-        let result = self.node.transfer_leader(to, call.deadline).await;
-        let leader = result.map_err(node_error)?;
-        Ok(Response::new(TransferLeaderResponse { leader: leader.0 }))
-    }
-}
+);
 
 impl ClusterService {
     /// Rejects a wrong cluster name or a duplicate node name before a node ID is allocated. The

@@ -34,68 +34,73 @@ const COUNT_DELAY: Duration = Duration::from_millis(10);
 
 pub(crate) struct MeteredKv(pub(crate) KvService);
 
-#[tonic::async_trait]
-impl Kv for MeteredKv {
-    type RangeStreamStream = <KvService as Kv>::RangeStreamStream;
+implement!(
+    #[service]
+    impl Kv for MeteredKv {
+        type RangeStreamStream = <KvService as Kv>::RangeStreamStream;
 
-    async fn range(&self, request: Request<RangeRequest>) -> RpcResult<RangeResponse> {
-        let range = request.get_ref();
-        let usage = CallUsage::of(&request, &range.key);
-        if request.extensions().get::<Continuation>().is_none() {
-            usage
-                .with(|meter| admit(meter, Cost::Read, Some(range)))
-                .transpose()?;
+        async fn range(&self, request: Request<RangeRequest>) -> RpcResult<RangeResponse> {
+            let range = request.get_ref();
+            let usage = CallUsage::of(&request, &range.key);
+            if request.extensions().get::<Continuation>().is_none() {
+                usage
+                    .with(|meter| admit(meter, Cost::Read, Some(range)))
+                    .transpose()?;
+            }
+            let Some(scanned) = scanned_range(range) else {
+                return self.0.range(request).await;
+            };
+            let mut reading = self.0.range(request);
+            let Ok(result) = timeout(COUNT_DELAY, &mut reading).await else {
+                return join(self.count(&usage, vec![scanned]), reading).await.1;
+            };
+            let response = result?;
+            usage.with(|meter| meter.add_keys(response.get_ref().count.unsigned_abs()));
+            Ok(response)
         }
-        let Some(scanned) = scanned_range(range) else {
-            return self.0.range(request).await;
-        };
-        let mut reading = self.0.range(request);
-        let Ok(result) = timeout(COUNT_DELAY, &mut reading).await else {
-            return join(self.count(&usage, vec![scanned]), reading).await.1;
-        };
-        let response = result?;
-        usage.with(|meter| meter.add_keys(response.get_ref().count.unsigned_abs()));
-        Ok(response)
-    }
 
-    async fn range_stream(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> RpcResult<Self::RangeStreamStream> {
-        CallUsage::of(&request, &request.get_ref().key);
-        self.0.range_stream(request).await
-    }
+        async fn range_stream(
+            &self,
+            request: Request<RangeRequest>,
+        ) -> RpcResult<Self::RangeStreamStream> {
+            CallUsage::of(&request, &request.get_ref().key);
+            self.0.range_stream(request).await
+        }
 
-    async fn put(&self, request: Request<PutRequest>) -> RpcResult<PutResponse> {
-        CallUsage::of(&request, &request.get_ref().key);
-        self.0.put(request).await
-    }
+        async fn put(&self, request: Request<PutRequest>) -> RpcResult<PutResponse> {
+            CallUsage::of(&request, &request.get_ref().key);
+            self.0.put(request).await
+        }
 
-    async fn delete_range(
-        &self,
-        request: Request<DeleteRangeRequest>,
-    ) -> RpcResult<DeleteRangeResponse> {
-        let usage = CallUsage::of(&request, &request.get_ref().key);
-        let response = self.0.delete_range(request).await?;
-        usage.with(|meter| meter.add_keys(response.get_ref().deleted.unsigned_abs()));
-        Ok(response)
-    }
+        async fn delete_range(
+            &self,
+            request: Request<DeleteRangeRequest>,
+        ) -> RpcResult<DeleteRangeResponse> {
+            let usage = CallUsage::of(&request, &request.get_ref().key);
+            let response = self.0.delete_range(request).await?;
+            usage.with(|meter| meter.add_keys(response.get_ref().deleted.unsigned_abs()));
+            Ok(response)
+        }
 
-    async fn txn(&self, request: Request<TxnRequest>) -> RpcResult<TxnResponse> {
-        let usage = CallUsage::of(&request, txn_keys(request.get_ref()).0);
-        let mut compared = Vec::new();
-        collect_compared(request.get_ref(), &mut compared);
-        let response = join(self.count(&usage, compared), self.0.txn(request))
-            .await
-            .1?;
-        usage.with(|meter| meter.add_keys(touched_keys(response.get_ref())));
-        Ok(response)
-    }
+        async fn txn(&self, request: Request<TxnRequest>) -> RpcResult<TxnResponse> {
+            let usage = CallUsage::of(&request, txn_keys(request.get_ref()).0);
+            let mut compared = Vec::new();
+            collect_compared(request.get_ref(), &mut compared);
+            let response = join(self.count(&usage, compared), self.0.txn(request))
+                .await
+                .1?;
+            usage.with(|meter| meter.add_keys(touched_keys(response.get_ref())));
+            Ok(response)
+        }
 
-    async fn compact(&self, request: Request<CompactionRequest>) -> RpcResult<CompactionResponse> {
-        self.0.compact(request).await
+        async fn compact(
+            &self,
+            request: Request<CompactionRequest>,
+        ) -> RpcResult<CompactionResponse> {
+            self.0.compact(request).await
+        }
     }
-}
+);
 
 impl MeteredKv {
     /// Records the number of keys in `ranges`, which the index knows without visiting them. This

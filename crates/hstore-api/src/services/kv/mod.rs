@@ -126,65 +126,70 @@ impl KvService {
     }
 }
 
-#[tonic::async_trait]
-impl Kv for KvService {
-    type RangeStreamStream = range_stream::ResponseStream;
+implement!(
+    #[service]
+    impl Kv for KvService {
+        type RangeStreamStream = range_stream::ResponseStream;
 
-    async fn range(&self, request: Request<RangeRequest>) -> RpcResult<RangeResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let cost = request.extensions().get().copied();
-        let (response, permit) = self.handle_range(call, request.into_inner(), cost).await?;
-        let mut response = chunked_range::respond(response)?;
-        if let Some(permit) = permit {
-            response.extensions_mut().insert(permit);
+        async fn range(&self, request: Request<RangeRequest>) -> RpcResult<RangeResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let cost = request.extensions().get().copied();
+            let (response, permit) = self.handle_range(call, request.into_inner(), cost).await?;
+            let mut response = chunked_range::respond(response)?;
+            if let Some(permit) = permit {
+                response.extensions_mut().insert(permit);
+            }
+            Ok(response)
         }
-        Ok(response)
-    }
 
-    async fn range_stream(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> RpcResult<Self::RangeStreamStream> {
-        range_stream::start(&self.node, &self.limits, request).await
-    }
-
-    async fn put(&self, request: Request<PutRequest>) -> RpcResult<PutResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let response = self.handle_put(call, request.into_inner()).await?;
-        Ok(Response::new(response))
-    }
-
-    async fn delete_range(
-        &self,
-        request: Request<DeleteRangeRequest>,
-    ) -> RpcResult<DeleteRangeResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let response = self.handle_delete_range(call, request.into_inner()).await?;
-        Ok(Response::new(response))
-    }
-
-    async fn txn(&self, request: Request<TxnRequest>) -> RpcResult<TxnResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let response = self.handle_txn(call, request.into_inner()).await?;
-        Ok(Response::new(response))
-    }
-
-    async fn compact(&self, request: Request<CompactionRequest>) -> RpcResult<CompactionResponse> {
-        let call = CallContext::new(&request, &self.node)?;
-        let request = request.into_inner();
-        let physical = request.physical;
-        let deadline = call.deadline;
-        let compact = request::compact(request, &self.limits)
-            .map_err(|error| status::refused_request(&error))?;
-        let (header, reply) = self.propose(call, Command::Compact(compact)).await?;
-        if physical {
-            let result = self.node.reclaimed(compact.revision, deadline).await;
-            result.map_err(node_error)?;
+        async fn range_stream(
+            &self,
+            request: Request<RangeRequest>,
+        ) -> RpcResult<Self::RangeStreamStream> {
+            range_stream::start(&self.node, &self.limits, request).await
         }
-        let response = response::for_compact(header, &reply).map_err(wrong_reply)?;
-        Ok(Response::new(response))
+
+        async fn put(&self, request: Request<PutRequest>) -> RpcResult<PutResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let response = self.handle_put(call, request.into_inner()).await?;
+            Ok(Response::new(response))
+        }
+
+        async fn delete_range(
+            &self,
+            request: Request<DeleteRangeRequest>,
+        ) -> RpcResult<DeleteRangeResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let response = self.handle_delete_range(call, request.into_inner()).await?;
+            Ok(Response::new(response))
+        }
+
+        async fn txn(&self, request: Request<TxnRequest>) -> RpcResult<TxnResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let response = self.handle_txn(call, request.into_inner()).await?;
+            Ok(Response::new(response))
+        }
+
+        async fn compact(
+            &self,
+            request: Request<CompactionRequest>,
+        ) -> RpcResult<CompactionResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let request = request.into_inner();
+            let physical = request.physical;
+            let deadline = call.deadline;
+            let compact = request::compact(request, &self.limits)
+                .map_err(|error| status::refused_request(&error))?;
+            let (header, reply) = self.propose(call, Command::Compact(compact)).await?;
+            if physical {
+                let result = self.node.reclaimed(compact.revision, deadline).await;
+                result.map_err(node_error)?;
+            }
+            let response = response::for_compact(header, &reply).map_err(wrong_reply)?;
+            Ok(Response::new(response))
+        }
     }
-}
+);
 
 /// Returns the error for a range that exceeds the response size limit. It uses a status code that
 /// etcd clients do not retry.
