@@ -37,7 +37,7 @@ pub(crate) struct Options {
     #[arg(long)]
     only: Option<String>,
     /// Number of parallel runs.
-    #[arg(long, default_value_t = 2)]
+    #[arg(long, default_value_t = super::cores())]
     jobs: usize,
     /// Save the detecting seeds to testing/sim/planted.txt.
     #[arg(long)]

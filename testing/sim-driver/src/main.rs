@@ -76,6 +76,9 @@ pub(crate) struct Options {
     /// Scenario to run, or `all`; see `sim list`.
     #[arg(long, default_value = SWARM)]
     scenario: String,
+    /// Do not run the seeds of testing/sim/regressions.txt first.
+    #[arg(long)]
+    no_regressions: bool,
     /// Number of parallel processes [default: the number of cores].
     #[arg(long)]
     jobs: Option<usize>,
@@ -209,8 +212,10 @@ fn select_runs(simulator: &Simulator, options: &Options) -> Result<Vec<RunSpec>>
             scenario: options.scenario.clone(),
         }]));
     }
-    let text = std::fs::read_to_string(shell::root().join(REGRESSIONS))?;
-    let mut specs = parse_regressions(&text)?;
+    let mut specs = Vec::new();
+    if !options.no_regressions {
+        specs = parse_regressions(&std::fs::read_to_string(shell::root().join(REGRESSIONS))?)?;
+    }
     let scenarios = if options.scenario == ALL {
         simulator.scenarios()?
     } else {
@@ -244,14 +249,17 @@ fn parse_regressions(text: &str) -> Result<Vec<RunSpec>> {
     Ok(specs)
 }
 
+fn cores() -> usize {
+    thread::available_parallelism().map_or(1, std::num::NonZero::get)
+}
+
 fn run_batch(simulator: &Simulator, options: &Options) -> Result<()> {
     let specs = select_runs(simulator, options)?;
     let total = specs.len();
     let totals = Mutex::new(Totals::default());
     let start = Instant::now();
     let time_limit = options.within.unwrap_or(u64::MAX);
-    let cores = thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    parallel::map(options.jobs.unwrap_or(cores), &specs, |spec| {
+    parallel::map(options.jobs.unwrap_or_else(cores), &specs, |spec| {
         if start.elapsed().as_secs() >= time_limit {
             return;
         }
