@@ -31,7 +31,7 @@
 //!
 //! Counting empty nodes is not enough. Responses are stale by the time they are used: after a wipe,
 //! two nodes could each be the lowest of the set that it saw, or a node that responded as empty
-//! could be about to join. `tests/simulation.rs` checks the rule, and that weaker ones fail.
+//! could be about to join. `tests/it/simulation.rs` checks the rule, and that weaker ones fail.
 //!
 //! Machines that the seeds do not name are outside this guarantee, such as members added later or
 //! nodes missing from DNS. A node that expects one node and has at most one seed does not wait for

@@ -8,12 +8,14 @@ use super::pool::Load;
 use super::programs::Program;
 
 /// The integration test targets that `--quick` builds, beside the unit tests of every library.
-pub(super) const QUICK_TARGETS: &[&str] = &["it", "cluster"];
+pub(super) const QUICK_TARGETS: &[&str] =
+    &["certificates", "client", "cluster", "command_line", "it"];
 
 const PROCESS_TESTS: &str = "hstore-e2e::";
 
 /// The process tests that `--quick` runs.
-const QUICK_PROCESS_TESTS: &[&str] = &["hstore-e2e::it local::"];
+const QUICK_PROCESS_TESTS: &[&str] =
+    &["hstore-e2e::it local::", "hstore-e2e::it manual::tutorial_"];
 
 /// The other tests that `--quick` leaves out.
 const SLOW_TESTS: &[&str] = &[];

@@ -1,5 +1,4 @@
 //! Tests `import --dry-run` as a process, without a node.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::process::Stdio;
 

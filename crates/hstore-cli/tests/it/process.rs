@@ -1,5 +1,4 @@
 //! Tests the binary's stdout, stderr and exit codes, against a scripted node or no node at all.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};

@@ -1,12 +1,6 @@
 //! Interoperability tests with the `h2` client, using random requests and I/O fragmentation.
 
-#![allow(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "tests start tasks and panic"
-)]
-
-mod echo_server;
+#![allow(clippy::disallowed_methods, reason = "tests start tasks")]
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -18,6 +12,8 @@ use h2::client::{self, SendRequest};
 use http::{HeaderMap, Request};
 use proptest::prelude::*;
 use tokio::time::timeout;
+
+use crate::echo_server;
 
 /// The paused clock advances only when all tasks are blocked, so this expires only on deadlock.
 const TIMEOUT: Duration = Duration::from_mins(1);

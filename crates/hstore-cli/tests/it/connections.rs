@@ -1,5 +1,4 @@
 //! Tests how the binary selects its cluster and credentials: TLS options, local nodes and contexts.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,0 +1,4 @@
+//! Tests of the agreement on a bootstrap.
+
+mod agreement;
+mod simulation;
