@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use hstore_core::auth::Principal;
 use tokio::sync::Semaphore;
 
-use crate::runtime::split_mix;
+use crate::runtime::hash_name;
 use crate::sync::Mutex;
 
 tokio::task_local! {
@@ -21,8 +21,7 @@ pub struct ClientId(pub(crate) u64);
 impl ClientId {
     /// Derives the ID from a name, such as a connection's remote address.
     pub fn new(name: &str) -> ClientId {
-        let mix = |hash: u64, byte: u8| split_mix(hash ^ u64::from(byte));
-        ClientId(name.bytes().fold(1, mix))
+        ClientId(hash_name(1, name))
     }
 
     /// Returns the client of the enclosing [`ClientId::scope`].

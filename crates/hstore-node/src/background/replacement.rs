@@ -120,7 +120,9 @@ pub(crate) async fn run(shared: Arc<Shared>, progress: Progress, was_fenced_at_s
     tracing::error!(reason, "this member no longer votes or serves data");
     let incarnation = match progress {
         Progress::Fenced(incarnation) => incarnation,
-        Progress::NotNeeded | Progress::TakingOver => Incarnation(shared.tasks.random() | 1),
+        Progress::NotNeeded | Progress::TakingOver => {
+            Incarnation(shared.tasks.random("incarnation") | 1)
+        }
     };
     let save = |identity: Identity| {
         shared.write_files(move |disk, dir| identity.write(disk, &dir.join(DIR)))

@@ -142,7 +142,8 @@ impl Members {
             }
             // Nodes that ask at the same time refuse each other, so pause for longer than a poll.
             let spread_ms = 300 + 4 * started_at.elapsed().as_millis() as u64;
-            let pause = Duration::from_millis(50 + self.tasks.random() % spread_ms);
+            let pause =
+                Duration::from_millis(50 + self.tasks.random("departure pause") % spread_ms);
             sleep_until(deadline.min(Instant::now() + pause)).await;
         }
     }

@@ -97,7 +97,11 @@ impl Node {
         self.shared.check_moved(node, &member).await?;
         let op = LeaderOp::Update(node, member);
         let moving = self.shared.run_on_leader(&op, deadline);
-        self.shared.tasks.seeded(moving).await.map(|_reply| ())
+        self.shared
+            .tasks
+            .seeded("move member", moving)
+            .await
+            .map(|_reply| ())
     }
 
     /// Suggests a peer address for a member that may have moved, so that a cluster can elect a
@@ -207,7 +211,7 @@ impl Node {
         loop {
             let op = LeaderOp::Transfer(to);
             let transfer = self.shared.run_on_leader(&op, deadline);
-            self.shared.tasks.seeded(transfer).await?;
+            self.shared.tasks.seeded("transfer", transfer).await?;
             let limit = Instant::now() + self.shared.config.election_max;
             let arrived = timeout_at(limit.min(deadline), self.wait_for_leader(to, before)).await;
             match arrived {

@@ -116,7 +116,7 @@ async fn start(config: NodeOptions, env: Env) -> Result<Arc<Shared>, StartError>
         fence,
         hold: Arc::new(ApplyHold::before(history.failed_entry.map(LogIndex))),
     };
-    let consensus = Box::pin(tasks.seeded(builder.open(storage, rpc.clone()))).await?;
+    let consensus = Box::pin(tasks.seeded("consensus", builder.open(storage, rpc.clone()))).await?;
     let limits = QueueLimits {
         proposals_max: config.proposals_max,
         bytes_max: config.proposal_bytes_max,
@@ -150,7 +150,7 @@ async fn start(config: NodeOptions, env: Env) -> Result<Arc<Shared>, StartError>
     let shared = Arc::new(Shared {
         members: Members::new(&consensus, &rpc, &monitor, &tasks, &recovered),
         monitor,
-        process: tasks.random(),
+        process: tasks.random("process"),
         recovered,
         is_behind: watch::Sender::new(false),
         fast_failover: FastFailover::new(consensus.clone(), rpc.clone()),
@@ -199,7 +199,7 @@ async fn start(config: NodeOptions, env: Env) -> Result<Arc<Shared>, StartError>
     tasks.spawn_cleanup(close(shared.clone(), flusher.clone(), closed_tx));
     if identity.stage == Stage::Founding && !shared.consensus.is_fenced() {
         let bootstrap = shared.consensus.bootstrap(shared.member());
-        if let Err(error) = tasks.seeded(bootstrap).await {
+        if let Err(error) = tasks.seeded("bootstrap", bootstrap).await {
             shared.shutdown.trigger(StopReason::Internal(error.clone()));
             return Err(StartError::Internal(error));
         }
@@ -216,7 +216,6 @@ async fn start(config: NodeOptions, env: Env) -> Result<Arc<Shared>, StartError>
         }
     }
     let state = || shared.clone();
-    // Each spawn draws a seed, so reordering them changes every recorded simulator run.
     let compactor = shared.env.lanes.lane("compact");
     tasks.spawn_critical("state changes", shared.consensus.clone().publish_changes());
     tasks.spawn_critical("proposer", proposer.run());

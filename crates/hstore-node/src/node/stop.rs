@@ -28,7 +28,8 @@ impl Node {
             let half = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
             if shared.consensus.leader_state().role == Role::Leader {
                 let limit = half.min(Instant::now() + 2 * shared.config.election_max);
-                let transfer = shared.tasks.seeded(shared.members.transfer_leader(None));
+                let transfer = shared.members.transfer_leader(None);
+                let transfer = shared.tasks.seeded("transfer", transfer);
                 if let Ok(Ok(leader)) = timeout_at(limit, transfer).await {
                     tracing::info!(%leader, "transferred leadership");
                 } else {

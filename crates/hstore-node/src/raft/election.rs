@@ -27,7 +27,7 @@ impl Consensus {
     /// Campaigns whenever there is no leader. Runs until the node stops.
     pub(crate) async fn run_elections(self, rpc: RpcClient, tasks: Tasks) {
         let election = self.timing.election;
-        let jitter = || election / 4096 * (tasks.random() % 1024) as u32;
+        let jitter = || election / 4096 * (tasks.random("election jitter") % 1024) as u32;
         let mut changes = self.changes();
         let mut vote = self.vote();
         let mut leader_vote: Option<Vote> = None;

@@ -6,4 +6,4 @@ mod tasks;
 
 pub(crate) use seeded::Runtime;
 pub(crate) use shutdown::{Shutdown, io_error};
-pub(crate) use tasks::{SPLIT_MIX_STEP, Tasks, split_mix};
+pub(crate) use tasks::{SPLIT_MIX_STEP, Tasks, hash_name, split_mix};

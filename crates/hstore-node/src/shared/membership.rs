@@ -63,7 +63,10 @@ impl Shared {
         self.check_alive()?;
         // Boxed because the future is large.
         let future = Box::pin(self.run_on_leader(op, deadline));
-        self.tasks.seeded(future).await.map(|_reply| ())
+        self.tasks
+            .seeded("membership change", future)
+            .await
+            .map(|_reply| ())
     }
 
     /// Runs `op` on the leader, retrying until it succeeds or is rejected, the deadline passes, or

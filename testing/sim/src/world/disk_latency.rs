@@ -5,9 +5,12 @@
 //! 2. Waiting jobs resume when a stall ends.
 //! 3. A job runs at a single instant. Only a disk fault can interrupt it (see
 //!    `MemoryDisk::cut_power_after`).
+//! 4. Each executor name has its own RNG, so that a job does not change the latency of the others.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hstore_node::{Executor, ExecutorClosed, Executors, Job};
@@ -44,7 +47,8 @@ const HEALTHY: Conditions = Conditions {
 #[derive(Clone)]
 pub struct DiskLatency {
     conditions: Arc<watch::Sender<Conditions>>,
-    rng: Arc<Mutex<StdRng>>,
+    seed: u64,
+    rngs: Arc<Mutex<BTreeMap<&'static str, StdRng>>>,
     process_exited: Arc<AtomicBool>,
 }
 
@@ -53,7 +57,8 @@ impl DiskLatency {
     pub fn new(seed: u64) -> DiskLatency {
         DiskLatency {
             conditions: Arc::new(watch::Sender::new(HEALTHY)),
-            rng: Arc::new(Mutex::new(StdRng::seed_from_u64(seed))),
+            seed,
+            rngs: Arc::default(),
             process_exited: Arc::default(),
         }
     }
@@ -102,8 +107,12 @@ impl DiskLatency {
         })
     }
 
-    fn rng(&self) -> MutexGuard<'_, StdRng> {
-        self.rng.lock().unwrap_or_else(PoisonError::into_inner)
+    fn random_latency(&self, executor: &'static str, range: Range<Duration>) -> Duration {
+        let mut rngs = self.rngs.lock().unwrap_or_else(PoisonError::into_inner);
+        let rng = rngs.entry(executor).or_insert_with(|| {
+            StdRng::seed_from_u64(self.seed ^ u64::from(crc32c::crc32c(executor.as_bytes())))
+        });
+        rng.random_range(range)
     }
 
     fn run_job(&self, job: Job) {
@@ -111,10 +120,10 @@ impl DiskLatency {
     }
 
     /// Waits for one job's latency and for any stall to end.
-    async fn delay(&self, executor: &str) {
+    async fn delay(&self, executor: &'static str) {
         let current = *self.conditions.borrow();
         let pause = if current.job_max > current.job_min {
-            self.rng().random_range(current.job_min..current.job_max)
+            self.random_latency(executor, current.job_min..current.job_max)
         } else {
             current.job_min
         };
@@ -161,5 +170,34 @@ impl Executors for SlowExecutors {
             latency.run_job(job);
         });
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn jobs_of_one_executor_do_not_change_the_latency_of_another() {
+        let latencies = async |has_other_jobs: bool| {
+            let latency = DiskLatency::new(1);
+            latency.slow(Duration::ZERO, Duration::from_secs(1));
+            let [log, other] = ["log", "other"].map(|name| latency.executors().lane(name));
+            let mut latencies = Vec::new();
+            for _ in 0..8 {
+                if has_other_jobs {
+                    assert!(other.run(|| ()).await.is_ok());
+                }
+                let started_at = Instant::now();
+                assert!(log.run(|| ()).await.is_ok());
+                latencies.push(started_at.elapsed());
+            }
+            latencies
+        };
+        let alone = latencies(false).await;
+        assert_eq!(alone, latencies(true).await);
+        assert_ne!(alone[0], alone[1]);
     }
 }

@@ -6,6 +6,8 @@ use hstore_core::id::{Incarnation, NodeId};
 use hstore_node::{Gate, Node};
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
 use tokio::sync::watch;
 
 use super::clock::SimClock;
@@ -33,6 +35,8 @@ pub(super) struct Host {
     /// The number of active pauses.
     pub(super) paused: Arc<watch::Sender<u32>>,
     pub(super) starts: u64,
+    /// Seeds this host's processes and power losses, whatever happens to the other hosts.
+    pub(super) rng: StdRng,
 }
 
 impl Host {
@@ -51,6 +55,7 @@ impl Host {
             generation: Arc::new(watch::Sender::new(0)),
             paused: Arc::new(watch::Sender::new(0)),
             starts: 0,
+            rng: StdRng::seed_from_u64(seed),
         }
     }
 

@@ -233,13 +233,13 @@ impl World {
 
     /// Tries to start a host's node. Fails if the host loses power during startup.
     pub async fn try_start(&self, index: usize) -> Result<Node, StartError> {
-        let seed = self.random();
         let (config, env, generation, mut generations) = {
             let mut state = self.state();
             let hook = state.config_hook.clone();
             let host = &mut state.hosts[index];
             let generation = host.next_generation();
             host.starts += 1;
+            let seed: u64 = host.rng.random();
             host.latency = DiskLatency::new(seed ^ 1);
             host.gate = Gate::default();
             let mut config = NodeConfig::new(
@@ -423,9 +423,9 @@ impl World {
 
     /// Like [`Self::crash`], but does not wait for the process's tasks to exit.
     pub fn cut_power(&self, index: usize) {
-        let seed = self.random();
         self.net.cut_power(&self.address(index));
         self.terminate(index, |host| {
+            let seed: u64 = host.rng.random();
             host.disk = host.disk.crash(seed);
             host.engines.lose_power(seed ^ 0x656e_6769);
         });

@@ -95,7 +95,7 @@ async fn run(shared: Arc<Shared>, mut has_restarted: bool) {
         retry = has_restarted.then_some(RETRY_MIN);
     }
     // Members are started together, and should not all scrub at once.
-    let stagger = 1.0 + (shared.tasks.random() % 100) as f64 / 1000.0;
+    let stagger = 1.0 + (shared.tasks.random("scrub stagger") % 100) as f64 / 1000.0;
     let mut interval_max = RETRY_MAX;
     let mut scrubbed_at = Instant::now();
     let mut reclaimer = Reclaimer::new(&shared);

@@ -173,7 +173,7 @@ impl Runner {
             revision: record
                 .as_ref()
                 .map_or(Revision(0), |it| it.meta.mod_revision),
-            chain: self.tasks.random(),
+            chain: self.tasks.random("call chain"),
             writes: 0,
         };
         let mut value = record.map(|record| record.value);
@@ -212,7 +212,7 @@ impl Runner {
     fn context(&self, call: &Input) -> Context {
         Context {
             now: self.clock.since_epoch(),
-            seed: self.tasks.random(),
+            seed: self.tasks.random("function seed"),
             result_bytes_max: call.value_bytes_max,
         }
     }
