@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hstore_core::id::ClusterId;
+use hstore_core::settings::QUOTA_BYTES_MIN;
 use hstore_storage::store::{SEGMENT_BYTES, StoreOptions};
 
 use crate::memory_plan::{MEMORY_BYTES_MIN, MemoryPlan};
@@ -51,6 +52,22 @@ pub struct NodeOptions {
 }
 
 impl NodeOptions {
+    /// Returns the options of a server with default settings. The server applies its settings to
+    /// them, and the simulators their smaller limits.
+    #[doc(hidden)]
+    pub fn for_server(base: NodeConfig, memory_bytes: Option<u64>) -> NodeOptions {
+        let mut options = NodeOptions::from(base).with_memory(memory_bytes);
+        options.set_election_timeout(Duration::from_millis(400));
+        options.keep_history = KeepHistory {
+            age: Some(Duration::from_hours(72)),
+            revisions: Some(10_000_000),
+        };
+        // Such a quota tests etcd's alarm, typically with values that compress to nothing.
+        options.strict_quota_below_bytes = Some(QUOTA_BYTES_MIN);
+        options.serves_as_learner = true;
+        options
+    }
+
     /// Replaces the memory limits with those for `memory_bytes`, which is `None` if it is unknown.
     #[must_use]
     pub fn with_memory(mut self, memory_bytes: Option<u64>) -> NodeOptions {
@@ -205,6 +222,13 @@ impl NodeConfig {
             follows_requests: false,
             watch_progress_interval: Duration::from_mins(10),
         }
+    }
+
+    /// Sets both election timeouts from the server's `election` setting.
+    #[doc(hidden)]
+    pub fn set_election_timeout(&mut self, timeout: Duration) {
+        self.election_min = timeout;
+        self.election_max = timeout * 5 / 4;
     }
 }
 

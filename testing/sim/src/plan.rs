@@ -17,9 +17,6 @@ pub(crate) const RENEWALS_SCENARIO: &str = "renewals";
 /// The name of the scenario in which nodes are damaged and repair themselves.
 pub(crate) const REPAIR_SCENARIO: &str = "repair";
 
-/// The name of the scenario in which damaged and full disks overlap with partitions.
-pub(crate) const DISKS_SCENARIO: &str = "disks";
-
 /// The name of the scenario in which many small segments are rewritten and removed.
 pub(crate) const SEGMENTS_SCENARIO: &str = "segments";
 
@@ -122,8 +119,8 @@ impl Knobs {
         config.watch_progress_interval = self.watch_progress;
         config.quota_bytes = self.quota_bytes;
         config.heartbeat = self.heartbeat;
-        config.election_min = 5 * self.heartbeat;
-        config.election_max = 10 * self.heartbeat;
+        // The ratio of the server's defaults.
+        config.set_election_timeout(4 * self.heartbeat);
     }
 }
 
@@ -209,9 +206,10 @@ impl Plan {
         self.requires_learners() || self.scenario == crate::scenario::DEFAULT && is_suitable
     }
 
-    /// Returns whether the nodes run self-repair.
-    pub(crate) fn has_self_repair(&self) -> bool {
-        self.damages_running_nodes() || self.scenario == DISKS_SCENARIO
+    /// Returns whether the leader replaces dead voters. That is off by default in the server, and
+    /// needs a learner.
+    pub(crate) fn replaces_voters(&self) -> bool {
+        self.rotates_voters()
     }
 
     /// Returns whether [`crate::repair`] damages the nodes.

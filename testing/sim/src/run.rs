@@ -18,15 +18,15 @@ use hstore_core::id::Revision;
 use hstore_node::Node;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::content::difference;
 use crate::coverage::{Count, Coverage};
 use crate::ledger::{self, Findings};
 use crate::nemesis::{Nemesis, Tally};
 use crate::observer::Observer;
-use crate::operator::Operator;
-use crate::plan::{Knobs, Plan};
+use crate::operator::{Operator, REPLACE_VOTER_AFTER};
+use crate::plan::Plan;
 use crate::progress;
 use crate::repair::{ROUNDS_MIN, RepairTest};
 use crate::report::{FullReport, Report, Verdict};
@@ -109,12 +109,8 @@ impl Run<'_> {
     async fn execute(&self, seed: u64) -> FullReport {
         let knobs = self.plan.knobs;
         self.world.configure(move |config| knobs.apply(config));
-        if self.plan.has_self_repair() {
-            self.world.enable_self_repair();
-        }
-        // As in the server, any other interval is explicit timing.
-        if knobs.heartbeat == Knobs::default().heartbeat {
-            self.world.enable_adaptive_failover();
+        if self.plan.replaces_voters() {
+            self.world.replace_voters_after(REPLACE_VOTER_AFTER);
         }
         self.world.cluster(self.plan.nodes).await;
         for host in 0..self.plan.nodes {
@@ -123,6 +119,9 @@ impl Run<'_> {
         let mut monitors = JoinSet::new();
         monitors.spawn(self.operator.clone().run());
         monitors.spawn(self.observer.clone().run());
+        if self.plan.replaces_voters() {
+            monitors.spawn(self.operator.clone().track_dead_voters());
+        }
         if self.plan.checks_removals() {
             monitors.spawn(self.observer.clone().check_removals());
         }
@@ -246,11 +245,9 @@ impl Run<'_> {
     async fn recovery_phase(&self) -> Vec<String> {
         let mut violations = Vec::new();
         let world = &self.world;
-        if timeout(SETTLE_TIMEOUT, self.settle()).await.is_err() {
-            let hosts = self.operator.describe_hosts();
-            return vec![format!(
-                "host_recovery: after {SETTLE_TIMEOUT:?}: {hosts:?}"
-            )];
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        if let Some(violation) = self.settle_by(deadline).await {
+            return vec![violation];
         }
         if within(LEADER_TIMEOUT, || world.leader()).await.is_none() {
             violations.push(format!(
@@ -259,6 +256,10 @@ impl Run<'_> {
         }
         // Long enough for the nodes to detect half-open connections.
         sleep(GRACE).await;
+        // Until then, the leader may still take a voter for dead and replace it.
+        if self.plan.replaces_voters() {
+            violations.extend(self.settle_by(deadline + GRACE).await);
+        }
         let done = || self.clients.pending_setting().is_none().then_some(());
         if self.plan.mix.tuners > 0 && within(SETTINGS_TIMEOUT, done).await.is_none() {
             violations.push(format!(
@@ -293,6 +294,15 @@ impl Run<'_> {
         }
         world.trace.record(&format!("states {:?}", self.states()));
         violations
+    }
+
+    /// Returns a violation unless the hosts settle by the deadline.
+    async fn settle_by(&self, deadline: Instant) -> Option<String> {
+        timeout_at(deadline, self.settle()).await.err()?;
+        let hosts = self.operator.describe_hosts();
+        Some(format!(
+            "host_recovery: after {SETTLE_TIMEOUT:?}: {hosts:?}"
+        ))
     }
 
     /// Waits until every host is in its desired state, and no read can stop one. Startup does not

@@ -23,7 +23,7 @@ impl Node {
 
     /// Changes the settings of self-repair on this node.
     pub fn configure_self_repair(&self, config: RepairConfig) {
-        self.shared.repair.progress.lock().config = Some(config);
+        self.shared.repair.configure(config);
     }
 
     /// Starts a scrub in the background. If one is running, another one follows it.

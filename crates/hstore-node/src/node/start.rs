@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use hstore_core::id::{LogIndex, Revision};
+use hstore_core::options::Options;
 use hstore_core::peer_url::host_port;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
@@ -15,6 +16,7 @@ use super::concurrency::CLAIMS_MAX;
 use super::peer_server::SESSIONS_MAX;
 use super::stop::close;
 use crate::background::reconciler::Reconciler;
+use crate::background::repair::ConfigSource;
 use crate::background::replacement::{self, Progress};
 use crate::background::{
     auto_compaction, checkpoints, cluster_version, disk, duplicate, events, join_pacing,
@@ -35,6 +37,7 @@ use crate::read::linearizable;
 use crate::read::response_budget::ResponsePool;
 use crate::runtime::{Shutdown, Tasks};
 use crate::shared::Shared;
+use crate::shared::repair::RepairConfig;
 use crate::status::{LeaderState, Recovered};
 use crate::sync::Mutex;
 use crate::trace::RemoteTraces;
@@ -52,7 +55,22 @@ impl Node {
 
     /// Like [`Node::start`], with all options.
     pub async fn start_with(options: NodeOptions, env: Env) -> Result<Node, StartError> {
-        let shared = start_boxed(options, env).await?;
+        let shared = start_boxed(options, env, None).await?;
+        Ok(Node { shared })
+    }
+
+    /// Starts a node with all of its tasks, for a caller that restarts it after a
+    /// [`Halt`](crate::Halt). Self-repair uses `repair_config` of the cluster's current options.
+    ///
+    /// The server and the simulators start their nodes with this function. A task that a server's
+    /// node needs belongs here and not in the server, where no simulation would run it.
+    #[doc(hidden)]
+    pub async fn start_supervised(
+        options: NodeOptions,
+        env: Env,
+        repair_config: impl Fn(&Options) -> RepairConfig + Send + 'static,
+    ) -> Result<Node, StartError> {
+        let shared = start_boxed(options, env, Some(Box::new(repair_config))).await?;
         Ok(Node { shared })
     }
 
@@ -84,11 +102,16 @@ impl Node {
 fn start_boxed(
     config: NodeOptions,
     env: Env,
+    repair_config: Option<ConfigSource>,
 ) -> Pin<Box<dyn Future<Output = Result<Arc<Shared>, StartError>> + Send>> {
-    Box::pin(start(config, env))
+    Box::pin(start(config, env, repair_config))
 }
 
-async fn start(config: NodeOptions, env: Env) -> Result<Arc<Shared>, StartError> {
+async fn start(
+    config: NodeOptions,
+    env: Env,
+    repair_config: Option<ConfigSource>,
+) -> Result<Arc<Shared>, StartError> {
     validate_config(&config)?;
     let identity_executor = env.lanes.lane("identity");
     let (identity, replacement, history, mut storage) =
@@ -214,6 +237,10 @@ async fn start(config: NodeOptions, env: Env) -> Result<Arc<Shared>, StartError>
         if shared.shutdown.reason().is_some() {
             return Ok(shared);
         }
+    }
+    if let Some(source) = repair_config {
+        repair::follow_settings(&shared, source);
+        repair::start(&shared).await;
     }
     let state = || shared.clone();
     let compactor = shared.env.lanes.lane("compact");

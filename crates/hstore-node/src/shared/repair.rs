@@ -81,7 +81,7 @@ pub(crate) enum DiskSpace {
 #[derive(Default)]
 pub(crate) struct RepairProgress {
     /// `None` until the host program has set it.
-    pub(crate) config: Option<RepairConfig>,
+    config: Option<RepairConfig>,
     /// The reason for which this node should give up its data.
     pub(crate) requested_replacement: Option<String>,
     pub(crate) status: ScrubStatus,
@@ -118,6 +118,10 @@ impl Default for RepairState {
 impl RepairState {
     pub(crate) fn config(&self) -> RepairConfig {
         self.progress.lock().config.unwrap_or_default()
+    }
+
+    pub(crate) fn configure(&self, config: RepairConfig) {
+        self.progress.lock().config = Some(config);
     }
 
     pub(crate) fn status(&self) -> ScrubStatus {

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use hstore_api::{ApiContext, HostProbe, StartSetting, StartSettings};
 use hstore_client::local::{Registry, RunningNode};
 use hstore_core::membership::Member;
-use hstore_core::settings::QUOTA_BYTES_MIN;
 use hstore_node::{Identity, Node, NodeConfig, NodeOptions, StartError};
 use hstore_runtime::data_dir::{self, StartMode, lock_error, read_identity};
+use hstore_runtime::dynamic_settings::repair_config;
 use hstore_runtime::{StartRecord, ThreadExecutors, abort_on_panic, bootstrap, node_env, peer};
 use hstore_storage::os::has_run_out_of_descriptors;
 use hstore_storage::os::{DirectoryLock, LockError, OsDisk};
@@ -146,8 +146,6 @@ pub(super) async fn start(
             settings.connections_max,
         ),
     };
-    // Before the listeners, so that a client never sees a repair as finished during its restart.
-    super::run::self_repair::start(node.clone()).await;
     if !is_new && join.is_none() {
         register_resumed(registry, &member, &identity, &data);
     }
@@ -392,31 +390,33 @@ async fn start_node(
         member.peer_address.clone(),
         member.client_address.clone(),
     );
-    let mut config = NodeOptions::from(config).with_memory(memory_bytes(options, settings));
+    let mut config = node_options(config, settings, memory_bytes(options, settings));
     config.replaced_clusters.extend(&split.predecessors);
-    config.is_replica = settings.is_replica;
-    config.serves_as_learner = settings.serves_as_learner;
-    config.heartbeat = settings.heartbeat;
-    config.election_min = settings.election;
-    config.election_max = settings.election * 5 / 4;
-    config.cache_bytes = settings.cache_bytes;
-    config.snapshot_log_bytes_min = settings.snapshot_log_bytes;
-    config.quota_bytes = settings.quota_bytes;
-    // Such a quota tests etcd's alarm, typically with values that compress to nothing.
-    config.strict_quota_below_bytes = Some(QUOTA_BYTES_MIN);
-    config.keep_history = settings.keep_history;
-    config.watch_progress_interval = settings.watch_progress_interval;
-    config.follows_requests = settings.otlp_endpoint.is_some();
     let disk = Arc::new(MeteredDisk(Arc::clone(&options.disk)));
     let transport = peer::PeerTransport::with_source(options.source_ip);
     let transport = transport.with_security(security.clone());
     let env = node_env(data, disk, transport, Arc::clone(threads))?;
-    let node = Node::start_with(config, env).await;
+    let node = Node::start_supervised(config, env, repair_config).await;
     let node = node.map_err(|error| start_error(&error, data))?;
     if settings.timing == Timing::Adaptive {
         tokio::spawn(hstore_runtime::adapt_failover(node.clone()));
     }
     Ok(node)
+}
+
+fn node_options(config: NodeConfig, settings: &Settings, memory_bytes: Option<u64>) -> NodeOptions {
+    let mut config = NodeOptions::for_server(config, memory_bytes);
+    config.is_replica = settings.is_replica;
+    config.serves_as_learner = settings.serves_as_learner;
+    config.heartbeat = settings.heartbeat;
+    config.set_election_timeout(settings.election);
+    config.cache_bytes = settings.cache_bytes;
+    config.snapshot_log_bytes_min = settings.snapshot_log_bytes;
+    config.quota_bytes = settings.quota_bytes;
+    config.keep_history = settings.keep_history;
+    config.watch_progress_interval = settings.watch_progress_interval;
+    config.follows_requests = settings.otlp_endpoint.is_some();
+    config
 }
 
 pub(super) fn start_error(error: &StartError, data: &Path) -> CommandError {
@@ -444,4 +444,21 @@ pub(super) fn start_error(error: &StartError, data: &Path) -> CommandError {
 
 pub(super) fn resource_error(error: impl std::fmt::Display) -> CommandError {
     command_error!(Internal, "cannot allocate system resources: {error}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::tests::flags;
+
+    /// An option that only the server's defaults set would be missing from every simulation.
+    #[test]
+    fn default_settings_give_the_options_from_which_the_simulator_starts() {
+        let [name, peers, clients] = ["n1", "h:2380", "h:2379"].map(str::to_owned);
+        let config = NodeConfig::new("data".into(), name, peers, clients);
+        let settings = flags(&[]).settings().unwrap();
+        let actual = node_options(config.clone(), &settings, None);
+        let expected = NodeOptions::for_server(config, None);
+        assert_eq!(format!("{actual:#?}"), format!("{expected:#?}"));
+    }
 }

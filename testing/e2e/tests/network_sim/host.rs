@@ -18,7 +18,7 @@ use hstore_server::listener::{
     ApiContext, HostProbe, Lifecycle, PeerTransport, StartSettings, serve_clients, serve_peers,
 };
 use hstore_sim::plan::Knobs;
-use hstore_sim::world::{DiskLatency, data_dir};
+use hstore_sim::world::{DiskLatency, Startup, data_dir};
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
 use rand::rngs::StdRng;
@@ -180,14 +180,13 @@ impl Host {
         if identity.is_none_or(|identity| identity.stage == Stage::Drawn) {
             self.allocate_id(&disk).await?;
         }
-        let mut config = NodeConfig::new(
+        let config = NodeConfig::new(
             data_dir(),
             self.name.to_owned(),
             format!("{}:{PEER_PORT}", self.name),
             format!("{}:{CLIENT_PORT}", self.name),
         );
-        config.segment_bytes = 256 * 1024;
-        Knobs::default().apply(&mut config);
+        let startup = Startup::new(config, |config| Knobs::default().apply(config));
         let env = Env {
             transport: Arc::new(PeerTransport::through(self.net.dialer(self.name))),
             disk: Arc::new(disk),
@@ -197,7 +196,7 @@ impl Host {
             gate: None,
             seed,
         };
-        let node = Node::start(config, env).await?;
+        let node = startup.start(env).await?;
         let peers = self.net.listen(self.name, PEER_PORT).await?;
         let clients = self.net.listen(self.name, CLIENT_PORT).await?;
         tokio::spawn(serve_peers(peers, node.clone(), CancellationToken::new()));

@@ -256,6 +256,13 @@ impl Net {
         self.state().rules.values().any(is_cut)
     }
 
+    /// Returns whether any rule is active, or a connection has failed without either end knowing.
+    pub(crate) fn has_faults(&self) -> bool {
+        let state = self.state();
+        let mut links = state.connections.iter().filter_map(Weak::upgrade);
+        !state.rules.is_empty() || links.any(|link| *link.dead.borrow())
+    }
+
     fn is_cut(&self, from: &str, to: &str) -> bool {
         self.state().hit_rule(|rule| rule.cuts(from, to))
     }

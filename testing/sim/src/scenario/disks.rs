@@ -3,10 +3,10 @@
 use super::Scenario;
 use super::template::Template;
 use crate::nemesis::Kind::{Bridge, Crash, FlipBits, Full, Isolate, SlowDisk};
-use crate::plan::{DISKS_SCENARIO, Plan};
+use crate::plan::Plan;
 
 const TEMPLATE: Template = Template {
-    name: DISKS_SCENARIO,
+    name: "disks",
     nodes: 3,
     clients: 2,
     keys: 40,

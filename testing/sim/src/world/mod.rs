@@ -10,6 +10,7 @@ mod clock;
 mod disk_latency;
 mod host;
 mod panics;
+mod startup;
 mod wait;
 
 use std::collections::BTreeMap;
@@ -21,8 +22,7 @@ use hstore_core::auth::Principal;
 use hstore_core::id::{ClusterId, Incarnation, NodeId};
 use hstore_core::membership::Member;
 use hstore_node::{
-    Env, Gate, Identity, JoinProgress, Node, NodeConfig, NodeError, NodeOptions, Role, StartError,
-    StopReason,
+    Env, Gate, Identity, JoinProgress, Node, NodeConfig, NodeError, Role, StartError, StopReason,
 };
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
@@ -34,6 +34,8 @@ use tokio::time::{Instant, sleep};
 pub use self::clock::SimClock;
 pub use self::disk_latency::{DiskLatency, JOB_MAX};
 use self::host::Host;
+#[doc(hidden)]
+pub use self::startup::Startup;
 pub use self::wait::{
     TIMEOUT, data_dir, put, read_all, soon, until, wait_stopped, within, write, write_by,
 };
@@ -53,9 +55,9 @@ struct State {
     started_at: Instant,
     hosts: Vec<Host>,
     config_hook: Settings,
-    /// Whether nodes start self-repair, as they do in the server.
-    has_self_repair: bool,
+    /// Whether nodes use adaptive failover even with explicit timing.
     has_adaptive_failover: bool,
+    replace_voter_after: Option<Duration>,
     /// The times at which processes exited or failed to start.
     exits: Vec<Instant>,
 }
@@ -97,8 +99,8 @@ impl World {
                 started_at: Instant::now(),
                 hosts: Vec::new(),
                 config_hook: Arc::new(|_config| {}),
-                has_self_repair: false,
                 has_adaptive_failover: false,
+                replace_voter_after: None,
                 exits: Vec::new(),
             })),
         }
@@ -118,12 +120,14 @@ impl World {
         self.state().config_hook = Arc::new(hook);
     }
 
-    /// Makes all nodes started from now on run self-repair.
-    pub(crate) fn enable_self_repair(&self) {
-        self.state().has_self_repair = true;
+    /// Lets all nodes started from now on replace a dead voter with a learner after `delay`.
+    #[doc(hidden)]
+    pub fn replace_voters_after(&self, delay: Duration) {
+        self.state().replace_voter_after = Some(delay);
     }
 
-    /// Lets all nodes started from now on replace a silent leader early, as the server does.
+    /// Lets all nodes started from now on replace a silent leader early. Without this call, only
+    /// nodes with the default timing do, as in the server.
     pub fn enable_adaptive_failover(&self) {
         self.state().has_adaptive_failover = true;
     }
@@ -233,26 +237,24 @@ impl World {
 
     /// Tries to start a host's node. Fails if the host loses power during startup.
     pub async fn try_start(&self, index: usize) -> Result<Node, StartError> {
-        let (config, env, generation, mut generations) = {
+        let (startup, env, generation, mut generations) = {
             let mut state = self.state();
-            let hook = state.config_hook.clone();
+            let state = &mut *state;
             let host = &mut state.hosts[index];
             let generation = host.next_generation();
             host.starts += 1;
             let seed: u64 = host.rng.random();
             host.latency = DiskLatency::new(seed ^ 1);
             host.gate = Gate::default();
-            let mut config = NodeConfig::new(
+            let config = NodeConfig::new(
                 data_dir(),
                 host.name.clone(),
                 host.address.clone(),
                 format!("{}:2", host.name),
             );
-            config.segment_bytes = 256 * 1024;
-            hook(&mut config);
-            let mut config = NodeOptions::from(config);
-            // Segments shrink faster than blocks, so that a run with little data has several.
-            config.data_segment_bytes = (config.block_bytes as u64).clamp(256, 16 << 10).pow(2) / 8;
+            let mut startup = Startup::new(config, &*state.config_hook);
+            startup.has_adaptive_failover |= state.has_adaptive_failover;
+            startup.replace_voter_after = state.replace_voter_after;
             let env = Env {
                 transport: self.net.transport(&host.address, generation),
                 disk: Arc::new(host.disk.clone()),
@@ -263,14 +265,14 @@ impl World {
                 gate: Some(host.gate.clone()),
             };
             self.net.power_on(&host.address, generation);
-            (config, env, generation, host.generation.subscribe())
+            (startup, env, generation, host.generation.subscribe())
         };
         let power_lost = || StartError::Internal("the host lost power".to_owned());
         let record_exit = |_error: &StartError| self.state().exits.push(Instant::now());
         let node = tokio::select! {
             biased;
             _ended = generations.wait_for(|now| *now != generation) => return Err(power_lost()),
-            started = Node::start_with(config, env) => started.inspect_err(record_exit)?,
+            started = startup.start(env) => started.inspect_err(record_exit)?,
         };
         let mut state = self.state();
         let host = &mut state.hosts[index];
@@ -280,15 +282,6 @@ impl World {
         }
         self.net.listen(&host.address, node.clone());
         host.node = Some(node.clone());
-        node.set_adaptive_failover(state.has_adaptive_failover);
-        // A run has the damage of many years.
-        let mut repair = hstore_node::RepairConfig::default();
-        repair.replacements_per_day = hstore_node::REPLACEMENTS_PER_DAY_MAX;
-        node.configure_self_repair(repair);
-        if state.has_self_repair {
-            let node = node.clone();
-            tokio::spawn(async move { node.start_self_repair().await });
-        }
         Ok(node)
     }
 
@@ -505,6 +498,13 @@ impl World {
         let _resumed = paused.wait_for(|count| *count == 0).await;
     }
 
+    /// Returns whether the host is down or paused, or a network fault may keep it from its peers.
+    pub(crate) fn may_be_unreachable(&self, index: usize) -> bool {
+        let state = self.state();
+        let host = &state.hosts[index];
+        host.node.is_none() || *host.paused.borrow() > 0 || self.net.has_faults()
+    }
+
     /// Waits until the process of the given generation has ended.
     pub async fn wait_exit(&self, index: usize, generation: u64) {
         let mut generations = self.state().hosts[index].generation.subscribe();
@@ -534,7 +534,8 @@ impl World {
         let state = self.state();
         state.hosts.iter().position(|host| {
             host.node.as_ref().is_some_and(|node| {
-                let leader_state = node.leader_state().borrow().clone();
+                let leader_state = node.leader_state();
+                let leader_state = leader_state.borrow();
                 leader_state.role == Role::Leader && leader_state.quorum
             })
         })

@@ -24,12 +24,8 @@ enum Fault {
     BlockConnections,
 }
 
-/// Starts a cluster with the server's default timing. Node 0 leads.
+/// Starts a cluster and lets it measure its delays. Node 0 leads.
 pub(crate) async fn cluster(world: &World, size: usize) -> Vec<Node> {
-    world.configure(|config| {
-        config.election_min = Duration::from_millis(400);
-        config.election_max = Duration::from_millis(500);
-    });
     let nodes = world.cluster(size).await;
     sleep(Duration::from_millis(2000 + world.random() % 200)).await;
     assert_eq!(world.wait_leader().await, 0);
@@ -60,7 +56,6 @@ fn in_connected_majority(size: usize, cuts: &[(usize, usize)], node: usize) -> b
 fn check_partition(seed: u64, size: usize, fault: Fault, cuts: &[(usize, usize)]) {
     let case = format!("seed {seed}, {fault:?} on {cuts:?}");
     run(seed, async |world| {
-        world.enable_adaptive_failover();
         let nodes = cluster(&world, size).await;
         for (from, to) in cuts {
             let (from, to) = (world.address(*from), world.address(*to));

@@ -208,13 +208,11 @@ fn segment_repair_waits_for_a_missed_compaction() {
         execute(&nodes[0], Command::Compact(Compact { revision })).await;
         for peer in &nodes[..2] {
             peer.reclaimed(revision, soon()).await.unwrap();
-            peer.start_self_repair().await;
         }
         let node = world.start(2).await;
         node.caught_up(soon()).await.unwrap();
         let (disk, dir) = (world.disk(2), data_dir().join("snapshots/segments"));
         assert!(disk.flip(&dir.join(&disk.list(&dir).unwrap()[0]), 40, 1));
-        node.start_self_repair().await;
         node.start_scrub().unwrap();
         wait_for("the segment is repaired", || {
             assert_eq!(node.halted(), None);

@@ -2,13 +2,8 @@
 
 use hstore_core::settings::SettingValue;
 
-use crate::progress::{self, serves};
+use crate::progress::{cluster, serves};
 use crate::support::*;
-
-async fn cluster(world: &World, size: usize) -> Vec<Node> {
-    world.enable_adaptive_failover();
-    progress::cluster(world, size).await
-}
 
 async fn freeze(world: &World, hosts: &[usize], ms: u64) {
     for host in hosts {

@@ -147,6 +147,13 @@ pub(crate) fn isolate(world: &World, host: usize) -> Vec<u64> {
     world.net.cut(others.remove(host), &others)
 }
 
+/// Leaves the replacement of a silent leader to the election timeout, as explicit timing does.
+pub(crate) fn disable_adaptive_failover(nodes: &[Node]) {
+    for node in nodes {
+        node.set_adaptive_failover(false);
+    }
+}
+
 pub(crate) async fn crash_all(world: &World, hosts: impl IntoIterator<Item = usize>) {
     for host in hosts {
         world.crash(host).await;

@@ -157,10 +157,10 @@ fn unhealthy_node_does_not_succeed_a_leader_that_stops_exits_or_freezes() {
     // The election timers are random, so their case runs several times.
     for seed in [0, 1, 3, 2, 6, 10, 14, 18] {
         run(seed, async |world| {
-            if seed % 4 == 3 {
-                world.enable_adaptive_failover();
-            }
             let nodes = cluster(&world, 3).await;
+            if seed % 4 == 2 {
+                disable_adaptive_failover(&nodes);
+            }
             // With equal logs, the last node has priority.
             slow_down(&world, 2, 450, 450);
             fill(&nodes[0], 1, 1).await;
@@ -256,7 +256,6 @@ fn short_disk_rejects_writes_only_while_a_partition_makes_the_quorum_need_it() {
     for (seed, (short, isolated)) in (0..).zip([(0, 0), (0, 1), (0, 2), (2, 0), (2, 1)]) {
         run(seed, async |world| {
             let nodes = world.cluster(3).await;
-            join_all(nodes.iter().map(Node::start_self_repair)).await;
             let disk = world.disk(short);
             disk.set_capacity(Some(1 << 30));
             let used = (1 << 30) - disk.free_bytes(&data_dir()).unwrap();

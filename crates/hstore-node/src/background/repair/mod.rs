@@ -1,7 +1,7 @@
 //! Self-repair (ADR 0021): schedules scrubs, and reclaims disk space between them.
 //!
-//! The host program starts these tasks, so they do not affect a simulation that does not ask for
-//! them. Scrubs, repairs and reclamation share one task, and therefore never overlap.
+//! A repair may need a restart, so these tasks run only if the host program asks for them. Scrubs,
+//! repairs and reclamation share one task, and therefore never overlap.
 
 mod compare;
 mod disk_space;
@@ -16,12 +16,13 @@ mod verify;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hstore_core::options::Options;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::reclaim::Reclaimer;
 use crate::damage::file;
 use crate::shared::Shared;
-use crate::shared::repair::ScrubStatus;
+use crate::shared::repair::{RepairConfig, ScrubStatus};
 use crate::status::Recovered;
 
 pub(crate) use compare::respond_with_digest;
@@ -50,6 +51,21 @@ impl<T: std::fmt::Display> From<T> for Obstacle {
     fn from(reason: T) -> Obstacle {
         Obstacle(reason.to_string())
     }
+}
+
+/// Derives the configuration of self-repair from the cluster's options.
+pub(crate) type ConfigSource = Box<dyn Fn(&Options) -> RepairConfig + Send>;
+
+/// Configures self-repair now, and again whenever the settings change.
+pub(crate) fn follow_settings(shared: &Arc<Shared>, source: ConfigSource) {
+    let (state, mut settings) = (shared.clone(), shared.consensus.settings());
+    let configure = move |options: &Options| state.repair.configure(source(options));
+    configure(settings.borrow_and_update().options());
+    shared.tasks.spawn("repair settings", async move {
+        while settings.changed().await.is_ok() {
+            configure(settings.borrow_and_update().options());
+        }
+    });
 }
 
 /// Loads the result of the last scrub and spawns the tasks.

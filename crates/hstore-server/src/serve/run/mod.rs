@@ -9,7 +9,6 @@ mod local_nodes;
 mod peer_url;
 mod ready;
 mod seeds;
-pub(super) mod self_repair;
 pub(super) mod server;
 pub(super) mod shutdown;
 pub(super) mod split;
