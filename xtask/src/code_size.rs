@@ -1,4 +1,4 @@
-//! `cargo xtask code-size`: compares the machine code of each product crate with a baseline.
+//! `cargo xtask code-size`: reports the size of the machine code of each product crate.
 //!
 //! The size of unoptimized code is proportional to the work that the optimizer is given, so it
 //! predicts the build time without timing anything. It includes the generic functions and futures
@@ -10,26 +10,16 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::baseline::{Baseline, Measurement};
 use crate::shell;
-
-const TOLERANCE_PERCENT: u64 = 10;
-
-const BASELINE: Baseline = Baseline::new(
-    "docs/code-size.txt",
-    "code-size",
-    "KiB of unoptimized machine code",
-    TOLERANCE_PERCENT,
-);
 
 /// Options of `code-size`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Rewrite the baseline instead of comparing with it.
-    #[arg(long)]
+    /// Has no effect. Released versions rewrote a baseline.
+    #[arg(long, hide = true)]
     update: bool,
     /// List the functions that take the most space in this library or program instead.
-    #[arg(long, value_name = "NAME", conflicts_with = "update")]
+    #[arg(long, value_name = "NAME")]
     largest: Option<String>,
 }
 
@@ -49,23 +39,22 @@ struct ArtifactTarget {
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
+    if options.update {
+        eprintln!("code-size: --update has no effect, because there is no baseline");
+    }
     let files = build()?;
     if let Some(name) = &options.largest {
         let file = files.get(name);
         return print_largest(file.with_context(|| format!("use one of {:?}", files.keys()))?);
     }
-    let mut measurements = Vec::new();
+    println!("{:>6}  library or program", "KiB");
     for (name, file) in &files {
         let bytes: u64 = functions(file)?.values().sum();
         let is_library = file.extension().is_some();
-        let description = if is_library { "" } else { "the linked program" };
-        measurements.push(Measurement::new(name, bytes / 1024, description));
+        let note = if is_library { "" } else { " (linked program)" };
+        println!("{:>6}  {name}{note}", bytes / 1024);
     }
-    if options.update {
-        return BASELINE.update(&measurements);
-    }
-    let remedy = "`cargo xtask code-size --largest NAME` lists the largest functions of a crate";
-    BASELINE.check(&measurements).context(remedy)
+    Ok(())
 }
 
 /// Builds both programs, and returns the file of each library and program in `crates/`.
