@@ -160,13 +160,10 @@ impl LocalCluster {
             .args([subcommand, "--name", &name, "--data"])
             .arg(&data);
         let mut process = Process::start(&mut command, &log)?;
-        poll(&format!("{name} is ready"), STEP_TIMEOUT, || {
-            (process.has_exited() || process.output().contains("add a node")).then_some(())
-        })?;
+        // This is the last line of the banner.
+        let ready = process.wait_for_output("add a node", STEP_TIMEOUT);
         let banner = process.output();
-        if process.has_exited() {
-            bail!("{name} exited: {banner}");
-        }
+        ready.with_context(|| format!("{name} did not start: {banner}"))?;
         let lines = banner
             .lines()
             .skip_while(|line| !line.starts_with("hstore "));

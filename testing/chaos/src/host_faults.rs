@@ -11,7 +11,8 @@ use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
 use hstore_client::{Client, Tls};
 use hstore_harness::fleet::{Fleet, FleetConfig};
-use hstore_harness::wait::{TIMEOUT, eventually};
+use hstore_harness::process::Process;
+use hstore_harness::wait::{POLL_INTERVAL, TIMEOUT, eventually};
 use hstore_harness::{clock, flood, http, interrupt, shell};
 use hstore_proto::etcdserverpb::PutRequest;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
@@ -126,17 +127,10 @@ async fn correct_clocks(server: &Path, dir: &Path, shift_s: i64) -> Result<()> {
         fleet.node(index).flags = vec![format!("--secret-file={}", secret.display())];
         fleet.node(index).shift_clock(shift_s)?;
         fleet.start_node(index)?;
-        let log = fleet.node(index).log().to_owned();
-        let is_ready =
-            async || fs::read_to_string(&log).is_ok_and(|log| log.contains("cluster id"));
+        let is_ready = async || fleet.node(index).process().is_some_and(Process::is_ready);
         fleet.node(index).joined = true;
         fleet
-            .wait_until(
-                "the node is ready",
-                TIMEOUT,
-                hstore_harness::wait::POLL_INTERVAL,
-                is_ready,
-            )
+            .wait_until("the node is ready", TIMEOUT, POLL_INTERVAL, is_ready)
             .await
     };
     start(0, shift_s).await?;

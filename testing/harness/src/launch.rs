@@ -1,10 +1,13 @@
-//! The command lines that start hstore and etcd nodes. No flag here affects guarantees or speed.
+//! The command lines that start hstore and etcd nodes. No flag here affects guarantees.
 
 use std::ffi::OsStr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use anyhow::Result;
 use hstore_links::Addresses;
+
+use crate::process::Process;
 
 /// Creates a command whose node registry and contexts are in `dir`, so it reaches no other nodes.
 pub fn command(program: impl AsRef<OsStr>, dir: &Path) -> Command {
@@ -43,6 +46,20 @@ pub fn hstore(command: &mut Command, name: &str, data: &Path, addresses: &Addres
     if addresses.client_told != addresses.client {
         command.args(["--advertise", &addresses.client_told.ip().to_string()]);
     }
+}
+
+/// Starts an etcd cluster of one member for a test, without waiting for it.
+#[doc(hidden)]
+pub fn start_etcd(
+    command: &mut Command,
+    data: &Path,
+    addresses: Addresses,
+    scheme: &str,
+    log: &Path,
+) -> Result<Process> {
+    etcd(command, data, &[addresses], 0, scheme);
+    // At the default cost, hashing takes half the time of a test that logs in for each command.
+    Process::start(command.arg("--bcrypt-cost=4"), log)
 }
 
 /// Appends the flags of the etcd node `members[index]`, whose client URL has the given scheme.

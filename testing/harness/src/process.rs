@@ -1,15 +1,21 @@
 //! Child processes that are killed on drop, and their CPU, memory and file descriptor usage.
+//!
+//! Every test and tool starts, awaits, pauses, stops and kills its nodes through [`Process`].
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 pub use rustix::process::Signal;
 use rustix::process::{Pid, Resource, getrlimit, kill_process, kill_process_group, setrlimit};
 
-use crate::wait::{until, wait_for};
+use crate::wait::{POLL_INTERVAL, TIMEOUT, poll, until};
+
+/// A part of the banner that an hstore node prints once it is serving.
+const BANNER: &str = "cluster id";
 
 const TAIL_LINES: usize = 40;
 
@@ -62,18 +68,70 @@ impl Process {
         String::from_utf8_lossy(bytes.get(self.log_offset..).unwrap_or_default()).into_owned()
     }
 
-    /// Waits until the output contains `text`. Panics on a timeout or if the process exits first.
+    /// Waits until the output contains `text`. Fails after `limit` or if the process exits first.
+    #[doc(hidden)]
+    pub fn wait_for_output(&mut self, text: &str, limit: Duration) -> Result<()> {
+        poll(&format!("the output contains {text:?}"), limit, || {
+            (self.has_exited() || self.output().contains(text)).then_some(())
+        })?;
+        let (status, is_found) = (self.exit_status(), self.output().contains(text));
+        ensure!(is_found, "exited before printing {text:?}: {status:?}");
+        Ok(())
+    }
+
+    /// Like `wait_for_output`, but panics.
     #[track_caller]
     pub fn await_output(&mut self, text: &str) {
-        wait_for(&format!("the output contains {text:?}"), || {
-            let status = self.exit_status();
-            let found = self.output().contains(text);
-            assert!(
-                found || status.is_none(),
-                "exited before printing {text:?}: {status:?}"
-            );
-            found
-        });
+        let result = self.wait_for_output(text, TIMEOUT);
+        result.expect("the process prints the text in time");
+    }
+
+    /// Returns whether this hstore node has started to serve.
+    #[doc(hidden)]
+    pub fn is_ready(&self) -> bool {
+        self.output().contains(BANNER)
+    }
+
+    /// Waits until this hstore node serves. Panics on a timeout or if it exits first.
+    #[doc(hidden)]
+    #[track_caller]
+    pub fn await_ready(&mut self) {
+        self.await_output(BANNER);
+    }
+
+    /// Suspends or resumes the process.
+    #[doc(hidden)]
+    pub fn set_paused(&self, is_paused: bool) -> Result<()> {
+        self.signal(if is_paused {
+            Signal::STOP
+        } else {
+            Signal::CONT
+        })
+    }
+
+    /// Sends SIGTERM, and kills the process after `limit`. Returns whether it exited in time.
+    #[doc(hidden)]
+    pub async fn stop_within(&mut self, limit: Duration) -> Result<bool> {
+        self.signal(Signal::TERM)?;
+        let has_exited = self.exits_within(limit).await;
+        self.kill();
+        Ok(has_exited)
+    }
+
+    /// Sends SIGTERM, and waits for the exit code. Panics on a timeout.
+    #[doc(hidden)]
+    #[track_caller]
+    pub fn await_stop(&mut self) -> i32 {
+        self.signal(Signal::TERM).expect("the process is running");
+        self.await_exit()
+    }
+
+    pub(crate) async fn exits_within(&mut self, limit: Duration) -> bool {
+        let start = Instant::now();
+        while !self.has_exited() && start.elapsed() <= limit {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.has_exited()
     }
 
     /// Waits for the exit code, which is -1 after death by a signal. Panics on a timeout.

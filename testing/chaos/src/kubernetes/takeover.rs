@@ -8,12 +8,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use hstore_harness::apiserver::ApiServer;
-use hstore_harness::fleet::{POLL_INTERVAL, eventually};
-use hstore_harness::process::{Process, Signal};
+use hstore_harness::fleet::eventually;
+use hstore_harness::process::Process;
 use hstore_harness::{launch, shell, tools};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
 use yaml_rust2::Yaml;
 
 use super::kubeadm::{self, INIT_PHASES, NODE_IPS, node_name};
@@ -173,12 +172,7 @@ struct Member {
 impl Member {
     /// Acts like the kubelet after a change of the image, and waits for the probes.
     async fn replace(&mut self, server: &Path, dir: &Path) -> Result<()> {
-        self.process.signal(Signal::TERM)?;
-        let start = Instant::now();
-        while !self.process.has_exited() && start.elapsed() < DEADLINE {
-            sleep(POLL_INTERVAL).await;
-        }
-        self.process.kill();
+        self.process.stop_within(DEADLINE).await?;
         let mut command = kubeadm::command(server, &self.container, dir)?;
         self.process = Process::start_detached(&mut command, &self.log)?;
         eventually(DEADLINE, || kubeadm::check_probes(&self.container)).await

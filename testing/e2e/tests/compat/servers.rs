@@ -94,20 +94,15 @@ fn spawn(oracle: Option<&Oracle>) -> Server {
     let (data, addresses) = (dir.path().join("data"), Addresses::take(1, false).unwrap());
     let program = oracle.map_or(under_test("hstore-server"), |oracle| oracle.program.clone());
     let mut command = launch::isolated(program, dir.path());
-    match oracle {
-        None => launch::hstore(command.arg("start"), "n1", &data, &addresses),
-        Some(_) => launch::etcd(
-            command.arg("--bcrypt-cost=4"),
-            &data,
-            &[addresses],
-            0,
-            "http",
-        ),
-    }
-    let mut process = Process::start(&mut command, &dir.path().join("output")).unwrap();
-    if oracle.is_none() {
-        process.await_output("cluster id");
-    }
+    let log = dir.path().join("output");
+    let process = if oracle.is_some() {
+        launch::start_etcd(&mut command, &data, addresses, "http", &log).unwrap()
+    } else {
+        launch::hstore(command.arg("start"), "n1", &data, &addresses);
+        let mut process = Process::start(&mut command, &log).unwrap();
+        process.await_ready();
+        process
+    };
     let endpoint = Endpoint::from_shared(format!("http://{}", addresses.client)).unwrap();
     Server {
         name: oracle.map_or("hstore", |oracle| &oracle.name).to_owned(),

@@ -9,19 +9,20 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use hstore_links::{Addresses, Origins, Proxy};
 
-use super::{Flavor, FleetConfig, POLL_INTERVAL, certificates};
+use super::{Flavor, FleetConfig, certificates};
 use crate::disk::Disk;
 use crate::launch;
-use crate::process::{Process, Signal, tail};
+use crate::process::{Process, tail};
 
 const IMAGE_MIB: u64 = 1_200;
 /// The server's own shutdown timeout plus a margin.
 const STOP_TIMEOUT: Duration = Duration::from_secs(13);
+const NOT_RUNNING: &str = "the node is not running";
 
 #[derive(Clone, Copy, Debug)]
 pub enum StartMode {
@@ -211,44 +212,32 @@ impl Node {
 
     /// Like `stop`, with a custom timeout.
     pub async fn stop_within(&mut self, timeout: Duration) -> Result<()> {
-        self.signal(Signal::TERM)?;
-        let exited = self.exits_within(timeout).await;
+        let process = self.process.as_mut().filter(|_| !self.killed);
+        let has_exited = process.context(NOT_RUNNING)?.stop_within(timeout).await?;
         self.kill();
-        if exited {
-            Ok(())
-        } else {
-            bail!("{} did not stop within {timeout:?}", self.name())
-        }
+        let name = self.name();
+        ensure!(has_exited, "{name} did not stop within {timeout:?}");
+        Ok(())
     }
 
     pub async fn exits_within(&mut self, timeout: Duration) -> bool {
-        let start = Instant::now();
-        while !self.has_exited() {
-            if start.elapsed() > timeout {
-                return false;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+        match &mut self.process {
+            Some(process) if !self.killed => process.exits_within(timeout).await,
+            _ => false,
         }
-        true
     }
 
     pub fn pause(&self) -> Result<()> {
-        self.signal(Signal::STOP)
+        self.process().context(NOT_RUNNING)?.set_paused(true)
     }
 
     pub fn unpause(&self) -> Result<()> {
-        self.signal(Signal::CONT)
-    }
-
-    fn signal(&self, signal: Signal) -> Result<()> {
-        self.process()
-            .context("the node is not running")?
-            .signal(signal)
+        self.process().context(NOT_RUNNING)?.set_paused(false)
     }
 
     /// Applies an `strace` injection expression to the node's fsync calls until `untrace`.
     pub fn trace(&mut self, injection: &str) -> Result<()> {
-        let id = self.process().context("the node is not running")?.id();
+        let id = self.process().context(NOT_RUNNING)?.id();
         let mut command = Command::new("strace");
         command
             .args(["-f", "-q", "-e", "trace=fdatasync,fsync"])
@@ -295,13 +284,8 @@ impl Node {
 
     /// Returns the last log lines of the most recent process.
     pub fn log_tail(&self) -> String {
-        tail(
-            &self
-                .process
-                .as_ref()
-                .map(Process::output)
-                .unwrap_or_default(),
-        )
+        let output = self.process.as_ref().map(Process::output);
+        tail(&output.unwrap_or_default())
     }
 
     pub fn data(&self) -> PathBuf {

@@ -98,7 +98,7 @@ fn start_cluster(bin: &Path, dir: &Path) -> Result<(Process, Vec<Process>)> {
         );
         let log = dir.join(format!("n{number}.log"));
         let mut node = Process::start(&mut command("hstore-server", &arguments), &log)?;
-        node.await_output("ready in");
+        node.await_ready();
         nodes.push(node);
         leader = Some(poll("all nodes are voters", TIMEOUT, || {
             let list = command("hstore-server", "list --json").output().ok()?;

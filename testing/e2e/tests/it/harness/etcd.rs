@@ -42,11 +42,9 @@ impl Etcd {
     fn launch(world: &World, program: &OsStr, name: &str, scheme: &str, flags: &str) -> Etcd {
         let addresses = world.addresses(name);
         let mut command = world.command(program, format!("{TIMEOUTS} {flags}"));
-        // At the default cost, hashing takes half the time of a test that logs in for each command.
-        command.arg("--bcrypt-cost=4");
-        launch::etcd(&mut command, &world.data(name), &[addresses], 0, scheme);
+        let (data, log) = (world.data(name), world.path(&format!("{name}.log")));
         Etcd {
-            _process: world.spawn(name, &mut command),
+            _process: launch::start_etcd(&mut command, &data, addresses, scheme, &log).unwrap(),
             address: addresses.client.to_string(),
         }
     }

@@ -222,7 +222,7 @@ impl Host {
     #[track_caller]
     pub(crate) fn start(&self, args: impl Args) -> Process {
         let mut node = self.launch(args);
-        node.await_output("cluster id");
+        node.await_ready();
         node
     }
 }

@@ -10,7 +10,7 @@ use hstore_harness::launch;
 use hstore_proto::etcdserverpb::StatusResponse;
 use hstore_proto::hstore::v1::{MemberStatus, NodeStatusResponse, Role};
 
-use super::{Args, CommandOutput, Kv, Process, Signal, World, cli_binary, clients, until};
+use super::{Args, CommandOutput, Kv, Process, World, cli_binary, clients, until};
 
 pub(crate) struct Node {
     pub(crate) name: String,
@@ -37,7 +37,7 @@ impl Node {
     /// Waits for the startup banner, which the node prints once it is serving.
     #[track_caller]
     pub(crate) fn ready(mut self) -> Node {
-        self.process.await_output("cluster id");
+        self.process.await_ready();
         let find = || {
             self.world
                 .running()
@@ -158,8 +158,7 @@ impl Node {
 
     /// Suspends or resumes the process.
     pub(crate) fn pause(&self, pause: bool) {
-        let signal = if pause { Signal::STOP } else { Signal::CONT };
-        self.process.signal(signal).unwrap();
+        self.process.set_paused(pause).unwrap();
     }
 
     /// Waits for the process to exit, and returns its exit code and output.
@@ -171,8 +170,7 @@ impl Node {
     /// Shuts the node down gracefully and asserts that it exits with code 0.
     #[track_caller]
     pub(crate) fn stop(&mut self) {
-        self.process.signal(Signal::TERM).unwrap();
-        assert_eq!(self.process.await_exit(), 0, "graceful shutdown failed");
+        assert_eq!(self.process.await_stop(), 0, "graceful shutdown failed");
     }
 }
 
