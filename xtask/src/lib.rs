@@ -33,37 +33,10 @@ use clap::{Command, CommandFactory as _, FromArgMatches as _, Parser};
 
 /// The forwarded tasks, as `(task, binary, summary)`.
 const TOOLS: &[(&str, &str, &str)] = &[
-    ("bench", "hstore-bench", "Benchmark hstore against etcd"),
-    (
-        "bench-apiserver",
-        "hstore-bench",
-        "Benchmark under kube-apiserver",
-    ),
-    ("bench-backup", "hstore-bench", "Measure the cost of backup"),
-    (
-        "bench-capacity",
-        "hstore-bench",
-        "Benchmark many leases and watches",
-    ),
-    ("bench-change", "hstore-bench", "Benchmark change functions"),
-    (
-        "bench-isolation",
-        "hstore-bench",
-        "Benchmark a light client beside floods",
-    ),
-    ("bench-nodes", "hstore-bench", "Simulate Kubernetes nodes"),
-    ("bench-replicas", "hstore-bench", "Benchmark replicas"),
-    ("bench-restore", "hstore-bench", "Time recover and restore"),
-    (
-        "bench-sustained",
-        "hstore-bench",
-        "Benchmark sustained updates",
-    ),
-    ("bench-takeover", "hstore-bench", "Time a takeover"),
+    ("bench", "hstore-bench", "Run one of the benchmarks"),
     ("chaos", "hstore-chaos", "Inject faults into a real cluster"),
     ("clients", "hstore-interop", "Run third-party clients"),
     ("cluster", "hstore-chaos", "Show a local cluster recovering"),
-    ("count", "hstore-bench", "Check instruction counts"),
     ("failover", "hstore-chaos", "Measure write downtime"),
     ("host-faults", "hstore-chaos", "Test descriptors and clocks"),
     (
@@ -74,11 +47,6 @@ const TOOLS: &[(&str, &str, &str)] = &[
     ("local", "hstore-server", "Start three nodes and the shell"),
     ("page-check", "hstore-interop", "Test the dashboard"),
     ("rest-check", "hstore-interop", "Fuzz the REST API"),
-    (
-        "scale",
-        "hstore-bench",
-        "Measure resource usage by key count",
-    ),
     ("sim", "hstore-sim-driver", "Run simulator seeds"),
     (
         "suites",
@@ -86,7 +54,6 @@ const TOOLS: &[(&str, &str, &str)] = &[
         "Run etcd's and Kubernetes' tests",
     ),
     ("takeover", "hstore-chaos", "Replace etcd members in place"),
-    ("tls-cost", "hstore-bench", "Measure the CPU cost of TLS"),
     ("upgrade", "hstore-chaos", "Upgrade from a release"),
 ];
 
@@ -96,7 +63,7 @@ const TOOLS: &[(&str, &str, &str)] = &[
 enum Task {
     /// Compile programs that use every item of each release's public API.
     ApiCheck(api::Options),
-    /// Check how much machine code each crate generates, which determines the build time.
+    /// Show how much machine code each crate generates, which determines the build time.
     CodeSize(code_size::Options),
     /// Run the systemd unit, the images, the chart and the alerts in private namespaces. Needs root.
     DeployCheck(dist::deploy::Options),
@@ -126,8 +93,7 @@ pub fn run() -> Result<()> {
         .skip(1)
         .find(|word| word != "help")
         .unwrap_or_default();
-    // This released name of `bench --kubernetes` is not listed in the help.
-    let name = if name == "bench-goals" {
+    let name = if is_benchmark_alias(&name.to_string_lossy()) {
         "bench".into()
     } else {
         name
@@ -151,4 +117,9 @@ pub fn run() -> Result<()> {
         Task::Tidy => tidy::run(),
         Task::Verify(options) => verify::run(&options),
     }
+}
+
+/// Returns whether `task` looks like a benchmark's released name, which `hstore-bench` resolves.
+fn is_benchmark_alias(task: &str) -> bool {
+    task.starts_with("bench-") || matches!(task, "count" | "scale" | "tls-cost")
 }

@@ -10,9 +10,13 @@ use std::fs;
 use anyhow::Result;
 use hstore_harness::shell;
 
-use crate::apiserver::report::{CPU_ROW, LATENCY_ROW, MEMORY_ROW};
 use crate::document;
-use crate::nodes::report::NODES_ROW;
+
+/// The labels of the rows that the chart reads.
+pub(crate) const CPU_ROW: &str = "CPU of the three store nodes, cores";
+pub(crate) const MEMORY_ROW: &str = "resident memory of the largest store node, MiB";
+pub(crate) const LATENCY_ROW: &str = "Kubernetes write p99, ms";
+pub(crate) const NODES_ROW: &str = "largest node count with p99 under 100 ms";
 
 /// Precedes a table cell's number if that is only a lower bound.
 pub(crate) const LOWER_BOUND: &str = "≥ ";

@@ -2,9 +2,10 @@
 //!
 //! Every wait has a timeout, because a third-party system may hang.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -12,15 +13,14 @@ use hstore_harness::fleet::{Flavor, Fleet, FleetConfig, NodeConnection, StartMod
 use hstore_harness::process::Process;
 use hstore_harness::wait::{TIMEOUT, eventually};
 use hstore_links::{Addresses, LinkFault, between};
-use hstore_proto::etcdserverpb::PutRequest;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
 use tokio::time::{sleep, timeout};
 
 use super::disk_usage::{self, Usage};
+use super::etcd::{self, revision};
 use super::generator::Servers;
 use super::layout::{LINK_DELAY, Layout};
-use super::operation;
-use super::scale::activity::revision;
+use super::operation::Dataset;
 use super::system::System;
 
 /// Index of the written-sectors field in a block device's statistics, and the sector size (Linux,
@@ -42,6 +42,7 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Cluster {
+    pub(super) system: System,
     /// The client address of each node.
     pub(super) addresses: Vec<String>,
     /// Time from the first process start to the first acknowledged write.
@@ -52,24 +53,9 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts an hstore cluster without added latency.
-    pub(super) async fn start_hstore(nodes: usize, binaries: &Path) -> Result<Cluster> {
-        Cluster::start(System::Hstore, Layout::local(nodes), false, binaries).await
-    }
-
     /// Starts an empty cluster with its data under `binaries`, and waits until all nodes are
-    /// voters.
+    /// voters. Every node gets the further `flags`.
     pub(super) async fn start(
-        system: System,
-        layout: Layout,
-        uses_tls: bool,
-        binaries: &Path,
-    ) -> Result<Cluster> {
-        Cluster::start_with_flags(system, layout, uses_tls, &[], binaries).await
-    }
-
-    /// Like `start`, with further flags for every node.
-    pub(super) async fn start_with_flags(
         system: System,
         layout: Layout,
         uses_tls: bool,
@@ -102,6 +88,7 @@ impl Cluster {
         }
         let members = fleet.addresses();
         let mut cluster = Cluster {
+            system,
             addresses: members.iter().map(|node| node.client.to_string()).collect(),
             first_write: Duration::ZERO,
             all_voters: Duration::ZERO,
@@ -127,9 +114,17 @@ impl Cluster {
     pub(super) fn servers(&self) -> Servers {
         Servers {
             addresses: self.addresses.clone(),
-            pool: operation::pool(),
             tls: self.fleet.tls().cloned(),
         }
+    }
+
+    /// Writes every key, waits until the nodes are idle, and returns the load generator's target.
+    pub(super) async fn load(&self, dataset: Dataset) -> Result<Servers> {
+        let servers = self.servers();
+        let loading = timeout(LONG_TIMEOUT, servers.load(dataset));
+        loading.await.context("timed out loading the keys")??;
+        self.wait_until_idle().await?;
+        Ok(servers)
     }
 
     /// Returns the total CPU time of all nodes.
@@ -178,6 +173,15 @@ impl Cluster {
         let node = self.fleet.node(index);
         let process = node.process().context("a node is not running")?;
         disk_usage::measure(&node.data(), process.id())
+    }
+
+    /// Lists the files in a node's snapshot directory, including incomplete ones.
+    pub(super) fn snapshot_files(&self, index: usize) -> Result<BTreeSet<PathBuf>> {
+        let dir = match self.system {
+            System::Hstore => "snapshots",
+            _ => "member/snap",
+        };
+        disk_usage::list(&self.fleet.node(index).data().join(dir))
     }
 
     /// Kills and restarts all nodes. Returns the time from restart to the first acknowledged write.
@@ -242,13 +246,9 @@ impl Cluster {
             let read = timeout(TIMEOUT, revision(&self.addresses[index]));
             status.is_some_and(|status| status.is_learner) && matches!(read.await, Ok(Ok(_)))
         };
+        let interval = 10 * POLL_INTERVAL;
         self.fleet
-            .wait_until(
-                "the replica serves",
-                START_TIMEOUT,
-                10 * POLL_INTERVAL,
-                check,
-            )
+            .wait_until("the replica serves", START_TIMEOUT, interval, check)
             .await
     }
 
@@ -332,17 +332,10 @@ impl Cluster {
 
     /// Returns whether a write on a new connection is acknowledged in time.
     async fn try_put(&self, address: &str, deadline: Duration) -> bool {
-        let attempt = async {
-            let connection = NodeConnection::with_tls(address.parse().ok()?, self.fleet.tls());
-            let mut kv = KvClient::new(connection.channel());
-            kv.put(PutRequest {
-                key: "probe".into(),
-                value: "1".into(),
-                ..PutRequest::default()
-            })
-            .await
-            .ok()
-        };
-        matches!(timeout(deadline, attempt).await, Ok(Some(_)))
+        let address = address.parse().expect("the fleet has socket addresses");
+        let connection = NodeConnection::with_tls(address, self.fleet.tls());
+        let mut kv = KvClient::new(connection.channel());
+        let attempt = timeout(deadline, kv.put(etcd::put("probe", "1")));
+        matches!(attempt.await, Ok(Ok(_)))
     }
 }

@@ -6,14 +6,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use hstore_harness::process;
-use hstore_proto::etcdserverpb::RangeRequest;
 use prost::Message as _;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::generator::REQUEST_TIMEOUT;
+use super::etcd::{self, RANGE, REQUEST_TIMEOUT};
 use super::grpc::{Connection, Event};
-use super::operation::{RANGE, key};
+use super::operation::{all_keys, key};
 
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 
@@ -59,11 +58,7 @@ impl ConnectionSet {
 }
 
 async fn read_key(connection: &mut Connection) -> Result<()> {
-    let request = RangeRequest {
-        key: key(0),
-        ..RangeRequest::default()
-    };
-    connection.call(RANGE, &request.encode_to_vec(), true);
+    connection.call(RANGE, &etcd::get(key(0)).encode_to_vec(), true);
     let (bytes, is_complete) = drain(connection, REQUEST_TIMEOUT).await?;
     ensure!(
         bytes > 0 && is_complete,
@@ -79,11 +74,7 @@ pub(super) async fn scan_all(address: &str, readers: usize, limit: Duration) -> 
     for _reader in 0..readers {
         let mut connection = Connection::open(address).await?;
         tasks.spawn(async move {
-            let request = RangeRequest {
-                key: key(0),
-                range_end: key(u64::MAX),
-                ..RangeRequest::default()
-            };
+            let request = etcd::range(all_keys());
             connection.call(RANGE_STREAM, &request.encode_to_vec(), true);
             let (bytes, _is_complete) = drain(&mut connection, limit).await?;
             ensure!(bytes > 0, "a scan returned no data");
@@ -101,11 +92,8 @@ pub(super) async fn scan_all(address: &str, readers: usize, limit: Duration) -> 
 async fn drain(connection: &mut Connection, limit: Duration) -> Result<(usize, bool)> {
     let mut bytes = 0;
     let receiving = async {
-        let mut events = Vec::new();
         loop {
-            connection.flush().await?;
-            connection.receive(&mut events).await?;
-            for event in events.drain(..) {
+            for event in connection.exchange().await? {
                 match event {
                     Event::Message(_, message) => bytes += message.len(),
                     Event::Ended(_) => return Ok::<_, anyhow::Error>(()),

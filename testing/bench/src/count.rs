@@ -1,5 +1,5 @@
-//! `cargo xtask count`: compares the instruction counts of request-path microbenchmarks with a
-//! checked-in baseline. Unlike timings, instruction counts are stable on a shared machine.
+//! `cargo xtask bench count`: compares the instruction counts of request-path microbenchmarks with
+//! a checked-in baseline. Unlike timings, instruction counts are stable on a shared machine.
 //!
 //! Each benchmark runs twice under valgrind with different iteration counts. Subtracting the
 //! results removes the setup cost.

@@ -13,20 +13,19 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use bytes::Bytes;
 use hdrhistogram::Histogram;
 use hstore_client::Tls;
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
+use super::etcd::{REQUEST_TIMEOUT, in_time};
 use super::grpc::{Connection, Event, StreamId};
 use super::operation::{Client, Dataset, Expected, Operation};
+use super::statistics::histogram;
 use super::ticker;
 
 const CONNECTIONS_PER_NODE: usize = 4;
-
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// With more requests in flight on one connection, the server is considered overloaded.
 const IN_FLIGHT_MAX: usize = 10_000;
@@ -52,11 +51,43 @@ pub(super) struct Load {
     pub(super) duration: Duration,
 }
 
+impl Load {
+    pub(super) fn new(
+        operation: Operation,
+        pace: Pace,
+        dataset: Dataset,
+        duration: Duration,
+    ) -> Load {
+        Load {
+            operation,
+            pace,
+            dataset,
+            duration,
+        }
+    }
+}
+
 pub(super) struct LoadResult {
     pub(super) seconds: f64,
     pub(super) operations: u64,
     /// Latencies in microseconds.
     pub(super) latency: Histogram<u64>,
+}
+
+impl LoadResult {
+    /// Describes a load that began at `start`, with one operation for each latency.
+    pub(super) fn new(start: Instant, latency: Histogram<u64>) -> LoadResult {
+        LoadResult {
+            seconds: start.elapsed().as_secs_f64(),
+            operations: latency.len(),
+            latency,
+        }
+    }
+
+    /// Returns the operations per second.
+    pub(super) fn rate(&self) -> f64 {
+        self.operations as f64 / self.seconds
+    }
 }
 
 /// The results of a load that is still running.
@@ -98,8 +129,6 @@ impl Progress {
 #[derive(Clone, Debug)]
 pub(super) struct Servers {
     pub(super) addresses: Vec<String>,
-    /// Random bytes that values are sliced from.
-    pub(super) pool: Bytes,
     pub(super) tls: Option<Tls>,
 }
 
@@ -126,7 +155,7 @@ impl Servers {
             Pace::Closed(clients) => clients,
             Pace::Open(_) => connections,
         };
-        let client = |number| Client::new(number, load.operation, load.dataset, self.pool.clone());
+        let client = |number| Client::new(number, load.operation, load.dataset);
         let mut clients: Vec<_> = (0..count as u64).map(client).collect();
         match load.operation {
             Operation::CompareAndSwap => {
@@ -197,11 +226,7 @@ impl PreparedLoad {
         while let Some(result) = tasks.join_next().await {
             latency.add(result??)?;
         }
-        Ok(LoadResult {
-            seconds: start.elapsed().as_secs_f64(),
-            operations: latency.len(),
-            latency,
-        })
+        Ok(LoadResult::new(start, latency))
     }
 }
 
@@ -246,9 +271,9 @@ impl Worker {
         }
         let mut ready = Vec::new();
         while !self.calls.is_empty() {
-            self.exchange().await?;
+            let events = in_time(self.connection.exchange()).await?;
             let mut now = Instant::now();
-            for event in std::mem::take(&mut self.events) {
+            for event in events {
                 ready.extend(self.handle(event)?);
             }
             if std::mem::take(&mut self.was_rejected) {
@@ -324,14 +349,6 @@ impl Worker {
         self.calls.insert(id, call);
     }
 
-    /// Flushes queued requests and waits for incoming data.
-    async fn exchange(&mut self) -> Result<()> {
-        self.connection.flush().await?;
-        timeout(REQUEST_TIMEOUT, self.connection.receive(&mut self.events))
-            .await
-            .context("request timed out")?
-    }
-
     /// Handles an event and returns the client, if any, that can send its next request.
     fn handle(&mut self, event: Event) -> Result<Option<usize>> {
         match event {
@@ -367,9 +384,15 @@ impl Worker {
     }
 }
 
-/// Returns a histogram for latencies in microseconds, up to one minute.
-pub(super) fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, 60_000_000, 3).expect("the bounds are valid")
+/// Runs `client` on a thread of its own, so that the work of other clients does not count as its
+/// latency.
+pub(super) fn on_own_thread<T: Send + 'static>(
+    client: impl Future<Output = Result<T>> + Send + 'static,
+) -> JoinHandle<Result<T>> {
+    tokio::task::spawn_blocking(|| {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime.enable_all().build()?.block_on(client)
+    })
 }
 
 #[cfg(test)]
@@ -380,17 +403,13 @@ mod tests {
 
     use super::*;
 
-    const VALUE: &[u8] = b"a value!";
+    /// The only key that the client writes.
+    const KEY: &[u8] = b"0000000000000000";
 
     async fn connect() -> (TcpListener, Worker) {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = server.local_addr().unwrap().to_string();
-        let dataset = Dataset {
-            first_key: 0,
-            keys: 1,
-            value_bytes: VALUE.len(),
-        };
-        let client = Client::new(0, Operation::Put, dataset, Bytes::from_static(VALUE));
+        let client = Client::new(0, Operation::Put, Dataset::new(1, 8));
         let worker = Worker::new(Connection::open(&address).await.unwrap(), vec![client]);
         (server, worker)
     }
@@ -407,8 +426,8 @@ mod tests {
         let serve = async {
             let (mut stream, _) = server.accept().await.unwrap();
             let mut received = Vec::new();
-            let is_value = |bytes: &&[u8]| *bytes == VALUE;
-            while received.windows(VALUE.len()).filter(is_value).count() < usize::from(requests) {
+            let is_key = |bytes: &&[u8]| *bytes == KEY;
+            while received.windows(KEY.len()).filter(is_key).count() < usize::from(requests) {
                 let read = stream.read_buf(&mut received).await.unwrap();
                 assert!(read > 0, "the client disconnected");
             }

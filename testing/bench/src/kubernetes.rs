@@ -1,80 +1,74 @@
-//! `cargo xtask bench --kubernetes`: compares hstore with etcd on the operations that Kubernetes
+//! `cargo xtask bench operations`: compares hstore with etcd on the operations that Kubernetes
 //! depends on, with and without TLS.
 //!
 //! Both clusters are loaded once per value size and transport. They then run alternately, so a drift in
 //! the machine's speed affects both. A warm-up precedes every run, because the kernel may evict the
 //! pages of an idle cluster.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::path::Path;
-use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::cluster::Cluster;
-use crate::compare::{Options, measure_phase};
+use crate::compare::Quick;
 use crate::layout::Layout;
+use crate::markdown::{self, combined, compared};
 use crate::operation::Dataset;
-use crate::plan;
-use crate::report::{combined, compared};
-use crate::results::{Metric, Phase, median};
-use crate::setup::conditions;
+use crate::phase::{self, CPU, GENERATOR_CORES, Phase, RATE};
+use crate::rounds::Rounds;
+use crate::runner::Runner;
 use crate::system::System;
 
 const SMALL: usize = 256;
 const LARGE: usize = 4096;
 
 /// A list covers a range of this many keys.
-pub(crate) const KEYS_MIN: u64 = 1000;
+const KEYS_MIN: u64 = 1000;
 
-/// The phase and value size of each row, and the metric whose range it shows. Rows of one size run in
+/// The phase and value size of each row, and the figure whose range it shows. Rows of one size run in
 /// this order: reads precede writes, which add more history to the faster store, and leases outlive
 /// their phase.
-const ROWS: [(Phase, usize, Metric); 11] = [
-    (plan::GET, SMALL, Metric::PerSecond),
-    (plan::GET, LARGE, Metric::PerSecond),
-    (plan::LIST_PREFIX, SMALL, Metric::PerSecond),
-    (plan::LIST_ALL, SMALL, Metric::PerSecond),
-    (plan::LIST_ALL, LARGE, Metric::PerSecond),
-    (plan::COMPARE_AND_SWAP, SMALL, Metric::PerSecond),
-    (plan::COMPARE_AND_SWAP, LARGE, Metric::PerSecond),
-    (plan::WATCH, SMALL, Metric::Cpu),
-    (plan::STEADY_PUT, SMALL, Metric::Cpu),
-    (plan::KEEP_ALIVE, SMALL, Metric::PerSecond),
-    (plan::KEEP_ALIVE_MANY, SMALL, Metric::PerSecond),
+const ROWS: [(Phase, usize, &str); 11] = [
+    (phase::GET, SMALL, RATE),
+    (phase::GET, LARGE, RATE),
+    (phase::LIST_PREFIX, SMALL, RATE),
+    (phase::LIST_ALL, SMALL, RATE),
+    (phase::LIST_ALL, LARGE, RATE),
+    (phase::COMPARE_AND_SWAP, SMALL, RATE),
+    (phase::COMPARE_AND_SWAP, LARGE, RATE),
+    (phase::WATCH, SMALL, CPU),
+    (phase::STEADY_PUT, SMALL, CPU),
+    (phase::KEEP_ALIVE, SMALL, RATE),
+    (phase::KEEP_ALIVE_MANY, SMALL, RATE),
 ];
 
-const HEADER: &str = "\
-| operation | clients | value bytes | etcd /s | hstore /s | ratio | etcd CPU µs | hstore CPU µs | ratio | \
-generator cores: etcd, hstore | range |
-| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |
-";
+const LABELS: &str = "operation | clients | value bytes | etcd /s | hstore /s | ratio | \
+    etcd CPU µs | hstore CPU µs | ratio | generator cores: etcd, hstore | range";
 
-/// The values of all runs, by store, phase, value size and metric.
-type Samples = BTreeMap<(System, Phase, usize, Metric), Vec<f64>>;
+/// The figures by store, phase and value size.
+type Results = Rounds<(System, Phase, usize)>;
 
-/// Runs the benchmark and returns the report.
-pub(crate) async fn measure(options: &Options, binaries: &Path) -> Result<String> {
-    let (rounds, seconds, keys) = (options.rounds, options.seconds, options.keys);
-    let task = format!("bench --kubernetes --rounds {rounds} --seconds {seconds} --keys {keys}");
+pub(crate) fn configure(runner: &mut Runner, quick: &Quick) -> Result<()> {
+    let keys = runner.dataset.keys;
+    ensure!(keys >= KEYS_MIN, "--keys must be at least {KEYS_MIN}");
+    quick.configure(runner)
+}
+
+pub(crate) async fn measure(runner: &Runner, _: &Quick) -> Result<String> {
+    let (rounds, seconds) = (runner.rounds, runner.duration.as_secs_f64());
+    let keys = runner.dataset.keys;
     let mut text = format!(
-        "{}- load: three nodes, {keys} 16-byte keys with random values; medians of \
-         {rounds} alternating runs of {seconds} s\n",
-        conditions(&task, &options.systems(), binaries).await?
+        "- load: three nodes, {keys} 16-byte keys with random values; medians of {rounds} \
+         alternating runs of {seconds} s\n"
     );
     for (heading, uses_tls) in [("Without TLS", false), ("With mutual TLS", true)] {
-        let mut samples = Samples::new();
+        let mut results = Results::new(rounds);
         for value_bytes in [SMALL, LARGE] {
             println!("{heading}, {value_bytes}-byte values");
-            let dataset = Dataset {
-                first_key: 0,
-                keys,
-                value_bytes,
-            };
-            samples.extend(run_rows(options, binaries, uses_tls, dataset).await?);
+            let dataset = Dataset::new(keys, value_bytes);
+            run_rows(runner, uses_tls, dataset, &mut results).await?;
         }
-        let table = table(&samples)?;
+        let table = table(&results);
         // A later run may fail.
         println!("{table}");
         write!(text, "\n### {heading}\n\n{table}")?;
@@ -83,111 +77,80 @@ pub(crate) async fn measure(options: &Options, binaries: &Path) -> Result<String
 }
 
 async fn run_rows(
-    options: &Options,
-    binaries: &Path,
+    runner: &Runner,
     uses_tls: bool,
     dataset: Dataset,
-) -> Result<Samples> {
-    let mut clusters = Vec::new();
-    for system in options.systems() {
-        let cluster = Cluster::start(system, Layout::local(3), uses_tls, binaries).await?;
-        let servers = cluster.servers();
-        servers.load(dataset).await?;
-        cluster.wait_until_idle().await?;
-        clusters.push((system, cluster, servers));
+    results: &mut Results,
+) -> Result<()> {
+    let (mut clusters, layout) = (Vec::new(), Layout::local(3));
+    for &system in &runner.systems {
+        let cluster = Cluster::start(system, layout, uses_tls, &[], &runner.binaries).await?;
+        clusters.push((system, cluster.load(dataset).await?, cluster));
     }
-    let duration = Duration::from_secs_f64(options.seconds);
-    let mut samples = Samples::new();
     for &(phase, value_bytes, _) in ROWS.iter().filter(|row| row.1 == dataset.value_bytes) {
-        for (system, cluster, servers) in (0..options.rounds).flat_map(|_| &clusters) {
-            let context = || format!("{}: {phase}", system.name());
+        for (system, servers, cluster) in (0..runner.rounds).flat_map(|_| &clusters) {
+            let context = || format!("{system}: {phase}");
             servers.warm_up(dataset).await.with_context(context)?;
-            let metrics = measure_phase(*system, cluster, servers, phase, dataset, duration)
-                .await
-                .with_context(context)?;
-            for (metric, value) in metrics {
-                let key = (*system, phase, value_bytes, metric);
-                samples.entry(key).or_default().push(value);
-            }
+            let running = phase.measure(cluster, servers, dataset, runner.duration);
+            let figures = running.await.with_context(context)?;
+            results.record((*system, phase, value_bytes), figures);
             cluster.wait_until_idle().await?;
         }
     }
-    Ok(samples)
+    Ok(())
 }
 
-fn table(samples: &Samples) -> Result<String> {
-    let pair = |phase, value_bytes, metric| {
-        let median = |system| {
-            let values = samples.get(&(system, phase, value_bytes, metric))?;
-            Some(median(values.iter().copied()))
+fn table(results: &Results) -> String {
+    let rows = ROWS.map(|(phase, value_bytes, label)| {
+        let cases = System::ALL.map(|system| (system, phase, value_bytes));
+        let pair = |label| cases.map(|case| results.median(case, label));
+        let (rate, cpu) = (compared(pair(RATE), 0), compared(pair(CPU), 1));
+        let cores = combined(pair(GENERATOR_CORES), 1);
+        let prefix = if label == CPU { "CPU " } else { "" };
+        let range = match results.ratios(cases, label) {
+            Some([lowest, _, highest]) => format!("{prefix}{lowest:.2} to {highest:.2}"),
+            None => "-".to_owned(),
         };
-        (median(System::Etcd), median(System::Hstore))
-    };
-    let mut text = String::from(HEADER);
-    for (phase, value_bytes, metric) in ROWS {
-        let pair = |metric| pair(phase, value_bytes, metric);
-        let (rate, cpu) = (pair(Metric::PerSecond), pair(Metric::Cpu));
-        let rounds = |system| samples.get(&(system, phase, value_bytes, metric));
-        let rounds = rounds(System::Etcd).zip(rounds(System::Hstore));
-        let label = if metric == Metric::Cpu { "CPU " } else { "" };
-        let range = rounds.map(|(etcd, hstore)| format!("{label}{}", range(etcd, hstore)));
-        writeln!(
-            text,
-            "| {phase} | {value_bytes} | {} | {} | {} | {} |",
-            compared(rate, 0),
-            compared(cpu, 1),
-            combined(pair(Metric::GeneratorCores), 1),
-            range.as_deref().unwrap_or("-"),
-        )?;
-    }
-    Ok(text)
-}
-
-/// Formats the lowest and the highest ratio hstore / etcd of any round.
-fn range(etcd: &[f64], hstore: &[f64]) -> String {
-    let ratios = || hstore.iter().zip(etcd).map(|(hstore, etcd)| hstore / etcd);
-    let lowest = ratios().fold(f64::INFINITY, f64::min);
-    format!("{lowest:.2} to {:.2}", ratios().fold(0.0, f64::max))
+        format!("{phase} | {value_bytes} | {rate} | {cpu} | {cores} | {range}")
+    });
+    markdown::table(LABELS, rows)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::phase::{KEEP_ALIVE, KEEP_ALIVE_MANY, WATCH};
+    use crate::rounds::figure;
 
     #[test]
     fn published_section_has_this_format() {
         let path = hstore_harness::shell::root().join(crate::document::PATH);
         let document = std::fs::read_to_string(path).unwrap();
-        assert!(document.contains(HEADER), "rerun the benchmark");
+        let header = markdown::table(LABELS, []);
+        assert!(document.contains(&header), "rerun the benchmark");
     }
 
     #[test]
     fn rows_have_the_medians_and_the_range_of_the_rounds() {
-        let sample = |system, phase, metric, values: &[f64]| {
-            ((system, phase, SMALL, metric), values.to_vec())
-        };
-        let (etcd, hstore, rate) = (System::Etcd, System::Hstore, Metric::PerSecond);
-        let text = table(&Samples::from([
-            sample(etcd, plan::KEEP_ALIVE, rate, &[10.0, 90.0, 1.0]),
-            sample(hstore, plan::KEEP_ALIVE, rate, &[30.0, 45.0, 8.0]),
-            sample(hstore, plan::KEEP_ALIVE_MANY, rate, &[30.0]),
-            sample(etcd, plan::WATCH, Metric::Cpu, &[10.0]),
-            sample(hstore, plan::WATCH, Metric::Cpu, &[2.6]),
-        ]))
-        .unwrap();
+        let mut results = Results::new(3);
+        for (system, phase, label, values) in [
+            (System::Etcd, KEEP_ALIVE, RATE, [10.0, 90.0, 1.0]),
+            (System::Hstore, KEEP_ALIVE, RATE, [30.0, 45.0, 8.0]),
+            (System::Hstore, KEEP_ALIVE_MANY, RATE, [30.0; 3]),
+            (System::Etcd, WATCH, CPU, [10.0; 3]),
+            (System::Hstore, WATCH, CPU, [2.6; 3]),
+        ] {
+            let figures = values.map(|value| figure(label, 0, value));
+            results.record((system, phase, SMALL), figures);
+        }
+        let text = table(&results);
         for (phase, end) in [
             (
-                plan::KEEP_ALIVE,
+                KEEP_ALIVE,
                 "| 10 | 30 | 3.00 | - | - | - | -, - | 0.50 to 8.00 |",
             ),
-            (
-                plan::KEEP_ALIVE_MANY,
-                "| - | 30 | - | - | - | - | -, - | - |",
-            ),
-            (
-                plan::WATCH,
-                "| 10.0 | 2.6 | 0.26 | -, - | CPU 0.26 to 0.26 |",
-            ),
+            (KEEP_ALIVE_MANY, "| - | 30 | - | - | - | - | -, - | - |"),
+            (WATCH, "| 10.0 | 2.6 | 0.26 | -, - | CPU 0.26 to 0.26 |"),
         ] {
             let row = text.lines().find(|row| row.contains(&phase.to_string()));
             assert!(row.unwrap().ends_with(end), "{text}");

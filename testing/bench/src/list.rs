@@ -7,6 +7,8 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use hstore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
+use crate::etcd;
+
 /// The page size of kubectl and client-go.
 pub(crate) const PAGE_KEYS: u64 = 500;
 
@@ -39,11 +41,9 @@ impl Listing {
     /// Returns the request for the next page.
     pub(crate) fn request(&self) -> RangeRequest {
         RangeRequest {
-            key: self.start.clone(),
-            range_end: self.end.clone(),
             limit: PAGE_KEYS.cast_signed(),
             revision: self.revision,
-            ..RangeRequest::default()
+            ..etcd::range((self.start.clone(), self.end.clone()))
         }
     }
 

@@ -1,4 +1,7 @@
-//! Throughput, scale and instruction count benchmarks, run through `cargo xtask`.
+//! The benchmarks: `cargo xtask bench NAME`.
+//!
+//! To add one, write a function that measures and returns its Markdown, and give it a row in
+//! `benchmarks`. Its result replaces the section of docs/benchmarks.md that has the row's name.
 //!
 //! No process outlives the task that started it.
 #![allow(
@@ -10,34 +13,37 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a failing test may panic"))]
 
 mod apiserver;
-mod backup_cost;
+mod backup;
 mod capacity;
+mod cgroup;
 mod change;
 mod chart;
+mod cli;
 mod cluster;
 mod compare;
+mod conditions;
 mod connections;
 mod count;
-mod custom;
 mod disk_usage;
 mod document;
+mod etcd;
 mod generator;
 mod grpc;
 mod isolation;
 mod kubernetes;
 mod layout;
 mod list;
+mod markdown;
 mod nodes;
 mod operation;
-mod paired;
-mod plan;
+mod phase;
 mod prepare;
 mod replicas;
-mod report;
 mod restore;
-mod results;
+mod rounds;
+mod runner;
 mod scale;
-mod setup;
+mod statistics;
 mod sustained;
 mod system;
 mod takeover;
@@ -45,106 +51,101 @@ mod ticker;
 mod tls_cost;
 mod watch;
 
-use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::Parser;
 use hstore_harness::shell;
 
-/// The released name of `bench --kubernetes`.
-const KUBERNETES_ALIAS: &str = "bench-goals";
+use self::cli::Benchmark;
+use self::cli::Common::{
+    Etcd, Keys, Rounds, Seconds, Stores, Tool, Unpublished, ValueBytes, WholeSeconds,
+};
 
-#[derive(Parser)]
-#[command(bin_name = "cargo xtask")]
-enum Task {
-    /// Benchmark hstore against etcd on basic operations.
-    #[command(alias = KUBERNETES_ALIAS)]
-    Bench(compare::Options),
-    /// Compare hstore with etcd under a real kube-apiserver.
-    BenchApiserver(apiserver::Options),
-    /// Compare put latency with and without continuous backup.
-    BenchBackup(backup_cost::Options),
-    /// Measure one node with many leases and watches, or the writes of idle nodes, beside etcd.
-    BenchCapacity(capacity::Options),
-    /// Compare increments of one key with puts and with etcd's compare-and-swap loop.
-    BenchChange(change::Options),
-    /// Measure a light client beside floods.
-    BenchIsolation(isolation::Options),
-    /// Find the largest number of simulated Kubernetes nodes.
-    BenchNodes(nodes::Options),
-    /// Compare replicas with voters, and measure watchers on replicas and a failing replica.
-    BenchReplicas(replicas::Options),
-    /// Compare `recover` and `restore` with etcd's restore, each until the first write.
-    BenchRestore(restore::Options),
-    /// Measure minutes of updates with compaction.
-    BenchSustained(sustained::Options),
-    /// Measure the write pause when hstore replaces the members of an etcd cluster.
-    BenchTakeover(takeover::Options),
-    /// Compare the instruction counts of the microbenchmarks with docs/counts.txt.
-    Count(count::Options),
-    /// Measure resource usage by key count, and write latency during background work.
-    Scale(scale::Options),
-    /// Compare the CPU time per put with and without TLS.
-    TlsCost(tls_cost::Options),
-}
-
-#[cfg(test)]
-impl Task {
-    fn parse_line(line: &str) -> Result<Task, clap::Error> {
-        let words = ["xtask"].into_iter().chain(line.split(' '));
-        Task::try_parse_from(expand_alias(words.map(OsString::from).collect()))
-    }
+fn benchmarks() -> Vec<Benchmark> {
+    vec![
+        Benchmark::new("apiserver", apiserver::measure)
+            .about("Compare hstore with etcd under a real kube-apiserver")
+            .with(&[Stores, Rounds("3"), WholeSeconds("30", 1200)])
+            .released_as(&["bench-apiserver"]),
+        Benchmark::new("backup", backup::measure)
+            .about("Compare put latency with and without continuous backup")
+            .with(&[Rounds("7"), WholeSeconds("5", 600), Keys("10000")])
+            .released_as(&["bench-backup"]),
+        Benchmark::new("basic", compare::measure)
+            .about("Compare hstore with etcd on puts, gets, startup and failover")
+            .with(&[Stores, Rounds("3"), Seconds("3")])
+            .with(&[Keys("100000"), ValueBytes("256")])
+            .configured_by(compare::configure)
+            .released_as(&["bench"]),
+        Benchmark::new("capacity", capacity::measure)
+            .about("Measure one node with many leases and watches, beside etcd")
+            .with(&[Stores])
+            .released_as(&["bench-capacity"]),
+        Benchmark::new("change", change::measure)
+            .about("Compare increments of one key with puts and with etcd's compare-and-swap loop")
+            .with(&[Etcd, Rounds("5"), WholeSeconds("5", 600)])
+            .released_as(&["bench-change"]),
+        Benchmark::without_server("count", count::run)
+            .about("Compare the instruction counts of the microbenchmarks with docs/counts.txt")
+            .released_as(&["count"]),
+        Benchmark::new("idle", capacity::measure_idle)
+            .about("Measure the bytes that three idle nodes with leases write in a minute")
+            .with(&[Stores])
+            .released_as(&["bench-capacity --idle"]),
+        Benchmark::new("isolation", isolation::measure)
+            .about("Measure a light client beside floods")
+            .with(&[Stores, WholeSeconds("20", 600)])
+            .released_as(&["bench-isolation"]),
+        Benchmark::new("nodes", nodes::measure)
+            .about("Find the largest number of simulated Kubernetes nodes")
+            .with(&[Stores, WholeSeconds("10", 290)])
+            .released_as(&["bench-nodes"]),
+        Benchmark::new("operations", kubernetes::measure)
+            .about("Compare the operations that Kubernetes depends on, with and without TLS")
+            .with(&[Stores, Rounds("3"), Seconds("5"), Keys("100000")])
+            .configured_by(kubernetes::configure)
+            .released_as(&["bench --kubernetes", "bench-goals"]),
+        Benchmark::new("replicas", replicas::measure)
+            .about("Compare replicas with voters, and measure their watchers and their failures")
+            .with(&[Stores, Rounds("2"), WholeSeconds("5", 600)])
+            .configured_by(replicas::configure)
+            .released_as(&["bench-replicas"]),
+        Benchmark::new("restore", restore::measure)
+            .about("Compare `recover` and `restore` with etcd's restore, until the first write")
+            .with(&[Etcd, Keys("1000000"), ValueBytes("1000")])
+            .released_as(&["bench-restore"]),
+        Benchmark::new("scale", scale::measure)
+            .about("Measure resource usage by key count, and write latency during other work")
+            .with(&[Seconds("5"), ValueBytes("256")])
+            .configured_by(scale::configure)
+            .released_as(&["scale"]),
+        Benchmark::new("sustained", sustained::measure)
+            .about("Measure minutes of updates with compaction")
+            .with(&[Stores, Rounds("1"), WholeSeconds("600", u32::MAX)])
+            .with(&[Keys("100000"), ValueBytes("4096")])
+            .configured_by(sustained::configure)
+            .released_as(&["bench-sustained"]),
+        Benchmark::new("takeover", takeover::measure)
+            .about("Measure the write pause when hstore replaces the members of an etcd cluster")
+            .with(&[Etcd, Rounds("1"), Tool(takeover::TOOL)])
+            .released_as(&["bench-takeover"]),
+        Benchmark::new("tls-cost", tls_cost::measure)
+            .about("Compare the CPU time per put with and without TLS")
+            .with(&[
+                Rounds("9"),
+                WholeSeconds("5", 600),
+                Keys("100000"),
+                Unpublished,
+            ])
+            .released_as(&["tls-cost"]),
+    ]
 }
 
 fn main() -> ExitCode {
-    let arguments = expand_alias(std::env::args_os().collect());
-    shell::exit_code(match Task::parse_from(arguments) {
-        Task::Bench(options) => compare::run(options),
-        Task::BenchApiserver(options) => apiserver::run(&options),
-        Task::BenchBackup(options) => backup_cost::run(&options),
-        Task::BenchCapacity(options) => capacity::run(&options),
-        Task::BenchChange(options) => change::run(&options),
-        Task::BenchIsolation(options) => isolation::run(&options),
-        Task::BenchNodes(options) => nodes::run(&options),
-        Task::BenchReplicas(options) => replicas::run(&options),
-        Task::BenchRestore(options) => restore::run(&options),
-        Task::BenchSustained(options) => sustained::run(&options),
-        Task::BenchTakeover(options) => takeover::run(&options),
-        Task::Count(options) => count::run(&options),
-        Task::Scale(options) => scale::run(&options),
-        Task::TlsCost(options) => tls_cost::run(&options),
-    })
-}
-
-/// Adds the flag that `KUBERNETES_ALIAS` implies, which an alias in clap cannot do.
-fn expand_alias(mut arguments: Vec<OsString>) -> Vec<OsString> {
-    if arguments
-        .get(1)
-        .is_some_and(|task| task == KUBERNETES_ALIAS)
-    {
-        arguments.insert(2, "--kubernetes".into());
-    }
-    arguments
-}
-
-#[test]
-fn value_size_is_limited() {
-    for task in ["bench", "scale"] {
-        let parse = |bytes| Task::try_parse_from(["xtask", task, "--value-bytes", bytes]);
-        assert!(parse("4194304").is_ok() && parse("4194305").is_err());
-    }
-}
-
-#[test]
-fn documented_commands_are_valid() {
-    let page = std::fs::read_to_string(shell::root().join(document::PATH)).unwrap();
-    let lines: Vec<_> = page
-        .lines()
-        .filter_map(|line| line.strip_prefix("measure "))
-        .collect();
-    assert!(!lines.is_empty());
-    for line in lines {
-        let task = line.split('#').next().unwrap().trim();
-        Task::parse_line(&format!("{task} --server x --publish")).unwrap();
-    }
+    let words = std::env::args_os().skip(1).collect();
+    let invocation = cli::parse(benchmarks(), words).inspect_err(|error| {
+        if let Some(usage) = error.downcast_ref::<clap::Error>() {
+            usage.exit();
+        }
+    });
+    shell::exit_code(invocation.and_then(cli::Invocation::start))
 }

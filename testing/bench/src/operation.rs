@@ -3,15 +3,14 @@
 //! Invariant: an unexpected response is an error, so failures never count toward a result.
 
 use std::fmt;
+use std::sync::LazyLock;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use hstore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use hstore_proto::etcdserverpb::request_op::Request as AnyRequest;
 use hstore_proto::etcdserverpb::response_op::Response as AnyResponse;
 use hstore_proto::etcdserverpb::{
-    Compare, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse, RangeRequest,
-    RangeResponse, RequestOp, TxnRequest, TxnResponse,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse, RangeResponse,
+    TxnResponse,
 };
 use hstore_proto::hstore::v1::change_request::Function;
 use hstore_proto::hstore::v1::{ChangeRequest, ChangeResponse, FunctionCall, Increment};
@@ -19,13 +18,9 @@ use prost::Message as _;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 
+use crate::etcd::{self, KEEP_ALIVE, KeyRange, PUT, RANGE, TXN, guarded_put};
 use crate::list::{Listing, PAGE_KEYS};
 
-pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
-pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
-pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
-pub(super) const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
-pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const CHANGE: &str = "/hstore.v1.Functions/Change";
 
 /// The key that the increment operations share. It holds a decimal number.
@@ -34,7 +29,15 @@ pub(super) const COUNTER_KEY: &str = "counter";
 pub(super) const COUNTER_FUNCTION: &str = "counter";
 
 /// Size of the random pool that values are sliced from. Large enough to defeat compression.
-const POOL_BYTES: usize = 4 << 20;
+pub(super) const POOL_BYTES: usize = 4 << 20;
+
+pub(super) static POOL: LazyLock<Bytes> = LazyLock::new(|| {
+    let mut pool = vec![0; POOL_BYTES];
+    StdRng::seed_from_u64(POOL_BYTES as u64).fill_bytes(&mut pool);
+    pool.into()
+});
+
+pub(super) const KEY_BYTES: u64 = 16;
 
 /// The operation that a client repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,7 +88,7 @@ impl fmt::Display for Operation {
 }
 
 /// The keys and values of a run.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Dataset {
     /// The number of the first key, for loading, puts and gets.
     pub(super) first_key: u64,
@@ -95,30 +98,40 @@ pub(super) struct Dataset {
 }
 
 impl Dataset {
-    /// Returns a value sliced from `pool` at `offset`, which wraps around.
-    pub(super) fn value(self, pool: &Bytes, offset: u64) -> Bytes {
-        let offset = offset as usize % (pool.len() - self.value_bytes + 1);
-        pool.slice(offset..offset + self.value_bytes)
+    pub(super) const fn new(keys: u64, value_bytes: usize) -> Dataset {
+        Dataset {
+            first_key: 0,
+            keys,
+            value_bytes,
+        }
+    }
+
+    /// Returns the request that loads the key `number`.
+    pub(super) fn put(self, number: u64) -> PutRequest {
+        // Adjacent values do not overlap in the pool, so they do not compress.
+        let value = value(self.value_bytes, number * self.value_bytes as u64);
+        etcd::put(key(self.first_key + number), value)
+    }
+
+    pub(super) fn range(self) -> KeyRange {
+        (key(self.first_key), key(self.first_key + self.keys))
     }
 }
 
-/// Parses a value size, which cannot exceed the pool that values are sliced from.
-pub(super) fn parse_value_bytes(text: &str) -> Result<usize> {
-    let bytes = text.parse()?;
-    anyhow::ensure!(bytes <= POOL_BYTES, "the maximum is {POOL_BYTES}");
-    Ok(bytes)
-}
-
-/// Returns a 16-byte key. Keys sort in numeric order.
+/// Returns a key of `KEY_BYTES`. Keys sort in numeric order.
 pub(super) fn key(number: u64) -> Bytes {
     format!("{number:016}").into()
 }
 
-/// Returns the random bytes that values are sliced from.
-pub(super) fn pool() -> Bytes {
-    let mut pool = vec![0; POOL_BYTES];
-    StdRng::seed_from_u64(POOL_BYTES as u64).fill_bytes(&mut pool);
-    pool.into()
+/// Returns the range of all numbered keys.
+pub(super) fn all_keys() -> KeyRange {
+    (key(0), key(u64::MAX))
+}
+
+/// Returns a value sliced from the pool at `offset`, which wraps around.
+pub(super) fn value(bytes: usize, offset: u64) -> Bytes {
+    let offset = offset as usize % (POOL_BYTES - bytes + 1);
+    POOL.slice(offset..offset + bytes)
 }
 
 /// An encoded request and its gRPC method.
@@ -153,7 +166,6 @@ pub(super) struct Client {
     operation: Operation,
     dataset: Dataset,
     rng: StdRng,
-    pool: Bytes,
     /// The keys that only this client updates, each with the revision of its last write.
     pub(super) own_keys: Vec<(u64, i64)>,
     /// The IDs of the leases that only this client renews.
@@ -166,12 +178,11 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(number: u64, operation: Operation, dataset: Dataset, pool: Bytes) -> Client {
+    pub(super) fn new(number: u64, operation: Operation, dataset: Dataset) -> Client {
         Client {
             operation,
             dataset,
             rng: StdRng::seed_from_u64(dataset.keys + number),
-            pool,
             own_keys: Vec::new(),
             own_leases: Vec::new(),
             listing: None,
@@ -194,7 +205,7 @@ impl Client {
             }
             Operation::CompareAndSwap => self.compare_and_swap(),
             Operation::List(keys) => self.next_page(keys),
-            Operation::HotPut => self.put(0),
+            Operation::HotPut => unary(PUT, &self.put(0), Expected::Put),
             Operation::KeepAlive(_) => {
                 let id = self.own_leases[self.rng.random_range(0..self.own_leases.len())];
                 RpcRequest {
@@ -224,13 +235,9 @@ impl Client {
         self.listing = Some(Listing::new(key(first), key(keys), keys - first));
     }
 
-    fn put(&mut self, number: u64) -> RpcRequest {
-        let request = PutRequest {
-            key: key(number),
-            value: self.dataset.value(&self.pool, self.rng.random()),
-            ..PutRequest::default()
-        };
-        unary(PUT, &request, Expected::Put)
+    fn put(&mut self, number: u64) -> PutRequest {
+        let offset = self.rng.random();
+        etcd::put(key(number), value(self.dataset.value_bytes, offset))
     }
 
     /// Validates a response and returns whether it counts as a measured operation.
@@ -241,12 +248,9 @@ impl Client {
                 ensure!(header.is_some(), "a put response has no header");
             }
             Expected::Value => {
-                let (kvs, size) = (
-                    RangeResponse::decode(message)?.kvs,
-                    self.dataset.value_bytes,
-                );
+                let kvs = RangeResponse::decode(message)?.kvs;
                 ensure!(kvs.len() == 1, "expected one key, got {}", kvs.len());
-                let length = kvs[0].value.len();
+                let (length, size) = (kvs[0].value.len(), self.dataset.value_bytes);
                 ensure!(length == size, "expected {size} bytes, got {length}");
             }
             Expected::Page => {
@@ -275,11 +279,7 @@ impl Client {
     }
 
     fn swap_counter(&self) -> RpcRequest {
-        let put = PutRequest {
-            key: Bytes::from_static(COUNTER_KEY.as_bytes()),
-            value: (self.counter + 1).to_string().into(),
-            ..PutRequest::default()
-        };
+        let put = etcd::put(COUNTER_KEY, (self.counter + 1).to_string());
         let request = guarded_put(put, self.mod_revision);
         unary(TXN, &request, Expected::SwapAttempted)
     }
@@ -302,15 +302,13 @@ impl Client {
 
     fn put_random(&mut self) -> RpcRequest {
         let number = self.dataset.first_key + self.rng.random_range(0..self.dataset.keys);
-        self.put(number)
+        unary(PUT, &self.put(number), Expected::Put)
     }
 
     fn get(&mut self, serializable: bool) -> RpcRequest {
-        let request = RangeRequest {
-            key: key(self.dataset.first_key + self.rng.random_range(0..self.dataset.keys)),
-            serializable,
-            ..RangeRequest::default()
-        };
+        let number = self.dataset.first_key + self.rng.random_range(0..self.dataset.keys);
+        let mut request = etcd::get(key(number));
+        request.serializable = serializable;
         unary(RANGE, &request, Expected::Value)
     }
 
@@ -327,37 +325,8 @@ impl Client {
     fn compare_and_swap(&mut self) -> RpcRequest {
         let index = self.rng.random_range(0..self.own_keys.len());
         let (number, mod_revision) = self.own_keys[index];
-        let put = PutRequest {
-            key: key(number),
-            value: self.dataset.value(&self.pool, self.rng.random()),
-            ..PutRequest::default()
-        };
-        let request = guarded_put(put, mod_revision);
+        let request = guarded_put(self.put(number), mod_revision);
         unary(TXN, &request, Expected::Swapped(index))
-    }
-}
-
-/// Builds the transaction of a kube-apiserver update: `put` if the key was last written at
-/// `mod_revision`, and otherwise a read of the key.
-pub(super) fn guarded_put(put: PutRequest, mod_revision: i64) -> TxnRequest {
-    let key = put.key.clone();
-    let operation = |request| {
-        let request = Some(request);
-        vec![RequestOp { request }]
-    };
-    TxnRequest {
-        compare: vec![Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Mod.into(),
-            key: key.clone(),
-            target_union: Some(TargetUnion::ModRevision(mod_revision)),
-            ..Compare::default()
-        }],
-        success: operation(AnyRequest::RequestPut(put)),
-        failure: operation(AnyRequest::RequestRange(RangeRequest {
-            key,
-            ..RangeRequest::default()
-        })),
     }
 }
 
@@ -385,18 +354,13 @@ fn unary(path: &'static str, request: &impl prost::Message, expected: Expected) 
 
 #[cfg(test)]
 mod tests {
-    use hstore_proto::etcdserverpb::ResponseHeader;
+    use hstore_proto::etcdserverpb::compare::TargetUnion;
+    use hstore_proto::etcdserverpb::{ResponseHeader, TxnRequest};
 
     use super::*;
 
-    const DATASET: Dataset = Dataset {
-        first_key: 0,
-        keys: 1000,
-        value_bytes: 8,
-    };
-
     fn client(operation: Operation) -> Client {
-        Client::new(7, operation, DATASET, Bytes::from_static(&[1; 64]))
+        Client::new(7, operation, Dataset::new(1000, 8))
     }
 
     #[test]

@@ -2,23 +2,21 @@
 //! and reading revisions.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use hstore_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use hstore_proto::etcdserverpb::request_op::Request as AnyRequest;
 use hstore_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseLeasesRequest, LeaseLeasesResponse, PutRequest, RangeRequest, RangeResponse, RequestOp,
-    TxnRequest, TxnResponse,
+    LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
+    LeaseLeasesResponse, PutRequest, RangeRequest, RangeResponse, TxnResponse,
 };
 use prost::Message;
-use tokio::time::timeout;
 
-use crate::generator::{REQUEST_TIMEOUT, Servers};
-use crate::grpc::Event;
-use crate::operation::{Dataset, GRANT, KEEP_ALIVE, PUT, RANGE, TXN, key};
+use crate::etcd::{self, GRANT, KEEP_ALIVE, KeyRange, PUT, RANGE, TXN};
+use crate::generator::Servers;
+use crate::operation::{Dataset, key};
 
 const LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
 
@@ -26,8 +24,8 @@ const LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
 const TXN_KEYS_MAX: usize = 100;
 const TXN_BYTES: usize = 512 << 10;
 
-/// Lease TTL in seconds. No lease expires during a benchmark.
-const LEASE_TTL: i64 = 3600;
+/// No lease expires during a benchmark.
+const LEASE_TTL: Duration = Duration::from_hours(1);
 
 /// Small writes in flight per connection.
 pub(crate) const IN_FLIGHT: usize = 32;
@@ -41,26 +39,16 @@ const WARM_UP_KEYS: usize = 1000;
 impl Servers {
     /// Writes every key once, in transactions of many keys.
     pub(crate) async fn load(&self, dataset: Dataset) -> Result<()> {
-        let put = |number| self.put(dataset, number);
+        let put = |number| dataset.put(number);
         self.put_all(dataset.keys, dataset.value_bytes, put).await?;
         Ok(())
     }
 
     /// Writes every key once, each at its own revision.
     pub(crate) async fn fill(&self, dataset: Dataset) -> Result<()> {
-        let put = |number| self.put(dataset, number);
+        let put = |number| dataset.put(number);
         let _: Vec<()> = self.call_all(PUT, dataset.keys, IN_FLIGHT, put).await?;
         Ok(())
-    }
-
-    /// Returns the request that writes the key `number`.
-    pub(crate) fn put(&self, dataset: Dataset, number: u64) -> PutRequest {
-        PutRequest {
-            key: key(dataset.first_key + number),
-            // Adjacent values do not overlap in the pool, so they do not compress.
-            value: dataset.value(&self.pool, number * dataset.value_bytes as u64),
-            ..PutRequest::default()
-        }
     }
 
     /// Writes `put(0)` to `put(count - 1)` in transactions, and returns the revision of each put.
@@ -71,7 +59,10 @@ impl Servers {
         put: impl Fn(u64) -> PutRequest,
     ) -> Result<Vec<i64>> {
         let batch = keys_per_txn(value_bytes) as u64;
-        let txn = |index: u64| txn((index * batch..count.min((index + 1) * batch)).map(&put));
+        let txn = |index: u64| {
+            let numbers = index * batch..count.min((index + 1) * batch);
+            etcd::txn(None, numbers.map(&put))
+        };
         let responses: Vec<TxnResponse> = self.call_all(TXN, count.div_ceil(batch), 1, txn).await?;
         let mut revisions = Vec::new();
         for response in responses {
@@ -95,19 +86,14 @@ impl Servers {
     ///
     /// A request for the smallest value reads all values without sending them. `keys_only` would
     /// warm up only etcd, because hstore answers it from its index.
-    pub(crate) async fn read_all(&self, ranges: &[(Bytes, Bytes)]) -> Result<()> {
+    pub(crate) async fn read_all(&self, ranges: &[KeyRange]) -> Result<()> {
         let nodes = self.addresses.len();
         // Consecutive requests go to different nodes.
-        let request = |index| {
-            let (key, range_end) = ranges[index as usize / nodes].clone();
-            RangeRequest {
-                key,
-                range_end,
-                limit: 1,
-                sort_order: SortOrder::Ascend.into(),
-                sort_target: SortTarget::Value.into(),
-                ..RangeRequest::default()
-            }
+        let request = |index| RangeRequest {
+            limit: 1,
+            sort_order: SortOrder::Ascend.into(),
+            sort_target: SortTarget::Value.into(),
+            ..etcd::range(ranges[index as usize / nodes].clone())
         };
         let count = (ranges.len() * nodes) as u64;
         let _: Vec<()> = self.call_all(RANGE, count, 1, request).await?;
@@ -136,10 +122,7 @@ impl Servers {
         let existing: LeaseLeasesResponse = self.call(LEASES, LeaseLeasesRequest {}).await?;
         let existing = existing.leases.iter().take(count as usize);
         let mut ids: Vec<_> = existing.map(|lease| lease.id).collect();
-        let grant = |_| LeaseGrantRequest {
-            ttl: LEASE_TTL,
-            ..LeaseGrantRequest::default()
-        };
+        let grant = |_| etcd::grant(LEASE_TTL, 0);
         let missing = count - ids.len() as u64;
         let granted: Vec<LeaseGrantResponse> =
             self.call_all(GRANT, missing, IN_FLIGHT, grant).await?;
@@ -171,42 +154,23 @@ impl Servers {
         in_flight: usize,
         request: impl Fn(u64) -> Request,
     ) -> Result<Vec<Response>> {
-        let (connections, request) = (self.endpoints().count(), &request);
-        let worker = |(first, address): (u64, &String)| {
-            let address = address.clone();
-            async move {
-                let mut connection = self.connect(&address).await?;
-                let mut numbers = (first..count).step_by(connections);
-                let mut calls = BTreeMap::new();
-                let (mut events, mut responses) = (Vec::new(), Vec::new());
-                loop {
-                    for number in numbers.by_ref().take(in_flight - calls.len()) {
-                        let id = connection.call(path, &request(number).encode_to_vec(), true);
-                        calls.insert(id, number);
-                    }
-                    if calls.is_empty() {
-                        return Ok(responses);
-                    }
-                    connection.flush().await?;
-                    timeout(REQUEST_TIMEOUT, connection.receive(&mut events))
-                        .await
-                        .with_context(|| format!("{path} timed out"))??;
-                    for event in events.drain(..) {
-                        match event {
-                            Event::Message(id, message) => {
-                                let number = calls.remove(&id).context("unexpected response")?;
-                                // A copy lets the connection reuse its read buffer.
-                                responses.push((number, Response::decode(&message[..])?));
-                            }
-                            Event::Ended(id) => {
-                                ensure!(!calls.contains_key(&id), "{path} was rejected");
-                            }
-                        }
-                    }
-                }
-            }
+        let connections = self.endpoints().count();
+        let worker = async |first: u64, address: String| {
+            let numbers = (first..count).step_by(connections);
+            let requests = numbers.map(|number| (number, request(number).encode_to_vec()));
+            let (mut connection, mut responses) = (self.connect(&address).await?, Vec::new());
+            let collect = |number, _, message: Bytes| {
+                // A copy lets the connection reuse its read buffer.
+                responses.push((number, Response::decode(&message[..])?));
+                Ok(())
+            };
+            connection
+                .call_each(path, in_flight, requests, collect)
+                .await?;
+            anyhow::Ok(responses)
         };
-        let workers = try_join_all((0..count).zip(self.endpoints()).map(worker)).await?;
+        let workers = (0..count).zip(self.endpoints().cloned());
+        let workers = try_join_all(workers.map(|(first, address)| worker(first, address))).await?;
         let responses: BTreeMap<_, _> = workers.into_iter().flatten().collect();
         Ok(responses.into_values().collect())
     }
@@ -215,15 +179,4 @@ impl Servers {
 /// Returns the number of puts in a loading transaction.
 pub(crate) fn keys_per_txn(value_bytes: usize) -> usize {
     (TXN_BYTES / value_bytes.max(1)).clamp(1, TXN_KEYS_MAX)
-}
-
-/// Returns an unconditional transaction of `puts`.
-pub(crate) fn txn(puts: impl Iterator<Item = PutRequest>) -> TxnRequest {
-    let operation = |put| RequestOp {
-        request: Some(AnyRequest::RequestPut(put)),
-    };
-    TxnRequest {
-        success: puts.map(operation).collect(),
-        ..TxnRequest::default()
-    }
 }

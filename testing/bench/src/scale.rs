@@ -1,4 +1,4 @@
-//! `cargo xtask scale`: measures resource usage by key count, and write latency during other
+//! `cargo xtask bench scale`: measures resource usage by key count, and write latency during other
 //! activity: watch catch-up, backups, snapshots, joins, compaction, thousands of connections, full
 //! scans and a slow follower. On request, it also runs a node with more data than memory.
 //!
@@ -8,9 +8,8 @@
 //! - A failed activity is an error and produces no result.
 //! - A phase that runs alone sees the same keys and history as in a full run.
 
-pub(crate) mod activity;
+mod activity;
 pub(crate) mod bulk;
-pub(crate) mod cgroup;
 mod disk;
 mod follower;
 mod large;
@@ -18,24 +17,23 @@ mod objects;
 mod readers;
 mod restart;
 mod snapshot;
-mod table;
 
 use std::fmt;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum as _;
 use tokio::time::sleep;
 
-use self::activity::{ActivityResult, backup, catch_up_watch, compact, measure_during};
-use super::cluster::Cluster;
-use super::connections::{self, ConnectionSet};
-use super::document;
-use super::generator::{Load, Pace, Servers};
-use super::operation::{self, Dataset, Operation};
-use super::setup::{Setup, conditions};
-use super::system::System;
+use self::activity::{ActivityResult, QUANTILES, catch_up_watch, compact, measure_during};
+use crate::cluster::Cluster;
+use crate::connections::{self, ConnectionSet};
+use crate::generator::{Load, Pace, Servers};
+use crate::operation::{Dataset, Operation};
+use crate::runner::Runner;
+use crate::statistics::mib;
+use crate::system::System;
+use crate::{document, etcd, markdown};
 
 /// Number of clients that measure the CPU cost of reads.
 const READERS: usize = 64;
@@ -51,25 +49,22 @@ const SCAN_TIME_MAX: Duration = Duration::from_secs(15);
 /// watcher a backlog. Any further keys are bulk loaded first.
 const SINGLE_PUTS_MAX: u64 = 1_000_000;
 
-/// Options of `scale`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     /// Comma-separated key counts to measure; 10000000 takes a long time.
-    #[arg(long, value_delimiter = ',', default_values_t = [10_000, 100_000, 1_000_000])]
-    keys: Vec<u64>,
-    /// Value size, in bytes.
-    #[arg(long, default_value_t = 256, value_parser = operation::parse_value_bytes)]
-    value_bytes: usize,
+    #[arg(
+        long = "keys",
+        value_delimiter = ',',
+        default_value = "10000,100000,1000000"
+    )]
+    key_counts: Vec<u64>,
     /// Number of nodes.
     #[arg(long, default_value_t = 3)]
     nodes: usize,
     /// Writes per second while latency is measured.
     #[arg(long, default_value_t = 1000)]
     rate: u32,
-    /// Duration of each fixed-length phase, in seconds.
-    #[arg(long, default_value_t = 5.0)]
-    seconds: f64,
-    /// Run only this phase. Without --output, `cost` and `large` update docs/scale.md.
+    /// Run only this phase. Only `cost` and `large` update docs/scale.md.
     #[arg(long, value_enum)]
     phase: Option<Phase>,
     /// Write the keys of `--phase restart` in random order.
@@ -81,11 +76,6 @@ pub(crate) struct Options {
     /// Memory limit of `--phase large`, in MiB.
     #[arg(long, default_value_t = 1024)]
     memory_mib: u32,
-    /// Also write the tables to this file.
-    #[arg(long)]
-    output: Option<PathBuf>,
-    #[command(flatten)]
-    setup: Setup,
 }
 
 impl Options {
@@ -93,27 +83,10 @@ impl Options {
         self.phase.is_none_or(|only| only == phase)
     }
 
-    /// Returns the section of docs/scale.md that has this phase, and the command that repeats it.
-    fn section(&self) -> Option<(String, String)> {
-        let phase = self.phase?;
-        let flags = match phase {
-            Phase::Cost => {
-                let keys: Vec<_> = self.keys.iter().map(u64::to_string).collect();
-                format!(
-                    "--keys {} --value-bytes {} --nodes {}",
-                    keys.join(","),
-                    self.value_bytes,
-                    self.nodes
-                )
-            }
-            Phase::Large => format!(
-                "--data-gb {} --memory-mib {} --rate {}",
-                self.data_gb, self.memory_mib, self.rate
-            ),
-            _ => return None,
-        };
-        let task = format!("scale --phase {phase} {flags} --seconds {}", self.seconds);
-        Some((phase.to_string(), task))
+    /// Returns one second of the load whose latency is measured.
+    fn load(&self, operation: Operation, dataset: Dataset) -> Load {
+        let second = Duration::from_secs(1);
+        Load::new(operation, Pace::Open(self.rate), dataset, second)
     }
 }
 
@@ -196,84 +169,67 @@ struct Cost {
     restart: Duration,
 }
 
-/// Runs the measurements and prints the tables.
-pub(crate) fn run(options: &Options) -> Result<()> {
-    let (setup, systems) = (&options.setup, [System::Hstore]);
-    setup.run(&systems, async |binaries| {
-        let text = measure(options, binaries).await?;
-        println!("{text}");
-        if let Some(path) = &options.output {
-            std::fs::write(path, text)?;
-        } else if let Some((section, task)) = options.section().filter(|_| setup.is_own_build()) {
-            let text = conditions(&task, &systems, binaries).await? + "\n" + text.trim();
-            document::write_section(document::SCALE_PATH, &section, &text)?;
-        }
-        Ok(())
-    })
+pub(crate) fn configure(runner: &mut Runner, options: &Options) -> Result<()> {
+    ensure!(options.nodes > 0, "--nodes must be at least 1");
+    runner.section = match options.phase {
+        Some(Phase::Cost) => Some((document::SCALE_PATH, "cost")),
+        Some(Phase::Large) => Some((document::SCALE_PATH, "large")),
+        _ => None,
+    };
+    Ok(())
 }
 
-async fn measure(options: &Options, binaries: &Path) -> Result<String> {
+pub(crate) async fn measure(runner: &Runner, options: &Options) -> Result<String> {
     match options.phase {
-        Some(Phase::Restart) => return restart::measure(options, binaries).await,
-        Some(Phase::Large) => return large::measure(options, binaries).await,
+        Some(Phase::Restart) => return restart::measure(runner, options).await,
+        Some(Phase::Large) => return large::measure(runner, options).await,
         _ => {}
     }
     if options.includes(Phase::Connections) {
-        let connection = connection_bytes(options, binaries).await?;
+        let connection = connection_bytes(runner, options).await?;
         println!("memory per connection: {connection} bytes");
     }
     // Run the standalone phases first, because the others may take hours.
     let mut standalone = String::new();
     if options.includes(Phase::Readers) {
-        standalone += &readers::measure(options, binaries).await?;
+        standalone += &readers::measure(runner, options).await?;
     }
     if options.includes(Phase::SlowFollower) {
-        standalone += &follower::measure(options, binaries).await?;
+        standalone += &follower::measure(runner, options).await?;
     }
     if options.includes(Phase::Disk) {
-        standalone += &disk::measure(options.rate, binaries).await?;
+        standalone += &disk::measure(options.rate, &runner.binaries).await?;
     }
     if options.phase.is_some_and(Phase::is_standalone) {
         return Ok(standalone);
     }
     let mut rows = Vec::new();
-    for keys in &options.keys {
+    for &keys in &options.key_counts {
         println!("{keys} keys");
-        let row = measure_size(options, *keys, binaries).await;
+        let row = measure_size(runner, options, keys).await;
         rows.push(row.with_context(|| format!("{keys} keys"))?);
     }
-    Ok(table::render(options, &rows)? + &standalone)
+    Ok(render(runner, options, &rows) + &standalone)
 }
 
 /// Measures memory per connection. Uses an empty cluster, because reuse of previously freed memory
 /// would hide the growth.
-async fn connection_bytes(options: &Options, binaries: &Path) -> Result<u64> {
-    let cluster = Cluster::start_hstore(options.nodes, binaries).await?;
+async fn connection_bytes(runner: &Runner, options: &Options) -> Result<u64> {
+    let cluster = runner.start(System::Hstore, options.nodes).await?;
     let before = cluster.resident_bytes()?;
     let _clients = ConnectionSet::open(&cluster.addresses, CONNECTIONS).await?;
     let growth = cluster.resident_bytes()?.saturating_sub(before);
     Ok(growth * options.nodes as u64 / CONNECTIONS as u64)
 }
 
-async fn measure_size(options: &Options, keys: u64, binaries: &Path) -> Result<Row> {
-    let dataset = Dataset {
-        first_key: 0,
-        keys,
-        value_bytes: options.value_bytes,
-    };
-    let mut cluster = Cluster::start_hstore(options.nodes, binaries).await?;
+async fn measure_size(runner: &Runner, options: &Options, keys: u64) -> Result<Row> {
+    let (dataset, duration) = (
+        Dataset::new(keys, runner.dataset.value_bytes),
+        runner.duration,
+    );
+    let mut cluster = runner.start(System::Hstore, options.nodes).await?;
     let servers = cluster.servers();
-    let duration = Duration::from_secs_f64(options.seconds);
-    let load = |operation, pace, duration| Load {
-        operation,
-        pace,
-        dataset,
-        duration,
-    };
-    let subset = Dataset {
-        keys: keys.min(SINGLE_PUTS_MAX),
-        ..dataset
-    };
+    let subset = Dataset::new(keys.min(SINGLE_PUTS_MAX), dataset.value_bytes);
     let write_subset = || async {
         servers.fill(subset).await?;
         anyhow::Ok(subset.keys)
@@ -289,43 +245,41 @@ async fn measure_size(options: &Options, keys: u64, binaries: &Path) -> Result<R
     }
     cost.replace = cpu(&cluster, "replaced", write_subset()).await?;
     if options.includes(Phase::Cost) {
-        let gets = load(Operation::Get, Pace::Closed(READERS), duration);
+        let gets = Load::new(Operation::Get, Pace::Closed(READERS), dataset, duration);
         let reading = async { anyhow::Ok(servers.drive(gets).await?.operations) };
         cost.get = cpu(&cluster, "read", reading).await?;
     }
-    let mut runner = ActivityRunner {
+    let mut writer = Writer {
         options,
         servers: &servers,
-        writes: load(
-            Operation::Put,
-            Pace::Open(options.rate),
-            Duration::from_secs(1),
-        ),
+        writes: options.load(Operation::Put, dataset),
         activities: Vec::new(),
     };
     let idle = async {
         sleep(duration).await;
         anyhow::Ok(duration)
     };
-    runner.run(Phase::Nothing, idle).await?;
+    writer.during(Phase::Nothing, idle).await?;
     let address = servers.addresses[options.nodes - 1].clone();
     let catching_up = catch_up_watch(&address);
-    runner.run(Phase::WatcherBehind, catching_up).await?;
-    let saving = backup(&address, std::io::sink());
-    runner.run(Phase::Backup, saving).await?;
+    writer.during(Phase::WatcherBehind, catching_up).await?;
+    let saving = etcd::backup(&address, std::io::sink());
+    writer.during(Phase::Backup, saving).await?;
     if options.includes(Phase::Snapshot) {
-        let snapshots = snapshot::measure(&servers, runner.writes).await;
-        runner.activities.push(snapshots.context("snapshot")?);
+        let snapshots = snapshot::measure(&cluster, writer.writes).await;
+        writer.activities.push(snapshots.context("snapshot")?);
     }
     let reading = connections::scan_all(&address, SCANNERS, SCAN_TIME_MAX);
-    runner.run(Phase::ReadersOfAll, reading).await?;
-    runner.run(Phase::Join, cluster.join()).await?;
-    runner.run(Phase::Compaction, compact(&address)).await?;
+    writer.during(Phase::ReadersOfAll, reading).await?;
+    writer.during(Phase::Join, cluster.join()).await?;
+    writer.during(Phase::Compaction, compact(&address)).await?;
     if options.includes(Phase::Connections) {
         let mut clients = ConnectionSet::open(&servers.addresses, CONNECTIONS).await?;
-        runner.run(Phase::Connections, clients.read_each()).await?;
+        writer
+            .during(Phase::Connections, clients.read_each())
+            .await?;
     }
-    let activities = runner.activities;
+    let activities = writer.activities;
     if options.includes(Phase::Cost) {
         cost.peak_bytes = cluster.peak_bytes()?;
         cost.restart = cluster.restart().await?;
@@ -351,16 +305,16 @@ async fn cpu(
 }
 
 /// Runs activities under a write load and collects the results.
-struct ActivityRunner<'a> {
+struct Writer<'a> {
     options: &'a Options,
     servers: &'a Servers,
     writes: Load,
     activities: Vec<ActivityResult>,
 }
 
-impl ActivityRunner<'_> {
+impl Writer<'_> {
     /// Measures `activity` if its phase is selected.
-    async fn run(
+    async fn during(
         &mut self,
         phase: Phase,
         activity: impl Future<Output = Result<Duration>>,
@@ -372,5 +326,98 @@ impl ActivityRunner<'_> {
             self.activities.push(result);
         }
         Ok(())
+    }
+}
+
+/// Renders the tables for all key counts. Phases that were not selected are omitted.
+fn render(runner: &Runner, options: &Options, rows: &[Row]) -> String {
+    let (mut costs, mut latencies) = (Vec::new(), Vec::new());
+    for Row {
+        keys,
+        cost,
+        activities,
+    } in rows
+    {
+        costs.push(format!(
+            "{keys} | {:.2} | {:.2} | {:.2} | {:.0} | {:.0} | {:.0} | {:.2}",
+            cost.insert,
+            cost.replace,
+            cost.get,
+            mib(cost.full_bytes),
+            cost.full_bytes.saturating_sub(cost.empty_bytes) as f64 / *keys as f64,
+            mib(cost.peak_bytes),
+            cost.restart.as_secs_f64()
+        ));
+        let row = |it: &ActivityResult| format!("{keys} | {} | {it}", it.phase);
+        latencies.extend(activities.iter().map(row));
+    }
+    let mut parts = Vec::new();
+    if options.includes(Phase::Cost) {
+        parts.push(format!(
+            "{} nodes, {}-byte values; CPU seconds of all nodes per 100,000 operations; memory of \
+             the largest node\n",
+            options.nodes, runner.dataset.value_bytes
+        ));
+        let labels =
+            "keys | CPU-s insert | replace | get | RSS MiB | bytes/key | peak MiB | restart s";
+        parts.push(markdown::table(labels, costs));
+    }
+    if !latencies.is_empty() {
+        parts.push(format!(
+            "{} puts per second; latency from the scheduled time, in milliseconds; {SCANNERS} \
+             concurrent scans, {CONNECTIONS} connections\n",
+            options.rate
+        ));
+        let labels = format!("keys | activity | duration s | {QUANTILES}");
+        parts.push(markdown::table(&labels, latencies));
+    }
+    parts.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::FromArgMatches as _;
+
+    use super::*;
+
+    fn render_sample(line: &str) -> String {
+        let mut latency = crate::statistics::histogram();
+        latency.record(1500).unwrap();
+        let row = Row {
+            keys: 1000,
+            cost: Cost {
+                insert: 1.0,
+                replace: 2.0,
+                get: 3.0,
+                empty_bytes: 1 << 20,
+                full_bytes: 2 << 20,
+                peak_bytes: 3 << 20,
+                restart: Duration::from_millis(1500),
+            },
+            activities: vec![ActivityResult {
+                phase: Phase::WatcherBehind,
+                duration: Duration::from_secs(2),
+                latency,
+            }],
+        };
+        let invocation = crate::cli::tests::parse_line(line).unwrap();
+        let options = Options::from_arg_matches(&invocation.matches).unwrap();
+        render(&invocation.runner, &options, &[row])
+    }
+
+    #[test]
+    fn renders_a_row_per_key_count_and_activity() {
+        let text = render_sample("scale");
+        let line = "| 1000 | 1.00 | 2.00 | 3.00 | 2 | 1049 | 3 | 1.50 |";
+        assert!(text.contains(line), "{text}");
+        let line = "| 1000 | watcher behind | 2.0 | 1.50 | 1.50 | 1.50 | 1.50 |";
+        assert!(text.contains(line), "{text}");
+    }
+
+    #[test]
+    fn single_phase_omits_other_tables() {
+        let text = render_sample("scale --phase watcher-behind");
+        assert!(!text.contains("CPU"), "{text}");
+        assert!(text.contains("| watcher behind |"), "{text}");
     }
 }

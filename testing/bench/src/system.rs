@@ -1,16 +1,9 @@
 //! The benchmarked systems.
 
-use std::fmt::Write as _;
+use std::fmt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result};
-use hstore_harness::shell;
-use tokio::time::timeout;
-
-use super::custom::CustomServer;
-use super::generator::REQUEST_TIMEOUT;
-use super::layout::Layout;
+use anyhow::{Context, Result, ensure};
 
 /// A system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,14 +20,20 @@ impl System {
     /// The built-in systems, in measurement order.
     pub(super) const ALL: [System; 2] = [System::Etcd, System::Hstore];
 
-    /// Only etcd and hstore run with delayed links.
-    pub(super) fn supports(self, layout: Layout) -> bool {
-        self.is_required() || !layout.is_delayed
-    }
-
     /// Returns whether a failure of this system fails the benchmark.
     pub(super) fn is_required(self) -> bool {
         matches!(self, System::Etcd | System::Hstore)
+    }
+
+    /// Prints and ignores the error of an optional system. Errors of required systems are returned.
+    pub(super) fn tolerate<T>(self, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Err(error) if !self.is_required() => {
+                println!("not measured: {error:#}");
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
     }
 
     pub(super) fn name(self) -> &'static str {
@@ -52,77 +51,64 @@ impl System {
             System::Custom(server) => server.path.clone(),
         }
     }
+}
 
-    /// Returns the system's name and the version that its binary reports, and hstore's Cargo profile.
-    pub(super) async fn version(self, binaries: &Path) -> Result<String> {
-        let program = self.program(binaries);
-        let path = program.display();
-        let mut command = tokio::process::Command::new(&program);
-        command.arg("--version").stdin(Stdio::null());
-        let output = timeout(REQUEST_TIMEOUT, command.kill_on_drop(true).output())
-            .await
-            .with_context(|| format!("`{path} --version` timed out"))?
-            .with_context(|| format!("cannot start {path}"))?;
-        let text = String::from_utf8_lossy(&output.stdout);
-        let number = version_number(&text);
-        let mut version = format!("{} {number}", self.name());
-        if self == System::Hstore {
-            let profile = cargo_profile(&program).unwrap_or_else(|| "unknown".to_owned());
-            let linkage = if is_static(&program) { ", static" } else { "" };
-            write!(version, " (Cargo profile: {profile}{linkage})")?;
-        }
-        Ok(version)
+impl fmt::Display for System {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
     }
 }
 
-/// Returns the first line of `--version` from its first number on, which includes hstore's commit.
-fn version_number(output: &str) -> String {
-    let words = output.lines().next().unwrap_or_default().split(' ');
-    let words = words.map(|word| word.strip_prefix('v').unwrap_or(word));
-    let rest = words.skip_while(|word| !word.starts_with(|first: char| first.is_ascii_digit()));
-    rest.collect::<Vec<_>>().join(" ")
+/// A server that implements the etcd API and accepts etcd's flags.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CustomServer {
+    pub(super) name: String,
+    pub(super) path: PathBuf,
 }
 
-/// Returns the profile of a binary that is still in Cargo's output directory.
-fn cargo_profile(program: &Path) -> Option<String> {
-    let program = program.canonicalize().ok()?;
-    let dir = program.parent().filter(|dir| dir.join("deps").is_dir())?;
-    let name = dir.file_name()?.to_str()?;
-    Some(if name == "debug" { "dev" } else { name }.to_owned())
-}
-
-/// Returns whether `program` is known to be linked statically, as in the released packages.
-fn is_static(program: &Path) -> bool {
-    let section = shell::read(Command::new("readelf").arg("--dynamic").arg(program));
-    section.is_ok_and(|section| !section.contains("(NEEDED)"))
+impl CustomServer {
+    /// Parses `NAME=PATH`. The value is leaked so that result keys can refer to it and stay `Copy`.
+    pub(super) fn parse(text: &str) -> Result<&'static CustomServer> {
+        let (name, path) = text
+            .split_once('=')
+            .filter(|(name, path)| !name.is_empty() && !path.is_empty())
+            .context("expected NAME=PATH, such as `rusd=target/release/rusd`")?;
+        ensure!(
+            System::ALL.iter().all(|system| system.name() != name),
+            "{name} is a built-in system; choose another name"
+        );
+        // A bare file name would be looked up in `PATH`.
+        let path = std::path::absolute(path)?;
+        ensure!(
+            path.is_file(),
+            "{} is not a file; pass the path of the server binary",
+            path.display()
+        );
+        let name = name.to_owned();
+        let server: &'static CustomServer = Box::leak(Box::new(CustomServer { name, path }));
+        Ok(server)
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
 
     #[test]
-    fn version_has_the_number_and_the_commit() {
-        for (output, expected) in [
-            ("etcd Version: 3.5.30\nGit SHA: 1\n", "3.5.30"),
-            ("hstore-server 0.2.0 (1a2b3c4d)\n", "0.2.0 (1a2b3c4d)"),
-            ("other v1.2\n", "1.2"),
-        ] {
-            assert_eq!(version_number(output), expected);
+    fn requires_name_and_existing_file() {
+        // Tests run in the crate directory.
+        let server = CustomServer::parse("rusd=Cargo.toml").unwrap();
+        assert_eq!(server.name, "rusd");
+        assert!(server.path.is_absolute());
+        for invalid in ["", "rusd", "=Cargo.toml", "rusd=", "rusd=src", "rusd=none"] {
+            CustomServer::parse(invalid).unwrap_err();
         }
     }
 
     #[test]
-    fn profile_is_known_only_in_cargo_output_directory() {
-        let target = tempfile::tempdir().unwrap();
-        let path = |name| target.path().join(name);
-        fs::create_dir_all(path("dist/deps")).unwrap();
-        fs::write(path("dist/server"), "").unwrap();
-        fs::write(path("copy"), "").unwrap();
-        std::os::unix::fs::symlink(path("dist/server"), path("link")).unwrap();
-        assert_eq!(cargo_profile(&path("link")).as_deref(), Some("dist"));
-        assert_eq!(cargo_profile(&path("copy")), None);
+    fn rejects_built_in_names() {
+        for name in ["etcd", "hstore"] {
+            CustomServer::parse(&format!("{name}=Cargo.toml")).unwrap_err();
+        }
     }
 }

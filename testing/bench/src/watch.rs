@@ -1,24 +1,24 @@
-//! Watch load: counts the events delivered to many watchers while clients write.
+//! Watchers that count their events, and the load in which clients write to the watched keys.
 //!
-//! Invariant: the phase fails unless exactly the expected number of events is delivered.
+//! Invariant: a measurement fails unless exactly the expected number of events is delivered.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use hstore_proto::etcdserverpb::watch_request::RequestUnion;
-use hstore_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use hstore_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use hstore_proto::mvccpb::event::EventType;
 use prost::Message as _;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::generator::{Load, LoadResult, Pace, REQUEST_TIMEOUT, Servers};
-use super::grpc::{Connection, Event};
-use super::operation::{Dataset, Operation, key};
-
-pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+use crate::etcd::{self, WATCH, in_time};
+use crate::generator::{Load, LoadResult, Pace, Servers};
+use crate::grpc::{Connection, Event};
+use crate::operation::{Dataset, Operation, all_keys, key};
 
 /// How the watches of a connection are spread over streams.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,12 @@ pub(super) enum Streams {
     Shared,
     /// Each watch has its own, and covers all keys. Few writers give events few chances to share a response.
     PerWatch,
+    /// Like `Shared`, but creates only `CREATES_IN_FLIGHT` watches at a time. Watch N + 1 must
+    /// follow key N, and each event is checked for that.
+    Numbered,
 }
+
+const CREATES_IN_FLIGHT: usize = 16;
 
 /// With at least this many watchers, each watches one key. With fewer, each watches all keys.
 const PER_KEY_THRESHOLD: u64 = 1000;
@@ -47,22 +52,16 @@ pub(super) async fn drive(
     sleep(SETTLE_TIME).await;
     let per_key = streams == Streams::Shared && watchers >= PER_KEY_THRESHOLD;
     let endpoints: Vec<_> = servers.endpoints().collect();
-    let request = |number| request(number, per_key, 0);
+    let request = |number| request(number, per_key);
     let mut open = Watchers::open(servers, &endpoints, watchers, streams, request).await?;
     let start = Instant::now();
-    let load = Load {
-        operation: Operation::Put,
-        pace: Pace::Closed(if streams == Streams::Shared { 16 } else { 4 }),
-        dataset: Dataset {
-            // In per-key mode, every written key has exactly one watcher.
-            keys: if per_key { watchers } else { dataset.keys },
-            ..dataset
-        },
-        duration,
-    };
+    let pace = Pace::Closed(if streams == Streams::Shared { 16 } else { 4 });
+    // In per-key mode, every written key has exactly one watcher.
+    let keys = if per_key { watchers } else { dataset.keys };
+    let load = Load::new(Operation::Put, pace, Dataset { keys, ..dataset }, duration);
     let written = servers.drive(load).await?;
     let expected = written.operations * if per_key { 1 } else { watchers };
-    open.wait_for(expected).await?;
+    open.wait_for_puts(expected).await?;
     Ok(LoadResult {
         seconds: start.elapsed().as_secs_f64(),
         operations: expected,
@@ -70,149 +69,143 @@ pub(super) async fn drive(
     })
 }
 
+/// The responses that a set of watchers has received.
+#[derive(Default)]
+pub(super) struct Counts {
+    pub(super) created: AtomicU64,
+    pub(super) puts: AtomicU64,
+    pub(super) deletes: AtomicU64,
+}
+
 /// Open watches, whose events are counted until they are dropped.
+#[derive(Default)]
 pub(super) struct Watchers {
-    tasks: JoinSet<Result<()>>,
-    delivered: Arc<AtomicU64>,
+    pub(super) tasks: JoinSet<Result<()>>,
+    pub(super) counts: Arc<Counts>,
 }
 
 impl Watchers {
-    /// Spreads `request(0)` to `request(count - 1)` over one connection to each of `endpoints`.
+    /// Spreads `request(0)` to `request(count - 1)` over one connection to each of `endpoints`, and
+    /// waits until all are created.
     pub(super) async fn open(
         servers: &Servers,
         endpoints: &[&String],
         count: u64,
         streams: Streams,
-        request: impl Fn(u64) -> WatchRequest,
+        request: impl Fn(u64) -> WatchCreateRequest,
     ) -> Result<Watchers> {
-        let (mut tasks, delivered) = (JoinSet::new(), Arc::default());
+        let (mut watchers, mut created) = (Watchers::default(), 0);
+        let counts = Arc::clone(&watchers.counts);
         for (first, address) in (0..).zip(endpoints) {
             let numbers = (first..count).step_by(endpoints.len());
-            let requests = numbers.map(&request).collect();
+            let watches: Vec<_> = numbers.map(&request).collect();
+            created += watches.len() as u64;
             let connection = servers.connect(address).await?;
-            let watcher =
-                WatchStream::open(connection, requests, streams, Arc::clone(&delivered)).await?;
-            tasks.spawn(watcher.run());
+            watchers.spawn(connection, watches.into_iter(), streams);
+            let creating = watchers.wait_for(&counts.created, created, POLL_INTERVAL);
+            in_time(creating).await.context("cannot create a watch")?;
         }
-        Ok(Watchers { tasks, delivered })
+        Ok(watchers)
     }
 
-    /// Waits until exactly `expected` events have arrived.
-    pub(super) async fn wait_for(&mut self, expected: u64) -> Result<()> {
-        let Watchers { tasks, delivered } = self;
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
-        while delivered.load(Ordering::Relaxed) < expected {
-            if let Some(result) = tasks.try_join_next() {
-                result??;
-                bail!("a watch stream ended");
+    /// Starts to create `watches` on `connection`.
+    pub(super) fn spawn(
+        &mut self,
+        connection: Connection,
+        watches: impl Iterator<Item = WatchCreateRequest> + Send + 'static,
+        streams: Streams,
+    ) {
+        let counts = Arc::clone(&self.counts);
+        let receiving = receive(connection, watches, streams, counts, u64::MAX);
+        self.tasks.spawn(receiving);
+    }
+
+    /// Waits until one of the [`Counts`] is exactly `expected`.
+    pub(super) async fn wait_for(
+        &mut self,
+        count: &AtomicU64,
+        expected: u64,
+        interval: Duration,
+    ) -> Result<()> {
+        while count.load(Relaxed) < expected {
+            if let Some(ended) = self.tasks.try_join_next() {
+                ended??;
             }
-            let count = delivered.load(Ordering::Relaxed);
-            ensure!(
-                Instant::now() < deadline,
-                "received only {count} of {expected} events"
-            );
-            sleep(POLL_INTERVAL).await;
+            sleep(interval).await;
         }
-        let count = delivered.load(Ordering::Relaxed);
-        ensure!(count == expected, "expected {expected} events, got {count}");
+        let count = count.load(Relaxed);
+        ensure!(count == expected, "expected {expected}, received {count}");
         Ok(())
+    }
+
+    /// Waits until exactly `expected` events have arrived, all of them puts.
+    pub(super) async fn wait_for_puts(&mut self, expected: u64) -> Result<()> {
+        let counts = Arc::clone(&self.counts);
+        let result = in_time(self.wait_for(&counts.puts, expected, POLL_INTERVAL)).await;
+        ensure!(counts.deletes.load(Relaxed) == 0, "a key was deleted");
+        result.with_context(|| format!("received {:?} of {expected} events", counts.puts))
     }
 }
 
 /// Watches all keys from the first revision until `events` have arrived, and returns their number.
 pub(super) async fn replay(address: &str, events: u64) -> Result<u64> {
     let connection = Connection::open(address).await?;
-    let mut watcher = WatchStream::open(
-        connection,
-        vec![request(0, false, 1)],
-        Streams::Shared,
-        Arc::default(),
-    )
-    .await?;
-    while watcher.delivered.load(Ordering::Relaxed) < events {
-        watcher.receive(None).await?;
-    }
+    let watches = std::iter::once(etcd::watch(all_keys(), 1));
+    receive(connection, watches, Streams::Shared, Arc::default(), events).await?;
     Ok(events)
 }
 
 /// Returns a watch of the key `number` if `per_key`, and otherwise of all keys.
-pub(super) fn request(number: u64, per_key: bool, start_revision: i64) -> WatchRequest {
-    let create = WatchCreateRequest {
-        key: if per_key { key(number) } else { key(0) },
-        range_end: if per_key { Bytes::new() } else { key(u64::MAX) },
-        start_revision,
-        ..WatchCreateRequest::default()
+pub(super) fn request(number: u64, per_key: bool) -> WatchCreateRequest {
+    let one_key = per_key.then(|| (key(number), Bytes::new()));
+    etcd::watch(one_key.unwrap_or_else(all_keys), 0)
+}
+
+/// Creates `watches`, and counts their responses until there are `puts_max` puts.
+async fn receive(
+    mut connection: Connection,
+    mut watches: impl Iterator<Item = WatchCreateRequest>,
+    streams: Streams,
+    counts: Arc<Counts>,
+    puts_max: u64,
+) -> Result<()> {
+    let mut stream = None;
+    let mut credit = match streams {
+        Streams::Numbered => CREATES_IN_FLIGHT,
+        Streams::Shared | Streams::PerWatch => usize::MAX,
     };
-    WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    }
-}
-
-struct WatchStream {
-    connection: Connection,
-    delivered: Arc<AtomicU64>,
-}
-
-impl WatchStream {
-    /// Opens the stream and waits until all its watches are created.
-    async fn open(
-        mut connection: Connection,
-        requests: Vec<WatchRequest>,
-        streams: Streams,
-        delivered: Arc<AtomicU64>,
-    ) -> Result<WatchStream> {
-        let mut requests = requests.into_iter();
-        let first = requests.next().context("the stream has no watches")?;
-        let stream = connection.call(WATCH, &first.encode_to_vec(), false);
-        let mut watcher = WatchStream {
-            connection,
-            delivered,
-        };
-        let mut pending = 1;
-        for request in requests {
-            let message = request.encode_to_vec();
-            if streams == Streams::Shared {
-                watcher.connection.send(stream, &message, false);
-            } else {
-                watcher.connection.call(WATCH, &message, false);
+    while counts.puts.load(Relaxed) < puts_max {
+        for watch in watches.by_ref().take(std::mem::take(&mut credit)) {
+            let message = etcd::create_watch(watch).encode_to_vec();
+            match stream {
+                Some(id) if streams != Streams::PerWatch => connection.send(id, &message, false),
+                _ => stream = Some(connection.call(WATCH, &message, false)),
             }
-            pending += 1;
         }
-        while pending > 0 {
-            pending -= watcher.receive(Some(REQUEST_TIMEOUT)).await?;
-        }
-        Ok(watcher)
-    }
-
-    /// Counts events until the future is dropped.
-    async fn run(mut self) -> Result<()> {
-        loop {
-            self.receive(None).await?;
-        }
-    }
-
-    /// Processes the next responses and returns the number of newly created watches.
-    async fn receive(&mut self, deadline: Option<Duration>) -> Result<usize> {
-        self.connection.flush().await?;
-        let mut events = Vec::new();
-        let receiving = self.connection.receive(&mut events);
-        match deadline {
-            Some(deadline) => timeout(deadline, receiving)
-                .await
-                .context("timed out creating a watch")??,
-            None => receiving.await?,
-        }
-        let mut created = 0;
-        for event in events {
+        for event in connection.exchange().await? {
             let Event::Message(_, message) = event else {
                 bail!("the server closed a watch stream");
             };
             let response = WatchResponse::decode(message)?;
-            ensure!(!response.canceled, "a watch was canceled");
-            created += usize::from(response.created);
-            let count = response.events.len() as u64;
-            self.delivered.fetch_add(count, Ordering::Relaxed);
+            let (reason, events) = (&response.cancel_reason, &response.events);
+            ensure!(!response.canceled, "a watch was canceled: {reason}");
+            if response.created {
+                credit += 1;
+                counts.created.fetch_add(1, Relaxed);
+            }
+            if streams == Streams::Numbered {
+                let watched = key((response.watch_id - 1).cast_unsigned());
+                let mut keys = events.iter().map(|it| it.kv.as_ref().map(|pair| &pair.key));
+                let is_watched = keys.all(|key| key == Some(&watched));
+                ensure!(is_watched, "a watch received another key");
+            }
+            let puts = events.iter().filter(|it| it.r#type() == EventType::Put);
+            let puts = puts.count() as u64;
+            counts.puts.fetch_add(puts, Relaxed);
+            counts
+                .deletes
+                .fetch_add(events.len() as u64 - puts, Relaxed);
         }
-        Ok(created)
     }
+    Ok(())
 }

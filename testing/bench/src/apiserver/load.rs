@@ -23,31 +23,31 @@ use hyper::client::conn::http2::SendRequest;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use super::history::{History, List};
 use super::objects::{self, NAMESPACES, NODES, Resource, Write};
 use super::wire;
+use crate::etcd::{REQUEST_TIMEOUT, in_time};
+use crate::list::PAGE_KEYS;
+use crate::statistics::histogram;
 
 pub(super) const INITIAL_PODS: u64 = 8 * NODES;
 pub(super) const INITIAL_EVENTS: u64 = INITIAL_PODS;
-/// The page size of kubectl and of informers.
-pub(super) const PAGE_OBJECTS: usize = 500;
 
 /// The requests per second of each kind. A kubelet renews its lease every 10 s.
-pub(super) const RATES: [(Kind, u64); 6] = [
-    (Kind::RenewLease, NODES / 10),
-    (Kind::CreatePod, 10),
-    (Kind::PatchPod, 30),
-    (Kind::CreateEvent, 30),
-    (Kind::ListEvents, 2),
-    (Kind::ListPods, 1),
+pub(super) const RATES: [(Kind, u64, &str); 6] = [
+    (Kind::RenewLease, NODES / 10, "lease renewals"),
+    (Kind::CreatePod, 10, "pod creations"),
+    (Kind::PatchPod, 30, "pod status patches"),
+    (Kind::CreateEvent, 30, "event creations"),
+    (Kind::ListEvents, 2, "lists of a namespace's events"),
+    (Kind::ListPods, 1, "list of a namespace's pods"),
 ];
 
 /// A prime, so that patches visit every pod, in an order unrelated to that of their creation.
 const POD_STRIDE: u64 = 3571;
 const LOADING_CLIENTS: usize = 32;
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
@@ -59,19 +59,6 @@ pub(super) enum Kind {
     ListEvents,
     /// The API server asks the store for its revision, and then reads from the watch cache.
     ListPods,
-}
-
-impl Kind {
-    pub(super) fn description(self) -> &'static str {
-        match self {
-            Kind::RenewLease => "lease renewals",
-            Kind::CreatePod => "pod creations",
-            Kind::PatchPod => "pod status patches",
-            Kind::CreateEvent => "event creations",
-            Kind::ListEvents => "lists of a namespace's events",
-            Kind::ListPods => "list of a namespace's pods",
-        }
-    }
 }
 
 /// Latencies in microseconds. A list counts once, with all of its pages.
@@ -125,7 +112,9 @@ impl<'a> Load<'a> {
             let latencies = self.follow(schedule(seconds)).await?;
             for resource in Resource::ALL {
                 let check = || async { self.history(resource).check_watch() };
-                eventually(TIMEOUT, check).await.context(resource.path())?;
+                eventually(REQUEST_TIMEOUT, check)
+                    .await
+                    .context(resource.path())?;
             }
             Ok(latencies)
         };
@@ -142,8 +131,8 @@ impl<'a> Load<'a> {
     async fn follow(&self, schedule: Vec<(Duration, Kind, u64)>) -> Result<Latencies> {
         let start = Instant::now();
         let latencies = RefCell::new(Latencies {
-            writes: Histogram::new(3)?,
-            lists: Histogram::new(3)?,
+            writes: histogram(),
+            lists: histogram(),
         });
         let recorded = &latencies;
         stream::iter(schedule)
@@ -188,7 +177,7 @@ impl<'a> Load<'a> {
             let response = self.send(write.method, &write.path, body).await?;
             wire::object(&http::read(response).await?)
         };
-        let object = timeout(TIMEOUT, request).await?.context(write.path)?;
+        let object = in_time(request).await.context(write.path)?;
         ensure!(
             object.name == write.name,
             "a write of {} returned {object:?}",
@@ -200,7 +189,7 @@ impl<'a> Load<'a> {
     /// Lists the objects of one namespace in pages.
     async fn list(&self, resource: Resource, plural: &str, sequence: u64) -> Result<()> {
         let namespace = objects::namespace(sequence);
-        let first = format!("/api/v1/namespaces/{namespace}/{plural}?limit={PAGE_OBJECTS}");
+        let first = format!("/api/v1/namespaces/{namespace}/{plural}?limit={PAGE_KEYS}");
         let version_min = self.history(resource).newest_version();
         let mut page = self.page(&first).await?;
         let mut list = List {
@@ -223,14 +212,14 @@ impl<'a> Load<'a> {
             let response = self.send(Method::GET, path, String::new()).await?;
             wire::page(&http::read(response).await?)
         };
-        timeout(TIMEOUT, request).await?.context(path.to_owned())
+        in_time(request).await.context(path.to_owned())
     }
 
     async fn start_watch(&self, resource: Resource) -> Result<Incoming> {
         let version = self.history(resource).newest_version();
         self.history(resource).watched_from = version;
         let path = format!("{}?watch=true&resourceVersion={version}", resource.path());
-        timeout(TIMEOUT, self.send(Method::GET, &path, String::new())).await?
+        in_time(self.send(Method::GET, &path, String::new())).await
     }
 
     /// Records the events of a watch. Returns only on failure.
@@ -267,7 +256,7 @@ impl<'a> Load<'a> {
 fn schedule(seconds: u64) -> Vec<(Duration, Kind, u64)> {
     let mut rng = StdRng::seed_from_u64(0);
     let mut schedule = Vec::new();
-    for (kind, rate) in RATES {
+    for (kind, rate, _) in RATES {
         for sequence in 0..rate * seconds {
             let offset_ms = (sequence * 1000 + rng.random_range(0..1000)) / rate;
             schedule.push((Duration::from_millis(offset_ms), kind, sequence));

@@ -1,4 +1,4 @@
-//! `cargo xtask bench-apiserver`: measures etcd and hstore as the store of a real kube-apiserver.
+//! `cargo xtask bench apiserver`: measures etcd and hstore as the store of a real kube-apiserver.
 //!
 //! Invariants:
 //! - Both stores run with their default settings, and get the same requests at the same times.
@@ -8,10 +8,8 @@
 mod history;
 mod load;
 mod objects;
-pub(crate) mod report;
 mod wire;
 
-use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -20,170 +18,121 @@ use hstore_harness::apiserver::{ApiServer, Client};
 use hstore_harness::{http, process, shell, tools};
 use hyper::Method;
 
-use self::load::Load;
-use self::objects::Resource;
+use self::load::{INITIAL_EVENTS, INITIAL_PODS, Load, RATES};
+use self::objects::{NAMESPACES, NODES, Resource};
+use crate::chart::{CPU_ROW, LATENCY_ROW, MEMORY_ROW};
 use crate::cluster::Cluster;
-use crate::layout::Layout;
-use crate::setup::Comparison;
-use crate::system::System;
+use crate::list::PAGE_KEYS;
+use crate::rounds::{Figure, Rounds, figure};
+use crate::runner::Runner;
+use crate::statistics::{mib, millis, sample_during};
 
-const NODES: usize = 3;
+const STORE_NODES: usize = 3;
 const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
-const MIB: f64 = 1024.0 * 1024.0;
+const LABELS: &str = "median over the rounds | etcd | hstore | ratio";
 
-/// Options of `bench-apiserver`.
-#[derive(clap::Args)]
-pub(crate) struct Options {
-    /// Number of rounds to take the median of.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
-    rounds: u32,
-    /// Duration of the load in each run, in seconds.
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=1200))]
-    seconds: u64,
-    #[command(flatten)]
-    comparison: Comparison,
-}
-
-/// The result of one run.
-struct Sample {
-    system: System,
-    store_cores: f64,
-    apiserver_cores: f64,
-    memory: Memory,
-    write_p50_ms: f64,
-    write_p99_ms: f64,
-    list_p50_ms: f64,
-    list_max_ms: f64,
-    /// The requests per second that the API server sent to the store, and the lists among them.
-    store_requests: f64,
-    store_lists: f64,
-    /// The mean size of the objects of each resource.
-    object_bytes: [usize; 3],
-}
-
-/// The highest values of any node.
-#[derive(Default)]
-struct Memory {
-    resident_mib: f64,
-    anonymous_mib: f64,
-}
-
-/// Runs the benchmark and writes the report.
-pub(crate) fn run(options: &Options) -> Result<()> {
-    let apiserver = tools::find("kubernetes", "kube-apiserver")?;
-    let Options {
-        rounds,
-        seconds,
-        comparison,
-    } = options;
-    let task = format!("bench-apiserver --rounds {rounds} --seconds {seconds}");
-    let measure = async |systems: &[System], binaries: &Path| {
-        let version = shell::read(Command::new(&apiserver).arg("--version"))?;
-        let samples = compare(options, systems.to_vec(), binaries, &apiserver).await?;
-        report::render(version.trim(), &samples)
-    };
-    comparison.publish("apiserver", &task, measure)
-}
-
-async fn compare(
-    options: &Options,
-    mut systems: Vec<System>,
-    binaries: &Path,
-    apiserver: &Path,
-) -> Result<Vec<Sample>> {
+pub(crate) async fn measure(runner: &Runner, (): &()) -> Result<String> {
+    let program = tools::find("kubernetes", "kube-apiserver")?;
+    let version = shell::read(Command::new(&program).arg("--version"))?;
     let log = shell::target()?.join("bench-apiserver.log");
-    let start = Instant::now();
-    let mut samples = Vec::new();
-    for round in 1..=options.rounds {
-        for system in &systems {
-            let (name, elapsed) = (system.name(), start.elapsed().as_secs());
-            let rounds = options.rounds;
-            println!("round {round} of {rounds}: {name} ({elapsed} s so far)");
-            let cluster = Cluster::start(*system, Layout::local(NODES), false, binaries).await?;
-            let urls: Vec<_> = cluster
-                .addresses
-                .iter()
-                .map(|it| format!("http://{it}"))
-                .collect();
-            let store = format!("--etcd-servers={}", urls.join(","));
-            // This restores the default interval, which the harness shortens.
-            let flags = [store.as_str(), "--etcd-compaction-interval=5m"];
-            let failure = || format!("the run on {name} failed (log: {})", log.display());
-            let server = ApiServer::start(apiserver, &flags, &log)
-                .await
-                .with_context(failure)?;
-            let sample = measure(*system, &cluster, &server, options.seconds).await;
-            samples.push(sample.with_context(failure)?);
-        }
-        systems.reverse();
-    }
-    Ok(samples)
+    let mut object_bytes = [0; 3];
+    let run = async |system| {
+        let cluster = runner.start(system, STORE_NODES).await?;
+        let store = format!(
+            "--etcd-servers=http://{}",
+            cluster.addresses.join(",http://")
+        );
+        // This restores the default interval, which the harness shortens.
+        let flags = [store.as_str(), "--etcd-compaction-interval=5m"];
+        let server = ApiServer::start(&program, &flags, &log).await?;
+        let load = Load::prepare(&server.client).await?;
+        let figures = measure_load(&cluster, &server, &load, runner.duration).await?;
+        object_bytes = Resource::ALL.map(|resource| load.history(resource).mean_bytes());
+        Ok(figures)
+    };
+    let rounds = Rounds::alternate(runner.rounds, runner.systems.clone(), run).await;
+    let rounds = rounds.with_context(|| format!("a run failed (log: {})", log.display()))?;
+    let [pod, lease, event] = object_bytes;
+    let rates = RATES.map(|(_, rate, description)| format!("{rate} {description}"));
+    Ok(format!(
+        "- API server: {}\n\
+         - initial objects: {NODES} node leases, and {INITIAL_PODS} pods and {INITIAL_EVENTS} \
+         events in {NAMESPACES} namespaces\n\
+         - mean sizes: pod {pod} bytes, lease {lease} bytes, event {event} bytes\n\
+         - each second: {}\n\
+         - lists have pages of {PAGE_KEYS} objects, and one client watches each resource\n\n{}",
+        version.trim(),
+        rates.join(", "),
+        rounds.comparison(LABELS),
+    ))
 }
 
-async fn measure(
-    system: System,
+async fn measure_load(
     cluster: &Cluster,
     server: &ApiServer,
-    seconds: u64,
-) -> Result<Sample> {
-    let load = Load::prepare(&server.client).await?;
+    load: &Load<'_>,
+    duration: Duration,
+) -> Result<Vec<Figure>> {
     let requests_before = StoreRequests::read(&server.client).await?;
     let (store_before, apiserver_before) = (cluster.cpu_seconds()?, server.process.cpu_seconds()?);
     let start = Instant::now();
-    let mut memory = Memory::default();
-    let latencies = tokio::select! {
-        Err(error) = memory.track(cluster) => return Err(error),
-        latencies = load.run(seconds) => latencies?,
+    // The highest values of any node.
+    let (mut resident, mut anonymous) = (0, 0);
+    let mut sample = || {
+        let nodes = cluster.sample(|node| process::memory(node.id(), "RssAnon:"))?;
+        anonymous = nodes.fold(anonymous, u64::max);
+        resident = cluster.resident_bytes()?.max(resident);
+        Ok(())
     };
+    sample()?;
+    let latencies = sample_during(load.run(duration.as_secs()), MEMORY_INTERVAL, sample).await?;
     let store_cpu = cluster.cpu_seconds()? - store_before;
     let apiserver_cpu = server.process.cpu_seconds()? - apiserver_before;
-    let (elapsed, seconds) = (start.elapsed().as_secs_f64(), seconds as f64);
+    let (elapsed, seconds) = (start.elapsed().as_secs_f64(), duration.as_secs_f64());
     ensure!(
         elapsed < seconds + 2.0,
         "the load took {elapsed:.0} s instead of {seconds} s; run it on an idle machine"
     );
 
     for resource in Resource::ALL {
-        load.history(resource)
-            .check_lists()
-            .context(resource.path())?;
+        let history = load.history(resource);
+        history.check_lists().context(resource.path())?;
     }
     let requests = StoreRequests::read(&server.client).await?;
-    let store_lists = requests.lists - requests_before.lists;
+    let lists = requests.lists - requests_before.lists;
     ensure!(
-        store_lists >= load.history(Resource::Events).lists.len() as f64,
+        lists >= load.history(Resource::Events).lists.len() as f64,
         "the lists of events did not reach the store"
     );
-    let ms = |latencies: &hdrhistogram::Histogram<u64>, quantile| {
-        latencies.value_at_quantile(quantile) as f64 / 1000.0
-    };
-    Ok(Sample {
-        system,
-        store_cores: store_cpu / seconds,
-        apiserver_cores: apiserver_cpu / seconds,
-        memory,
-        write_p50_ms: ms(&latencies.writes, 0.5),
-        write_p99_ms: ms(&latencies.writes, 0.99),
-        list_p50_ms: ms(&latencies.lists, 0.5),
-        list_max_ms: ms(&latencies.lists, 1.0),
-        store_requests: (requests.all - requests_before.all) / seconds,
-        store_lists: store_lists / seconds,
-        object_bytes: Resource::ALL.map(|resource| load.history(resource).mean_bytes()),
-    })
-}
-
-impl Memory {
-    /// Samples the nodes until it is canceled or fails.
-    async fn track(&mut self, cluster: &Cluster) -> Result<()> {
-        loop {
-            let resident = cluster.resident_bytes()?;
-            let anonymous = cluster.sample(|node| process::memory(node.id(), "RssAnon:"))?;
-            let anonymous = anonymous.max().unwrap_or(0);
-            self.resident_mib = self.resident_mib.max(resident as f64 / MIB);
-            self.anonymous_mib = self.anonymous_mib.max(anonymous as f64 / MIB);
-            tokio::time::sleep(MEMORY_INTERVAL).await;
-        }
-    }
+    let request_rate = (requests.all - requests_before.all) / seconds;
+    Ok(vec![
+        figure(CPU_ROW, 3, store_cpu / seconds),
+        figure(MEMORY_ROW, 0, mib(resident)),
+        figure(
+            "anonymous memory of the largest store node, MiB",
+            0,
+            mib(anonymous),
+        ),
+        figure(
+            "Kubernetes write p50, ms",
+            1,
+            millis(&latencies.writes, 0.5),
+        ),
+        figure(LATENCY_ROW, 1, millis(&latencies.writes, 0.99)),
+        figure("Kubernetes list p50, ms", 1, millis(&latencies.lists, 0.5)),
+        figure(
+            "slowest Kubernetes list, ms",
+            1,
+            millis(&latencies.lists, 1.0),
+        ),
+        figure("CPU of the API server, cores", 3, apiserver_cpu / seconds),
+        figure("requests to the store per second", 1, request_rate),
+        figure(
+            "list pages read from the store per second",
+            1,
+            lists / seconds,
+        ),
+    ])
 }
 
 /// The API server's own count of its requests to the store.
@@ -208,5 +157,28 @@ impl StoreRequests {
             }
         }
         Ok(StoreRequests { all, lists })
+    }
+}
+
+#[test]
+fn chart_reads_the_section_while_others_are_empty() {
+    let mut rounds = Rounds::new(1);
+    for (system, scale) in crate::system::System::ALL.into_iter().zip([2.0, 1.0]) {
+        let rows = [
+            (CPU_ROW, 3, 0.1),
+            (MEMORY_ROW, 0, 50.0),
+            (LATENCY_ROW, 1, 7.0),
+        ];
+        rounds.record(system, rows.map(|it| figure(it.0, it.1, it.2 * scale)));
+    }
+    let empty = "<!-- begin apiserver -->\n<!-- end apiserver -->\n";
+    let text = crate::document::replace_section(empty, "apiserver", &rounds.comparison(LABELS));
+    let link = crate::chart::draw(&text.unwrap()).unwrap().unwrap().link;
+    for figures in [
+        "etcd 0.200 cores, hstore 0.100 cores.",
+        "etcd 100 MiB, hstore 50 MiB.",
+        "etcd 14.0 ms, hstore 7.0 ms.]",
+    ] {
+        assert!(link.contains(figures), "{link}");
     }
 }

@@ -6,13 +6,14 @@ use std::time::Duration;
 use anyhow::Result;
 use hdrhistogram::Histogram;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
-use hstore_proto::etcdserverpb::{PutRequest, RangeRequest};
 use tokio::sync::oneshot::{self, error::TryRecvError};
-use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, interval, timeout};
 use tonic::transport::Endpoint;
 
-use crate::generator::{REQUEST_TIMEOUT, histogram};
+use crate::etcd::{self, REQUEST_TIMEOUT};
+use crate::generator::on_own_thread;
+use crate::statistics::histogram;
 
 const INTERVAL: Duration = Duration::from_millis(5);
 
@@ -27,10 +28,7 @@ pub(super) struct LightClient {
 impl LightClient {
     pub(super) fn start(address: &str) -> LightClient {
         let (url, (stop, stopped)) = (format!("http://{address}"), oneshot::channel());
-        let thread = spawn_blocking(move || {
-            let mut runtime = tokio::runtime::Builder::new_current_thread();
-            runtime.enable_all().build()?.block_on(run(url, stopped))
-        });
+        let thread = on_own_thread(run(url, stopped));
         LightClient { stop, thread }
     }
 
@@ -46,23 +44,13 @@ async fn run(url: String, mut stopped: oneshot::Receiver<()>) -> Result<Latencie
     let (mut ticks, mut requests) = (interval(INTERVAL), JoinSet::new());
     while requests.is_empty() || stopped.try_recv() == Err(TryRecvError::Empty) {
         ticks.tick().await;
-        let (mut kv, key, start) = (kv.clone(), "light".into(), Instant::now());
+        let (mut kv, start) = (kv.clone(), Instant::now());
         let is_put = requests.len().is_multiple_of(2);
         let request = timeout(REQUEST_TIMEOUT, async move {
             if is_put {
-                kv.put(PutRequest {
-                    key,
-                    ..PutRequest::default()
-                })
-                .await
-                .is_ok()
+                kv.put(etcd::put("light", "")).await.is_ok()
             } else {
-                kv.range(RangeRequest {
-                    key,
-                    ..RangeRequest::default()
-                })
-                .await
-                .is_ok()
+                kv.range(etcd::get("light")).await.is_ok()
             }
         });
         requests.spawn(async move { (request.await == Ok(true), start.elapsed()) });

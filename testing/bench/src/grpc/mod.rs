@@ -11,7 +11,10 @@ mod hpack;
 mod receive;
 mod send;
 
-use anyhow::{Context, Result, bail};
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use anyhow::{Context, Result, bail, ensure};
 use bytes::{Buf, Bytes, BytesMut};
 use hstore_client::{Dial as _, Tls, Wire};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -20,6 +23,7 @@ use tokio::net::TcpStream;
 use self::hpack::HeaderEncoder;
 use self::receive::Incoming;
 use self::send::Outgoing;
+use crate::etcd::in_time;
 
 /// Size of a frame header: length, type, flags and stream ID.
 const FRAME_HEADER_BYTES: usize = 9;
@@ -108,10 +112,47 @@ impl Connection {
         }
         Ok(())
     }
+
+    /// Writes the queued frames, and returns the events of one read.
+    pub(super) async fn exchange(&mut self) -> Result<Vec<Event>> {
+        self.flush().await?;
+        let mut events = Vec::new();
+        self.receive(&mut events).await?;
+        Ok(events)
+    }
+
+    /// Sends unary requests, up to `in_flight` at a time. Passes each response to `on_response`,
+    /// with the number and the send time of its request. A rejected request is an error.
+    pub(super) async fn call_each(
+        &mut self,
+        path: &'static str,
+        in_flight: usize,
+        mut requests: impl Iterator<Item = (u64, Vec<u8>)>,
+        mut on_response: impl FnMut(u64, Instant, Bytes) -> Result<()>,
+    ) -> Result<()> {
+        let mut calls = BTreeMap::new();
+        loop {
+            for (number, request) in requests.by_ref().take(in_flight - calls.len()) {
+                calls.insert(self.call(path, &request, true), (number, Instant::now()));
+            }
+            if calls.is_empty() {
+                return Ok(());
+            }
+            for event in in_time(self.exchange()).await.context(path)? {
+                match event {
+                    Event::Message(id, message) => {
+                        let (number, sent_at) = calls.remove(&id).context("unexpected response")?;
+                        on_response(number, sent_at, message)?;
+                    }
+                    Event::Ended(id) => ensure!(!calls.contains_key(&id), "{path} was rejected"),
+                }
+            }
+        }
+    }
 }
 
 /// Connects with Nagle's algorithm disabled.
-pub(super) async fn connect(address: &str) -> Result<TcpStream> {
+async fn connect(address: &str) -> Result<TcpStream> {
     let stream = TcpStream::connect(address)
         .await
         .with_context(|| format!("cannot connect to {address}"))?;

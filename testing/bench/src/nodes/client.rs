@@ -12,10 +12,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use hstore_proto::etcdserverpb::response_op::Response as AnyResponse;
-use hstore_proto::etcdserverpb::watch_request::RequestUnion;
 use hstore_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, PutRequest, RangeResponse, TxnResponse,
-    WatchCreateRequest, WatchRequest, WatchResponse,
+    LeaseGrantResponse, PutRequest, RangeResponse, TxnResponse, WatchResponse,
 };
 use prost::Message;
 use rand::rngs::StdRng;
@@ -24,15 +22,14 @@ use tokio::time::{Instant as TokioInstant, sleep_until};
 
 use super::model::{
     EVENT_LEASE_REUSE, EVENT_TTL, LIST_INTERVAL, NODES_PER_NAMESPACE, PODS_PER_NAMESPACE,
-    PODS_PER_NODE, Resource, prefix_range,
+    PODS_PER_NODE, Resource,
 };
 use super::run::{API_SERVERS, Latencies, Run};
 use super::watcher::{Tally, Watcher};
-use crate::generator::REQUEST_TIMEOUT;
+use crate::etcd::{self, GRANT, RANGE, REQUEST_TIMEOUT, TXN, WATCH, guarded_put, prefix_range};
 use crate::grpc::{Connection, Event, StreamId};
 use crate::list::Listing;
-use crate::operation::{Dataset, GRANT, RANGE, TXN, guarded_put};
-use crate::watch::WATCH;
+use crate::operation::value;
 
 /// With an older request, or more requests in flight, the store is overloaded and the run stops.
 /// The age is well below the time between two writes of one object.
@@ -96,17 +93,9 @@ impl Client {
         revisions: Vec<i64>,
         lease: i64,
     ) -> Client {
-        let (key, range_end) = prefix_range(resource.prefix());
-        let request = WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
-                key,
-                range_end,
-                start_revision: run.revision + 1,
-                prev_kv: true,
-                progress_notify: true,
-                ..WatchCreateRequest::default()
-            })),
-        };
+        let mut watch = etcd::watch(prefix_range(resource.prefix()), run.revision + 1);
+        (watch.prev_kv, watch.progress_notify) = (true, true);
+        let request = etcd::create_watch(watch);
         let watch = (resource != Resource::Event)
             .then(|| connection.call(WATCH, &request.encode_to_vec(), false));
         let seed = run.nodes << 8 | (resource as u64) << 4 | server;
@@ -212,7 +201,7 @@ impl Client {
                 let (start, end) = self.resource.namespace_keys(namespace);
                 self.read_page(Listing::new(start, end, PODS_PER_NAMESPACE), due);
             }
-            Job::Grant => self.call(GRANT, &event_lease(), due, Request::Grant),
+            Job::Grant => self.call(GRANT, &etcd::grant(EVENT_TTL, 0), due, Request::Grant),
         }
     }
 
@@ -230,18 +219,10 @@ impl Client {
     /// Builds a put whose value starts with the stamp of `due`.
     fn put(&mut self, key: String, due: Instant) -> PutRequest {
         let stamp = self.run.clock.stamp(due).to_le_bytes();
-        let rest = Dataset {
-            first_key: 0,
-            keys: 1,
-            value_bytes: self.resource.value_bytes() - stamp.len(),
-        };
-        let rest = rest.value(&self.run.pool, self.rng.random());
-        PutRequest {
-            key: key.into(),
-            value: [&stamp[..], &rest[..]].concat().into(),
-            lease: self.lease,
-            ..PutRequest::default()
-        }
+        let rest = value(self.resource.value_bytes() - stamp.len(), self.rng.random());
+        let mut put = etcd::put(key, [&stamp[..], &rest[..]].concat());
+        put.lease = self.lease;
+        put
     }
 
     fn call(&mut self, path: &'static str, message: &impl Message, due: Instant, state: Request) {
@@ -321,14 +302,6 @@ impl Client {
             }
         }
         Ok(())
-    }
-}
-
-/// Returns the request for a lease that events are attached to.
-pub(super) fn event_lease() -> LeaseGrantRequest {
-    LeaseGrantRequest {
-        ttl: EVENT_TTL.as_secs().cast_signed(),
-        ..LeaseGrantRequest::default()
     }
 }
 

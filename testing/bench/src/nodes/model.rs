@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use crate::etcd::KeyRange;
 
 pub(super) const PODS_PER_NODE: u64 = 10;
 
@@ -85,7 +85,7 @@ impl Resource {
     }
 
     /// Returns the range of the objects that belong to the nodes of a namespace.
-    pub(super) fn namespace_keys(self, namespace: u64) -> (Bytes, Bytes) {
+    pub(super) fn namespace_keys(self, namespace: u64) -> KeyRange {
         let objects = NODES_PER_NAMESPACE * self.objects_per_node();
         let key = |namespace| self.key(namespace * objects).into();
         (key(namespace), key(namespace + 1))
@@ -110,12 +110,6 @@ impl Resource {
             }
         }
     }
-}
-
-/// Returns the range of the keys that start with `prefix`, which ends with a slash.
-pub(super) fn prefix_range(prefix: &str) -> (Bytes, Bytes) {
-    let end = format!("{}0", prefix.trim_end_matches('/'));
-    (prefix.to_owned().into(), end.into())
 }
 
 #[cfg(test)]

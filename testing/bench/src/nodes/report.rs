@@ -1,23 +1,14 @@
-//! Renders the results of `bench-nodes`.
-
-use std::fmt::Write as _;
-
-use anyhow::Result;
+//! Renders the results of `bench nodes`.
 
 use super::model::Resource;
 use super::run::{LATENCY_LIMIT, p99};
 use super::simulation::Outcome;
-use crate::chart::LOWER_BOUND;
-use crate::report::{cell, ratio};
+use crate::chart::{LOWER_BOUND, NODES_ROW};
+use crate::markdown::{self, cell, ratio};
 use crate::system::System;
 
-/// The label of the row that the chart reads.
-pub(crate) const NODES_ROW: &str = "largest node count with p99 under 100 ms";
-
-pub(super) const RUN_HEADER: &str = "\
-| store | nodes | writes /s | result | request p99 ms | list page p99 ms | watch p99 ms | errors | \
-store cores | generator cores | send delay p99 ms |
-| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |";
+pub(super) const RUN_LABELS: &str = "store | nodes | writes /s | result | request p99 ms | \
+    list page p99 ms | watch p99 ms | errors | store cores | generator cores | send delay p99 ms";
 
 /// The runs that bound the capacity of a store.
 pub(super) struct Capacity {
@@ -38,40 +29,30 @@ impl Capacity {
     }
 }
 
-pub(super) fn results(capacities: &[Capacity]) -> Result<String> {
-    let nodes = |system| {
-        let capacity = capacities.iter().find(|it| it.system == system)?;
-        Some(capacity.passed.as_ref().map_or(0, |it| it.nodes) as f64)
-    };
-    let pair = (nodes(System::Etcd), nodes(System::Hstore));
-    let count = |system| {
-        let is_limited = |it: &Capacity| it.system == system && it.other_limit().is_some();
-        let is_lower_bound = capacities.iter().any(is_limited);
-        let mark = if is_lower_bound { LOWER_BOUND } else { "" };
-        format!("{mark}{}", cell(nodes(system), 0))
-    };
-    let mut text = format!(
-        "\n| measure | etcd | hstore | ratio |\n\
-         | --- | --- | --- | --- |\n\
-         | {NODES_ROW} | {} | {} | {} |\n\n\
-         These runs bound the result. The send delay is the time by which the generator fell behind \
-         its schedule.\n\n\
-         {RUN_HEADER}\n",
-        count(System::Etcd),
-        count(System::Hstore),
-        ratio(pair),
-    );
-    let mut notes = String::new();
+pub(super) fn results(capacities: &[Capacity]) -> String {
+    let find = |system| capacities.iter().find(|it| it.system == system);
+    let nodes = |system| Some(find(system)?.passed.as_ref().map_or(0, |it| it.nodes) as f64);
+    let [etcd, hstore] = System::ALL.map(|system| {
+        let limit = find(system).and_then(Capacity::other_limit);
+        limit.map_or("", |_| LOWER_BOUND).to_owned() + &cell(nodes(system), 0)
+    });
+    let ratio = ratio(System::ALL.map(nodes));
+    let counts = format!("{NODES_ROW} | {etcd} | {hstore} | {ratio}");
+    let (mut runs, mut notes) = (Vec::new(), Vec::new());
     for capacity in capacities {
-        for outcome in capacity.passed.iter().chain(&capacity.failed) {
-            writeln!(text, "{}", row(capacity.system, outcome))?;
-        }
-        if let Some(limit) = capacity.other_limit() {
-            let name = capacity.system.name();
-            writeln!(notes, "\nThe count of {name} is a lower bound: {limit}.")?;
-        }
+        let system = capacity.system;
+        let outcomes = capacity.passed.iter().chain(&capacity.failed);
+        runs.extend(outcomes.map(|outcome| row(system, outcome)));
+        let note = |limit| format!("\nThe count of {system} is a lower bound: {limit}.\n");
+        notes.extend(capacity.other_limit().map(note));
     }
-    Ok(text + &notes)
+    format!(
+        "{}\nThese runs bound the result. The send delay is the time by which the generator fell \
+         behind its schedule.\n\n{}{}",
+        markdown::table("measure | etcd | hstore | ratio", [counts]),
+        markdown::table(RUN_LABELS, runs),
+        notes.concat()
+    )
 }
 
 /// Returns whether the generator itself used up half of the latency limit.
@@ -79,16 +60,13 @@ fn is_limited_by_generator(outcome: &Outcome) -> bool {
     p99(&outcome.latencies.send_delays).is_some_and(|delay| delay >= LATENCY_LIMIT / 2)
 }
 
-/// Formats a run as a row under `RUN_HEADER`.
+/// Formats a run as a row under `RUN_LABELS`.
 pub(super) fn row(system: System, outcome: &Outcome) -> String {
-    let Outcome {
-        nodes, latencies, ..
-    } = outcome;
+    let (nodes, latencies) = (outcome.nodes, &outcome.latencies);
     let p99 = |histogram| cell(p99(histogram).map(|p99| p99.as_secs_f64() * 1000.0), 0);
     format!(
-        "| {} | {nodes} | {:.0} | {} | {} | {} | {} | {} | {:.2} | {:.2} | {} |",
-        system.name(),
-        Resource::total_write_rate(*nodes),
+        "{system} | {nodes} | {:.0} | {} | {} | {} | {} | {} | {:.2} | {:.2} | {}",
+        Resource::total_write_rate(nodes),
         if outcome.has_passed {
             "passed"
         } else {
@@ -136,7 +114,7 @@ mod tests {
             (60_000, "| ≥ 100 | 500 | 5.00 |\n"),
         ] {
             let etcd = capacity(System::Etcd, 100, etcd_delay_us);
-            let text = results(&[etcd, capacity(System::Hstore, 500, 1000)]).unwrap();
+            let text = results(&[etcd, capacity(System::Hstore, 500, 1000)]);
             assert!(text.contains(result), "{text}");
             assert_eq!(text.contains("lower bound"), etcd_delay_us > 1000);
             let link = crate::chart::draw(&text).unwrap().unwrap().link;

@@ -7,12 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use bytes::Bytes;
 use hdrhistogram::Histogram;
 
 use super::model::{EVENT_TTL, Resource};
 use super::watcher::Clock;
-use crate::generator::histogram;
+use crate::statistics::histogram;
 
 /// Each API server uses its own node of the store.
 pub(super) const API_SERVERS: u64 = 3;
@@ -34,8 +33,6 @@ pub(super) struct Run {
     /// The store's revision before the first write.
     pub(super) revision: i64,
     pub(super) clock: Clock,
-    /// Random bytes that values are sliced from.
-    pub(super) pool: Bytes,
     pub(super) start: Instant,
     /// The end of the steady window.
     pub(super) compaction: Instant,
@@ -51,13 +48,7 @@ pub(super) struct Run {
 
 impl Run {
     /// Schedules a run that starts now, with a steady window of `steady`.
-    pub(super) fn new(
-        nodes: u64,
-        steady: Duration,
-        revision: i64,
-        clock: Clock,
-        pool: Bytes,
-    ) -> Run {
+    pub(super) fn new(nodes: u64, steady: Duration, revision: i64, clock: Clock) -> Run {
         let seconds = (COMPACTION_INTERVAL.as_secs() * steady.as_secs()) as f64;
         let total_weight = Resource::total_write_rate(nodes) * seconds;
         let start = Instant::now();
@@ -65,7 +56,6 @@ impl Run {
             nodes,
             revision,
             clock,
-            pool,
             start,
             compaction: start + WARM_UP + steady,
             end: start + WARM_UP + steady + COMPACTION_WINDOW,
@@ -181,7 +171,7 @@ mod tests {
     #[test]
     fn second_of_compaction_weighs_one_second_of_its_interval() {
         let (steady, clock) = (Duration::from_secs(7), Clock(Instant::now()));
-        let run = Run::new(100, steady, 1, clock, Bytes::new());
+        let run = Run::new(100, steady, 1, clock);
         let weight = |second| run.weight(run.start + Duration::from_secs(second));
         let total: u64 = (0..(run.end - run.start).as_secs())
             .filter_map(weight)
@@ -192,7 +182,7 @@ mod tests {
     #[test]
     fn failures_and_late_deliveries_miss_the_limit() {
         let duration = Duration::from_secs(10);
-        let run = Run::new(100, duration, 1, Clock(Instant::now()), Bytes::new());
+        let run = Run::new(100, duration, 1, Clock(Instant::now()));
         let on_time = || {
             let mut latencies = Latencies::new();
             assert!(!latencies.meet_limit(), "nothing was measured");

@@ -4,24 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 use hstore_harness::process;
-use hstore_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantResponse, PutRequest, RangeRequest,
-    RangeResponse,
-};
+use hstore_proto::etcdserverpb::LeaseGrantResponse;
 use tokio::time::sleep;
 
-use super::client::{Client, event_lease};
-use super::model::{EVENT_TTL, NODES_PER_NAMESPACE, Resource, prefix_range};
+use super::client::Client;
+use super::model::{EVENT_TTL, NODES_PER_NAMESPACE, Resource};
 use super::run::{API_SERVERS, Latencies, Run};
 use super::watcher::{Clock, Tally};
 use crate::cluster::Cluster;
+use crate::etcd::{self, GRANT, in_time, prefix_range};
 use crate::generator::Servers;
-use crate::operation::{Dataset, GRANT, RANGE};
+use crate::operation::value;
 
-const COMPACT: &str = "/etcdserverpb.KV/Compact";
 const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -36,7 +33,7 @@ pub(super) struct Outcome {
 }
 
 pub(super) struct Simulation {
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
     servers: Servers,
     clock: Clock,
     nodes: u64,
@@ -69,7 +66,7 @@ impl Simulation {
         }
         if nodes < self.nodes {
             // Otherwise the next run would pay for compacting the deleted objects.
-            self.compact(self.count_events().await?.1).await?;
+            self.compact(self.revision().await?).await?;
         }
         self.nodes = nodes;
         self.cluster.wait_until_idle().await?;
@@ -78,11 +75,6 @@ impl Simulation {
         });
         let ranges: Vec<_> = ranges.into_iter().flatten().collect();
         self.servers.read_all(&ranges).await
-    }
-
-    /// Waits for the work that the last run left behind.
-    pub(super) async fn wait_until_idle(&self) -> Result<()> {
-        self.cluster.wait_until_idle().await
     }
 
     /// Runs the load, with a steady window of `duration`.
@@ -153,14 +145,14 @@ impl Simulation {
                 let own = own.step_by(API_SERVERS as usize).copied().collect();
                 let mut lease = LeaseGrantResponse::default();
                 if resource == Resource::Event {
-                    lease = self.servers.call(GRANT, event_lease()).await?;
+                    lease = self.servers.call(GRANT, etcd::grant(EVENT_TTL, 0)).await?;
                 }
                 let connection = self.servers.connect(address).await?;
                 parts.push((connection, (resource, server), own, lease.id));
             }
         }
-        let (revision, pool) = (self.count_events().await?.1, self.servers.pool.clone());
-        let run = Arc::new(Run::new(self.nodes, duration, revision, self.clock, pool));
+        let revision = self.revision().await?;
+        let run = Arc::new(Run::new(self.nodes, duration, revision, self.clock));
         let clients = parts.into_iter().map(|(connection, role, own, lease)| {
             Client::new(Arc::clone(&run), connection, role, own, lease)
         });
@@ -170,7 +162,8 @@ impl Simulation {
 
     /// Checks that the store did not pass by postponing the expiry of events.
     async fn check_expiry(&self) -> Result<()> {
-        let (events, _) = self.count_events().await?;
+        let keys = prefix_range(Resource::Event.prefix());
+        let events = in_time(etcd::count(&self.servers.addresses[0], keys)).await?;
         let events_max = 2.0 * Resource::Event.write_rate(self.nodes) * EVENT_TTL.as_secs_f64();
         ensure!(
             events as f64 <= events_max,
@@ -179,24 +172,12 @@ impl Simulation {
         Ok(())
     }
 
-    /// Returns the number of events and the store's revision.
-    async fn count_events(&self) -> Result<(i64, i64)> {
-        let (key, range_end) = prefix_range(Resource::Event.prefix());
-        let request = RangeRequest {
-            key,
-            range_end,
-            count_only: true,
-            ..RangeRequest::default()
-        };
-        let response: RangeResponse = self.servers.call(RANGE, request).await?;
-        let header = response.header.context("a range has no header")?;
-        Ok((response.count, header.revision))
+    async fn revision(&self) -> Result<i64> {
+        in_time(etcd::revision(&self.servers.addresses[0])).await
     }
 
     async fn compact(&self, revision: i64) -> Result<()> {
-        let physical = false;
-        let request = CompactionRequest { revision, physical };
-        self.servers.call(COMPACT, request).await
+        in_time(etcd::compact(&self.servers.addresses[0], revision)).await
     }
 }
 
@@ -211,15 +192,9 @@ async fn join(
 /// Creates the objects numbered `first..end`, and returns their revisions.
 async fn create(servers: &Servers, resource: Resource, first: u64, end: u64) -> Result<Vec<i64>> {
     let (keys, value_bytes) = (end - first, resource.value_bytes());
-    let dataset = Dataset {
-        first_key: 0,
-        keys,
-        value_bytes,
-    };
-    let put = |index: u64| PutRequest {
-        key: resource.key(first + index).into(),
-        value: dataset.value(&servers.pool, index * value_bytes as u64),
-        ..PutRequest::default()
+    let put = |index: u64| {
+        let value = value(value_bytes, index * value_bytes as u64);
+        etcd::put(resource.key(first + index), value)
     };
     servers.put_all(keys, value_bytes, put).await
 }
@@ -227,14 +202,7 @@ async fn create(servers: &Servers, resource: Resource, first: u64, end: u64) -> 
 /// Deletes the objects numbered `first..end`, those of one namespace per request.
 async fn delete(servers: &Servers, resource: Resource, first: u64, end: u64) -> Result<()> {
     let batch = NODES_PER_NAMESPACE * resource.objects_per_node();
-    let request = |index: u64| {
-        let (key, range_end) = resource.namespace_keys(first / batch + index);
-        DeleteRangeRequest {
-            key,
-            range_end,
-            prev_kv: false,
-        }
-    };
+    let request = |index: u64| etcd::delete(resource.namespace_keys(first / batch + index));
     let count = (end - first) / batch;
     let _: Vec<()> = servers.call_all(DELETE_RANGE, count, 1, request).await?;
     Ok(())

@@ -3,17 +3,19 @@
 //! Invariant: a run has no result unless the replica catches up afterwards.
 
 use std::fmt;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use hstore_harness::fleet::StartMode;
 use tokio::time::sleep;
 
-use super::report::Sample;
-use super::{KEYS, Members, Options, VOTERS, puts};
+use super::{KEYS, Members, VOTERS, puts};
 use crate::cluster::Cluster;
-use crate::generator::Pace;
+use crate::generator::{Load, Pace};
+use crate::operation::{Dataset, Operation};
+use crate::rounds::{Figure, figure};
+use crate::runner::Runner;
+use crate::statistics::sample_during;
 
 const REPLICA: usize = VOTERS;
 const CLIENTS: usize = 64;
@@ -79,16 +81,13 @@ impl fmt::Display for ReplicaState {
     }
 }
 
-pub(super) async fn measure(
-    options: &Options,
-    state: ReplicaState,
-    binaries: &Path,
-) -> Result<Sample> {
+pub(super) async fn measure(runner: &Runner, state: ReplicaState) -> Result<Vec<Figure>> {
     let members = Members::with_replicas((state != ReplicaState::None).into());
-    let cluster = members.start(None, binaries).await?;
+    let cluster = members.start(None, runner).await?;
     let mut voters = cluster.servers();
     voters.addresses.truncate(VOTERS);
-    let load = options.puts(Pace::Closed(CLIENTS), KEYS, VALUE_BYTES);
+    let (pace, dataset) = (Pace::Closed(CLIENTS), Dataset::new(KEYS, VALUE_BYTES));
+    let load = Load::new(Operation::Put, pace, dataset, runner.duration);
     let (mut disk_bytes, mut wal_bytes) = (0_u64, 0);
     let observe = || {
         for index in 0..VOTERS {
@@ -98,22 +97,19 @@ pub(super) async fn measure(
         }
         Ok(())
     };
-    let writing = Box::pin(puts::run(&cluster, members, &voters, load, PERIODS));
+    let writing = puts::run(&cluster, &voters, load, PERIODS);
     let puts = tokio::select! {
         Err(error) = state.inject(&cluster) => return Err(error),
-        puts = puts::poll_during(writing, observe) => puts?,
+        puts = sample_during(writing, puts::POLL_INTERVAL, observe) => puts?,
     };
     let start = Instant::now();
     state.heal(&cluster).await?;
     let mib = |bytes: u64| (bytes >> 20) as f64;
-    Ok(puts.sample(&[
-        (
-            "values written, MiB",
-            0,
-            mib(puts.count() * VALUE_BYTES as u64),
-        ),
-        ("peak disk, MiB", 0, mib(disk_bytes)),
-        ("peak WAL, MiB", 0, mib(wal_bytes)),
-        ("catch-up, s", 1, start.elapsed().as_secs_f64()),
+    let written_bytes = puts.count() * VALUE_BYTES as u64;
+    Ok(puts.figures(&[
+        figure("values written, MiB", 0, mib(written_bytes)),
+        figure("peak disk, MiB", 0, mib(disk_bytes)),
+        figure("peak WAL, MiB", 0, mib(wal_bytes)),
+        figure("catch-up, s", 1, start.elapsed().as_secs_f64()),
     ]))
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask bench-replicas`: measures the load that replicas add to the voters, and the load
+//! `cargo xtask bench replicas`: measures the load that replicas add to the voters, and the load
 //! that they take over. docs/benchmarks.md describes the method.
 //!
 //! Invariant: each run gets a new cluster, and every other round reverses the order of the runs.
@@ -8,21 +8,21 @@ mod puts;
 mod report;
 
 use std::fmt;
-use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::value_parser;
 use hstore_harness::process;
 
 use self::faults::ReplicaState;
-use self::report::{Sample, Table};
+use self::report::{EVENTS, LEADER_CPU, REPLICA_CORES};
 use crate::cluster::Cluster;
 use crate::document;
 use crate::generator::{Load, Pace};
 use crate::layout::Layout;
 use crate::operation::{Dataset, Operation};
-use crate::setup::Comparison;
+use crate::rounds::{Figure, Rounds, figure};
+use crate::runner::Runner;
+use crate::statistics::millis;
 use crate::system::System;
 use crate::watch::{self, Streams, Watchers};
 
@@ -39,15 +39,8 @@ const WATCHED_SNAPSHOT_PUTS: u32 = 150;
 const WATCHED_KEYS: [u64; 2] = [1000, 10];
 const WATCH_CONNECTIONS: usize = 96;
 
-/// Options of `bench-replicas`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Number of rounds to take the median of.
-    #[arg(long, default_value_t = 2, value_parser = value_parser!(u32).range(1..))]
-    rounds: u32,
-    /// Duration of a period of puts, in seconds. Periods repeat until the leader takes a snapshot.
-    #[arg(long, default_value_t = 5, value_parser = value_parser!(u64).range(1..=600))]
-    seconds: u64,
     /// Number of nodes in the large clusters.
     #[arg(long, default_value_t = 24, value_parser = value_parser!(u8).range(4..=48))]
     nodes: u8,
@@ -57,23 +50,12 @@ pub(crate) struct Options {
     /// Approximate number of puts between snapshots while cluster sizes are compared.
     #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u32).range(128..))]
     snapshot_puts: u32,
-    #[command(flatten)]
-    comparison: Comparison,
 }
 
-impl Options {
-    fn puts(&self, pace: Pace, keys: u64, value_bytes: usize) -> Load {
-        Load {
-            operation: Operation::Put,
-            pace,
-            dataset: Dataset {
-                first_key: 0,
-                keys,
-                value_bytes,
-            },
-            duration: Duration::from_secs(self.seconds),
-        }
-    }
+pub(crate) fn configure(_: &mut Runner, options: &Options) -> Result<()> {
+    let is_valid = options.watchers.is_multiple_of(1000);
+    ensure!(is_valid, "--watchers must be a multiple of 1000");
+    Ok(())
 }
 
 /// The members of a cluster. The voters have the lowest indexes.
@@ -101,14 +83,14 @@ impl Members {
     }
 
     /// Without `snapshot_puts`, the nodes take snapshots at their default interval.
-    async fn start(self, snapshot_puts: Option<u32>, binaries: &Path) -> Result<Cluster> {
+    async fn start(self, snapshot_puts: Option<u32>, runner: &Runner) -> Result<Cluster> {
         let flag = snapshot_puts.map(|puts| match self.system {
             System::Hstore => format!("--snapshot-log-bytes={}", puts as usize * VALUE_BYTES),
             _ => format!("--snapshot-count={puts}"),
         });
         let (layout, flags) = (Layout::local(self.voters), flag.as_slice());
         let mut cluster =
-            Cluster::start_with_flags(self.system, layout, false, flags, binaries).await?;
+            Cluster::start(self.system, layout, false, flags, &runner.binaries).await?;
         for _ in 0..self.replicas {
             cluster.join_replica(flags).await?;
         }
@@ -118,13 +100,7 @@ impl Members {
 
 impl fmt::Display for Members {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} | {} | {}",
-            self.system.name(),
-            self.voters,
-            self.replicas
-        )
+        write!(f, "{} | {} | {}", self.system, self.voters, self.replicas)
     }
 }
 
@@ -147,48 +123,33 @@ impl fmt::Display for Placement {
     }
 }
 
-/// Runs the benchmark and publishes the report.
-pub(crate) fn run(options: &Options) -> Result<()> {
-    let Options {
-        rounds,
-        seconds,
-        nodes,
-        watchers,
-        snapshot_puts,
-        ref comparison,
-    } = *options;
-    ensure!(
-        watchers.is_multiple_of(1000),
-        "--watchers must be a multiple of 1000"
-    );
+/// The runner's duration is that of a period of puts.
+pub(crate) async fn measure(runner: &Runner, options: &Options) -> Result<String> {
     process::raise_open_file_limit()?;
-    let task = format!(
-        "bench-replicas --rounds {rounds} --seconds {seconds} --nodes {nodes} --watchers {watchers} \
-         --snapshot-puts {snapshot_puts}"
+    let is_selected = |members: &Members| runner.systems.contains(&members.system);
+    let cases = sizes(options.nodes.into()).into_iter().filter(is_selected);
+    let run = async |members| measure_size(runner, options, members).await;
+    let sizes = Rounds::alternate(runner.rounds, cases, run).await?;
+    let cases = placements(options.watchers).filter(|it| is_selected(&it.members));
+    let run = async |placement| measure_watchers(runner, options, placement).await;
+    let watches = Rounds::alternate(runner.rounds, cases, run).await?;
+    let mut text = format!(
+        "### Cluster size\n\n{}\n### Watchers\n\n{}",
+        sizes.table("store | voters | replicas"),
+        watches.table("watchers per key | store | voters | replicas | watchers on"),
     );
-    comparison.publish("replicas", &task, async |systems, binaries| {
-        let cases = sizes(nodes.into())
-            .into_iter()
-            .filter(|it| systems.contains(&it.system));
-        let run = async |members| measure_size(options, members, binaries).await;
-        let sizes = Table::measure(rounds, cases, run).await?;
-        let cases = placements(watchers).filter(|it| systems.contains(&it.members.system));
-        let run = async |placement| measure_watchers(options, placement, binaries).await;
-        let watches = Table::measure(rounds, cases, run).await?;
-        let mut text = sizes.render("Cluster size", "store | voters | replicas")?;
-        text += &watches.render(
-            "Watchers",
-            "watchers per key | store | voters | replicas | watchers on",
-        )?;
-        if systems.contains(&System::Hstore) {
-            let run = async |state| faults::measure(options, state, binaries).await;
-            let faults = Table::measure(rounds, ReplicaState::ALL, run).await?;
-            text += &faults.render("A failing replica", "replica")?;
-            let estimates = report::estimates(&sizes, &watches)?;
-            comparison.report(document::SCALE_PATH, "replicas", &estimates)?;
+    if runner.systems.contains(&System::Hstore) {
+        let run = async |state| faults::measure(runner, state).await;
+        let faults = Rounds::alternate(runner.rounds, ReplicaState::ALL, run).await?;
+        text += "\n### A failing replica\n\n";
+        text += &faults.table("replica");
+        let estimates = report::estimates(&sizes, &watches)?;
+        println!("\n{estimates}");
+        if runner.section.is_some() {
+            document::write_section(document::SCALE_PATH, "replicas", &estimates)?;
         }
-        Ok(text)
-    })
+    }
+    Ok(text)
 }
 
 fn sizes(nodes: usize) -> [Members; 5] {
@@ -217,90 +178,60 @@ fn placements(watchers: u64) -> impl Iterator<Item = Placement> {
     })
 }
 
-async fn measure_size(options: &Options, members: Members, binaries: &Path) -> Result<Sample> {
-    let cluster = members.start(Some(options.snapshot_puts), binaries).await?;
-    let (servers, load) = (
-        cluster.servers(),
-        options.puts(Pace::Closed(CLIENTS), KEYS, VALUE_BYTES),
-    );
-    servers.load(load.dataset).await?;
-    let gets = Load {
-        operation: Operation::Get,
-        duration: load.duration / 2,
-        ..load
-    };
+async fn measure_size(runner: &Runner, options: &Options, members: Members) -> Result<Vec<Figure>> {
+    let cluster = members.start(Some(options.snapshot_puts), runner).await?;
+    let (servers, dataset) = (cluster.servers(), Dataset::new(KEYS, VALUE_BYTES));
+    let load = |operation, duration| Load::new(operation, Pace::Closed(CLIENTS), dataset, duration);
+    servers.load(dataset).await?;
+    let gets = load(Operation::Get, runner.duration / 2);
     let gets = servers.drive(gets).await.context("the gets failed")?;
     let before = cpu_seconds(&cluster)?;
-    let puts = puts::run(&cluster, members, &servers, load, 1).await?;
+    let puts = puts::run(&cluster, &servers, load(Operation::Put, runner.duration), 1).await?;
     let leader_seconds = cpu_seconds(&cluster)?[puts.leader] - before[puts.leader];
-    Ok(puts.sample(&[
-        (
-            report::LEADER_CPU,
-            1,
-            leader_seconds * 1e6 / puts.count() as f64,
-        ),
-        ("gets /s", 0, gets.operations as f64 / gets.seconds),
-        (
-            "get p99, ms",
-            1,
-            gets.latency.value_at_quantile(0.99) as f64 / 1000.0,
-        ),
+    Ok(puts.figures(&[
+        figure(LEADER_CPU, 1, leader_seconds * 1e6 / puts.count() as f64),
+        figure("gets /s", 0, gets.rate()),
+        figure("get p99, ms", 1, millis(&gets.latency, 0.99)),
     ]))
 }
 
 async fn measure_watchers(
+    runner: &Runner,
     options: &Options,
     placement: Placement,
-    binaries: &Path,
-) -> Result<Sample> {
-    let Placement {
-        members,
-        is_on_replicas,
-        watchers_per_key,
-    } = placement;
-    let cluster = members.start(Some(WATCHED_SNAPSHOT_PUTS), binaries).await?;
+) -> Result<Vec<Figure>> {
+    let (members, count, per_key) = (
+        placement.members,
+        options.watchers,
+        placement.watchers_per_key,
+    );
+    let cluster = members.start(Some(WATCHED_SNAPSHOT_PUTS), runner).await?;
     let mut voters = cluster.servers();
     let replicas = voters.addresses.split_off(VOTERS);
-    let nodes = if is_on_replicas {
+    let nodes = if placement.is_on_replicas {
         &replicas
     } else {
         &voters.addresses
     };
     let endpoints: Vec<_> = nodes.iter().cycle().take(WATCH_CONNECTIONS).collect();
-    let request = |number| watch::request(number / watchers_per_key, true, 0);
-    let mut watchers = Watchers::open(
-        &voters,
-        &endpoints,
-        options.watchers,
-        Streams::Shared,
-        request,
-    )
-    .await?;
-    let load = options.puts(
+    let request = |number| watch::request(number / per_key, true);
+    let mut watchers = Watchers::open(&voters, &endpoints, count, Streams::Shared, request).await?;
+    let (pace, dataset) = (
         Pace::Open(WATCHED_RATE),
-        options.watchers / watchers_per_key,
-        VALUE_BYTES,
+        Dataset::new(count / per_key, VALUE_BYTES),
     );
+    let load = Load::new(Operation::Put, pace, dataset, runner.duration);
     let before = cpu_seconds(&cluster)?;
-    let puts = puts::run(&cluster, members, &voters, load, 1).await?;
-    let events = puts.count() * watchers_per_key;
-    watchers.wait_for(events).await?;
-    let after = cpu_seconds(&cluster)?;
-    let cores = || {
-        after
-            .iter()
-            .zip(&before)
-            .map(|(after, before)| (after - before) / puts.seconds)
-    };
-    Ok(puts.sample(&[
-        (report::EVENTS, 0, events as f64 / puts.seconds),
-        ("voters' cores", 3, cores().take(VOTERS).sum()),
+    let puts = puts::run(&cluster, &voters, load, 1).await?;
+    let events = puts.count() * per_key;
+    watchers.wait_for_puts(events).await?;
+    let used = cpu_seconds(&cluster)?.into_iter().zip(before);
+    let cores = used.map(|(after, before)| (after - before) / puts.seconds);
+    Ok(puts.figures(&[
+        figure(EVENTS, 0, events as f64 / puts.seconds),
+        figure("voters' cores", 3, cores.clone().take(VOTERS).sum::<f64>()),
         // An empty sum is negative zero.
-        (
-            report::REPLICA_CORES,
-            3,
-            cores().skip(VOTERS).sum::<f64>().abs(),
-        ),
+        figure(REPLICA_CORES, 3, cores.skip(VOTERS).sum::<f64>().abs()),
     ]))
 }
 

@@ -2,39 +2,48 @@
 //!
 //! Invariant: a failed activity is an error and produces no result.
 
-use std::io::Write;
+use std::fmt;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use hdrhistogram::Histogram;
-use hstore_proto::etcdserverpb::kv_client::KvClient;
-use hstore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use hstore_proto::etcdserverpb::CompactionRequest;
 use hstore_proto::etcdserverpb::watch_client::WatchClient;
-use hstore_proto::etcdserverpb::watch_request::RequestUnion;
-use hstore_proto::etcdserverpb::{
-    CompactionRequest, RangeRequest, SnapshotRequest, WatchCreateRequest, WatchRequest,
-};
 use tokio::time::interval;
-use tonic::transport::Channel;
 
 use super::Phase;
-use crate::generator::{Load, Servers, histogram};
+use crate::etcd::{self, RESPONSE_BYTES_MAX, kv_client, revision};
+use crate::generator::{Load, Servers};
+use crate::statistics::{histogram, millis};
 
 /// Maximum number of revisions that the watcher catches up on.
 const WATCH_LAG_MAX: i64 = 500_000;
 
-/// Larger than any expected response.
-const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// The labels of the cells of [`quantiles`].
+pub(super) const QUANTILES: &str = "p50 | p99 | p99.9 | max";
 
 pub(super) struct ActivityResult {
     pub(super) phase: Phase,
     pub(super) duration: Duration,
     /// Request latencies during the activity, in microseconds.
     pub(super) latency: Histogram<u64>,
+}
+
+/// Formats the duration and the quantiles as table cells.
+impl fmt::Display for ActivityResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let seconds = self.duration.as_secs_f64();
+        write!(f, "{seconds:.1} | {}", quantiles(&self.latency))
+    }
+}
+
+/// Formats latencies as table cells in milliseconds.
+pub(super) fn quantiles(latency: &Histogram<u64>) -> String {
+    let cells = [0.5, 0.99, 0.999, 1.0].map(|it| format!("{:.2}", millis(latency, it)));
+    cells.join(" | ")
 }
 
 /// Repeats `load` until `activity` completes. Each repetition starts on schedule, even if requests
@@ -75,33 +84,12 @@ pub(super) async fn measure_during(
     })
 }
 
-pub(crate) async fn kv_client(address: &str) -> Result<KvClient<Channel>> {
-    Ok(KvClient::connect(format!("http://{address}")).await?)
-}
-
-/// Returns the current revision.
-pub(crate) async fn revision(address: &str) -> Result<i64> {
-    let request = RangeRequest {
-        key: Bytes::from_static(b"0"),
-        ..RangeRequest::default()
-    };
-    let response = kv_client(address).await?.range(request).await?.into_inner();
-    Ok(response.header.context("missing response header")?.revision)
-}
-
 /// Watches from an old revision and returns the time it takes to catch up.
 pub(super) async fn catch_up_watch(address: &str) -> Result<Duration> {
     let newest = revision(address).await?;
     let start = Instant::now();
-    let create = WatchCreateRequest {
-        key: Bytes::from_static(&[0]),
-        range_end: Bytes::from_static(&[0]),
-        start_revision: (newest - WATCH_LAG_MAX).max(1),
-        ..WatchCreateRequest::default()
-    };
-    let request = WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
+    let all_keys = ("\0".into(), "\0".into());
+    let request = etcd::create_watch(etcd::watch(all_keys, (newest - WATCH_LAG_MAX).max(1)));
     // The request stream must stay open while responses are read.
     let requests = stream::iter([request]).chain(stream::pending());
     let client = WatchClient::connect(format!("http://{address}")).await?;
@@ -117,23 +105,6 @@ pub(super) async fn catch_up_watch(address: &str) -> Result<Duration> {
         }
     }
     bail!("the watch ended")
-}
-
-/// Streams a backup to `sink`.
-pub(crate) async fn backup(address: &str, mut sink: impl Write) -> Result<Duration> {
-    let start = Instant::now();
-    let client = MaintenanceClient::connect(format!("http://{address}")).await?;
-    let mut client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
-    let mut chunks = client.snapshot(SnapshotRequest {}).await?.into_inner();
-    let mut bytes = 0;
-    while let Some(chunk) = chunks.message().await? {
-        bytes += chunk.blob.len();
-        sink.write_all(&chunk.blob)?;
-    }
-    if bytes == 0 {
-        bail!("the backup is empty");
-    }
-    Ok(start.elapsed())
 }
 
 /// Compacts all history and waits until the space is reclaimed.

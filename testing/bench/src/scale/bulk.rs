@@ -10,25 +10,23 @@ use anyhow::Result;
 use hstore_proto::etcdserverpb::PutRequest;
 use tokio::task::JoinSet;
 
-use super::activity::kv_client;
+use crate::etcd::{kv_client, txn};
 use crate::generator::Servers;
 use crate::operation::Dataset;
-use crate::prepare::{keys_per_txn, txn};
+use crate::prepare::keys_per_txn;
 
 /// Long, because the nodes may have a large backlog of earlier transactions.
 const TXN_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Writes the keys numbered `first` and above.
 pub(crate) async fn fill(servers: &Servers, dataset: Dataset, first: u64) -> Result<()> {
-    let source = servers.clone();
-    let put = move |number| source.put(dataset, number);
+    let put = move |number| dataset.put(number);
     write(servers, first..dataset.keys, dataset.value_bytes, put).await
 }
 
 /// Writes all keys in random order.
 pub(super) async fn fill_shuffled(servers: &Servers, dataset: Dataset) -> Result<()> {
-    let source = servers.clone();
-    let put = move |number| source.put(dataset, shuffle(number, dataset.keys));
+    let put = move |number| dataset.put(shuffle(number, dataset.keys));
     write(servers, 0..dataset.keys, dataset.value_bytes, put).await
 }
 
@@ -64,7 +62,7 @@ pub(super) async fn write(
         tasks.spawn(async move {
             for first in starts.skip(worker).step_by(workers) {
                 let last = end.min(first + batch as u64);
-                let mut request = tonic::Request::new(txn((first..last).map(&put)));
+                let mut request = tonic::Request::new(txn(None, (first..last).map(&put)));
                 request.set_timeout(TXN_TIMEOUT);
                 kv.txn(request).await?;
             }
@@ -97,20 +95,11 @@ mod tests {
     #[test]
     fn transactions_fit_default_limits() {
         let limits = Limits::default();
-        let servers = Servers {
-            addresses: Vec::new(),
-            pool: vec![7; 4 << 20].into(),
-            tls: None,
-        };
         for value_bytes in [0, 16, 256, 4096, 20_000, 600_000, 1 << 20] {
-            let dataset = Dataset {
-                first_key: 0,
-                keys: u64::MAX,
-                value_bytes,
-            };
+            let dataset = Dataset::new(u64::MAX, value_bytes);
             let first = 10_000_000;
             let last = first + keys_per_txn(value_bytes) as u64;
-            let txn = txn((first..last).map(|number| servers.put(dataset, number)));
+            let txn = txn(None, (first..last).map(|number| dataset.put(number)));
             assert!((1..=limits.txn_operations_max).contains(&txn.success.len()));
             let bytes = txn.encoded_len();
             assert!(bytes <= limits.request_bytes_max, "{value_bytes}: {bytes}");

@@ -1,7 +1,6 @@
 //! Measures the host's own sync latency with a single file. Any store that syncs to this disk
 //! before acknowledging a write is subject to the same stalls.
 
-use std::fmt::Write as _;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -10,9 +9,9 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use hdrhistogram::Histogram;
 
-use super::table::{QUANTILES, quantiles};
-use crate::generator::histogram;
-use crate::ticker;
+use super::activity::{QUANTILES, quantiles};
+use crate::statistics::histogram;
+use crate::{markdown, ticker};
 
 /// Number and duration of the rounds. They are long because stalls are rare and come in bursts.
 const ROUNDS: usize = 3;
@@ -30,18 +29,16 @@ pub(super) async fn measure(rate: u32, dir: &Path) -> Result<String> {
         write(&file, number)?;
     }
     file.sync_all()?;
-    let mut text = format!(
-        "\n\
-         Disk baseline: {rate} synced 4 KiB writes per second to one file; latency from the \
-         scheduled time, in milliseconds\n\
-         \n| round | {QUANTILES} |\n\
-         | --- | --- | --- | --- | --- |\n"
-    );
+    let mut rows = Vec::new();
     for round in 1..=ROUNDS {
         let latency = run_round(&file, rate, ROUND).await?;
-        writeln!(text, "| {round} | {} |", quantiles(&latency))?;
+        rows.push(format!("{round} | {}", quantiles(&latency)));
     }
-    Ok(text)
+    Ok(format!(
+        "\nDisk baseline: {rate} synced 4 KiB writes per second to one file; latency from the \
+         scheduled time, in milliseconds\n\n{}",
+        markdown::table(&format!("round | {QUANTILES}"), rows)
+    ))
 }
 
 async fn run_round(file: &File, rate: u32, duration: Duration) -> Result<Histogram<u64>> {

@@ -4,7 +4,6 @@
 //! - No requests go to the slow node, because they would have to cross its link.
 //! - Baseline and delayed runs alternate on the same nodes and proxy.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -13,7 +12,11 @@ use hstore_links::{LinkFault, between};
 
 use super::Options;
 use crate::generator::{Load, Pace, Servers};
-use crate::operation::{self, Dataset, Operation};
+use crate::markdown::{self, compared};
+use crate::operation::{Dataset, Operation};
+use crate::runner::Runner;
+use crate::statistics::{median, millis};
+use crate::system::System;
 
 const NODES: u32 = 3;
 
@@ -27,35 +30,22 @@ const WARM_UP: Duration = Duration::from_secs(1);
 const KEYS: u64 = 10_000;
 
 /// Runs the measurement and returns a Markdown table.
-pub(super) async fn measure(options: &Options, binaries: &Path) -> Result<String> {
+pub(super) async fn measure(runner: &Runner, options: &Options) -> Result<String> {
     let config = FleetConfig {
         proxied: true,
-        ..FleetConfig::new(binaries.join("hstore-server"), NODES)
+        ..FleetConfig::new(System::Hstore.program(&runner.binaries), NODES)
     };
     let fleet = Fleet::start(&config).await?;
     let leader = fleet.leader().await.context("there is no leader")?;
     let slow = (leader + 1) % fleet.nodes.len();
-    let mut servers = Servers {
-        addresses: Vec::new(),
-        pool: operation::pool(),
+    let mut nodes = fleet.addresses();
+    nodes.remove(slow);
+    let servers = Servers {
+        addresses: nodes.iter().map(|it| it.client.to_string()).collect(),
         tls: None,
     };
-    for (index, node) in fleet.nodes.iter().enumerate() {
-        if index != slow {
-            let address = node.lock().await.addresses.client;
-            servers.addresses.push(address.to_string());
-        }
-    }
-    let writes = |duration| Load {
-        operation: Operation::Put,
-        pace: Pace::Open(options.rate),
-        dataset: Dataset {
-            first_key: 0,
-            keys: KEYS,
-            value_bytes: options.value_bytes,
-        },
-        duration,
-    };
+    let dataset = Dataset::new(KEYS, runner.dataset.value_bytes);
+    let writes = |duration| Load::new(Operation::Put, Pace::Open(options.rate), dataset, duration);
     let all: Vec<u32> = (1..=NODES).collect();
     let links = fleet.proxy.links();
     let (mut baseline, mut delayed) = (Vec::new(), Vec::new());
@@ -63,9 +53,8 @@ pub(super) async fn measure(options: &Options, binaries: &Path) -> Result<String
         for (delay, times) in [(Duration::ZERO, &mut baseline), (DELAY, &mut delayed)] {
             let rule = links.add_rule(between(&[slow as u32 + 1], &all), LinkFault::Delay(delay));
             servers.drive(writes(WARM_UP)).await?;
-            let duration = Duration::from_secs_f64(options.seconds);
-            let latency = servers.drive(writes(duration)).await?.latency;
-            times.push(latency.value_at_quantile(0.99));
+            let latency = servers.drive(writes(runner.duration)).await?.latency;
+            times.push(millis(&latency, 0.99));
             links.remove_rule(rule);
         }
     }
@@ -76,21 +65,14 @@ pub(super) async fn measure(options: &Options, binaries: &Path) -> Result<String
     Ok(table(options.rate, baseline, delayed))
 }
 
-/// Renders the median p99 of both cases. The inputs are in microseconds.
-fn table(rate: u32, baseline: Vec<u64>, delayed: Vec<u64>) -> String {
-    let [baseline, delayed] = [baseline, delayed].map(|mut times| {
-        times.sort_unstable();
-        times[times.len() / 2] as f64 / 1000.0
-    });
+/// Renders the median p99 of both cases.
+fn table(rate: u32, baseline: Vec<f64>, delayed: Vec<f64>) -> String {
+    let delay_ms = DELAY.as_millis();
+    let labels = format!("baseline | one follower delayed {delay_ms} ms | ratio");
     format!(
-        "\n\
-         {rate} puts per second through two of {NODES} nodes; p99 in milliseconds, median of \
-         {ROUNDS} rounds\n\
-         \n| baseline | one follower delayed {} ms | ratio |\n\
-         | --- | --- | --- |\n\
-         | {baseline:.2} | {delayed:.2} | {:.2} |\n",
-        DELAY.as_millis(),
-        delayed / baseline
+        "\n{rate} puts per second through two of {NODES} nodes; p99 in milliseconds, median of \
+         {ROUNDS} rounds\n\n{}",
+        markdown::table(&labels, [compared([baseline, delayed].map(median), 2)])
     )
 }
 
@@ -100,7 +82,7 @@ mod tests {
 
     #[test]
     fn ratio_compares_medians() {
-        let text = table(1000, vec![9000, 2000, 1000], vec![2200, 1100, 90_000]);
+        let text = table(1000, vec![9.0, 2.0, 1.0], vec![2.2, 1.1, 90.0]);
         let line = "| 2.00 | 2.20 | 1.10 |\n";
         assert!(text.contains(line), "{text}");
     }

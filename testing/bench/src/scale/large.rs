@@ -6,7 +6,6 @@
 //! - The run is refused or stopped before it fills the disk.
 //! - A failed step fails the run, but after the load, the remaining steps are still measured.
 
-use std::fmt::Write as _;
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
@@ -16,17 +15,21 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{Advice, fadvise};
 use sha2::{Digest as _, Sha256};
-use tempfile::TempDir;
-use tokio::time::sleep;
 
-use super::activity::{backup, compact, kv_client, measure_during};
-use super::cgroup::MemoryCgroup;
-use super::objects::{self, Objects, PAGE_KEYS, Request, VALUE_BYTES};
+use super::activity::{compact, measure_during};
+use super::objects::{self, Objects, PREFIX, Request, VALUE_BYTES};
 use super::{Options, Phase, bulk};
+use crate::cgroup::MemoryCgroup;
 use crate::cluster::Cluster;
 use crate::disk_usage::free_bytes;
-use crate::generator::{Load, LoadResult, Pace};
+use crate::etcd::{self, backup, prefix_range};
+use crate::generator::LoadResult;
+use crate::list::PAGE_KEYS;
+use crate::markdown::LiveTable;
 use crate::operation::{Dataset, Operation};
+use crate::runner::Runner;
+use crate::statistics::{millis, sample_during};
+use crate::system::System;
 
 const GB: f64 = 1e9;
 
@@ -52,37 +55,26 @@ const UPDATE_DIVISOR: u64 = 50;
 const SAMPLES: usize = 10_000;
 
 /// The keys that are written during the compaction and the backup.
-const BACKGROUND: Dataset = Dataset {
-    first_key: 0,
-    keys: 1000,
-    value_bytes: 256,
-};
+const BACKGROUND: Dataset = Dataset::new(1000, 256);
 
-const HEADER: &str = "\
-| step | duration s | per second | p50 ms | p99 ms | RSS MiB | peak MiB | disk GB |
-| --- | --- | --- | --- | --- | --- | --- | --- |";
+const LABELS: &str =
+    "step | duration s | per second | p50 ms | p99 ms | RSS MiB | peak MiB | disk GB";
 
 /// The size of the SHA-256 that ends a backup.
 const DIGEST_BYTES: usize = 32;
 
 /// Runs the measurement and returns a Markdown table.
-pub(super) async fn measure(options: &Options, binaries: &Path) -> Result<String> {
-    let disk = DiskMonitor::new(binaries, options.data_gb)?;
+pub(super) async fn measure(runner: &Runner, options: &Options) -> Result<String> {
+    let disk = DiskMonitor::new(&runner.binaries, options.data_gb)?;
     let cgroup = MemoryCgroup::create(u64::from(options.memory_mib) << 20)?;
-    let dir = TempDir::with_prefix_in("large-", binaries)?;
-    let server = binaries.join("hstore-server");
-    cgroup.write_launcher(&dir.path().join("hstore-server"), &server)?;
     let mut run = Run {
-        cluster: Cluster::start_hstore(1, dir.path()).await?,
+        cluster: cgroup.start(System::Hstore, &runner.binaries).await?,
         objects: Objects::new((options.data_gb * GB) as u64),
         disk: &disk,
-        table: String::new(),
+        table: LiveTable::new(LABELS),
     };
-    println!("{HEADER}");
-    let result = tokio::select! {
-        result = Box::pin(run.all_steps(options)) => result,
-        result = disk.watch() => result,
-    };
+    let steps = run.all_steps(options, runner.duration);
+    let result = sample_during(steps, DISK_POLL_INTERVAL, || disk.sample()).await;
     ensure!(
         !cgroup.has_oom_kills(),
         "the node exceeded its memory limit of {} MiB and was killed",
@@ -90,11 +82,9 @@ pub(super) async fn measure(options: &Options, binaries: &Path) -> Result<String
     );
     result?;
     Ok(format!(
-        "\n\
-         One node with {} GB ({} keys, {VALUE_BYTES}-byte values) and {} MiB of memory, including \
-         the page cache; peak memory since the process started, peak disk use during the step\n\
-         \n{HEADER}\n{}",
-        options.data_gb, run.objects.count, options.memory_mib, run.table
+        "One node with {} GB ({} keys, {VALUE_BYTES}-byte values) and {} MiB of memory, including \
+         the page cache; peak memory since the process started, peak disk use during the step\n\n{}",
+        options.data_gb, run.objects.count, options.memory_mib, run.table.text
     ))
 }
 
@@ -103,16 +93,16 @@ struct Run<'a> {
     objects: Objects,
     disk: &'a DiskMonitor<'a>,
     /// One row for each completed step.
-    table: String,
+    table: LiveTable,
 }
 
 impl Run<'_> {
-    async fn all_steps(&mut self, options: &Options) -> Result<()> {
+    async fn all_steps(&mut self, options: &Options, duration: Duration) -> Result<()> {
         let (servers, count) = (self.cluster.servers(), self.objects.count);
         let address = &servers.addresses[0];
 
-        let (start, objects) = (Instant::now(), self.objects.clone());
-        let put = move |number| objects.put(number, false);
+        let start = Instant::now();
+        let put = move |number| objects::put(count, number, false);
         let loading = bulk::write(&servers, 0..count, VALUE_BYTES, put);
         loading.await.context("load")?;
         self.record("load", start.elapsed(), None)?;
@@ -124,7 +114,6 @@ impl Run<'_> {
                 failures += 1;
             }
         };
-        let duration = Duration::from_secs_f64(options.seconds);
         let updates_max = (count / UPDATE_DIVISOR) as usize;
         let list = format!("list a page of {PAGE_KEYS}");
         for (seed, name, request, clients, requests_max) in [
@@ -139,21 +128,18 @@ impl Run<'_> {
         }
 
         let name = "compaction, with puts";
-        report(self.during_puts(name, options.rate, compact(address)).await);
+        report(self.during_puts(name, options, compact(address)).await);
         self.cluster.wait_until_idle().await?;
         let mut digest = DigestSink::default();
         let saving = backup(address, &mut digest);
-        let saving = self.during_puts("backup, with puts", options.rate, saving);
+        let saving = self.during_puts("backup, with puts", options, saving);
         report(saving.await);
         report(digest.verify(count * VALUE_BYTES as u64));
 
         let restart = self.cluster.rebuild(true, |data, _| lose_power(data));
         let (offline, total) = restart.await.context("restart")?;
-        self.record(
-            "restart after a power loss",
-            total.saturating_sub(offline),
-            None,
-        )?;
+        let restart = total.saturating_sub(offline);
+        self.record("restart after a power loss", restart, None)?;
         let restart = self.cluster.restart().await.context("restart")?;
         self.record("restart after SIGKILL", restart, None)?;
         report(self.verify().await);
@@ -163,10 +149,9 @@ impl Run<'_> {
 
     /// Checks the number of objects, and the values of a sample.
     async fn verify(&mut self) -> Result<()> {
-        let mut kv = kv_client(&self.cluster.addresses[0]).await?;
-        let found = kv.range(objects::count_request()).await?.into_inner().count;
+        let found = etcd::count(&self.cluster.addresses[0], prefix_range(PREFIX)).await?;
         let count = self.objects.count;
-        ensure!(found as u64 == count, "found {found} of {count} objects");
+        ensure!(found == count, "found {found} of {count} objects");
         let updated = self.objects.updated.clone();
         let step = updated.len().div_ceil(SAMPLES).max(1);
         let numbers = self.objects.random(4).take(SAMPLES);
@@ -189,46 +174,35 @@ impl Run<'_> {
         self.record(name, Duration::from_secs_f64(result.seconds), Some(&result))
     }
 
-    /// Measures `activity`, and the latency of `rate` puts per second meanwhile.
+    /// Measures `activity`, and the latency of puts meanwhile.
     async fn during_puts(
         &mut self,
         name: &str,
-        rate: u32,
+        options: &Options,
         activity: impl Future<Output = Result<Duration>>,
     ) -> Result<()> {
-        let puts = Load {
-            operation: Operation::Put,
-            pace: Pace::Open(rate),
-            dataset: BACKGROUND,
-            duration: Duration::from_secs(1),
-        };
+        let puts = options.load(Operation::Put, BACKGROUND);
         let (servers, start) = (self.cluster.servers(), Instant::now());
         let result = measure_during(&servers, puts, Phase::Large, Box::pin(activity)).await;
         let result = result.with_context(|| name.to_owned())?;
-        let puts = LoadResult {
-            seconds: start.elapsed().as_secs_f64(),
-            operations: result.latency.len(),
-            latency: result.latency,
-        };
+        let puts = LoadResult::new(start, result.latency);
         self.record(name, result.duration, Some(&puts))
     }
 
-    /// Adds a row to the table. Also prints it, because a later step may fail.
+    /// Adds a row to the table.
     fn record(&mut self, name: &str, time: Duration, requests: Option<&LoadResult>) -> Result<()> {
         let requests = requests.map_or("- | - | -".to_owned(), |result| {
-            let millis = |quantile| result.latency.value_at_quantile(quantile) as f64 / 1000.0;
-            let rate = result.operations as f64 / result.seconds;
-            format!("{rate:.0} | {:.2} | {:.2}", millis(0.5), millis(0.99))
+            let [p50, p99] = [0.5, 0.99].map(|quantile| millis(&result.latency, quantile));
+            format!("{:.0} | {p50:.2} | {p99:.2}", result.rate())
         });
-        let row = format!(
-            "| {name} | {:.1} | {requests} | {} | {} | {:.1} |",
+        self.table.push(&format!(
+            "{name} | {:.1} | {requests} | {} | {} | {:.1}",
             time.as_secs_f64(),
             self.cluster.resident_bytes()? >> 20,
             self.cluster.peak_bytes()? >> 20,
             self.disk.take_peak_bytes()? as f64 / GB
-        );
-        println!("{row}");
-        Ok(writeln!(self.table, "{row}")?)
+        ));
+        Ok(())
     }
 }
 
@@ -267,14 +241,6 @@ impl<'a> DiskMonitor<'a> {
             initial_free_bytes: free_bytes,
             peak_bytes: AtomicU64::new(0),
         })
-    }
-
-    /// Samples the disk use. Returns only an error.
-    async fn watch(&self) -> Result<()> {
-        loop {
-            self.sample()?;
-            sleep(DISK_POLL_INTERVAL).await;
-        }
     }
 
     fn sample(&self) -> Result<()> {

@@ -2,34 +2,29 @@
 //!
 //! Invariant: the nodes restart after loading, so the peak excludes the memory used for loading.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
 use hstore_harness::wait::eventually;
 
-use super::activity::{measure_during, revision};
-use super::table::{QUANTILES, quantiles};
+use super::activity::{QUANTILES, measure_during};
 use super::{Options, Phase, SCANNERS, bulk};
-use crate::cluster::Cluster;
-use crate::connections;
-use crate::generator::{Load, Pace};
+use crate::etcd::revision;
 use crate::operation::{Dataset, Operation};
+use crate::runner::Runner;
+use crate::system::System;
+use crate::{connections, markdown};
 
 /// 1 GiB of values.
-const DATASET: Dataset = Dataset {
-    first_key: 0,
-    keys: 1 << 18,
-    value_bytes: 1 << 12,
-};
+const DATASET: Dataset = Dataset::new(1 << 18, 1 << 12);
 
 const SCAN_TIME_MAX: Duration = Duration::from_secs(30);
 
 const RESTART_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Runs the measurement and returns a Markdown table.
-pub(super) async fn measure(options: &Options, binaries: &Path) -> Result<String> {
-    let mut cluster = Cluster::start_hstore(options.nodes, binaries).await?;
+pub(super) async fn measure(runner: &Runner, options: &Options) -> Result<String> {
+    let mut cluster = runner.start(System::Hstore, options.nodes).await?;
     let servers = cluster.servers();
     bulk::fill(&servers, DATASET, 0).await?;
     cluster.restart().await?;
@@ -37,26 +32,16 @@ pub(super) async fn measure(options: &Options, binaries: &Path) -> Result<String
     for address in &servers.addresses {
         eventually(RESTART_TIMEOUT, || revision(address)).await?;
     }
-    let load = Load {
-        operation: Operation::Mix(50),
-        pace: Pace::Open(options.rate),
-        dataset: DATASET,
-        duration: Duration::from_secs(1),
-    };
+    let load = options.load(Operation::Mix(50), DATASET);
     let address = &servers.addresses[options.nodes - 1];
     let scans = connections::scan_all(address, SCANNERS, SCAN_TIME_MAX);
     let result = measure_during(&servers, load, Phase::Readers, scans).await?;
+    let row = format!("{} | {result}", cluster.peak_bytes()? >> 20);
     Ok(format!(
-        "\n\
-         {SCANNERS} clients scan 1 GiB from one node for up to {} s: peak memory of the largest \
-         node, and latency of {} gets and puts per second, in milliseconds\n\
-         \n| peak MiB | duration s | {QUANTILES} |\n\
-         | --- | --- | --- | --- | --- | --- |\n\
-         | {} | {:.1} | {} |\n",
+        "\n{SCANNERS} clients scan 1 GiB from one node for up to {} s: peak memory of the largest \
+         node, and latency of {} gets and puts per second, in milliseconds\n\n{}",
         SCAN_TIME_MAX.as_secs(),
         options.rate,
-        cluster.peak_bytes()? >> 20,
-        result.duration.as_secs_f64(),
-        quantiles(&result.latency)
+        markdown::table(&format!("peak MiB | duration s | {QUANTILES}"), [row])
     ))
 }

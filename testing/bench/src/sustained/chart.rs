@@ -1,4 +1,4 @@
-//! Draws the windows of `bench-sustained` over time.
+//! Draws the windows of `bench sustained` over time.
 //!
 //! Invariant: axes start at zero, and the stores share them.
 

@@ -6,16 +6,15 @@ use anyhow::{Context, Result, ensure};
 use hstore_harness::fleet::StartMode;
 use hstore_harness::wait::{TIMEOUT, eventually};
 use hstore_proto::etcdserverpb::cluster_client::ClusterClient;
-use hstore_proto::etcdserverpb::{
-    MemberAddRequest, MemberListRequest, MemberRemoveRequest, RangeRequest,
-};
+use hstore_proto::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberRemoveRequest};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::report::Activity;
-use super::{NODES, POLL_INTERVAL, mib};
+use super::{NODES, POLL_INTERVAL};
 use crate::cluster::{Cluster, LONG_TIMEOUT};
+use crate::etcd::{self, backup};
 use crate::operation::key;
-use crate::scale::activity::{backup, kv_client};
+use crate::statistics::{mib, sample_during};
 use crate::system::System;
 
 /// The index of the joining node.
@@ -32,7 +31,7 @@ pub(super) async fn snapshot(cluster: &Cluster, origin: Instant) -> Result<Activ
 }
 
 /// Adds a learner, waits until it has caught up, and removes it. The load began at `origin`.
-pub(super) async fn join(cluster: &Cluster, system: System, origin: Instant) -> Result<Activity> {
+pub(super) async fn join(cluster: &Cluster, origin: Instant) -> Result<Activity> {
     let (fleet, leader) = (&cluster.fleet, cluster.leader().await?);
     let client = || ClusterClient::new(fleet.connections[leader].channel());
     // A change that timed out may have been applied, so the member list decides.
@@ -58,7 +57,7 @@ pub(super) async fn join(cluster: &Cluster, system: System, origin: Instant) -> 
     eventually(TIMEOUT, add)
         .await
         .context("cannot add the learner")?;
-    if system == System::Etcd {
+    if cluster.system == System::Etcd {
         fleet.node(LEARNER).flags = vec!["--initial-cluster-state=existing".to_owned()];
     }
     let catching_up = catch_up(cluster, leader);
@@ -82,13 +81,8 @@ async fn catch_up(cluster: &Cluster, leader: usize) -> Result<()> {
     let fleet = &cluster.fleet;
     fleet.start_node(LEARNER)?;
     let revision = async |index: usize| {
-        Some(
-            fleet.connections[index]
-                .etcd_status()
-                .await?
-                .header?
-                .revision,
-        )
+        let status = fleet.connections[index].etcd_status().await?;
+        Some(status.header?.revision)
     };
     let check = async || {
         let target = revision(leader).await;
@@ -111,27 +105,16 @@ pub(super) async fn restart(cluster: &Cluster) -> Result<Duration> {
     let start = Instant::now();
     fleet.node(follower).start(&StartMode::Start)?;
     let check = async || matches!(timeout(LAG_MAX, read(cluster, follower)).await, Ok(Ok(())));
+    let interval = POLL_INTERVAL / 10;
     fleet
-        .wait_until(
-            "the killed node serves",
-            LONG_TIMEOUT,
-            POLL_INTERVAL / 10,
-            check,
-        )
+        .wait_until("the killed node serves", LONG_TIMEOUT, interval, check)
         .await?;
     Ok(start.elapsed())
 }
 
 async fn read(cluster: &Cluster, index: usize) -> Result<()> {
-    let request = RangeRequest {
-        key: key(0),
-        ..RangeRequest::default()
-    };
-    let response = kv_client(&cluster.addresses[index])
-        .await?
-        .range(request)
-        .await?;
-    ensure!(response.get_ref().kvs.len() == 1, "a key is missing");
+    let response = etcd::read(&cluster.addresses[index], etcd::get(key(0))).await?;
+    ensure!(response.kvs.len() == 1, "a key is missing");
     Ok(())
 }
 
@@ -145,14 +128,10 @@ async fn observe<T>(
 ) -> Result<Activity> {
     let disk_bytes = || anyhow::Ok(cluster.disk_usage(node)?.values().sum::<u64>());
     let (before, start) = (disk_bytes()?, Instant::now());
-    let (mut peak, mut work) = (before, Box::pin(timeout(LONG_TIMEOUT, work)));
-    let result = loop {
-        let result = timeout(2 * POLL_INTERVAL, &mut work).await;
-        peak = peak.max(disk_bytes()?);
-        if let Ok(result) = result {
-            break result.context("timed out").flatten();
-        }
-    };
+    let mut peak = before;
+    let sample = || disk_bytes().map(|bytes| peak = peak.max(bytes));
+    let work = async { timeout(LONG_TIMEOUT, work).await.context("timed out")? };
+    let result = sample_during(work, 2 * POLL_INTERVAL, sample).await;
     result.with_context(|| format!("the {name} failed"))?;
     let (seconds, growth_mib) = (start.elapsed().as_secs_f64(), mib(peak - before));
     eprintln!("{name}: {seconds:.1} s; the leader's disk use grew by {growth_mib:.0} MiB");

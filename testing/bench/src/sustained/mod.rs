@@ -1,4 +1,4 @@
-//! `cargo xtask bench-sustained`: measures minutes of updates with compaction, a snapshot and a
+//! `cargo xtask bench sustained`: measures minutes of updates with compaction, a snapshot and a
 //! joining node. docs/benchmarks.md describes the method.
 //!
 //! Invariants:
@@ -17,13 +17,13 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::value_parser;
 use hstore_harness::shell;
-use tokio::time::sleep;
 
-use crate::compare::KEY_BYTES;
+use crate::disk_usage;
 use crate::generator::{Load, Pace};
-use crate::operation::{self, Dataset, Operation};
-use crate::setup::{self, Comparison};
-use crate::{disk_usage, document};
+use crate::operation::{Dataset, KEY_BYTES, Operation};
+use crate::rounds::Rounds;
+use crate::runner::Runner;
+use crate::statistics::sample_during;
 
 const NODES: usize = 3;
 
@@ -35,99 +35,55 @@ const DISK_RESERVE_BYTES: u64 = 2 << 30;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Options of `bench-sustained`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Number of keys.
-    #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u32).range(1..))]
-    keys: u32,
-    /// Value size, in bytes.
-    #[arg(long, default_value_t = 4096, value_parser = operation::parse_value_bytes)]
-    value_bytes: usize,
     /// Number of clients, each with one put in flight.
-    #[arg(long, default_value_t = 64, value_parser = value_parser!(u16).range(1..))]
+    #[arg(long, default_value_t = 64, conflicts_with = "rate", value_parser = value_parser!(u16).range(1..))]
     clients: u16,
     /// Send this number of puts per second instead, and update no document.
-    #[arg(long, conflicts_with = "clients", value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, value_parser = value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Number of rounds to take the median of.
-    #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..))]
-    rounds: u32,
-    /// Duration of each run, in seconds.
-    #[arg(long, default_value_t = 600, value_parser = value_parser!(u32).range(1..))]
-    seconds: u32,
-    #[command(flatten)]
-    comparison: Comparison,
 }
 
-impl Options {
-    fn load(&self) -> Load {
-        Load {
-            operation: Operation::Put,
-            pace: self
-                .rate
-                .map_or(Pace::Closed(self.clients.into()), Pace::Open),
-            dataset: Dataset {
-                first_key: 0,
-                keys: self.keys.into(),
-                value_bytes: self.value_bytes,
-            },
-            duration: Duration::from_secs(self.seconds.into()),
-        }
-    }
-
-    /// Returns the command line that identifies the workload.
-    fn task(&self) -> String {
-        let pace = match self.rate {
-            Some(rate) => format!("--rate {rate}"),
-            None => format!("--clients {}", self.clients),
-        };
-        format!(
-            "bench-sustained --keys {} --value-bytes {} {pace} --rounds {} --seconds {}",
-            self.keys, self.value_bytes, self.rounds, self.seconds
-        )
-    }
+pub(crate) fn configure(runner: &mut Runner, options: &Options) -> Result<()> {
+    let value_bytes = runner.dataset.value_bytes;
+    ensure!(value_bytes > 0, "--value-bytes must be at least 1");
+    runner.section.take_if(|_| options.rate.is_some());
+    Ok(())
 }
 
-/// Measures the selected stores, and publishes the report.
-pub(crate) fn run(options: &Options) -> Result<()> {
-    ensure!(options.value_bytes > 0, "--value-bytes must be at least 1");
-    let (comparison, task, load) = (&options.comparison, options.task(), options.load());
-    let systems = comparison.systems();
-    comparison.setup.run(&systems, async |binaries| {
-        check_space(
-            binaries,
-            (NODES as u64 + 1) * retained_bytes(load.dataset, 0),
-        )?;
-        let name = task.replacen(" --", "/", 1).replace(" --", "_");
-        let dir = shell::target()?.join(name.replace(' ', "-"));
-        fs::create_dir_all(dir.join("images"))?;
-        let conditions = setup::conditions(&task, &systems, binaries).await?;
-        let (mut order, mut outcomes) = (systems.clone(), Vec::new());
-        for round in 1..=options.rounds {
-            for &system in &order {
-                println!("\nround {round}: {}", system.name());
-                let outcome = tokio::select! {
-                    outcome = Box::pin(run::measure(system, load, binaries)) => outcome?,
-                    error = watch_space(binaries) => return Err(error),
-                };
-                let path = dir.join(format!("{}-{round}.md", system.name()));
-                fs::write(path, report::windows(&outcome))?;
-                outcomes.push((system, outcome));
-            }
-            order.reverse();
-        }
-        let text = conditions + &report::summary(&outcomes)?;
-        let svg = chart::draw(&outcomes[..systems.len()])?;
-        fs::write(dir.join("summary.md"), &text)?;
-        fs::write(dir.join(IMAGE_PATH), &svg)?;
-        println!("\n{text}\nwritten to {}", dir.display());
-        if comparison.is_full_run() && options.rate.is_none() {
-            fs::write(shell::root().join("docs").join(IMAGE_PATH), svg)?;
-            document::write_section(document::PATH, "sustained", &text)?;
-        }
-        Ok(())
-    })
+/// Also saves the report and the windows of every run, in a directory named after the options.
+pub(crate) async fn measure(runner: &Runner, options: &Options) -> Result<String> {
+    let clients = Pace::Closed(options.clients.into());
+    let pace = options.rate.map_or(clients, Pace::Open);
+    let load = Load::new(Operation::Put, pace, runner.dataset, runner.duration);
+    let data_bytes = (NODES as u64 + 1) * retained_bytes(load.dataset, 0);
+    check_space(&runner.binaries, data_bytes)?;
+    let flags: Vec<_> = runner.command.split(" --").skip(1).collect();
+    let name = flags.join("_").replace(' ', "-");
+    let dir = shell::target()?.join("bench-sustained").join(name);
+    fs::create_dir_all(dir.join("images"))?;
+    let mut outcomes = Vec::new();
+    let run = async |system| {
+        let running = run::measure(runner, system, load);
+        let check = || check_space(&runner.binaries, 0);
+        let outcome = sample_during(running, POLL_INTERVAL, check).await?;
+        let round = outcomes.len() / runner.systems.len() + 1;
+        fs::write(dir.join(format!("{system}-{round}.md")), outcome.table())?;
+        let figures = outcome.figures();
+        outcomes.push((system, outcome));
+        Ok(figures)
+    };
+    let rounds = Rounds::alternate(runner.rounds, runner.systems.clone(), run).await?;
+    let text = report::summary(&outcomes, &rounds)?;
+    let svg = chart::draw(&outcomes[..runner.systems.len()])?;
+    fs::write(dir.join("summary.md"), runner.report(&text))?;
+    fs::write(dir.join(IMAGE_PATH), &svg)?;
+    println!("written to {}", dir.display());
+    if runner.section.is_some() {
+        fs::write(shell::root().join("docs").join(IMAGE_PATH), svg)?;
+    }
+    Ok(text)
 }
 
 /// A store must keep every key's version at the compacted revision, and all later puts.
@@ -135,15 +91,9 @@ fn retained_bytes(dataset: Dataset, later_puts: u64) -> u64 {
     (dataset.keys + later_puts) * (KEY_BYTES + dataset.value_bytes as u64)
 }
 
-fn mib(bytes: u64) -> f64 {
-    bytes as f64 / f64::from(1 << 20)
-}
-
 fn check_space(dir: &Path, data_bytes: u64) -> Result<()> {
-    let (free, needed) = (
-        disk_usage::free_bytes(dir)?,
-        data_bytes + DISK_RESERVE_BYTES,
-    );
+    let free = disk_usage::free_bytes(dir)?;
+    let needed = data_bytes + DISK_RESERVE_BYTES;
     ensure!(
         free >= needed,
         "stopped before the disk fills: {} has {} MiB free, but at least {} MiB are needed; free \
@@ -153,16 +103,6 @@ fn check_space(dir: &Path, data_bytes: u64) -> Result<()> {
         needed >> 20
     );
     Ok(())
-}
-
-/// Returns when the disk is almost full.
-async fn watch_space(dir: &Path) -> anyhow::Error {
-    loop {
-        if let Err(error) = check_space(dir, 0) {
-            return error;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
 }
 
 #[cfg(test)]

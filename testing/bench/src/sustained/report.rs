@@ -1,18 +1,18 @@
-//! The results of `bench-sustained`, and their Markdown tables.
+//! The results of `bench sustained`, and their Markdown tables.
 
 use std::fmt::{self, Write as _};
 
 use anyhow::Result;
 
-use super::{IMAGE_PATH, chart, mib};
+use super::{IMAGE_PATH, chart};
 use crate::disk_usage::Usage;
-use crate::report::{cell, compared};
-use crate::results::median;
+use crate::markdown::{self, cell};
+use crate::rounds::{Figure, Rounds, figure};
+use crate::statistics::{median, mib};
 use crate::system::System;
 
-pub(super) const WINDOW_HEADER: &str = "\
-| until, s | puts /s | p99.9 ms | errors | disk MiB | retained MiB | resident MiB | disk MiB by subdirectory |
-| ---: | ---: | ---: | ---: | ---: | ---: | ---: | --- |";
+pub(super) const WINDOW_LABELS: &str = "until, s: | puts /s: | p99.9 ms: | errors: | disk MiB: | \
+    retained MiB: | resident MiB: | disk MiB by subdirectory";
 
 /// The results of one run.
 #[derive(Default)]
@@ -57,56 +57,57 @@ pub(super) const DISK: Series = |it| Some(it.disk_mib());
 pub(super) const RETAINED: Series = |it| Some(it.retained_mib);
 pub(super) const RESIDENT: Series = |it| Some(it.resident_mib);
 
-/// A label, the number of decimals, and the value.
-type Row = (&'static str, usize, fn(&Outcome) -> Option<f64>);
-
-const ROWS: &[Row] = &[
-    ("puts /s, median window", 0, |it| it.median(RATE)),
-    ("puts /s, worst window", 0, |it| {
-        it.values(RATE).reduce(f64::min)
-    }),
-    ("p99.9, median window, ms", 1, |it| it.median(LATENCY)),
-    ("p99.9, worst window, ms", 1, |it| it.peak(LATENCY)),
-    ("errors", 1, |it| {
-        Some(it.windows.iter().map(|it| it.errors as f64).sum())
-    }),
-    ("disk, median window, MiB", 0, |it| it.median(DISK)),
-    ("disk, peak, MiB", 0, |it| it.peak(DISK)),
-    ("retained data, peak, MiB", 0, |it| it.peak(RETAINED)),
-    ("peak disk / peak retained data", 2, |it| {
-        Some(it.peak(DISK)? / it.peak(RETAINED)?)
-    }),
-    ("resident memory, median window, MiB", 0, |it| {
-        it.median(RESIDENT)
-    }),
-    ("resident memory, peak, MiB", 0, |it| it.peak(RESIDENT)),
-    ("snapshot, s", 1, |it| Some(it.snapshot.seconds)),
-    ("leader's disk growth during the snapshot, MiB", 0, |it| {
-        Some(it.snapshot.growth_mib)
-    }),
-    ("join, s", 1, |it| Some(it.join.seconds)),
-    ("leader's disk growth during the join, MiB", 0, |it| {
-        Some(it.join.growth_mib)
-    }),
-    ("bytes written per node and byte of value", 2, |it| {
-        it.write_amplification
-    }),
-    ("restart after SIGKILL, s", 2, |it| Some(it.restart_seconds)),
-    ("generator cores", 2, |it| Some(it.generator_cores)),
-];
-
 impl Outcome {
+    pub(super) fn figures(&self) -> Vec<Figure> {
+        let (median, peak) = (|it| median(self.values(it)), |it| self.peak(it));
+        let (snapshot, join) = (&self.snapshot, &self.join);
+        let worst_rate = self.values(RATE).reduce(f64::min);
+        let errors: u64 = self.windows.iter().map(|it| it.errors).sum();
+        let overhead = peak(DISK).zip(peak(RETAINED)).map(|it| it.0 / it.1);
+        vec![
+            figure("puts /s, median window", 0, median(RATE)),
+            figure("puts /s, worst window", 0, worst_rate),
+            figure("p99.9, median window, ms", 1, median(LATENCY)),
+            figure("p99.9, worst window, ms", 1, peak(LATENCY)),
+            figure("errors", 1, errors as f64),
+            figure("disk, median window, MiB", 0, median(DISK)),
+            figure("disk, peak, MiB", 0, peak(DISK)),
+            figure("retained data, peak, MiB", 0, peak(RETAINED)),
+            figure("peak disk / peak retained data", 2, overhead),
+            figure("resident memory, median window, MiB", 0, median(RESIDENT)),
+            figure("resident memory, peak, MiB", 0, peak(RESIDENT)),
+            figure("snapshot, s", 1, snapshot.seconds),
+            figure(
+                "leader's disk growth during the snapshot, MiB",
+                0,
+                snapshot.growth_mib,
+            ),
+            figure("join, s", 1, join.seconds),
+            figure(
+                "leader's disk growth during the join, MiB",
+                0,
+                join.growth_mib,
+            ),
+            figure(
+                "bytes written per node and byte of value",
+                2,
+                self.write_amplification,
+            ),
+            figure("restart after SIGKILL, s", 2, self.restart_seconds),
+            figure("generator cores", 2, self.generator_cores),
+        ]
+    }
+
+    pub(super) fn table(&self) -> String {
+        markdown::table(WINDOW_LABELS, self.windows.iter().map(Window::to_string))
+    }
+
     pub(super) fn activities(&self) -> [(&'static str, &Activity); 2] {
         [("snapshot", &self.snapshot), ("join", &self.join)]
     }
 
     pub(super) fn peak(&self, series: Series) -> Option<f64> {
         self.values(series).reduce(f64::max)
-    }
-
-    fn median(&self, series: Series) -> Option<f64> {
-        self.values(series).next()?;
-        Some(median(self.values(series)))
     }
 
     fn values(&self, series: Series) -> impl Iterator<Item = f64> {
@@ -126,7 +127,7 @@ impl fmt::Display for Window {
         let parts = parts.map(|(name, bytes)| format!("{name} {:.0}", mib(*bytes)));
         write!(
             f,
-            "| {:.0} | {:.0} | {} | {} | {:.0} | {:.0} | {:.0} | {} |",
+            "{:.0} | {:.0} | {} | {} | {:.0} | {:.0} | {:.0} | {}",
             self.end_seconds,
             self.rate,
             cell(self.p99_9_ms, 1),
@@ -139,30 +140,17 @@ impl fmt::Display for Window {
     }
 }
 
-pub(super) fn windows(outcome: &Outcome) -> String {
-    let rows: Vec<_> = outcome.windows.iter().map(Window::to_string).collect();
-    format!("{WINDOW_HEADER}\n{}\n", rows.join("\n"))
-}
-
-pub(super) fn summary(outcomes: &[(System, Outcome)]) -> Result<String> {
+pub(super) fn summary(outcomes: &[(System, Outcome)], rounds: &Rounds<System>) -> Result<String> {
     let mut text = String::new();
     for (system, outcome) in outcomes {
         for (name, activity) in outcome.activities() {
             if Some(activity.start_seconds + activity.seconds) > outcome.peak(TIME) {
-                writeln!(text, "- {}'s {name} ended after the load", system.name())?;
+                writeln!(text, "- {system}'s {name} ended after the load")?;
             }
         }
     }
-    text += "\n| measure | etcd | hstore | ratio |\n| --- | ---: | ---: | ---: |\n";
-    for (label, decimals, value) in ROWS {
-        let pair = System::ALL.map(|system| {
-            let runs = outcomes.iter().filter(|it| it.0 == system);
-            let values: Vec<_> = runs.filter_map(|it| value(&it.1)).collect();
-            (!values.is_empty()).then(|| median(values))
-        });
-        writeln!(text, "| {label} | {} |", compared(pair.into(), *decimals))?;
-    }
-    writeln!(text, "\n![{}]({IMAGE_PATH})", chart::DESCRIPTION)?;
+    let table = rounds.comparison("measure | etcd: | hstore: | ratio:");
+    writeln!(text, "\n{table}\n![{}]({IMAGE_PATH})", chart::DESCRIPTION)?;
     Ok(text)
 }
 
@@ -187,8 +175,10 @@ mod tests {
             window(45.0, 100.0, Some(30.0), 20, 10.0),
         ]);
         outcome.join.seconds = 46.0;
+        let mut rounds = Rounds::new(1);
+        rounds.record(System::Hstore, outcome.figures());
         let outcomes = [(System::Hstore, outcome)];
-        let text = summary(&outcomes).unwrap() + &chart::draw(&outcomes).unwrap();
+        let text = summary(&outcomes, &rounds).unwrap() + &chart::draw(&outcomes).unwrap();
         for expected in [
             "| puts /s, median window | - | 100 |",
             "| p99.9, median window, ms | - | 20.0 |",

@@ -3,38 +3,35 @@
 //! Invariant: the load never pauses, and each put counts in the window in which it completes.
 
 use std::cell::Cell;
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use hstore_harness::process::own_cpu_seconds;
-use hstore_proto::etcdserverpb::CompactionRequest;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
-use super::report::{Outcome, WINDOW_HEADER, Window};
-use super::{NODES, maintenance, mib, retained_bytes};
+use super::report::{Outcome, WINDOW_LABELS, Window};
+use super::{NODES, maintenance, retained_bytes};
 use crate::cluster::Cluster;
-use crate::generator::{Load, Progress, REQUEST_TIMEOUT};
-use crate::layout::Layout;
-use crate::scale::activity::{kv_client, revision};
+use crate::etcd::{self, in_time};
+use crate::generator::{Load, Progress};
+use crate::markdown;
+use crate::runner::Runner;
+use crate::statistics::{mib, millis};
 use crate::system::System;
 
 /// The length of a window, the interval between compactions, and the history that they keep.
 const PERIOD: Duration = Duration::from_secs(15);
 
-pub(super) async fn measure(system: System, load: Load, binaries: &Path) -> Result<Outcome> {
-    let mut cluster = Cluster::start(system, Layout::local(NODES), false, binaries).await?;
+pub(super) async fn measure(runner: &Runner, system: System, load: Load) -> Result<Outcome> {
+    let mut cluster = runner.start(system, NODES).await?;
     // The learner, which starts later.
     cluster.fleet.add_node()?;
     let servers = cluster.servers();
-    servers
-        .load(load.dataset)
-        .await
-        .context("cannot load the keys")?;
+    let loaded = servers.load(load.dataset).await;
+    loaded.context("cannot load the keys")?;
     servers.warm_up(load.dataset).await?;
     cluster.wait_until_idle().await?;
     let run = Run {
-        system,
         load,
         progress: Progress::default(),
         compacted_puts: Cell::new(0),
@@ -44,11 +41,10 @@ pub(super) async fn measure(system: System, load: Load, binaries: &Path) -> Resu
     };
     let outcome = Box::pin(run.measure()).await;
     let logs = run.cluster.fleet.log_tails().await;
-    outcome.with_context(|| format!("the run on {} failed\n{logs}", system.name()))
+    outcome.with_context(|| format!("the run failed\n{logs}"))
 }
 
 struct Run {
-    system: System,
     load: Load,
     progress: Progress,
     /// The number of puts up to the compacted revision.
@@ -67,7 +63,7 @@ impl Run {
             let snapshot = maintenance::snapshot(cluster, start).await?;
             sleep_until(start + duration / 2).await;
             let (bytes, puts) = (cluster.written_bytes_without_sync()?, self.puts());
-            let join = maintenance::join(cluster, self.system, start).await?;
+            let join = maintenance::join(cluster, start).await?;
             let bytes = difference(cluster.written_bytes_without_sync()?, bytes);
             Ok((snapshot, join, bytes, self.puts() - puts))
         };
@@ -95,7 +91,7 @@ impl Run {
     async fn update(&self) -> Result<Vec<Window>> {
         let load = self.cluster.servers().prepare(self.load).await?;
         let (mut windows, mut window) = (Vec::new(), Window::default());
-        println!("{WINDOW_HEADER}");
+        print!("{}", markdown::table(WINDOW_LABELS, []));
         let sampling = async {
             for second in 1..u64::MAX {
                 sleep_until(self.start + Duration::from_secs(second)).await;
@@ -136,31 +132,26 @@ impl Run {
         window.end_seconds = self.start.elapsed().as_secs_f64();
         let seconds = window.end_seconds - windows.last().map_or(0.0, |last| last.end_seconds);
         window.rate = latency.len() as f64 / seconds;
-        window.p99_9_ms =
-            (!latency.is_empty()).then(|| latency.value_at_quantile(0.999) as f64 / 1000.0);
+        window.p99_9_ms = (!latency.is_empty()).then(|| millis(&latency, 0.999));
         window.errors = errors;
-        println!("{window}");
+        println!("| {window} |");
         windows.push(window);
     }
 
     /// Compacts to the revision of one period earlier, as kube-apiserver does. Returns only an error.
     async fn compact_periodically(&self) -> Result<()> {
         let address = &self.cluster.addresses[0];
-        let position = async || anyhow::Ok((revision(address).await?, self.puts()));
+        let position = async || anyhow::Ok((etcd::revision(address).await?, self.puts()));
         let (mut previous, mut due) = (position().await?, self.start);
         loop {
             due = Instant::now().max(due + PERIOD);
             sleep_until(due).await;
-            let compaction = timeout(REQUEST_TIMEOUT, async {
+            let compaction = in_time(async {
                 let (revision, puts) = std::mem::replace(&mut previous, position().await?);
-                let request = CompactionRequest {
-                    revision,
-                    physical: false,
-                };
-                kv_client(address).await?.compact(request).await?;
+                etcd::compact(address, revision).await?;
                 Ok(puts)
             });
-            match compaction.await.context("timed out").flatten() {
+            match compaction.await {
                 Ok(puts) => self.compacted_puts.set(puts),
                 Err(error) => {
                     eprintln!("a compaction failed: {error:#}");

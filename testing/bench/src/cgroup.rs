@@ -10,6 +10,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+use crate::cluster::Cluster;
+use crate::layout::Layout;
+use crate::system::System;
+
 const MOUNT: &str = "/sys/fs/cgroup";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,17 +65,18 @@ impl MemoryCgroup {
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Writes a script that joins the cgroup and then executes `program`. A server reads its limit
-    /// when it starts, so moving it afterwards would be too late.
-    pub(crate) fn write_launcher(&self, script: &Path, program: &Path) -> Result<()> {
+    /// Starts one node through a script that joins the cgroup. A server reads its limit when it
+    /// starts, so moving it afterwards would be too late.
+    pub(crate) async fn start(&self, system: System, binaries: &Path) -> Result<Cluster> {
+        let dir = binaries.join("cgroup");
+        fs::create_dir_all(&dir)?;
+        let (script, program) = (system.program(&dir), system.program(binaries));
         let quote = |path: &Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
-        let (members, program) = (quote(&self.path.join("cgroup.procs")), quote(program));
+        let (members, program) = (quote(&self.path.join("cgroup.procs")), quote(&program));
         let text = format!("#!/bin/sh\necho $$ > {members} && exec {program} \"$@\"\n");
-        fs::write(script, text)?;
-        Ok(fs::set_permissions(
-            script,
-            fs::Permissions::from_mode(0o755),
-        )?)
+        fs::write(&script, text)?;
+        fs::set_permissions(script, fs::Permissions::from_mode(0o755))?;
+        Cluster::start(system, Layout::local(1), false, &[], &dir).await
     }
 
     /// Returns whether the kernel has killed a process for exceeding the limit.
