@@ -57,7 +57,7 @@ pub type Work = Box<dyn FnMut(u64)>;
 
 /// A microbenchmark.
 pub struct Workload {
-    /// The name used by criterion and in the table of instruction counts.
+    /// The name used by `cargo bench` and in the table of instruction counts.
     pub name: &'static str,
     /// A description of one operation.
     pub operation: &'static str,
