@@ -68,6 +68,9 @@ struct RunOptions {
 }
 
 fn main() -> ExitCode {
+    if cfg!(not(tokio_unstable)) {
+        eprintln!("warning: seeds do not replay; add `--cfg tokio_unstable` to your rustflags");
+    }
     let result = match Cli::parse().command {
         Command::List => {
             list();

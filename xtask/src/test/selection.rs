@@ -8,17 +8,41 @@ use super::pool::Load;
 use super::programs::Program;
 
 /// The integration test targets that `--quick` builds, beside the unit tests of every library.
-pub(super) const QUICK_TARGETS: &[&str] =
-    &["certificates", "client", "cluster", "command_line", "it"];
+pub(super) const QUICK_TARGETS: &[&str] = &["client", "cluster", "command_line", "it"];
 
 const PROCESS_TESTS: &str = "hstore-e2e::";
 
 /// The process tests that `--quick` runs.
-const QUICK_PROCESS_TESTS: &[&str] =
-    &["hstore-e2e::it local::", "hstore-e2e::it manual::tutorial_"];
+const QUICK_PROCESS_TESTS: &[&str] = &[
+    "hstore-e2e::it auth::cli_requests_are_authenticated",
+    "hstore-e2e::it backup::restored_backup_forms_a_cluster",
+    "hstore-e2e::it cli::",
+    "hstore-e2e::it doctor::healthy_cluster",
+    "hstore-e2e::it kills::killed_leaders_and_killed_clusters",
+    "hstore-e2e::it lifecycle::cluster_resumes_after_stop_all",
+    "hstore-e2e::it lifecycle::start_and_two_joins",
+    "hstore-e2e::it local::second_run_resumes_the_cluster",
+    "hstore-e2e::it locks::lock_queues_waiters",
+    "hstore-e2e::it manual::tutorial_",
+    "hstore-e2e::it tls_lifecycle::removed_member_is_refused",
+    "hstore-e2e::it watch::cli_receives_all_events",
+];
 
-/// The other tests that `--quick` leaves out.
-const SLOW_TESTS: &[&str] = &[];
+/// The other tests that `--quick` leaves out: those that need an outside program, and those that
+/// take several seconds of CPU time.
+const SLOW_TESTS: &[&str] = &[
+    "hstore-api services::tests::kv_errors::txn_with_oversized_result",
+    "hstore-api services::tests::range_stream::",
+    "hstore-api services::tests::snapshot::",
+    "hstore-cli::it import::memory_stays_below",
+    "hstore-etcd-snapshot directory::tests::etcd::",
+    "hstore-http2::it against_h2::",
+    "hstore-sim::cluster leases::remaining_ttl_survives",
+    "hstore-sim::cluster priorities::",
+    "hstore-sim::cluster progress::",
+    "hstore-sim::cluster repair::replacement_survives_power_loss",
+    "hstore-sim::cluster unhealthy_disks::",
+];
 
 /// The tests that put a cluster under load, or keep several threads busy.
 const BUSY_TESTS: &[&str] = &[

@@ -4,9 +4,9 @@
 //! Each seed runs in its own process and always produces the same run.
 //!
 //! ```text
-//! cargo nextest run -p hstore-e2e --test network_sim
-//! HSTORE_WEATHER_SEEDS=200 HSTORE_WEATHER_FROM=1000 cargo nextest run ...     # other seeds
-//! cargo xtask sim weather --seeds 1000                                        # many seeds, fast
+//! cargo xtask test client_guarantees_hold_under_faults
+//! HSTORE_WEATHER_SEEDS=200 HSTORE_WEATHER_FROM=1000 cargo xtask test ...     # other seeds
+//! cargo xtask sim weather --seeds 1000                                       # many seeds, fast
 //! ```
 #![allow(
     clippy::unwrap_used,
@@ -71,6 +71,7 @@ async fn client_guarantees_hold_under_faults() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(tokio_unstable), ignore = "needs --cfg tokio_unstable")]
 async fn runs_are_deterministic() {
     let seeds = [3, 4];
     let (one, two) = (run_all(&seeds, "none").await, run_all(&seeds, "none").await);

@@ -28,7 +28,6 @@ use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tokio::runtime::RngSeed;
 use tokio::time::{Instant, sleep};
 
 pub use self::clock::SimClock;
@@ -80,10 +79,13 @@ pub fn run<T>(seed: u64, scenario: impl AsyncFnOnce(World) -> T) -> T {
 /// Like [`run`], but retains the trace lines only if `keep_trace` is set.
 pub fn run_with<T>(seed: u64, keep_trace: bool, scenario: impl AsyncFnOnce(World) -> T) -> T {
     panics::start_recording();
-    let runtime = tokio::runtime::Builder::new_current_thread()
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    // `RUSTFLAGS` replaces this flag, except under `cargo xtask`. Runs are then valid, but differ.
+    #[cfg(tokio_unstable)]
+    builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
+    let runtime = builder
         .enable_time()
         .start_paused(true)
-        .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
         .build()
         .expect("a runtime without I/O needs no system resources");
     runtime.block_on(async { scenario(World::new(seed, keep_trace)).await })

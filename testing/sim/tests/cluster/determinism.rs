@@ -57,6 +57,7 @@ fn child_writes_trace() {
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "needs --cfg tokio_unstable")]
 fn same_seed_produces_same_trace() {
     let dir = tempfile::tempdir().unwrap();
     let run_child = |seed: u64, path: &Path| {

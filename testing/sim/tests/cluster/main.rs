@@ -28,6 +28,7 @@ mod reserved_members;
 mod response_limits;
 mod rollback;
 mod safety;
+mod seeds;
 mod server_tasks;
 mod settings;
 mod silent_leaders;

@@ -1,6 +1,5 @@
-//! Tests of the simulator binary: determinism, partial schedules and the negative control.
-
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
+//! Tests of the simulator binary: random seeds, determinism, partial schedules and the negative
+//! control.
 
 use std::process::Command;
 
@@ -13,7 +12,17 @@ fn simulator(arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// `cargo xtask sim` runs many more, in an optimized build.
 #[test]
+fn random_seeds_violate_no_invariant() {
+    // The simulator exits with an error after a violation. An invalid run proves nothing.
+    let reports = ["1", "2", "3"].map(|seed| simulator(&["run", "--seed", seed]));
+    let has_passed = |report: &String| report.contains("\"verdict\":\"ok\"");
+    assert!(reports.iter().any(has_passed), "{reports:?}");
+}
+
+#[test]
+#[cfg_attr(not(tokio_unstable), ignore = "needs --cfg tokio_unstable")]
 fn seed_determines_run_across_processes() {
     let run = |seed: &str| simulator(&["run", "--seed", seed, "--scenario", "c1n3k1.losing"]);
     let one = run("3");
