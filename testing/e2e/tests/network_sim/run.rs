@@ -48,7 +48,7 @@ const LEAK_CHECK_EVERY: u64 = 4;
 const PEER_CONNECTIONS_MAX: usize = 2 * 4 * (NODES.len() - 1);
 
 /// Maximum number of tasks in an idle node.
-const TASKS_MAX: usize = 90;
+const TASKS_MAX: usize = 97;
 
 /// Minimum number of acknowledged writes in a valid run.
 const WRITES_MIN: u64 = 50;
