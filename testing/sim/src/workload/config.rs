@@ -359,7 +359,7 @@ impl ConfigClient {
 
 /// Describes a setting that is not yet in effect on `node` or in the membership. None may remain
 /// after recovery. The precedence rules are deliberately reimplemented here.
-pub(super) fn pending_setting(node: &Node) -> Option<String> {
+pub(super) fn pending_setting(node: &Node, election_timeout: Duration) -> Option<String> {
     let settings = node.settings();
     let status = node.status();
     let membership = &status.standing.membership;
@@ -397,7 +397,10 @@ pub(super) fn pending_setting(node: &Node) -> Option<String> {
                     && retention.revisions == *revisions
             }
             SettingValue::CacheBytes(bytes) => effective.cache_bytes == *bytes,
-            SettingValue::HeartbeatMs(ms) => effective.heartbeat == Duration::from_millis(*ms),
+            // A node sends at least three heartbeats per election timeout.
+            SettingValue::HeartbeatMs(ms) => {
+                effective.heartbeat == Duration::from_millis(*ms).min(election_timeout / 3)
+            }
             SettingValue::LogLevel(level) => effective.log_level.as_ref() == Some(level),
             SettingValue::Name(name) => effective.name == *name,
             SettingValue::QuotaBytes(quota) => effective.quota_bytes == *quota,

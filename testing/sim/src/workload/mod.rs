@@ -248,7 +248,7 @@ impl Clients {
             .world
             .running()
             .iter()
-            .find_map(config::pending_setting)
+            .find_map(|node| config::pending_setting(node, self.shared.world.election_timeout()))
     }
 
     /// Deletes all keys through `host` and returns whether it responded. To free the space, collect

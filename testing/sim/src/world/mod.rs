@@ -57,6 +57,8 @@ struct State {
     /// Whether nodes use adaptive failover even with explicit timing.
     has_adaptive_failover: bool,
     replace_voter_after: Option<Duration>,
+    /// The election timeout of the node that started last.
+    election_timeout: Duration,
     /// The times at which processes exited or failed to start.
     exits: Vec<Instant>,
 }
@@ -103,6 +105,7 @@ impl World {
                 config_hook: Arc::new(|_config| {}),
                 has_adaptive_failover: false,
                 replace_voter_after: None,
+                election_timeout: Duration::ZERO,
                 exits: Vec::new(),
             })),
         }
@@ -132,6 +135,11 @@ impl World {
     /// nodes with the default timing do, as in the server.
     pub fn enable_adaptive_failover(&self) {
         self.state().has_adaptive_failover = true;
+    }
+
+    /// Returns the election timeout of the nodes, which all have the same one in a plan.
+    pub(crate) fn election_timeout(&self) -> Duration {
+        self.state().election_timeout
     }
 
     /// Adds a host with an empty disk and returns its index.
@@ -257,6 +265,7 @@ impl World {
             let mut startup = Startup::new(config, &*state.config_hook);
             startup.has_adaptive_failover |= state.has_adaptive_failover;
             startup.replace_voter_after = state.replace_voter_after;
+            state.election_timeout = startup.options.election_min;
             let env = Env {
                 transport: self.net.transport(&host.address, generation),
                 disk: Arc::new(host.disk.clone()),

@@ -25,7 +25,7 @@ const SCRUB_BYTES_PER_SECOND: u64 = 1 << 20;
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Startup {
-    options: NodeOptions,
+    pub(super) options: NodeOptions,
     pub(super) has_adaptive_failover: bool,
     pub(super) replace_voter_after: Option<Duration>,
 }
