@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// What the leader may have done with a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum Liveness {
     #[default]
     Alive,
     /// The member is a voter that the leader may take for dead.
@@ -33,7 +33,7 @@ pub(super) enum Standing {
 }
 
 impl Operator {
-    /// Updates the standing of every member, forever.
+    /// Updates the liveness of every member, forever.
     pub(crate) async fn track_dead_voters(self) {
         let mut unreachable_at: Vec<Option<Instant>> = vec![None; self.world.host_count()];
         let mut term = Term(0);
@@ -62,12 +62,12 @@ impl Operator {
                 let was_unreachable =
                     unreachable_at[host].is_some_and(|at| at.elapsed() < RECONNECT_TIME_MAX);
                 let is_member = membership.members.contains_key(&id);
-                let standing = match self.standing(host) {
-                    _ if membership.is_voter(id) && was_unreachable => Standing::Suspected,
-                    Standing::Suspected | Standing::Replaced if !is_member => Standing::Replaced,
-                    _ => Standing::Alive,
+                let liveness = match self.liveness(host) {
+                    _ if membership.is_voter(id) && was_unreachable => Liveness::Suspected,
+                    Liveness::Suspected | Liveness::Replaced if !is_member => Liveness::Replaced,
+                    _ => Liveness::Alive,
                 };
-                self.set_standing(host, standing);
+                self.set_liveness(host, liveness);
             }
         }
     }
@@ -86,20 +86,20 @@ impl Operator {
     /// Joins the host of a replaced voter again, after its process has exited.
     pub(super) fn rejoin_replaced(&self, index: usize) {
         self.trace(&format!("rejoin replaced voter {index}"));
-        self.set_standing(index, Standing::Alive);
+        self.set_liveness(index, Liveness::Alive);
         self.world.wipe(index);
         self.join(index);
     }
 
-    pub(super) fn standing(&self, index: usize) -> Standing {
+    pub(super) fn liveness(&self, index: usize) -> Liveness {
         let state = self.state();
         let host = state.hosts.get(&index);
-        host.map_or(Standing::Alive, |host| host.standing)
+        host.map_or(Liveness::Alive, |host| host.liveness)
     }
 
-    fn set_standing(&self, index: usize, standing: Standing) {
+    fn set_liveness(&self, index: usize, liveness: Liveness) {
         if let Some(host) = self.state().hosts.get_mut(&index) {
-            host.standing = standing;
+            host.liveness = liveness;
         }
     }
 }

@@ -25,8 +25,8 @@ use hstore_core::id::{Incarnation, NodeId};
 use hstore_storage::disk::Disk as _;
 use tokio::time::Instant;
 
+use self::dead_voters::Liveness;
 pub(crate) use self::dead_voters::REPLACE_VOTER_AFTER;
-use self::dead_voters::Standing;
 use crate::invariants::snapshot::verify_newest;
 use crate::world::{World, data_dir};
 
@@ -52,7 +52,7 @@ struct HostState {
     /// Whether one of them has kept the node from applying an entry.
     has_hit_segment: bool,
     repair: Repair,
-    standing: Standing,
+    liveness: Liveness,
 }
 
 /// The progress of a host's self-repair.
@@ -112,7 +112,7 @@ impl Operator {
             damaged_segments: Vec::new(),
             has_hit_segment: false,
             repair: Repair::NotNeeded,
-            standing: Standing::Alive,
+            liveness: Liveness::Alive,
         };
         self.state().hosts.insert(index, host);
     }
@@ -267,7 +267,7 @@ impl Operator {
     pub fn is_settled(&self) -> bool {
         let state = self.state();
         state.hosts.iter().all(|(index, host)| match host.intent {
-            Intent::Member => host.standing != Standing::Replaced && self.is_healed(*index),
+            Intent::Member => host.liveness != Liveness::Replaced && self.is_healed(*index),
             Intent::Removed => self.world.node(*index).is_none(),
             Intent::Joining | Intent::Leaving => false,
         })

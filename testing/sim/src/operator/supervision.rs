@@ -5,7 +5,7 @@ use std::time::Duration;
 use hstore_node::{Halt, Node, StartError, StopReason};
 use tokio::time::{Instant, sleep};
 
-use super::{Intent, Operator, Repair, Standing};
+use super::{Intent, Liveness, Operator, Repair};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -54,7 +54,7 @@ impl Operator {
             StopReason::Removed if matches!(intent, Some(Intent::Leaving | Intent::Removed)) => {
                 self.set_intent(index, Intent::Removed);
             }
-            StopReason::Removed if self.standing(index) != Standing::Alive => {
+            StopReason::Removed if self.liveness(index) != Liveness::Alive => {
                 self.rejoin_replaced(index);
             }
             StopReason::DataCorrupt(_) if self.has_damaged_segment(index) => {
