@@ -6,6 +6,8 @@ use futures::StreamExt as _;
 use hstore_core::error::ErrorCode;
 use hstore_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use hstore_proto::status;
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{Rng as _, SeedableRng as _};
 use tonic::Streaming;
 
 use crate::pipeline::call::direct;
@@ -13,9 +15,11 @@ use crate::testing::*;
 
 /// Writes more data than the connection buffers for a stalled client.
 async fn fill(world: &World) {
+    // Values that do not compress. The default generator is slow without optimization.
+    let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
     for n in 0..1200 {
-        // Values that do not compress.
-        let value: Vec<u8> = rand::random_iter().take(3900).collect();
+        let mut value = vec![0; 3900];
+        rng.fill_bytes(&mut value);
         let put = put_request(&format!("key-{n:04}"), "").with(|r| r.value = value.into());
         world.kv().put(put).await.unwrap();
     }
