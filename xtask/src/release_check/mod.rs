@@ -135,7 +135,7 @@ fn all_steps() -> Vec<Step> {
     let mut steps = vec![
         step("lints", "verify --no-tests"),
         step("api", "api-check"),
-        step("counts", "count"),
+        step("counts", "bench count"),
         step("dashboard", "page-check"),
         step("rest", "rest-check"),
     ];
