@@ -57,7 +57,7 @@ use hstore_harness::shell;
 
 use self::cli::Benchmark;
 use self::cli::Common::{
-    Etcd, Keys, Rounds, Seconds, Stores, Tool, Unpublished, ValueBytes, WholeSeconds,
+    Etcd, Keys, NamedStores, Rounds, Seconds, Stores, Tool, Unpublished, ValueBytes, WholeSeconds,
 };
 
 fn benchmarks() -> Vec<Benchmark> {
@@ -72,7 +72,7 @@ fn benchmarks() -> Vec<Benchmark> {
             .released_as(&["bench-backup"]),
         Benchmark::new("basic", compare::measure)
             .about("Compare hstore with etcd on puts, gets, startup and failover")
-            .with(&[Stores, Rounds("3"), Seconds("3")])
+            .with(&[NamedStores, Rounds("3"), Seconds("3")])
             .with(&[Keys("100000"), ValueBytes("256")])
             .configured_by(compare::configure)
             .released_as(&["bench"]),
@@ -101,7 +101,7 @@ fn benchmarks() -> Vec<Benchmark> {
             .released_as(&["bench-nodes"]),
         Benchmark::new("operations", kubernetes::measure)
             .about("Compare the operations that Kubernetes depends on, with and without TLS")
-            .with(&[Stores, Rounds("3"), Seconds("5"), Keys("100000")])
+            .with(&[NamedStores, Rounds("3"), Seconds("5"), Keys("100000")])
             .configured_by(kubernetes::configure)
             .released_as(&["bench --kubernetes", "bench-goals"]),
         Benchmark::new("replicas", replicas::measure)

@@ -24,6 +24,8 @@ pub(crate) enum Common {
     Etcd,
     /// The benchmark measures etcd and hstore, unless `--only` selects one.
     Stores,
+    /// Like `Stores`, but `--only` takes any name, which the runner checks.
+    NamedStores,
     /// The benchmark runs this further program of the workspace.
     Tool(&'static str),
     /// The result has no section in the documents.
@@ -40,12 +42,14 @@ impl Common {
     fn arg(self) -> Option<Arg> {
         let option = |name, help| Arg::new(name).long(name).value_name("N").help(help);
         let seconds = option("seconds", "Duration of each run or phase, in seconds");
+        let only = option("only", "Measure only these stores, and update no document")
+            .value_name("NAME")
+            .value_delimiter(',')
+            .action(ArgAction::Append);
         Some(match self {
             Common::Etcd | Common::Tool(_) | Common::Unpublished => return None,
-            Common::Stores => option("only", "Measure only these stores, and update no document")
-                .value_name("NAME")
-                .value_delimiter(',')
-                .action(ArgAction::Append),
+            Common::Stores => only.value_parser(["etcd", "hstore"]),
+            Common::NamedStores => only,
             Common::Rounds(default) => option("rounds", "Number of rounds")
                 .default_value(default)
                 .value_parser(value_parser!(u32).range(1..)),
@@ -124,7 +128,9 @@ impl Benchmark {
     pub(crate) fn with(mut self, settings: &[Common]) -> Benchmark {
         for setting in settings {
             match setting {
-                Common::Etcd | Common::Stores => self.runner.systems = System::ALL.to_vec(),
+                Common::Etcd | Common::Stores | Common::NamedStores => {
+                    self.runner.systems = System::ALL.to_vec()
+                }
                 Common::Tool(tool) => self.runner.tool = Some(tool),
                 Common::Unpublished => self.runner.section = None,
                 _ => {}

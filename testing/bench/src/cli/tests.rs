@@ -90,6 +90,8 @@ fn only_must_name_a_measured_system() {
         let expected = format!("no benchmark of `{name}`");
         assert!(error.unwrap().to_string().contains(&expected));
     }
+    let error = parse_line("bench-nodes --only ectd").err().unwrap();
+    assert!(error.is::<clap::Error>(), "the exit code is 2");
     let runner = parse_line("bench-goals --only etcd").unwrap().runner;
     assert_eq!(runner.systems, [System::Etcd]);
 }
