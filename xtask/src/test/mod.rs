@@ -195,7 +195,7 @@ fn quick_and_slow_partition_the_tests() {
     };
     let programs = [
         program("hstore-core", true, &["a"]),
-        program("hstore-e2e::it", true, &["local::a", "kills::a"]),
+        program("hstore-e2e::it", true, &["cli::a", "kills::a"]),
         program("hstore-bench", false, &["a"]),
     ];
     let selected = |quick, slow| {
@@ -208,7 +208,7 @@ fn quick_and_slow_partition_the_tests() {
         let names: Vec<_> = jobs.into_iter().map(|job| job.name).collect();
         (names.join(", "), left_out)
     };
-    let quick = "hstore-core a, hstore-e2e::it local::a";
+    let quick = "hstore-core a, hstore-e2e::it cli::a";
     let slow = "hstore-e2e::it kills::a, hstore-bench a, doctests";
     assert_eq!(selected(true, false), (quick.to_owned(), 2));
     assert_eq!(selected(false, true), (slow.to_owned(), 2));
