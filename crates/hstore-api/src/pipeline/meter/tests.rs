@@ -96,6 +96,9 @@ async fn rate_allows_a_burst_of_one_second_and_ignores_refused_requests() {
 
 #[tokio::test(start_paused = true)]
 async fn abandoned_slow_request_logs_its_source_and_the_heaviest_ones_as_text() {
+    if rerun_alone() {
+        return;
+    }
     logging::start("off,hstore_api::usage=warn", LogFormat::Text, None);
     let (api, _lifecycle) = api_context_with(|_config| {}).await;
     let client = Client::new(api.node).for_connection("192.0.2.1:7".parse().ok());

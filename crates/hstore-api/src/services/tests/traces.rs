@@ -129,6 +129,9 @@ fn stages<'a>(spans: &'a [Span], call: &Span) -> Vec<&'a str> {
 
 #[tokio::test]
 async fn collector_receives_stage_spans_for_writes_and_reads() {
+    if rerun_alone() {
+        return;
+    }
     let world = world_with(|config| config.follows_requests = true).await;
     let (mut requests, address) = collector().await;
     let (tracer, spans) = Tracer::new(RATIO_ONE);

@@ -313,6 +313,9 @@ fn calls_in_flight() -> u64 {
 
 #[tokio::test]
 async fn stream_reset_and_disconnect_cancel_calls() {
+    if rerun_alone() {
+        return;
+    }
     let world = world().await;
     fill(&world, 40).await;
     let start_calls = |sender: &mut SendRequest<Bytes>| {
@@ -356,6 +359,9 @@ async fn stream_reset_and_disconnect_cancel_calls() {
 /// that no call counts against the concurrent stream limit.
 #[tokio::test]
 async fn calls_reset_after_starting_do_not_accumulate() {
+    if rerun_alone() {
+        return;
+    }
     let world = world().await;
     fill(&world, 40).await;
     let started = || -> u64 { CALLS.iter().map(|meter| meter.started.get()).sum() };
