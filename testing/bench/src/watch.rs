@@ -102,8 +102,15 @@ impl Watchers {
             created += watches.len() as u64;
             let connection = servers.connect(address).await?;
             watchers.spawn(connection, watches.into_iter(), streams);
-            let creating = watchers.wait_for(&counts.created, created, POLL_INTERVAL);
-            in_time(creating).await.context("cannot create a watch")?;
+            // The timeout applies only while no watch is created.
+            loop {
+                let before = counts.created.load(Relaxed);
+                let creating = watchers.wait_for(&counts.created, created, POLL_INTERVAL);
+                match in_time(async { Ok(creating.await) }).await {
+                    Err(_timeout) if counts.created.load(Relaxed) > before => {}
+                    result => break result.flatten().context("cannot create a watch")?,
+                }
+            }
         }
         Ok(watchers)
     }
