@@ -1,11 +1,12 @@
 //! `cargo xtask test`: builds the tests, and runs each in a process of its own.
 //!
-//! Invariants:
+//! Invariants, unless flags for another test runner are given:
 //! - `--quick` and `--slow` together run every test exactly once.
 //! - The last line counts the tests that were left out, or that this machine could not run.
 //! - A run that selects no test fails.
 
 mod pool;
+mod processes;
 mod programs;
 mod selection;
 
@@ -113,10 +114,12 @@ fn select(options: &Options, programs: &[Program]) -> (Vec<Job>, usize) {
 }
 
 fn external_runner(options: &Options) -> Result<std::process::Command> {
+    let is_selection = |word: &String| word == "--quick" || word == "--slow";
     ensure!(
-        !options.quick && !options.slow,
-        "--quick and --slow cannot be combined with flags for another test runner"
+        !options.quick && !options.slow && !options.filters.iter().any(is_selection),
+        "put --quick or --slow before the names of tests, and add no other flag"
     );
+    println!("note: with these flags, a test that lacks a tool or root counts as passed");
     let mut command = shell::cargo();
     if shell::succeeds("cargo-nextest", &["nextest", "--version"]) {
         command.args(["nextest", "run", "--workspace", "--locked"]);

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The running jobs never exceed the limits of their [`Load`], which grow with the number of cores.
-//! - A job is never retried, and is killed after [`TIMEOUT`].
+//! - A job is never retried, and is killed with its processes after [`TIMEOUT`].
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use tempfile::NamedTempFile;
+
+use super::processes::{children_cpu, kill_tree};
 
 /// A test that cannot run here appends `BINARY TEST REASON`, separated by tabs, to the file that
 /// this variable names. libtest has no other way to skip a test once it has started.
@@ -169,7 +171,7 @@ impl Running {
             Some(status) => status.to_string(),
             None if self.start.elapsed() < timeout => return Ok(None),
             None => {
-                self.child.kill()?;
+                kill_tree(self.child.id())?;
                 self.child.wait()?;
                 format!("killed after {} s", timeout.as_secs())
             }
@@ -177,17 +179,6 @@ impl Running {
         let output = String::from_utf8_lossy(&fs::read(&self.output)?).into_owned();
         Ok(Some(Outcome::Failed { cause, output }))
     }
-}
-
-/// Returns the user and system time of all reaped children: fields 16 and 17 of
-/// `proc_pid_stat(5)`, in hundredths of a second.
-fn children_cpu() -> Result<Duration> {
-    let stat = fs::read_to_string("/proc/self/stat")?;
-    // Field 3 follows the name, which is in parentheses.
-    let (_, fields) = stat.rsplit_once(')').context("malformed /proc/self/stat")?;
-    let ticks = fields.split_whitespace().skip(16 - 3).take(2);
-    let ticks: u64 = ticks.map(str::parse::<u64>).sum::<Result<_, _>>()?;
-    Ok(Duration::from_millis(10 * ticks))
 }
 
 #[cfg(test)]
@@ -224,11 +215,25 @@ mod tests {
     }
 
     #[test]
-    fn hung_test_is_killed_and_fails() {
-        let mut running = Running::start(job("exec sleep 1000")).unwrap();
+    fn hung_test_fails_and_its_processes_are_killed() {
+        // Like a node, the first process is in a group of its own.
+        let mut running = Running::start(job("setsid sleep 1000 & echo $!; wait")).unwrap();
+        let deadline = Instant::now() + Duration::from_mins(1);
+        let wait_until = |condition: &dyn Fn() -> bool| {
+            while !condition() {
+                assert!(Instant::now() < deadline, "timed out");
+                std::thread::sleep(POLL_INTERVAL);
+            }
+        };
+        let path = running.output.path().to_owned();
+        let output = || fs::read_to_string(&path).unwrap();
+        wait_until(&|| output().ends_with('\n'));
         assert_eq!(running.outcome(TIMEOUT).unwrap(), None);
         let outcome = running.outcome(Duration::ZERO).unwrap();
-        assert_eq!(outcome, Some(failed("killed after 0 s", "")));
+        assert_eq!(outcome, Some(failed("killed after 0 s", &output())));
+        // A process that has exited has no executable, even before it is reaped.
+        let executable = format!("/proc/{}/exe", output().trim());
+        wait_until(&|| fs::read_link(&executable).is_err());
     }
 
     #[test]
