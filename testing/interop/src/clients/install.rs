@@ -11,7 +11,7 @@ use hstore_harness::shell;
 
 /// Creates a virtual environment with the packages in `manifest` and returns its interpreter.
 pub(crate) fn python(manifest: &Path, dir: &Path) -> Result<PathBuf> {
-    if !shell::succeeds("python3", &["-m", "venv", "--help"]) {
+    if !shell::succeeds("python3", &["-c", "import ensurepip"]) {
         bail!("python3 with venv is required");
     }
     let python = dir.join("bin/python");
