@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        jobs: [tests, simulator, lints, kills clients, upgrade packages]
+        jobs: [tests, simulator, lints, kills clients, suites, upgrade packages]
     uses: ./.github/workflows/run.yml
     with:
       jobs: ${{ matrix.jobs }}

@@ -138,6 +138,7 @@ fn all_steps() -> Vec<Step> {
         step("counts", "bench count"),
         step("dashboard", "page-check"),
         step("rest", "rest-check"),
+        step("suites", "suites"),
     ];
     steps.extend(earlier.map(|name| {
         step(
