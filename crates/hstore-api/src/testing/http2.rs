@@ -11,6 +11,8 @@ use super::World;
 /// Opens an HTTP/2 connection with the specified stream flow-control window.
 pub(crate) async fn h2_connect(world: &World, window: u32) -> SendRequest<Bytes> {
     let stream = TcpStream::connect(world.address).await.unwrap();
+    // Nagle's algorithm waits in real time, during which a paused clock runs past every timeout.
+    stream.set_nodelay(true).unwrap();
     let mut settings = client::Builder::new();
     settings
         .initial_window_size(window)
