@@ -129,7 +129,7 @@ impl Benchmark {
         for setting in settings {
             match setting {
                 Common::Etcd | Common::Stores | Common::NamedStores => {
-                    self.runner.systems = System::ALL.to_vec()
+                    self.runner.systems = System::ALL.to_vec();
                 }
                 Common::Tool(tool) => self.runner.tool = Some(tool),
                 Common::Unpublished => self.runner.section = None,
