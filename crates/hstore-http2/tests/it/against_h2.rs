@@ -1,7 +1,5 @@
 //! Interoperability tests with the `h2` client, using random requests and I/O fragmentation.
 
-#![allow(clippy::disallowed_methods, reason = "tests start tasks")]
-
 use std::future::poll_fn;
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! Frame-level conformance tests for RFC 9113, and interoperability tests.
 
+#![allow(clippy::disallowed_methods, reason = "tests start tasks")]
 #![allow(clippy::unwrap_used, reason = "tests panic")]
 #![allow(clippy::wildcard_imports, reason = "every test uses the frame helpers")]
 
