@@ -224,6 +224,10 @@ impl Source {
             }
             return Ok(());
         }
+        // A macro that wraps an `impl` block, such as `implement!`, exports what that block does.
+        if let Ok(block) = syn::parse2::<ItemImpl>(tokens.clone()) {
+            return self.add_impl(place.module, block);
+        }
         let name = item.mac.path.segments.last().map(|last| &last.ident);
         let name = name.context("a path is never empty")?.to_string();
         let file = match (name.as_str(), self.macros.get(&name)) {
