@@ -89,12 +89,7 @@ impl Observer {
 
     /// Checks the invariants once, including those about disks if `check_disks` is set.
     pub fn check(&self, check_disks: bool) {
-        let mut logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
-        let logs = check_disks.then_some(&mut *logs);
-        let mut sample = ClusterSample::capture(&self.world, self.operator.lost_disk(), logs);
-        for disk in sample.logs.iter_mut().flatten() {
-            disk.lost |= self.operator.has_damaged_segment(disk.at);
-        }
+        let sample = self.sample(check_disks);
         for disk in sample.logs.iter().flatten() {
             if let Some(violation) = snapshot::check(&self.world, &sample, disk) {
                 self.report(violation);
@@ -113,6 +108,26 @@ impl Observer {
         for violation in self.checker().check(&sample) {
             self.world.trace.record(&format!("violation: {violation}"));
         }
+    }
+
+    /// Copies the newly committed entries without checking the disks. A node that reclaims disk
+    /// space purges its whole log, including entries that are newer than the last check of disks.
+    fn copy_log(&self) {
+        if let Some(log) = &self.committed_log {
+            let sample = self.sample(true);
+            let mut log = log.lock().unwrap_or_else(PoisonError::into_inner);
+            log.observe(&sample);
+        }
+    }
+
+    fn sample(&self, with_disks: bool) -> ClusterSample {
+        let mut logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
+        let logs = with_disks.then_some(&mut *logs);
+        let mut sample = ClusterSample::capture(&self.world, self.operator.lost_disk(), logs);
+        for disk in sample.logs.iter_mut().flatten() {
+            disk.lost |= self.operator.has_damaged_segment(disk.at);
+        }
+        sample
     }
 
     fn report(&self, violation: String) {
@@ -148,6 +163,9 @@ impl Observer {
                 checks.is_multiple_of(DISK_CHECK_PERIOD) || starts != total_starts || term_changed;
             starts = total_starts;
             self.check(check_disks);
+            if !check_disks {
+                self.copy_log();
+            }
             if checks.is_multiple_of(DISK_CHECK_PERIOD) {
                 let running = self.world.running();
                 let round = checks / DISK_CHECK_PERIOD;
