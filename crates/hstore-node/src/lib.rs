@@ -13,6 +13,8 @@
 //! 6. `damage`: the choice of a remedy.
 //! 7. `peer`: connections and RPCs.
 //! 8. `runtime` and `env`: tasks and I/O interfaces.
+//!
+//! `repair` spans the first three layers: it has the API, the tasks and the state of self-repair.
 
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests may panic"))]
 
@@ -34,6 +36,7 @@ mod peer;
 mod propose;
 mod raft;
 mod read;
+mod repair;
 mod runtime;
 mod shared;
 mod status;
@@ -71,8 +74,8 @@ pub use peer::RoundTrips;
 pub use raft::CommittedEntry;
 pub use raft::{Replay, ReplayError, ReplayTarget, encoded_proposals, without_signing_keys};
 pub use read::response_budget::ResponsePermit;
+pub use repair::{RepairConfig, ScrubStatus};
 pub use shared::archive::ArchiveStatus;
-pub use shared::repair::{RepairConfig, ScrubStatus};
 pub use shared::settings::EffectiveSettings;
 pub use status::{
     Allocation, Consistency, Header, JoinProgress, LeaderState, Lease, MemberReport, MemberStatus,

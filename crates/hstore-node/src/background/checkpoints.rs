@@ -98,7 +98,7 @@ fn threshold(shared: &Shared) -> u64 {
 
 /// The reason for a purge, in order of urgency.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Purge {
+pub(crate) enum Purge {
     Routine,
     /// An idle node frees disk space.
     Idle,
@@ -108,7 +108,7 @@ pub(super) enum Purge {
 }
 
 /// Purges the log. Returns false if more can be purged once the followers have caught up.
-pub(super) async fn purge(shared: &Shared, mut reason: Purge) -> io::Result<bool> {
+pub(crate) async fn purge(shared: &Shared, mut reason: Purge) -> io::Result<bool> {
     if shared.repair.is_disk_low() {
         reason = reason.max(Purge::LowDisk);
     }
@@ -118,7 +118,7 @@ pub(super) async fn purge(shared: &Shared, mut reason: Purge) -> io::Result<bool
 }
 
 /// Returns whether a member has to catch up. This concerns followers too, which may lead by then.
-pub(super) fn is_log_needed(shared: &Shared) -> bool {
+pub(crate) fn is_log_needed(shared: &Shared) -> bool {
     shared.monitor.has_absent_peer() || shared.consensus.has_lagging_follower()
 }
 

@@ -17,6 +17,4 @@ pub(crate) mod quota;
 pub(crate) mod reconciler;
 pub(crate) mod recovery;
 mod renewal_log;
-pub(crate) mod repair;
-pub(crate) mod replacement;
 pub(crate) mod storage;

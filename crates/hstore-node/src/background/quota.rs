@@ -79,7 +79,7 @@ pub(super) fn is_near_quota(shared: &Shared) -> bool {
 }
 
 /// Returns whether this node has an active `NoSpace` alarm.
-pub(super) fn has_own_alarm(shared: &Shared) -> bool {
+pub(crate) fn has_own_alarm(shared: &Shared) -> bool {
     find_alarm(&shared.store().notices().alarms, shared.identity.node).is_some()
 }
 

@@ -18,7 +18,6 @@ mod maintenance;
 mod membership;
 mod peer_server;
 mod read;
-mod repair;
 mod reservation;
 mod settings;
 mod start;
@@ -40,5 +39,5 @@ use crate::shared::Shared;
 /// A handle to a replica. Clones refer to the same node.
 #[derive(Clone, Debug)]
 pub struct Node {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
 }

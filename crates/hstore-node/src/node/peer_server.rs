@@ -11,13 +11,13 @@ use hstore_core::id::{NodeId, Term};
 use tokio::time::Instant;
 
 use super::Node;
-use crate::background::repair;
 use crate::env::{Class, Duplex, Hello};
 use crate::error::AcceptError;
 use crate::membership::op::{LeaderOp, OpError, OpReply};
 use crate::peer::wire::{IndexWire, ReadIndexRequest, TermResponse, encode_report};
 use crate::peer::{Rejection, RpcRequest, RpcResponse, decode_request, encode, kind, read_frame};
 use crate::propose::serve_forwards;
+use crate::repair;
 use crate::shared::Shared;
 
 /// The maximum number of concurrent control requests per connection. At the limit, the connection

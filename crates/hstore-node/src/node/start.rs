@@ -16,12 +16,10 @@ use super::concurrency::CLAIMS_MAX;
 use super::peer_server::SESSIONS_MAX;
 use super::stop::close;
 use crate::background::reconciler::Reconciler;
-use crate::background::repair::ConfigSource;
-use crate::background::replacement::{self, Progress};
 use crate::background::{
     auto_compaction, checkpoints, cluster_version, disk, duplicate, events, join_pacing,
     leadership, learner_lag, lease_expiry, least_memory, preferred_leader, probe, quota, recovery,
-    repair, storage,
+    storage,
 };
 use crate::config::{NodeConfig, NodeOptions};
 use crate::damage::{History, file};
@@ -35,9 +33,10 @@ use crate::propose::{Proposer, QueueLimits};
 use crate::raft::{ApplyHold, ConsensusBuilder, FastFailover, Fence, Storage, recover};
 use crate::read::linearizable;
 use crate::read::response_budget::ResponsePool;
+use crate::repair::replacement::{self, Progress};
+use crate::repair::{self, ConfigSource, RepairConfig, RepairState};
 use crate::runtime::{Shutdown, Tasks};
 use crate::shared::Shared;
-use crate::shared::repair::RepairConfig;
 use crate::status::{LeaderState, Recovered};
 use crate::sync::Mutex;
 use crate::trace::RemoteTraces;
@@ -210,7 +209,7 @@ async fn start(
         wake_compaction: Notify::new(),
         note: Mutex::default(),
         archive: crate::shared::archive::ArchiveReports::default(),
-        repair: crate::shared::repair::RepairState::default(),
+        repair: RepairState::default(),
         history: Arc::new(Mutex::new(history)),
     });
     shared.repair.progress.lock().status.damage = repairs;

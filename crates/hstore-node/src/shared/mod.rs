@@ -3,14 +3,12 @@
 //! Operations that `Node` exposes under the same name are documented there.
 
 pub(crate) mod archive;
-mod damage;
 mod injected_bugs;
 mod membership;
 mod needed_values;
 mod probe;
 mod read;
 mod recovery;
-pub(crate) mod repair;
 mod scans;
 pub(crate) mod settings;
 mod status;
@@ -41,6 +39,7 @@ use crate::propose::Queue;
 use crate::raft::{Consensus, FastFailover};
 use crate::read::linearizable::ReadQueue;
 use crate::read::response_budget::ResponsePool;
+use crate::repair::RepairState;
 use crate::runtime::{Shutdown, Tasks};
 use crate::status::{LeaderState, Recovered};
 use crate::sync::Mutex;
@@ -101,7 +100,7 @@ pub(crate) struct Shared {
     pub(crate) note: Mutex<Bytes>,
     /// The state of continuous backup, set by the host program.
     pub(crate) archive: archive::ArchiveReports,
-    pub(crate) repair: repair::RepairState,
+    pub(crate) repair: RepairState,
     pub(crate) history: Arc<Mutex<History>>,
 }
 

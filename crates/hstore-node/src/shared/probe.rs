@@ -11,9 +11,9 @@ use hstore_core::version::ClusterVersion;
 use tokio::time::Instant;
 
 use super::Shared;
-use super::repair::DiskSpace;
 use crate::error::{Halt, NodeError};
 use crate::peer::{CallError, PeerSpace, Report, SpaceReport, decode, encode, kind};
+use crate::repair::DiskSpace;
 
 impl Shared {
     /// Probes the process at a member's recorded address.

@@ -1,7 +1,7 @@
 //! Gives the node's tasks the remedy for damage, and keeps the history on which it depends.
 
-use super::Shared;
 use crate::damage::{Condition, History, NoReplacement, Remedy, decide, file};
+use crate::shared::Shared;
 
 impl Shared {
     pub(crate) fn remedy(&self, condition: Condition) -> Remedy {

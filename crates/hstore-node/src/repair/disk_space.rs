@@ -15,8 +15,8 @@ use super::{Obstacle, POLL, supersede};
 use crate::background::quota;
 use crate::env::Executor;
 use crate::raft::Room;
+use crate::repair::DiskSpace;
 use crate::shared::Shared;
-use crate::shared::repair::DiskSpace;
 
 /// The WAL needs this many segments to continue. They always count as used.
 const WAL_SEGMENTS_MIN: u64 = 2;

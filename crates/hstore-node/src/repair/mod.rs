@@ -3,13 +3,17 @@
 //! A repair may need a restart, so these tasks run only if the host program asks for them. Scrubs,
 //! repairs and reclamation share one task, and therefore never overlap.
 
+mod api;
 mod compare;
 mod disk_space;
+mod history;
 mod make_room;
 mod reclaim;
 mod remedy;
+pub(crate) mod replacement;
 mod segments;
 mod spare;
+mod state;
 mod supersede;
 mod verify;
 
@@ -22,12 +26,13 @@ use tokio::time::{Instant, sleep, timeout};
 use self::reclaim::Reclaimer;
 use crate::damage::file;
 use crate::shared::Shared;
-use crate::shared::repair::{RepairConfig, ScrubStatus};
 use crate::status::Recovered;
 
 pub(crate) use compare::respond_with_digest;
 pub(crate) use make_room::make_room_to_start;
 pub(crate) use segments::{repair_segments, respond_with_records};
+pub(crate) use state::{DiskSpace, RepairState};
+pub use state::{RepairConfig, ScrubStatus};
 
 const STATUS_FILE: &str = "last-scrub";
 

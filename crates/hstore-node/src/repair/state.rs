@@ -1,4 +1,4 @@
-//! The configuration and the state of self-repair, which `background::repair` carries out.
+//! The configuration and the state of self-repair.
 
 use std::sync::OnceLock;
 use std::time::Duration;

@@ -2,11 +2,11 @@
 
 use hstore_core::error::ErrorCode;
 
-use super::Node;
-use crate::background::repair;
 use crate::damage::Replacement;
 use crate::error::NodeError;
-use crate::shared::repair::{RepairConfig, ScrubStatus};
+use crate::node::Node;
+use crate::repair;
+use crate::repair::{RepairConfig, ScrubStatus};
 
 impl Node {
     /// Starts the background scrub, the reclamation of disk space after compactions and, if

@@ -14,11 +14,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::compare::{Verdict, compare, voters};
 use super::verify::{Finding, Findings, rewrite_identity};
 use super::{Obstacle, POLL, TICK, save_status, segments, supersede};
-use crate::background::replacement;
 use crate::damage::{COPIES_DIR, Component, Condition, Damage, Remedy};
 use crate::error::Halt;
+use crate::repair::ScrubStatus;
+use crate::repair::replacement;
 use crate::shared::Shared;
-use crate::shared::repair::ScrubStatus;
 
 /// Scrubs and repairs the node, and returns whether no damage remains. `has_restarted` means that
 /// the node was already restarted for the known damage, and must not be restarted again.

@@ -11,11 +11,11 @@ use std::time::Duration;
 use hstore_storage::disk::Disk;
 use tokio::time::Instant;
 
-use crate::background::replacement::ASIDE_PREFIX;
 use crate::config::NodeConfig;
 use crate::env::Executor;
 use crate::peer::PeerSpace;
 use crate::raft::Refused;
+use crate::repair::replacement::ASIDE_PREFIX;
 use crate::shared::Shared;
 
 /// How long compaction and the leader's retries get before each request for a replacement.
