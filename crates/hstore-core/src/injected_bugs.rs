@@ -211,6 +211,8 @@ bugs! {
     #[non_exhaustive]
     enum ExtensionBug;
 
+    /// Appends ignore the bandwidth and have a fixed deadline: a slow member never catches up.
+    AppendsIgnoreBandwidth = "appends-ignore-bandwidth";
     /// A built-in change skips the duplicate check: a retried change is applied twice.
     ChangeAppliedTwice = "change-applied-twice";
     /// A manifest lists segments whose names are not synced: a power loss removes them.
@@ -223,10 +225,18 @@ bugs! {
     FunctionAppliedTwice = "function-applied-twice";
     /// A user function's write ignores the revision that the leader read: an update is lost.
     FunctionGuardIgnored = "function-guard-ignored";
+    /// A follower trusts equal log IDs: it serves wrong reads after the voters are rolled back.
+    HistoryNotCompared = "history-not-compared";
+    /// A member counts as caught up from its start: the quorum relies on one that is far behind.
+    LaggingMemberCounts = "lagging-member-counts";
     /// A learner counts toward the quorum of its reads and renewals: a deposed leader serves them.
     LearnerCountsTowardQuorum = "learner-counts-toward-quorum";
     /// A rewritten segment is removed while the manifest lists it: the node cannot restart.
     ListedSegmentRemoved = "listed-segment-removed";
+    /// Startup takes a zeroed WAL tail for a torn write: acknowledged writes disappear.
+    LostTailIgnored = "lost-tail-ignored";
+    /// The files of any former member ID may be deleted: writes that only they have are lost.
+    OnlyCopyDeleted = "only-copy-deleted";
     /// A damaged store is rebuilt from files that are damaged too: the node cannot restart.
     RebuildFromDamagedFiles = "rebuild-from-damaged-files";
     /// A voter restarts for a repair without its peers' consent: a majority goes out of service.

@@ -11,6 +11,7 @@
 pub mod content;
 pub mod coverage;
 mod deprecated;
+mod drill;
 pub mod impostor;
 pub mod invariants;
 pub mod ledger;

@@ -4,8 +4,11 @@
 use std::time::Duration;
 
 use hstore_node::NodeConfig;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 
 use crate::nemesis::{FaultEvent, Kind};
+use crate::net::LinkSpec;
 use crate::workload::Mix;
 
 /// The name of the scenario whose clients send atomic changes.
@@ -210,6 +213,26 @@ impl Plan {
     /// needs a learner.
     pub(crate) fn replaces_voters(&self) -> bool {
         self.rotates_voters()
+    }
+
+    /// Returns the host that is behind a slow link during the fault phase, in a third of the random
+    /// plans.
+    pub(crate) fn slow_link(&self, seed: u64) -> Option<(usize, LinkSpec)> {
+        let mut rng = StdRng::seed_from_u64(seed ^ 0x6c69_6e6b);
+        let link = LinkSpec {
+            bytes_per_second: [2, 10, 100][rng.random_range(0..3)] * 125_000,
+            queue: Duration::from_millis(rng.random_range(20..1_000)),
+            round_trip: Duration::from_millis(rng.random_range(0..40)),
+            loss_percent: rng.random_range(0..2),
+        };
+        let applies = self.scenario == crate::scenario::DEFAULT && rng.random_ratio(1, 3);
+        applies.then(|| (rng.random_range(0..self.nodes), link))
+    }
+
+    /// Returns the host with the highest leader priority, in some of the random plans.
+    pub(crate) fn preferred_leader(&self, seed: u64) -> Option<usize> {
+        let applies = self.scenario == crate::scenario::DEFAULT && !self.checks_log();
+        (applies && seed.is_multiple_of(4)).then(|| (seed / 4) as usize % self.nodes)
     }
 
     /// Returns whether [`crate::repair`] damages the nodes.

@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::content::difference;
 use crate::coverage::{Count, Coverage};
+use crate::drill;
 use crate::ledger::{self, Findings};
 use crate::nemesis::{Nemesis, Tally};
 use crate::observer::Observer;
@@ -73,7 +74,16 @@ pub fn run_plan(seed: u64, plan: &Plan, keep_trace: bool) -> (Report, String) {
 pub fn run_plan_with_coverage(seed: u64, plan: &Plan, keep_trace: bool) -> (FullReport, String) {
     run_with(seed, keep_trace, async |world| {
         let run = Run::new(world, plan);
-        let report = run.execute(seed).await;
+        let report = match drill::run(&run.world, plan, seed).await {
+            Some(violations) => run.report(
+                seed,
+                violations,
+                Vec::new(),
+                &Findings::default(),
+                BTreeMap::new(),
+            ),
+            None => run.execute(seed).await,
+        };
         (report, run.world.trace.text())
     })
 }
@@ -133,6 +143,12 @@ impl Run<'_> {
             && let Err(error) = self.clients.add_functions(&self.world.running()[0]).await
         {
             violations.push(format!("availability: cannot add a function: {error}"));
+        }
+        if let Some(host) = self.plan.preferred_leader(seed) {
+            self.world.prefer_leader(host).await;
+        }
+        if let Some((host, link)) = self.plan.slow_link(seed) {
+            self.world.net.set_link(&self.world.address(host), link);
         }
         let (finish, finish_rx) = watch::channel(None);
         let mut watchers = JoinSet::new();

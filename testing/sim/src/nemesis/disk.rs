@@ -1,5 +1,6 @@
 //! Disk faults. A node stops when its disk fails, and the operator restarts it.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ use crate::world::data_dir;
 
 /// Downtime of a process that is restarted to trigger a fault.
 const RESTART_DELAY: Duration = Duration::from_millis(50);
+
+pub(crate) const SECTOR_BYTES: u64 = 512;
 
 /// Injects a disk fault and returns whether it had an effect.
 pub(super) async fn inject(
@@ -173,7 +176,7 @@ fn files(disk: &MemoryDisk) -> Vec<(PathBuf, u64)> {
     entries
 }
 
-/// Stops a node, and corrupts, truncates or removes one of its files.
+/// Stops a node, and removes or truncates one of its files, or corrupts a part or makes it unreadable.
 async fn flip_bits(nemesis: &Nemesis, event: &FaultEvent, host: usize, rng: &mut StdRng) -> bool {
     let world = &nemesis.world;
     if !nemesis.steward.try_reserve_disk_loss(host) {
@@ -198,7 +201,7 @@ async fn flip_bits(nemesis: &Nemesis, event: &FaultEvent, host: usize, rng: &mut
     let mut had_effect = false;
     if !targets.is_empty() {
         let (path, len) = &targets[rng.random_range(0..targets.len())];
-        match rng.random_range(0..6) {
+        match rng.random_range(0..8) {
             0 => {
                 had_effect = disk.remove_file(path).is_ok();
                 world.trace.record(&format!("remove {}", path.display()));
@@ -212,6 +215,20 @@ async fn flip_bits(nemesis: &Nemesis, event: &FaultEvent, host: usize, rng: &mut
                 world
                     .trace
                     .record(&format!("truncate {} to {len}", path.display()));
+            }
+            2 | 3 => {
+                let offset = rng.random_range(0..(*len).max(1));
+                had_effect = disk.make_unreadable(path, offset);
+                world
+                    .trace
+                    .record(&format!("unreadable {} at {offset}", path.display()));
+            }
+            4 => {
+                let start = rng.random_range(0..(*len).max(1)) / SECTOR_BYTES * SECTOR_BYTES;
+                had_effect = zero(&disk, path, start..(*len).min(start + SECTOR_BYTES));
+                world
+                    .trace
+                    .record(&format!("zero {} at {start}", path.display()));
             }
             _ => {
                 for _ in 0..=event.strength / 20 {
@@ -234,6 +251,13 @@ async fn flip_bits(nemesis: &Nemesis, event: &FaultEvent, host: usize, rng: &mut
     }
     nemesis.wait_out(event).await;
     had_effect
+}
+
+/// Durably overwrites a part of a file with zeros. Returns whether that succeeded.
+pub(crate) fn zero(disk: &MemoryDisk, path: &Path, range: Range<u64>) -> bool {
+    let zeros = vec![0; (range.end - range.start) as usize];
+    let file = disk.open(path, OpenMode::Write);
+    file.is_ok_and(|file| file.write_at(range.start, &zeros).is_ok() && file.sync_data().is_ok())
 }
 
 /// Returns the data segments that are not empty, oldest first, with their lengths.

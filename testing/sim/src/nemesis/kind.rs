@@ -96,7 +96,7 @@ kinds! {
     SlowDisk = "slow_disk", Disk;
     /// Disk operations stall for a while.
     StuckDisk = "stuck_disk", Disk;
-    /// Bits of a file are flipped while the node is down.
+    /// A file is damaged while the node is down.
     FlipBits = "flip_bits", Disk;
     /// The power fails during a disk operation, causing torn writes and lost syncs.
     TornWrite = "torn_write", Disk;

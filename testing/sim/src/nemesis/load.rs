@@ -29,6 +29,9 @@ pub(super) async fn inject(
                 written += nemesis.clients.burst(host, 8, 200 * strength, salt).await;
                 nemesis.wait_ms(event.lasts_ms / 8).await;
             }
+            if strength.is_multiple_of(16) {
+                written += nemesis.clients.burst(host, 1, 1 << 20, rng.random()).await;
+            }
             written > 0
         }
         Kind::Compact => nemesis.clients.compact(host, event.strength).await,

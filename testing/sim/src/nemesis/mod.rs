@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-pub(crate) use self::disk::{damageable_files, segment_files};
+pub(crate) use self::disk::{SECTOR_BYTES, damageable_files, segment_files, zero};
 pub use self::kind::{Family, Kind};
 pub use self::members::MEMBERS_MAX;
 pub use self::schedule::{FaultEvent, ScheduleSpec, Target, from_text, to_text};

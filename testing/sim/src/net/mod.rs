@@ -8,6 +8,7 @@
 //! 2. A host without power neither sends nor receives, but frames it already sent are delivered.
 //! 3. The effects of every rule are counted.
 
+mod link;
 mod relay;
 mod rng;
 mod rule;
@@ -23,6 +24,9 @@ use rand::RngExt;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use self::link::Link;
+#[doc(hidden)]
+pub use self::link::LinkSpec;
 use self::rng::LinkRngs;
 pub use self::rule::Rule;
 
@@ -61,6 +65,7 @@ struct State {
     blocked: BTreeSet<(String, String)>,
     /// The time that opening a connection takes on top of one frame's delay.
     handshake: Duration,
+    link: Option<Link>,
 }
 
 /// The simulated network. Clones share state.
@@ -221,11 +226,12 @@ impl Net {
         });
     }
 
-    /// Removes all rules, connection blocks and added latency.
+    /// Removes all rules, connection blocks, added latency and bandwidth limits.
     pub fn heal(&self) {
         let mut state = self.state();
         state.rules.clear();
         state.blocked.clear();
+        state.link = None;
         state.handshake = Duration::ZERO;
         drop(state);
         self.notify();
@@ -256,11 +262,11 @@ impl Net {
         self.state().rules.values().any(is_cut)
     }
 
-    /// Returns whether any rule is active, or a connection has failed without either end knowing.
+    /// Returns whether a rule or a limit is active, or a connection has failed silently.
     pub(crate) fn has_faults(&self) -> bool {
         let state = self.state();
         let mut links = state.connections.iter().filter_map(Weak::upgrade);
-        !state.rules.is_empty() || links.any(|link| *link.dead.borrow())
+        !state.rules.is_empty() || state.link.is_some() || links.any(|link| *link.dead.borrow())
     }
 
     fn is_cut(&self, from: &str, to: &str) -> bool {

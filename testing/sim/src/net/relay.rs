@@ -85,7 +85,8 @@ async fn send(
             // A replay that falls behind skips frames, which Raft must tolerate.
             let _dropped = copies.try_send(frame.clone());
         }
-        let due = Instant::now() + direction.net.delay(&direction.from, &direction.to);
+        let Direction { net, from, to, .. } = &direction;
+        let due = net.transmit(from, to, frame.len()).await + net.delay(from, to);
         if in_flight.send((due, frame)).await.is_err() {
             break;
         }

@@ -19,6 +19,7 @@ mod auth_quota;
 mod changes;
 mod deferred_syncs;
 mod disks;
+mod drills;
 mod etcd_bugs;
 mod gryadka;
 mod learners;
@@ -64,6 +65,7 @@ pub fn all() -> Vec<Scenario> {
     all.push(deferred_syncs::scenario());
     all.push(partial_failures::scenario());
     all.push(learners::scenario());
+    all.extend(drills::all());
     all
 }
 
@@ -82,12 +84,13 @@ mod tests {
     fn scenarios_have_unique_names_and_deterministic_plans() {
         let names: BTreeSet<&str> = all().iter().map(|scenario| scenario.name).collect();
         assert_eq!(names.len(), all().len());
-        assert_eq!(all().len(), 2 + 12 + 19 + 2 + 11);
+        assert_eq!(all().len(), 2 + 12 + 19 + 2 + 13);
         for scenario in all() {
             let (one, two) = ((scenario.plan)(7), (scenario.plan)(7));
             assert_eq!(one.strikes, two.strikes);
             assert_eq!(one.scenario, scenario.name);
-            assert!(!one.strikes.is_empty(), "{}", scenario.name);
+            let is_drill = drills::all().iter().any(|it| it.name == scenario.name);
+            assert_eq!(one.strikes.is_empty(), is_drill, "{}", scenario.name);
         }
     }
 }

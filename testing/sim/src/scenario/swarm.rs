@@ -52,7 +52,7 @@ fn busy(seed: u64) -> Plan {
     plan
 }
 
-fn plan(seed: u64) -> Plan {
+pub(super) fn plan(seed: u64) -> Plan {
     let mut rng = StdRng::seed_from_u64(seed ^ 0x706c_616e);
     let rng = &mut rng;
     let nodes = match rng.random_range(0..20) {

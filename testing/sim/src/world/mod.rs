@@ -155,6 +155,12 @@ impl World {
         number
     }
 
+    /// Makes the host's node a replica from its next start.
+    #[doc(hidden)]
+    pub fn make_replica(&self, index: usize) {
+        self.state().hosts[index].is_replica = true;
+    }
+
     /// Returns the number of hosts.
     pub fn host_count(&self) -> usize {
         self.state().hosts.len()
@@ -265,6 +271,7 @@ impl World {
             let mut startup = Startup::new(config, &*state.config_hook);
             startup.has_adaptive_failover |= state.has_adaptive_failover;
             startup.replace_voter_after = state.replace_voter_after;
+            startup.options.is_replica = host.is_replica;
             state.election_timeout = startup.options.election_min;
             let env = Env {
                 transport: self.net.transport(&host.address, generation),
@@ -389,7 +396,7 @@ impl World {
         node
     }
 
-    /// Adds a host's node to the membership and waits until it is a voter.
+    /// Adds a host's node to the membership and waits until it is a voter or a replica.
     pub async fn add_member(
         &self,
         index: usize,
@@ -404,8 +411,16 @@ impl World {
         }
         match last {
             Some(JoinProgress::Voter) => Ok(()),
+            Some(JoinProgress::Waits) if self.state().hosts[index].is_replica => Ok(()),
             _ => Err(NodeError::ShuttingDown),
         }
+    }
+
+    /// Gives one host the highest leader priority. The cluster must be healthy.
+    pub(crate) async fn prefer_leader(&self, index: usize) {
+        let (node, priority) = (&self.running()[0], format!("{}=1", self.member(index).name));
+        let set = node.set_option(&Principal::Node, "leader-priority", Some(&priority), soon());
+        set.await.expect("a healthy cluster accepts an option");
     }
 
     /// Starts a cluster of `size` voters.

@@ -8,7 +8,7 @@
 //! 4. A sector is in `lost` if a failed sync dropped it. Reads still see the written bytes, but no
 //!    later sync persists them, and a crash restores the durable version.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -29,6 +29,8 @@ pub(super) struct Inode {
     sectors: BTreeMap<u64, Sector>,
     unsynced: BTreeMap<u64, Vec<Option<Sector>>>,
     lost: BTreeMap<u64, Option<Sector>>,
+    /// The sectors whose reads fail until they are written again.
+    unreadable: BTreeSet<u64>,
     edition: u64,
 }
 
@@ -108,6 +110,16 @@ impl Inode {
         self.edition = new_edition();
     }
 
+    pub(super) fn make_unreadable(&mut self, offset: u64) {
+        self.unreadable.insert(offset / SECTOR_BYTES);
+        self.edition = new_edition();
+    }
+
+    pub(super) fn is_readable(&self, offset: u64, bytes: usize) -> bool {
+        let sectors = offset / SECTOR_BYTES..(offset + bytes as u64).div_ceil(SECTOR_BYTES);
+        self.unreadable.range(sectors).next().is_none()
+    }
+
     /// Returns a possible state of the file after a power loss.
     pub(super) fn crash(&self, rng: &mut Rng) -> Inode {
         let mut sectors = self.sectors.clone();
@@ -133,7 +145,7 @@ impl Inode {
                 put(&mut sectors, number, versions[choice].clone());
             }
         }
-        Inode::durable(sectors, if keep_len { self.len } else { self.durable_len })
+        self.durable(sectors, if keep_len { self.len } else { self.durable_len })
     }
 
     /// Returns the file without any of its unsynced changes.
@@ -145,22 +157,24 @@ impl Inode {
         for (&number, durable) in &self.lost {
             put(&mut sectors, number, durable.clone());
         }
-        Inode::durable(sectors, self.durable_len)
+        self.durable(sectors, self.durable_len)
     }
 
     /// Returns a fully synced file that consists of the first `len` bytes of `sectors`.
-    fn durable(sectors: BTreeMap<u64, Sector>, len: u64) -> Inode {
+    fn durable(&self, sectors: BTreeMap<u64, Sector>, len: u64) -> Inode {
         let mut inode = Inode {
             len: u64::MAX,
             sectors,
             ..Inode::default()
         };
         inode.set_len(len);
+        inode.unreadable.clone_from(&self.unreadable);
         inode.sync();
         inode
     }
 
     fn edit_sector(&mut self, number: u64, edit: impl FnOnce(&mut [u8])) {
+        self.unreadable.remove(&number);
         let old = self.sectors.get(&number).cloned();
         let mut new = old.clone().unwrap_or_else(zeros);
         edit(Arc::make_mut(&mut new).as_mut_slice());

@@ -28,6 +28,8 @@ use super::{Disk, File, OpenMode};
 /// The free space reported by a disk without a capacity limit.
 const FREE_BYTES_UNBOUNDED: u64 = 1 << 50;
 
+const EIO: i32 = 5;
+
 type InodeRef = Arc<Mutex<Inode>>;
 
 /// An atomic change to directory entries. `None` removes the entry.
@@ -186,6 +188,15 @@ impl MemoryDisk {
             inode.flip(offset, mask);
         }
         in_bounds
+    }
+
+    /// Makes reads of the sector at `offset` fail with `EIO`, until it is written again. Returns
+    /// false if the file does not exist.
+    #[doc(hidden)]
+    pub fn make_unreadable(&self, path: &Path, offset: u64) -> bool {
+        let node = lock(&self.state).names.get(path).cloned();
+        node.inspect(|node| lock(node).make_unreadable(offset))
+            .is_some()
     }
 
     fn from_state(state: DiskState) -> Self {
@@ -397,6 +408,9 @@ impl File for MemoryFile {
         let (_state, fault) = self.begin(Operation::Read)?;
         match fault {
             Some(fault) => Err(fault.error()),
+            None if !lock(&self.node).is_readable(offset, buffer.len()) => {
+                Err(io::Error::from_raw_os_error(EIO))
+            }
             None => Ok(lock(&self.node).read_at(offset, buffer)),
         }
     }
@@ -405,6 +419,7 @@ impl File for MemoryFile {
     fn read_cached_at(&self, offset: u64, buffer: &mut [u8]) -> bool {
         !offset.is_multiple_of(3)
             && lock_online(&self.state).is_ok()
+            && lock(&self.node).is_readable(offset, buffer.len())
             && lock(&self.node).read_at(offset, buffer) == buffer.len()
     }
 

@@ -1,0 +1,29 @@
+//! The plans of [`crate::drill`], which chooses its own faults and workload.
+
+use super::{Scenario, swarm};
+use crate::drill::{LINKS, LOSSES};
+use crate::plan::Plan;
+
+pub(super) fn all() -> [Scenario; 2] {
+    [
+        Scenario {
+            name: LINKS,
+            about: "a member catches up over a link with a random bandwidth, delay, queue and loss",
+            plan: |seed| plan(LINKS, seed),
+        },
+        Scenario {
+            name: LOSSES,
+            about: "disks lose sectors and tails or are rolled back, also those of a majority",
+            plan: |seed| plan(LOSSES, seed),
+        },
+    ]
+}
+
+fn plan(name: &str, seed: u64) -> Plan {
+    Plan {
+        scenario: name.to_owned(),
+        nodes: [1, 3, 2, 3, 1, 3, 5][(seed % 7) as usize],
+        strikes: Vec::new(),
+        ..swarm::plan(seed)
+    }
+}
