@@ -10,6 +10,7 @@ pub(crate) mod kind;
 mod monitor;
 mod round_trips;
 mod rpc;
+mod window;
 pub(crate) mod wire;
 
 pub(crate) use directory::Directory;
@@ -20,3 +21,4 @@ pub(crate) use inflight_limit::InflightLimit;
 pub(crate) use monitor::{MESH_VOTERS_MAX, Monitor, PeerSpace, Report, SpaceReport};
 pub use round_trips::RoundTrips;
 pub(crate) use rpc::{CallError, RpcClient};
+pub(crate) use window::Window;

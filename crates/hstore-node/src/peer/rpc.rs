@@ -21,6 +21,7 @@ use super::directory::Directory;
 use super::frame::{Rejection, RpcRequest, RpcResponse, decode, encode};
 use super::kind;
 use super::round_trips::{RoundTrips, RttHistogram};
+use super::window::Window;
 use crate::env::{Class, Duplex, TransportError};
 use crate::runtime::Tasks;
 use crate::sync::{Mutex, expired};
@@ -73,8 +74,17 @@ pub(crate) struct RpcClient {
 #[derive(Clone)]
 struct Channel {
     calls: mpsc::Sender<Call>,
-    /// Heartbeat round-trip times, kept across reconnections.
-    histogram: Arc<RttHistogram>,
+    meter: Arc<Meter>,
+}
+
+/// The measurements of the link to one peer, kept across reconnections.
+#[derive(Default)]
+struct Meter {
+    heartbeats: RttHistogram,
+    /// The round trip of the latest heartbeat, unless it failed.
+    last_heartbeat: Mutex<Option<Duration>>,
+    /// The bytes of entries and snapshots that the peer has received.
+    delivered_bytes: AtomicU64,
 }
 
 impl RpcClient {
@@ -117,12 +127,33 @@ impl RpcClient {
         let result = timeout_at(deadline, exchange)
             .await
             .unwrap_or(Err(CallError::Timeout));
-        if kind == TIMED_KIND && result.is_ok() {
-            channel.histogram.record(started_at.elapsed());
-        } else if kind == kind::HEARTBEAT {
-            self.failed_heartbeats.fetch_add(1, Ordering::Relaxed);
+        if kind == TIMED_KIND {
+            let round_trip = result.is_ok().then(|| started_at.elapsed());
+            *channel.meter.last_heartbeat.lock() = round_trip;
+            match round_trip {
+                Some(round_trip) => channel.meter.heartbeats.record(round_trip),
+                None => _ = self.failed_heartbeats.fetch_add(1, Ordering::Relaxed),
+            }
         }
         result
+    }
+
+    /// Passes a peer's receipt to the window of its transfer. Returns false if none was due.
+    pub(crate) fn record_receipt(&self, from: NodeId, window: &mut Window) -> bool {
+        let meter = self.channel(from).meter;
+        let bytes = window.on_receipt(*meter.last_heartbeat.lock());
+        meter
+            .delivered_bytes
+            .fetch_add(bytes.unwrap_or(0) as u64, Ordering::Relaxed);
+        bytes.is_some()
+    }
+
+    /// Returns the bytes for which a peer has sent receipts.
+    pub(crate) fn delivered_bytes(&self, to: NodeId) -> u64 {
+        self.channel(to)
+            .meter
+            .delivered_bytes
+            .load(Ordering::Relaxed)
     }
 
     /// Returns the heartbeat round-trip times of each peer.
@@ -130,7 +161,7 @@ impl RpcClient {
         let channels = self.channels.lock();
         let snapshots = channels
             .iter()
-            .map(|(node, channel)| (*node, channel.histogram.snapshot()));
+            .map(|(node, channel)| (*node, channel.meter.heartbeats.snapshot()));
         snapshots.collect()
     }
 
@@ -148,11 +179,11 @@ impl RpcClient {
         {
             return channel.clone();
         }
-        let histogram = existing.map(|channel| Arc::clone(&channel.histogram));
+        let meter = existing.map(|channel| Arc::clone(&channel.meter));
         let (calls, rx) = mpsc::channel(QUEUED_CALLS_MAX);
         let channel = Channel {
             calls,
-            histogram: histogram.unwrap_or_default(),
+            meter: meter.unwrap_or_default(),
         };
         channels.insert(to, channel.clone());
         self.tasks.spawn(

@@ -36,6 +36,8 @@ pub(super) struct FollowerState {
     pub(super) needed_commit: LogIndex,
     /// Whether nothing may be delayed any more on this stream.
     pub(super) is_urgent: bool,
+    /// The entries before this index are waiting to be purged.
+    pub(super) first_retained: u64,
 }
 
 impl Followers {
@@ -59,6 +61,14 @@ impl Followers {
     /// Disables pacing on the current stream to `node`, so that it syncs every entry immediately.
     pub(super) fn expedite(&self, node: NodeId) {
         self.update(node, |state| !std::mem::replace(&mut state.is_urgent, true));
+    }
+
+    /// Ends the open streams that go on to read entries before `index`. openraft purges nothing
+    /// while they run, so a follower that is slower than the writes would fill the disk.
+    pub(super) fn release_before(&self, index: u64) {
+        for follower in self.0.lock().values().filter_map(Weak::upgrade) {
+            follower.state.lock().first_retained = index;
+        }
     }
 
     /// Changes a follower's state, and wakes its stream if `change` returns true.

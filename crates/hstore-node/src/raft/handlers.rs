@@ -11,17 +11,17 @@ use bytes::Bytes;
 use futures::StreamExt;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
-use openraft::raft::{AppendEntriesRequest, AppendError};
-use tokio::sync::mpsc;
+use openraft::raft::AppendError;
 use tokio::time::Instant;
 
+use super::append_connection::AppendReader;
 use super::codec::encode_payload;
 use super::consensus::Consensus;
 use super::election::NO_SUCCESSOR;
-use super::types::{TypeConfig, core_log_id};
-use super::wire::{self, AppendWire};
+use super::types::core_log_id;
+use super::wire;
 use crate::env::Duplex;
-use crate::peer::{Rejection, decode_request, kind, read_frame};
+use crate::peer::{Rejection, decode_request, kind};
 
 impl Consensus {
     /// Handles a vote or pre-vote request, depending on `kind`.
@@ -102,9 +102,10 @@ impl Consensus {
         let this = self.clone();
         // openraft responds in request order.
         let (notice_tx, notice_rx) = std::sync::mpsc::channel();
-        let state = (rx, this, notice_tx);
+        let receipts = tx.downgrade();
+        let state = (AppendReader { rx, receipts }, this, notice_tx);
         let requests = futures::stream::unfold(state, |(mut rx, this, notice_tx)| async move {
-            let append = read_append(&mut rx).await;
+            let append = rx.next().await;
             match &append {
                 Some((notice, true)) => {
                     if let Some((first, last)) = notice.entries.first().zip(notice.entries.last()) {
@@ -159,23 +160,6 @@ impl Consensus {
             self.inbox.serve(from, self, duplex).await;
         }
     }
-}
-
-/// Reads the next append and whether it is a notice.
-async fn read_append(
-    rx: &mut mpsc::Receiver<Bytes>,
-) -> Option<(AppendEntriesRequest<TypeConfig>, bool)> {
-    let header: AppendWire = read_frame(rx).await?;
-    let is_notice = header.is_notice;
-    let mut payloads = Vec::new();
-    for _ in 0..header.frames_to_follow() {
-        payloads.push(rx.recv().await?);
-    }
-    let request = wire::decode_append(header, payloads);
-    if request.is_none() {
-        tracing::warn!("closing peer connection: malformed append");
-    }
-    request.map(|request| (request, is_notice))
 }
 
 fn fenced() -> Rejection {

@@ -16,11 +16,13 @@ use std::time::Duration;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
+use super::pacer::entry_bytes;
 use super::types::{RaftLogId, TypeConfig};
 
 /// A request that is waiting for its response.
 struct SentAppend {
     at: Instant,
+    bytes: usize,
     /// The follower's last matching entry if it accepts the request.
     end: Option<RaftLogId>,
 }
@@ -49,6 +51,14 @@ impl InflightAppends {
         self.sent.len()
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.sent.iter().map(|sent| sent.bytes).sum()
+    }
+
+    pub(super) fn oldest_bytes(&self) -> usize {
+        self.sent.front().map_or(0, |sent| sent.bytes)
+    }
+
     /// Returns the send time of the oldest request.
     pub(super) fn oldest(&self) -> Option<Instant> {
         self.sent.front().map(|sent| sent.at)
@@ -75,7 +85,8 @@ impl InflightAppends {
         let is_notice = !must_sync && !self.ends_at(end);
         if !is_notice {
             let at = Instant::now();
-            self.sent.push_back(SentAppend { at, end });
+            let bytes = request.entries.iter().map(entry_bytes).sum();
+            self.sent.push_back(SentAppend { at, bytes, end });
         }
         !is_notice
     }

@@ -8,6 +8,7 @@
 //! - A read is confirmed by a quorum contacted after the read began, never by a lease.
 
 mod admission;
+mod append_connection;
 mod apply_hold;
 mod archive;
 mod changes;

@@ -6,8 +6,7 @@
 //!
 //! Invariants:
 //! - Every RPC completes within `soft_ttl`.
-//! - An append stream fails if a response takes longer than `append_timeout`, plus the time to
-//!   transfer a large entry.
+//! - An append stream fails only if it makes no progress, however slow its link is.
 //! - A stream's responses arrive in request order. A connection is never reused after an error or
 //!   an unexpected response.
 //! - A response never confirms a request sent after it; see `inflight_appends`.
@@ -20,6 +19,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use hstore_core::id::NodeId;
+use hstore_core::injected_bugs::ExtensionBug;
 use hstore_core::membership::Member;
 use openraft::OptionalSend;
 use openraft::alias::WatchReceiverOf;
@@ -35,30 +35,26 @@ use openraft::raft::{
 };
 use tokio::time::{Instant, timeout_at};
 
+use super::append_connection::{AppendConnection, Event};
 use super::followers::Followers;
 use super::inflight_appends::{Ack, InflightAppends};
-use super::pacer::{Pace, Pacer, entry_bytes};
+use super::pacer::{Pace, Pacer};
 use super::snapshot::{Snapshot, SnapshotData, SnapshotFiles, send_snapshot};
 use super::types::{RpcError, TypeConfig, Vote, network_error, unreachable};
 use super::wire;
-use crate::env::{Class, Duplex, TransportError};
+use crate::env::{Class, TransportError};
 use crate::peer::{CallError, RpcClient, kind};
 use crate::sync::{expired, or_pending};
 
-/// The maximum number of unacknowledged appends. It must be below a connection's buffer capacity,
-/// so that responses always fit and the two ends cannot deadlock.
+/// No request is read while this much is unacknowledged, which bounds the memory at both ends.
 const APPENDS_IN_FLIGHT_MAX: usize = 32;
+const BYTES_IN_FLIGHT_MAX: usize = 32 << 20;
 
-/// Above this size, an entry extends the timeout by a second per MiB. On a slow link, it would
-/// otherwise be sent again forever.
-const LARGE_ENTRY_BYTES: usize = 2 << 20;
+/// Extends the timeout for each KiB of an append, which the follower must write to its disk.
+const SYNC_TIME_PER_KIB: Duration = Duration::from_millis(2);
 
-/// Returns the time that the large entries of `request` may take to arrive.
-fn transfer_time(request: &AppendEntriesRequest<TypeConfig>) -> Duration {
-    let sizes = request.entries.iter().map(entry_bytes);
-    let bytes: usize = sizes.filter(|bytes| *bytes > LARGE_ENTRY_BYTES).sum();
-    Duration::from_secs(bytes as u64 >> 20)
-}
+/// The same for a follower that sends no receipts. It allows for a link of 1 Mbit/s.
+const TRANSFER_TIME_PER_KIB: Duration = Duration::from_millis(10);
 
 type StreamItem = Result<wire::AppendResult, RpcError>;
 
@@ -81,6 +77,12 @@ impl Network {
         let progress = self.progress.get()?.borrow_watched();
         let matched = progress.replication.as_ref()?.get(&follower.0)?;
         matched.map(|id| id.index)
+    }
+
+    fn has_newer_vote(&self, vote: Vote) -> bool {
+        self.server
+            .get()
+            .is_some_and(|it| it.borrow_watched().vote > vote)
     }
 }
 
@@ -115,7 +117,7 @@ pub(crate) struct Client {
     /// Whether this client sends heartbeats, which use the control connection to bypass appends.
     heartbeats: bool,
     /// The append connection between two streams.
-    idle_connection: Option<Duplex>,
+    idle_connection: Option<AppendConnection>,
     /// Whether the previous stream timed out while connecting.
     has_timed_out: bool,
     has_logged_loss: bool,
@@ -159,7 +161,7 @@ impl Client {
             let response = match client.call(kind::HEARTBEAT, body, &option).await {
                 Ok(response) => wire::decode_append_result(&response)
                     .ok_or_else(|| network_error("malformed heartbeat response"))
-                    .and_then(|(result, _is_unwatched)| client.check_conflict(result)),
+                    .and_then(|response| client.check_conflict(response.result)),
                 Err(error) => Err(error),
             };
             let next = matches!(response, Ok(Ok(_))).then_some((client, input, option));
@@ -195,18 +197,16 @@ impl Client {
         })
     }
 
-    /// Reuses the previous stream's connection if that stream ended cleanly, or opens a new one.
-    async fn connect(&mut self) -> Result<Duplex, RpcError> {
+    async fn connect(&mut self) -> Result<AppendConnection, RpcError> {
         let ttl = self.network.append_timeout;
-        if let Some(connection) = self.idle_connection.take()
-            && !connection.tx.is_closed()
-        {
-            return Ok(connection);
-        }
         let directory = self.network.rpc.directory();
         let connecting = directory.connect(self.target, Class::Append);
         match timeout_at(Instant::now() + ttl, connecting).await {
-            Ok(Ok(duplex)) => Ok(duplex),
+            Ok(Ok(duplex)) => Ok(AppendConnection::new(
+                duplex,
+                self.network.rpc.clone(),
+                self.target,
+            )),
             Ok(Err(error)) => Err(unreachable(&error)),
             Err(_elapsed) => {
                 self.has_timed_out = true;
@@ -214,18 +214,33 @@ impl Client {
             }
         }
     }
+
+    /// Sends an empty append on a new connection, and waits for the result.
+    async fn probe(
+        &mut self,
+        connection: &mut AppendConnection,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> StreamItem {
+        let ttl = self.network.append_timeout;
+        connection.send(request, false);
+        let event = timeout_at(Instant::now() + ttl, connection.next_event()).await;
+        match event.map_err(|_elapsed| self.timeout(ttl))?? {
+            Event::Response(response) => self.check_conflict(response.result),
+            Event::Progress => Err(network_error("unexpected append response")),
+        }
+    }
 }
 
 struct AppendStream<'s, S> {
     client: &'s mut Client,
-    connection: Duplex,
+    connection: AppendConnection,
+    vote: Vote,
     /// The remaining requests, or `None` once they are exhausted.
     input: Option<S>,
     in_flight: InflightAppends,
     pacer: Pacer,
-    /// The time allowed for the large entries in flight. No request is read until they are
-    /// acknowledged, which bounds the memory at both ends.
-    transfer_time: Duration,
+    /// When the stream last made progress, or began to wait for the follower.
+    waiting_since: Option<Instant>,
 }
 
 enum Step {
@@ -233,7 +248,7 @@ enum Step {
     /// The pacer may have a request that is due.
     Wake,
     InputEnded,
-    Response(Option<Bytes>),
+    Event(Result<Event, RpcError>),
     Timeout,
 }
 
@@ -241,33 +256,38 @@ impl<S> AppendStream<'_, S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
-    /// Returns the next response, or `None` after the last. Not cancel safe: it may hold a partly
-    /// sent request. Only dropping the stream cancels it, which also closes the connection.
-    async fn next(&mut self) -> Option<Result<wire::AppendResult, RpcError>> {
+    /// Returns the next response, or `None` after the last.
+    async fn next(&mut self) -> Option<StreamItem> {
         loop {
-            if self.in_flight.len() == 0 {
-                self.transfer_time = Duration::ZERO;
+            let wake_at = self.send_due();
+            if self.connection.has_unsent() && self.client.network.has_newer_vote(self.vote) {
+                return Some(Err(network_error("this node is no longer the leader")));
             }
-            let wake_at = match self.send_due().await {
-                Ok(wake_at) => wake_at,
-                Err(error) => return Some(Err(error)),
-            };
-            if self.input.is_none() && self.in_flight.len() == 0 {
+            if self.in_flight.len() > 0 || self.connection.has_unsent() {
+                self.waiting_since.get_or_insert_with(Instant::now);
+            } else if self.input.is_none() {
                 return None;
+            } else {
+                self.waiting_since = None;
             }
-            let timeout = self.timeout();
             match self.step(wake_at).await {
+                Step::Request(request) if self.pacer.delays_purge(&request) => {
+                    return Some(Err(network_error("the follower needs a snapshot")));
+                }
                 Step::Request(request) => self.push(request),
                 Step::Wake => {}
                 Step::InputEnded => {
                     self.input = None;
                     self.pacer.finish();
                 }
-                Step::Response(frame) => {
-                    let response = frame.as_ref().and_then(wire::decode_append_result);
-                    let Some((response, is_unwatched)) = response else {
-                        return Some(Err(network_error("connection lost")));
-                    };
+                Step::Event(Err(error)) => return Some(Err(error)),
+                Step::Event(Ok(Event::Progress)) => self.waiting_since = None,
+                Step::Event(Ok(Event::Response(wire::AppendResponse {
+                    result: response,
+                    is_unwatched,
+                    ..
+                }))) => {
+                    self.waiting_since = None;
                     let latency = self.in_flight.sync_latency();
                     self.pacer.on_ack(latency, is_unwatched);
                     match response
@@ -284,13 +304,25 @@ where
                         }
                     }
                 }
-                Step::Timeout => return Some(Err(self.client.timeout(timeout))),
+                Step::Timeout => return Some(Err(self.client.timeout(self.timeout()))),
             }
         }
     }
 
     fn timeout(&self) -> Duration {
-        self.client.network.append_timeout + self.transfer_time
+        let per_kib = if self.connection.has_receipts() {
+            SYNC_TIME_PER_KIB
+        } else {
+            TRANSFER_TIME_PER_KIB
+        };
+        self.client.network.append_timeout + per_kib * (self.in_flight.oldest_bytes() >> 10) as u32
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        if ExtensionBug::AppendsIgnoreBandwidth.is_enabled() {
+            return Some(self.in_flight.oldest()? + self.client.network.append_timeout);
+        }
+        Some(self.waiting_since? + self.timeout())
     }
 
     fn push(&mut self, request: AppendEntriesRequest<TypeConfig>) {
@@ -302,36 +334,29 @@ where
     }
 
     /// Sends the requests that are due, and returns when the next one will be.
-    async fn send_due(&mut self) -> Result<Option<Instant>, RpcError> {
+    fn send_due(&mut self) -> Option<Instant> {
+        self.connection.flush();
         loop {
             let (request, must_sync) = match self.pacer.next() {
                 Pace::Sync(request) => (request, true),
                 Pace::Notify(request) => (request, false),
-                Pace::Wait(deadline) => return Ok(deadline),
+                Pace::Wait(deadline) => return deadline,
             };
-            self.transfer_time += transfer_time(&request);
-            let timeout = self.timeout();
             let is_notice = !self.in_flight.on_send(&request, must_sync);
-            for frame in wire::encode_append(&request, is_notice) {
-                let sending = self.connection.tx.send(frame);
-                match timeout_at(Instant::now() + timeout, sending).await {
-                    Ok(Ok(())) => {}
-                    Ok(Err(_closed)) => return Err(network_error("connection lost")),
-                    Err(_elapsed) => return Err(self.client.timeout(timeout)),
-                }
-            }
+            self.connection.send(&request, is_notice);
         }
     }
 
     async fn step(&mut self, wake_at: Option<Instant>) -> Step {
-        let oldest = self.in_flight.oldest();
-        let deadline = oldest.map(|sent| sent + self.timeout());
-        let may_send = self.in_flight.len() < APPENDS_IN_FLIGHT_MAX && self.transfer_time.is_zero();
+        let deadline = self.deadline();
+        let may_send = self.in_flight.len() < APPENDS_IN_FLIGHT_MAX
+            && self.in_flight.bytes() < BYTES_IN_FLIGHT_MAX
+            && !self.connection.has_unsent();
         let input = self.input.as_mut().filter(|_input| may_send);
         tokio::select! {
             // Responses first: they advance the commit index.
             biased;
-            frame = self.connection.rx.recv() => Step::Response(frame),
+            event = self.connection.next_event() => Step::Event(event),
             request = or_pending(input.map(StreamExt::next)) => {
                 request.map_or(Step::InputEnded, Step::Request)
             }
@@ -382,17 +407,31 @@ impl RaftNetworkV2<TypeConfig> for Client {
             if std::mem::take(&mut self.has_timed_out) && first.entries.is_empty() {
                 return Err(network_error("the previous connection attempt timed out"));
             }
+            let idle = self.idle_connection.take().filter(|it| !it.is_closed());
+            // A follower that rejects this position would receive the entries in vain.
+            let needs_probe = idle.is_none() && !AppendConnection::can_open_with(&first);
+            let empty = AppendEntriesRequest {
+                entries: Vec::new(),
+                ..first
+            };
             // openraft lets a closed stream finish. If it registered after connecting, it could
             // replace its successor.
             let pacer = Pacer::new(self.target, self.network.followers.clone(), first);
-            let connection = self.connect().await?;
+            let mut connection = match idle {
+                Some(connection) => connection,
+                None => self.connect().await?,
+            };
+            if needs_probe && let Err(rejection) = self.probe(&mut connection, &empty).await? {
+                return Ok(futures::stream::iter([Ok(Err(rejection))]).boxed());
+            }
             let appends = AppendStream {
                 pacer,
                 client: self,
                 connection,
                 input: Some(input),
                 in_flight: InflightAppends::default(),
-                transfer_time: Duration::ZERO,
+                vote: empty.vote,
+                waiting_since: None,
             };
             let results = futures::stream::unfold(Some(appends), |appends| async move {
                 let mut appends = appends?;
@@ -433,9 +472,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let directory = self.network.rpc.directory();
         let (files, ttl) = (&self.network.snapshots, option.soft_ttl());
-        let sending = send_snapshot(directory, files, self.target, vote, snapshot, ttl);
+        let sending = send_snapshot(&self.network.rpc, files, self.target, vote, snapshot, ttl);
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),

@@ -111,6 +111,12 @@ impl Pacer {
         self.follower.wake.notified().await;
     }
 
+    /// Returns whether the entries after `request` are waiting to be purged.
+    pub(super) fn delays_purge(&self, request: &Request) -> bool {
+        let next = end_of(request).map_or(0, |id| id.index + 1);
+        next < self.follower.state.lock().first_retained
+    }
+
     /// Stops delaying anything, because the stream ends.
     pub(super) fn finish(&mut self) {
         self.follower.state.lock().is_urgent = true;

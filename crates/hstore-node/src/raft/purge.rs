@@ -16,10 +16,10 @@ pub(crate) struct LogRetention {
     /// A tail of at most this many entries and bytes is always retained.
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
-    /// The limit for a follower that still needs the entries.
+    /// The limit for a follower that needs the entries, but does not respond.
     pub(crate) lagging_bytes: u64,
-    /// The limit for a follower that is catching up from a snapshot. Without the entries after that
-    /// snapshot, it would need another, and might never finish.
+    /// The limit for a follower that is catching up. Without the entries, it would start over from
+    /// a snapshot, and might never finish.
     pub(crate) joining_bytes: u64,
 }
 
@@ -77,7 +77,7 @@ impl Consensus {
         for (node, matched) in matched {
             let sent = self.snapshots.sent_to(node);
             let next = sent.map_or(matched, |sent| matched.max(sent.index)) + 1;
-            let limit = if sent.is_some() && self.is_responsive(node) {
+            let limit = if self.is_responsive(node) {
                 retention.joining_bytes
             } else {
                 retention.lagging_bytes
@@ -96,6 +96,7 @@ impl Consensus {
             && upto <= covered
         {
             let _stopped = self.raft.trigger().purge_log(upto).await;
+            self.followers.release_before(keep_from);
         }
         Ok(keep_from == tail)
     }

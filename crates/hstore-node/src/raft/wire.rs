@@ -8,7 +8,8 @@
 use bytes::Bytes;
 use hstore_core::codec;
 use openraft::raft::{
-    AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, ConflictHint, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use openraft::vote::RaftLeaderId;
 
@@ -139,6 +140,10 @@ pub(crate) struct AppendWire {
     /// not be synced before the next append that is not a notice.
     #[prost(bool, tag = "5")]
     pub(crate) is_notice: bool,
+    /// If this is set, the frame only announces an append. These are the lengths of that append's
+    /// frames, which follow in fragments.
+    #[prost(uint32, repeated, tag = "6")]
+    pub(crate) fragmented: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -187,10 +192,20 @@ pub(crate) fn encode_append(
         commit: request.leader_commit.as_ref().map(encode_log_id),
         entries,
         is_notice,
+        fragmented: Vec::new(),
     });
     let mut frames = vec![header];
     frames.append(&mut separate);
     frames
+}
+
+/// Encodes the announcement that `frames` follow in fragments.
+pub(crate) fn encode_announcement(frames: &[Bytes]) -> Bytes {
+    let fragmented = frames.iter().map(|frame| frame.len() as u32).collect();
+    encode(&AppendWire {
+        fragmented,
+        ..AppendWire::default()
+    })
 }
 
 /// Decodes an append from its header and payload frames. Returns `None` if they are inconsistent.
@@ -239,6 +254,26 @@ struct AppendResultWire {
     /// Whether the follower serves no watches, so that it may learn of commits late.
     #[prost(bool, tag = "4")]
     is_unwatched: bool,
+    /// False before release 0.4.0.
+    #[prost(bool, tag = "5")]
+    accepts_fragments: bool,
+    /// With a conflict, samples of the follower's log that end with its last entry.
+    #[prost(message, optional, tag = "6")]
+    hint: Option<HintWire>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct HintWire {
+    #[prost(message, repeated, tag = "1")]
+    ids: Vec<LogIdWire>,
+}
+
+/// A follower's response to an append or a heartbeat.
+pub(crate) struct AppendResponse {
+    pub(crate) result: AppendResult,
+    /// Whether the follower serves no watches.
+    pub(crate) is_unwatched: bool,
+    pub(crate) accepts_fragments: bool,
 }
 
 const MATCHING: u32 = 1;
@@ -252,28 +287,48 @@ pub(crate) fn encode_append_result(result: &AppendResult, is_unwatched: bool) ->
         Err(AppendError::HigherVote(vote)) => (HIGHER_VOTE, None, Some(vote)),
     };
     let (log_id, vote) = (log_id.map(encode_log_id), vote.map(VoteWire::new));
+    let hint = match result {
+        Err(AppendError::Conflict {
+            hint: Some(hint), ..
+        }) => Some(HintWire {
+            ids: hint.log_ids.iter().map(encode_log_id).collect(),
+        }),
+        _ => None,
+    };
     encode(&AppendResultWire {
         kind,
         log_id,
         vote,
         is_unwatched,
+        accepts_fragments: true,
+        hint,
     })
 }
 
-/// Returns the result, and whether the follower reports that it serves no watches.
-pub(crate) fn decode_append_result(bytes: &Bytes) -> Option<(AppendResult, bool)> {
+pub(crate) fn decode_append_result(bytes: &Bytes) -> Option<AppendResponse> {
     let wire: AppendResultWire = decode(bytes)?;
     let log_id = wire.log_id.map(decode_log_id);
     let result = match wire.kind {
         MATCHING => Ok(log_id),
         CONFLICT => Err(AppendError::Conflict {
             log_id: log_id?,
-            hint: None,
+            hint: wire.hint.and_then(decode_hint),
         }),
         HIGHER_VOTE => Err(AppendError::HigherVote(wire.vote?.vote())),
         _ => return None,
     };
-    Some((result, wire.is_unwatched))
+    Some(AppendResponse {
+        result,
+        is_unwatched: wire.is_unwatched,
+        accepts_fragments: wire.accepts_fragments,
+    })
+}
+
+fn decode_hint(wire: HintWire) -> Option<ConflictHint<TypeConfig>> {
+    let ids: Vec<_> = wire.ids.into_iter().map(decode_log_id).collect();
+    // openraft computes the index after each of them.
+    let is_valid = ids.is_sorted_by_key(|id| id.index) && ids.iter().all(|id| id.index < u64::MAX);
+    is_valid.then(|| ConflictHint::new(ids))
 }
 
 // Snapshots. The receiver acknowledges each chunk with an offset, and the whole file with its vote.

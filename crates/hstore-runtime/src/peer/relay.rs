@@ -17,6 +17,9 @@ use super::wire::{FrameReader, FrameWriter, KEEPALIVE_INTERVAL};
 /// How long one direction may keep draining after the other has closed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The same for a transfer that its sender has abandoned. Its data would delay the next attempt.
+const TRANSFER_DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
+
 /// The socket-side ends of the channels in a node's [`Duplex`].
 pub(super) struct Relay {
     outgoing: mpsc::Receiver<Bytes>,
@@ -24,6 +27,8 @@ pub(super) struct Relay {
     /// Canceled when either direction closes.
     closed: CancellationToken,
     meter: Arc<PeerMeter>,
+    /// Whether this end sends log entries or a snapshot.
+    pub(super) is_transfer: bool,
 }
 
 /// Creates the node's end of a peer connection and the matching relay.
@@ -35,6 +40,7 @@ pub(super) fn relay_pair(peer: NodeId) -> (Duplex, Relay) {
         incoming,
         closed: CancellationToken::new(),
         meter: PEERS.get_or_insert(peer),
+        is_transfer: false,
     };
     (Duplex { tx, rx }, relay)
 }
@@ -51,6 +57,7 @@ impl Relay {
             incoming,
             closed,
             meter,
+            is_transfer,
         } = self;
         let both = async {
             tokio::join!(
@@ -60,7 +67,12 @@ impl Relay {
         };
         let deadline = async {
             closed.cancelled().await;
-            sleep(DRAIN_TIMEOUT).await;
+            sleep(if is_transfer {
+                TRANSFER_DRAIN_TIMEOUT
+            } else {
+                DRAIN_TIMEOUT
+            })
+            .await;
         };
         tokio::select! {
             biased;

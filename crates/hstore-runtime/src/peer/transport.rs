@@ -14,7 +14,7 @@ use hstore_core::peer_url::host_port;
 use hstore_net::address::Address;
 use hstore_net::dial::{Dial, Wire};
 use hstore_net::tls::describe_tls_error;
-use hstore_node::{Duplex, Hello, PeerAddress, Transport, TransportError};
+use hstore_node::{Class, Duplex, Hello, PeerAddress, Transport, TransportError};
 use hstore_telemetry::metrics::PEERS;
 use hstore_tls::Security;
 use tokio::io::split;
@@ -86,7 +86,13 @@ impl Transport for PeerTransport {
                     None => connect_tcp(host_port(&to.address), last, source)
                         .await
                         .inspect(|tcp| reached = tcp.peer_addr().ok())
-                        .map(|tcp| Box::new(tcp) as _),
+                        .and_then(|tcp| {
+                            // Otherwise the kernel keeps sending the buffer of a closed socket.
+                            if is_transfer(hello.class) {
+                                tcp.set_zero_linger()?;
+                            }
+                            Ok(Box::new(tcp) as _)
+                        }),
                     Some(dial) => dial.dial(host_port(&to.address)).await,
                 };
                 let socket = socket.map_err(|error| connect_error(&error))?;
@@ -139,7 +145,8 @@ async fn handshake(
     sent.map_err(|error| connect_error(&error))?;
     match reader.next().await {
         Ok(Some(response)) if response.is_empty() => {
-            let (duplex, relay) = relay_pair(to.node);
+            let (duplex, mut relay) = relay_pair(to.node);
+            relay.is_transfer = is_transfer(hello.class);
             tokio::spawn(relay.run(reader, writer));
             Ok(duplex)
         }
@@ -147,6 +154,10 @@ async fn handshake(
         Ok(None) => Err(connect_error(&io::ErrorKind::UnexpectedEof.into())),
         Err(error) => Err(connect_error(&error)),
     }
+}
+
+fn is_transfer(class: Class) -> bool {
+    matches!(class, Class::Append | Class::Snapshot)
 }
 
 fn connect_error(error: &io::Error) -> TransportError {

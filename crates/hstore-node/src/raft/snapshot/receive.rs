@@ -1,8 +1,8 @@
 //! Receives a snapshot from the leader and passes it to openraft for installation.
 //!
 //! Invariants:
-//! - One partial snapshot outlives its connection, so the leader can resume the transfer. Concurrent
-//!   connections write separate segments.
+//! - One partial snapshot outlives its connection, so the leader can resume the transfer. A new
+//!   connection for that snapshot takes over from the old one. Others write separate segments.
 //! - A transfer starts only if its announced size fits, and ends before the disk is full.
 //! - openraft sees a snapshot only after all its checksums are verified.
 //! - A snapshot is acknowledged only once this node durably has every entry that it covers.
@@ -13,9 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use hstore_core::id::{ClusterId, NodeId};
 use hstore_storage::store::SnapshotReceiver;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::files::{Meta, Snapshot, SnapshotData, SnapshotFiles, meta};
 use crate::config::NodeConfig;
@@ -40,11 +42,20 @@ struct Transfer {
     receiver: Box<SnapshotReceiver>,
 }
 
+/// The latest connection.
+#[derive(Clone)]
+struct Session {
+    meta: Meta,
+    superseded: CancellationToken,
+    ended: CancellationToken,
+}
+
 #[derive(Clone)]
 pub(crate) struct SnapshotInbox {
     cluster: ClusterId,
     snapshots: SnapshotFiles,
     partial: Arc<Mutex<Option<Transfer>>>,
+    session: Arc<Mutex<Option<Session>>>,
     progress: Arc<AtomicU64>,
     /// When a transfer last made progress or was discarded.
     active_at: Arc<Mutex<Option<Instant>>>,
@@ -64,6 +75,7 @@ impl SnapshotInbox {
             cluster,
             snapshots,
             partial: Arc::default(),
+            session: Arc::default(),
             progress: Arc::default(),
             active_at: Arc::default(),
             margin_bytes: u64::from(config.segment_bytes) / 4,
@@ -104,7 +116,19 @@ impl SnapshotInbox {
         let Some((vote, meta)) = decode_snapshot_begin(&begin) else {
             return;
         };
-        let receiving = self.receive(from, vote, meta, begin.len, consensus, &mut duplex);
+        let session = Session {
+            meta,
+            superseded: CancellationToken::new(),
+            ended: CancellationToken::new(),
+        };
+        let _ends = session.ended.clone().drop_guard();
+        // The leader may notice a failed connection before this node does.
+        let previous = self.session.lock().replace(session.clone());
+        if let Some(previous) = previous.filter(|it| it.meta == session.meta) {
+            previous.superseded.cancel();
+            previous.ended.cancelled().await;
+        }
+        let receiving = self.receive(from, vote, session, begin.len, consensus, &mut duplex);
         if let Err(error) = receiving.await {
             // The leader keeps retrying, and the disk's health already reports a refusal.
             if consensus.disk.admission.refused().is_none() {
@@ -123,7 +147,9 @@ impl SnapshotInbox {
         &self,
         from: NodeId,
         vote: Vote,
-        meta: Meta,
+        Session {
+            meta, superseded, ..
+        }: Session,
         len: u64,
         consensus: &Consensus,
         duplex: &mut Duplex,
@@ -143,12 +169,14 @@ impl SnapshotInbox {
         loop {
             let received = partial.receiver.received_bytes();
             self.record_progress(received);
-            let next = match send_ack(duplex, received, None).await {
-                Ok(()) if received >= partial.len => break,
-                Ok(()) => read_frame(&mut duplex.rx).await,
-                Err(_broken) => None,
+            if received >= partial.len {
+                break;
+            }
+            let next = async {
+                send_ack(duplex, received, None).await.ok()?;
+                read_frame(&mut duplex.rx).await
             };
-            let Some(request) = next else {
+            let Some(Some(request)) = superseded.run_until_cancelled(next).await else {
                 // Keep the transfer for the next connection.
                 *self.partial.lock() = Some(partial);
                 return Err("connection lost".to_owned());
@@ -240,12 +268,14 @@ impl SnapshotInbox {
         loop {
             progress += 1;
             self.record_progress(progress);
+            // A complete snapshot is installed even if its connection fails.
+            let _lost = send_ack(duplex, received, None).now_or_never();
             tokio::select! {
                 biased;
                 installed = &mut installing => {
                     return send_ack(duplex, received, Some(VoteWire::new(&installed?))).await;
                 }
-                () = tokio::time::sleep(KEEPALIVE_INTERVAL) => send_ack(duplex, received, None).await?,
+                () = tokio::time::sleep(KEEPALIVE_INTERVAL) => {}
             }
         }
     }

@@ -2,10 +2,11 @@
 //! responds with its vote after installing the file.
 //!
 //! Invariants:
-//! - The number of unacknowledged bytes is bounded.
+//! - The unacknowledged bytes stay within a [`Window`].
 //! - The peer chooses the starting offset, so a connection failure loses only the chunks in flight.
-//! - The transfer fails if the peer is unresponsive for `ttl`.
+//! - A connection fails if the peer is unresponsive for `ttl`.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,17 +15,20 @@ use hstore_core::id::NodeId;
 use hstore_storage::snapshot::SnapshotReader;
 use openraft::errors::StreamingError;
 use openraft::raft::SnapshotResponse;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::files::{SentSnapshot, Snapshot, SnapshotData, SnapshotFiles};
 use crate::env::{Class, Duplex, TransportError};
-use crate::peer::{Directory, decode, encode};
+use crate::peer::{RpcClient, Window, decode, encode};
 use crate::raft::types::{TypeConfig, Vote, network_error, unreachable};
-use crate::raft::wire::{SnapshotAck, SnapshotChunk, encode_snapshot_begin};
+use crate::raft::wire::{SnapshotAck, SnapshotBegin, SnapshotChunk, encode_snapshot_begin};
 
 const CHUNK_BYTES: usize = 256 * 1024;
 
-const BYTES_IN_FLIGHT_MAX: u64 = 4 * 1024 * 1024;
+/// How long a transfer tries to resume. openraft would start over with the newest snapshot, but
+/// holding on to this one delays compaction.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 
 const POSTPONED: &str = "the leader is short of space";
 
@@ -32,7 +36,7 @@ type SendError = StreamingError<TypeConfig>;
 
 /// Sends a snapshot and waits until the peer installs or rejects it.
 pub(crate) async fn send_snapshot(
-    directory: &Directory,
+    rpc: &RpcClient,
     snapshots: &SnapshotFiles,
     to: NodeId,
     vote: Vote,
@@ -49,67 +53,142 @@ pub(crate) async fn send_snapshot(
         return Err(retry_later(POSTPONED));
     }
     // Connect first: a reader that waits for an unreachable peer would hold up compaction.
-    let connecting = timeout(ttl, directory.connect(to, Class::Snapshot)).await;
-    let mut duplex = match connecting {
-        Ok(connected) => connected.map_err(|error| unreachable(&error))?,
-        Err(_elapsed) => return Err(network_error("connection timed out").into()),
-    };
+    let connect = || rpc.directory().connect(to, Class::Snapshot);
+    let mut duplex = connect().await.map_err(|error| unreachable(&error))?;
     // A newer file may just have replaced this one. openraft then retries with the newest.
     let reader = match snapshots.open(path).await {
         Ok(reader) => reader,
         Err(error) => return Err(verify_and_retry(snapshots, &error.to_string()).await),
     };
-    let (index, len) = (reader.header().last.index.0, reader.len_bytes());
-    let record = |received| {
-        snapshots.record_sent(
-            to,
-            SentSnapshot {
-                index,
-                len,
-                received,
-            },
-        );
+    let mut transfer = Transfer {
+        rpc,
+        snapshots,
+        to,
+        ttl,
+        begin: encode_snapshot_begin(&vote, &snapshot.meta, reader.len_bytes()),
+        reader,
+        chunks: VecDeque::new(),
+        received: 0,
+        progressed_at: Instant::now(),
     };
-    record(0);
-    let first = SnapshotChunk {
-        begin: Some(encode_snapshot_begin(&vote, &snapshot.meta, len)),
-        ..SnapshotChunk::default()
-    };
-    send_frame(&duplex, ttl, first).await?;
-    let mut received = match recv_ack(&mut duplex, ttl).await? {
-        Progress::Received(received) => received,
-        Progress::Done(response) => return Ok(response),
-        Progress::Rejected(reason) => {
-            // Neither the log nor the writers wait for a peer that has no room.
-            snapshots.retain_sent(|node, _index| node != to);
-            return Err(retry_later(&reason));
-        }
-    };
-    let mut sent = received;
     loop {
-        if snapshots.is_postponed(to) {
-            return Err(retry_later(POSTPONED));
-        }
-        record(received);
-        while sent < len && sent.saturating_sub(received) < BYTES_IN_FLIGHT_MAX {
-            let bytes = read_chunk(snapshots, &reader, sent).await?;
-            let end = sent + bytes.len() as u64;
-            let message = SnapshotChunk {
-                begin: None,
-                offset: sent,
-                bytes,
-            };
-            send_frame(&duplex, ttl, message).await?;
-            sent = end;
-        }
+        let lost = match transfer.run(duplex).await {
+            Err(lost @ StreamingError::Network(_)) if transfer.received > 0 => lost,
+            result => return result,
+        };
+        duplex = loop {
+            if transfer.progressed_at.elapsed() >= RESUME_TIMEOUT || snapshots.is_postponed(to) {
+                return Err(lost);
+            }
+            sleep(RECONNECT_PAUSE).await;
+            match connect().await {
+                Ok(duplex) => break duplex,
+                Err(TransportError::Unreachable { .. }) => {}
+                Err(error) => return Err(unreachable(&error).into()),
+            }
+        };
+    }
+}
+
+/// The state of a transfer that outlives its connections.
+struct Transfer<'a> {
+    rpc: &'a RpcClient,
+    snapshots: &'a SnapshotFiles,
+    to: NodeId,
+    ttl: Duration,
+    begin: SnapshotBegin,
+    reader: Arc<SnapshotReader>,
+    /// The unacknowledged chunks with their offsets, because the reader cannot go back.
+    chunks: VecDeque<(u64, Bytes)>,
+    received: u64,
+    progressed_at: Instant,
+}
+
+impl Transfer<'_> {
+    /// Sends the rest of the snapshot. Fails with `Network` if the connection does.
+    async fn run(&mut self, mut duplex: Duplex) -> Result<SnapshotResponse<TypeConfig>, SendError> {
+        let (snapshots, to, ttl) = (self.snapshots, self.to, self.ttl);
+        self.record(self.received);
+        let first = SnapshotChunk {
+            begin: Some(self.begin.clone()),
+            ..SnapshotChunk::default()
+        };
+        send_frame(&duplex, ttl, first).await?;
         match recv_ack(&mut duplex, ttl).await? {
-            Progress::Received(offset) => received = offset,
-            Progress::Rejected(reason) => {
-                tracing::warn!(peer = %to, reason, "peer rejected the snapshot");
-                return Err(verify_and_retry(snapshots, &reason).await);
+            Progress::Received(offset) if offset >= self.received => self.record(offset),
+            Progress::Received(_) => {
+                return Err(retry_later("the peer has discarded the transfer"));
             }
             Progress::Done(response) => return Ok(response),
+            Progress::Rejected(reason) => {
+                // Neither the log nor the writers wait for a peer that has no room.
+                snapshots.retain_sent(|node, _index| node != to);
+                return Err(retry_later(&reason));
+            }
         }
+        let (mut window, mut offset) = (Window::new(), self.received);
+        while !snapshots.is_postponed(to) {
+            while offset < self.begin.len && window.has_room() {
+                let mut bytes = self.read_from(offset).await?;
+                bytes.truncate(window.fragment_bytes());
+                window.on_fragment(bytes.len());
+                let end = offset + bytes.len() as u64;
+                send_frame(
+                    &duplex,
+                    ttl,
+                    SnapshotChunk {
+                        begin: None,
+                        offset,
+                        bytes,
+                    },
+                )
+                .await?;
+                offset = end;
+            }
+            match recv_ack(&mut duplex, ttl).await? {
+                Progress::Received(received) => {
+                    // The keepalives after the last chunk are not receipts.
+                    self.rpc.record_receipt(to, &mut window);
+                    self.progressed_at = Instant::now();
+                    self.record(received);
+                }
+                Progress::Rejected(reason) => {
+                    tracing::warn!(peer = %to, reason, "peer rejected the snapshot");
+                    return Err(verify_and_retry(snapshots, &reason).await);
+                }
+                Progress::Done(response) => return Ok(response),
+            }
+        }
+        Err(retry_later(POSTPONED))
+    }
+
+    fn record(&mut self, received: u64) {
+        self.received = received;
+        self.chunks
+            .retain(|(start, chunk)| start + chunk.len() as u64 > received);
+        let (index, len) = (self.reader.header().last.index.0, self.begin.len);
+        if !self.snapshots.is_postponed(self.to) {
+            self.snapshots.record_sent(
+                self.to,
+                SentSnapshot {
+                    index,
+                    len,
+                    received,
+                },
+            );
+        }
+    }
+
+    /// Returns the bytes from `offset` to the end of its chunk.
+    async fn read_from(&mut self, offset: u64) -> Result<Bytes, SendError> {
+        for (start, chunk) in &self.chunks {
+            if (*start..start + chunk.len() as u64).contains(&offset) {
+                return Ok(chunk.slice((offset - start) as usize..));
+            }
+        }
+        let chunk = read_chunk(self.snapshots, &self.reader, offset).await?;
+        self.chunks.push_back((offset, chunk.clone()));
+        Ok(chunk)
     }
 }
 
@@ -136,7 +215,7 @@ async fn read_chunk(
         Ok(Ok(bytes)) if !bytes.is_empty() => Ok(bytes),
         Ok(Ok(_empty)) => Err(verify_and_retry(snapshots, "the snapshot file was truncated").await),
         Ok(Err(error)) => Err(verify_and_retry(snapshots, &error.to_string()).await),
-        Err(closed) => Err(network_error(&closed.to_string()).into()),
+        Err(closed) => Err(retry_later(&closed.to_string())),
     }
 }
 
