@@ -19,6 +19,8 @@ mod takeover;
 use hstore_term::phrase as text;
 
 #[doc(hidden)]
+pub use checks::slow_link::problem as slow_link_problem;
+#[doc(hidden)]
 pub use checks::{expiry as certificate_expiry, limit_problem};
 pub use facts::Facts;
 use facts::{ClockOffset, DiskFacts, Endpoint, Examination, NodeFacts, Probe, Process, median};

@@ -77,6 +77,8 @@ pub use read::response_budget::ResponsePermit;
 pub use repair::{RepairConfig, ScrubStatus};
 pub use shared::archive::ArchiveStatus;
 pub use shared::settings::EffectiveSettings;
+#[doc(hidden)]
+pub use status::SlowLink;
 pub use status::{
     Allocation, Consistency, Header, JoinProgress, LeaderState, Lease, MemberReport, MemberStatus,
     NodeStatus, Role, StoreStatus, WatchStatus,

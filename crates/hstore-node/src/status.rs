@@ -257,3 +257,15 @@ pub(crate) enum Recovered {
     Auth,
     Everything,
 }
+
+/// A member that is behind, and receives less than clients write.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlowLink {
+    /// The member's name.
+    pub name: String,
+    /// The rate at which the log grows.
+    pub written_bytes_per_second: u64,
+    /// The rate at which the member receives entries and snapshots.
+    pub received_bytes_per_second: u64,
+}

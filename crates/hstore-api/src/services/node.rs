@@ -44,6 +44,13 @@ implement!(
             let data_dir = self.data_dir.clone();
             let mut response = render::node_status(status, data_dir, resident_bytes);
             response.problems.extend(self.node.disk_problem());
+            for link in self.node.slow_links() {
+                response.problems.push(hstore_doctor::slow_link_problem(
+                    &link.name,
+                    link.written_bytes_per_second,
+                    link.received_bytes_per_second,
+                ));
+            }
             response
                 .problems
                 .extend(self.stats_history.limits.problems());

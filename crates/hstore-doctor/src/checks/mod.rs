@@ -7,6 +7,7 @@ mod priority;
 mod resources;
 mod scrub;
 mod security;
+pub(crate) mod slow_link;
 mod takeover;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -333,7 +334,9 @@ fn check_lag(facts: &Facts, findings: &mut Vec<Finding>) {
     for row in &cluster.members {
         let mut node = facts.nodes.iter().filter(|it| it.name == nodes::name(row));
         let is_explained = node.any(|node| disk_health::problem(node).is_some());
-        if MemberHealth::of(cluster, row) == MemberHealth::Behind && !is_explained {
+        if let Some(finding) = slow_link::find(facts, &nodes::name(row)) {
+            findings.push(finding);
+        } else if MemberHealth::of(cluster, row) == MemberHealth::Behind && !is_explained {
             let (name, behind) = (nodes::name(row), row.lag);
             let message = format!(
                 "{name} is {behind} entries behind: its disk, CPU or network is slower than that \

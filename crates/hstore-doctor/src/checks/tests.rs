@@ -499,3 +499,19 @@ fn each_near_limit_is_reported_once_and_names_no_flag() {
         assert!(!limit.remedy.contains(" --"), "{limit:?}");
     }
 }
+
+#[test]
+fn member_that_writes_outrun_is_reported_with_both_rates() {
+    let findings = check("problem lag n3", |facts| {
+        let problem = crate::slow_link_problem("n3", 3 << 20, 100 << 10);
+        facts.nodes[0]
+            .status
+            .as_mut()
+            .unwrap()
+            .problems
+            .push(problem);
+    });
+    for rate in [3 << 20, 100 << 10] {
+        assert!(findings[0].message.contains(&crate::text::size(rate)));
+    }
+}

@@ -1,6 +1,7 @@
 //! The long-running tasks of a node. `node::start` spawns them.
 
 pub(crate) mod auto_compaction;
+pub(crate) mod catch_up;
 pub(crate) mod checkpoints;
 pub(crate) mod cluster_version;
 pub(crate) mod disk;
@@ -8,7 +9,6 @@ pub(crate) mod duplicate;
 pub(crate) mod events;
 pub(crate) mod join_pacing;
 pub(crate) mod leadership;
-pub(crate) mod learner_lag;
 pub(crate) mod lease_expiry;
 pub(crate) mod least_memory;
 pub(crate) mod preferred_leader;
@@ -17,4 +17,5 @@ pub(crate) mod quota;
 pub(crate) mod reconciler;
 pub(crate) mod recovery;
 mod renewal_log;
+pub(crate) mod slow_links;
 pub(crate) mod storage;

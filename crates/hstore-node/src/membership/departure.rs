@@ -24,7 +24,6 @@ use super::leader::Members;
 use crate::peer::wire::decode_report;
 use crate::peer::{CallError, Rejection, kind};
 use crate::raft::Quorum as _;
-use crate::status::Recovered;
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -180,7 +179,7 @@ impl Members {
         let leader = self.consensus.leader();
         leader.is_some_and(|leader| !self.monitor.is_inbound_only(leader))
             && !self.consensus.is_fenced()
-            && *self.recovered.borrow() == Recovered::Everything
+            && self.is_caught_up()
             && self.consensus.disk().problem().is_none()
     }
 
@@ -224,6 +223,53 @@ impl Members {
                 .filter(|it| it.leader.is_some() && !it.note.ends_with(STANDBY_NOTE))
                 .map(|_| Membership::default())),
             Err(error) => Err(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn departure_needs_a_quorum_of_the_voters_in_service() {
+        use Departure::{Removal, Repair, Stop};
+        let ids = |digits: &str| {
+            digits
+                .bytes()
+                .map(|it| NodeId((it - b'0').into()))
+                .collect()
+        };
+        // Node 1 asks. The voters of a joint configuration are separated by a slash.
+        for (voters, responding, in_service, departure, expected) in [
+            ("123", "123", "123", Stop(&[NodeId(1)]), true),
+            ("123", "123", "12", Stop(&[NodeId(1)]), false),
+            ("123", "123", "12", Stop(&[NodeId(3)]), true),
+            ("123", "123", "123", Stop(&[NodeId(1), NodeId(2)]), false),
+            ("123", "123", "", Stop(&[NodeId(4)]), true),
+            ("123", "1", "", Stop(&[NodeId(1)]), true),
+            ("123/145", "12345", "1234", Stop(&[NodeId(1)]), false),
+            ("123", "123", "23", Repair, true),
+            ("123", "1", "", Repair, false),
+            ("12", "12", "12", Repair, false),
+            ("123", "12", "12", Removal(NodeId(3)), true),
+            ("123", "123", "12", Removal(NodeId(2)), false),
+        ] {
+            let poll = Poll {
+                asker: NodeId(1),
+                has_leader: false,
+                membership: Membership {
+                    voters: voters.split('/').map(ids).collect(),
+                    ..Membership::default()
+                },
+                responding: ids(responding),
+                in_service: ids(in_service),
+            };
+            assert_eq!(
+                poll.permits(departure),
+                expected,
+                "{voters} {responding} {in_service}"
+            );
         }
     }
 }

@@ -14,8 +14,8 @@ use hstore_core::membership::{Member, Membership};
 use hstore_core::peer_url::{host_port, is_url};
 use hstore_core::settings::NodeType;
 use hstore_core::version::ClusterVersion;
-use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
 
 use super::departure::Leaving;
 use super::op::{LeaderOp, OpError, OpReply};
@@ -23,10 +23,8 @@ use crate::error::NodeError;
 use crate::peer::{Monitor, RpcClient};
 use crate::raft::{ChangeError, Consensus};
 use crate::runtime::Tasks;
-use crate::status::{JoinProgress, Recovered, Role};
-
-/// The maximum lag at which a learner counts as caught up.
-const CAUGHT_UP_ENTRIES: u64 = 128;
+use crate::status::{JoinProgress, Role};
+use crate::sync::Mutex;
 
 /// The timeout for one membership change, which cannot commit without a quorum.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +35,7 @@ pub(crate) struct Members {
     pub(super) rpc: RpcClient,
     pub(super) monitor: Monitor,
     pub(super) tasks: Tasks,
-    pub(super) recovered: watch::Receiver<Recovered>,
+    pub(super) caught_up_until: Mutex<Option<Instant>>,
     /// The number of [`Leaving`] guards.
     pub(super) departures: Arc<AtomicUsize>,
     /// Allows one poll at a time for clients' checks, so that they cannot delay heartbeats.
@@ -50,14 +48,13 @@ impl Members {
         rpc: &RpcClient,
         monitor: &Monitor,
         tasks: &Tasks,
-        recovered: &watch::Sender<Recovered>,
     ) -> Members {
         Members {
             consensus: consensus.clone(),
             rpc: rpc.clone(),
             monitor: monitor.clone(),
             tasks: tasks.clone(),
-            recovered: recovered.subscribe(),
+            caught_up_until: Mutex::default(),
             departures: Arc::default(),
             inquiries: Semaphore::new(1),
         }
@@ -150,14 +147,6 @@ impl Members {
                  with an empty data directory"
             ),
         )))
-    }
-
-    /// Returns whether a peer has caught up, responds and supports the cluster version.
-    pub(crate) fn is_ready(&self, node: NodeId) -> bool {
-        let behind = self.consensus.replication_lag(node);
-        behind.is_some_and(|behind| behind <= CAUGHT_UP_ENTRIES)
-            && self.consensus.is_responsive(node)
-            && self.monitor.version(node) >= Some(self.consensus.store().cluster_version())
     }
 
     /// Returns whether a node remains a learner until it is explicitly promoted.

@@ -5,5 +5,6 @@ pub(crate) mod leader;
 pub(crate) mod op;
 pub(crate) mod priority;
 mod quorum;
+mod readiness;
 pub(crate) mod successor;
 mod transfer;

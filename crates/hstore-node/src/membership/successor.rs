@@ -47,6 +47,20 @@ enum Reach {
     Quorum,
 }
 
+/// Orders the acceptable candidates. Earlier fields take precedence.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_fit: bool,
+    may_reach_quorum: bool,
+    is_healthy: bool,
+    is_ready: bool,
+    connectivity: Option<(usize, usize)>,
+    priority: Option<u32>,
+    /// The longest log makes for the shortest pause.
+    lag: Reverse<u64>,
+    node: NodeId,
+}
+
 /// The leader's knowledge of the cluster.
 pub(super) struct View {
     pub(super) leader: NodeId,
@@ -78,18 +92,18 @@ impl View {
                             || self.connectivity(node) >= self.connectivity(self.leader))
                 }
             };
-            let fitness = (is_fit, reach > Reach::Minority, is_healthy);
-            let priority = is_fit.then_some(candidate.priority);
-            // Otherwise the longest log wins, because it makes for the shortest pause.
-            is_acceptable.then_some((
-                fitness,
+            is_acceptable.then_some(Rank {
+                is_fit,
+                may_reach_quorum: reach > Reach::Minority,
+                is_healthy,
+                is_ready: candidate.is_ready,
                 connectivity,
-                priority,
-                Reverse(candidate.lag),
+                priority: is_fit.then_some(candidate.priority),
+                lag: Reverse(candidate.lag),
                 node,
-            ))
+            })
         });
-        ranked.max().map(|(.., node)| node)
+        ranked.max().map(|rank| rank.node)
     }
 
     fn reach(&self, node: NodeId, reason: Reason) -> Reach {
@@ -138,5 +152,82 @@ impl View {
     fn are_linked(&self, a: NodeId, b: NodeId) -> bool {
         let reports = |from, to| self.links.get(&from).is_some_and(|it| it.contains(&to));
         reports(a, b) || reports(b, a)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Node 1 leads three linked voters. Node 3 has the higher priority, and node 2 the longer log.
+    fn view() -> View {
+        let voters = BTreeSet::from([1, 2, 3].map(NodeId));
+        let links = voters
+            .iter()
+            .map(|it| (*it, &voters - &BTreeSet::from([*it])));
+        let candidate = |id: u32| {
+            let candidate = Candidate {
+                lag: id.into(),
+                is_ready: true,
+                priority: id,
+                grade: None,
+            };
+            (NodeId(id.into()), candidate)
+        };
+        View {
+            leader: NodeId(1),
+            links: links.collect(),
+            membership: Membership {
+                voters: vec![voters],
+                ..Membership::default()
+            },
+            candidates: [2, 3].map(candidate).into(),
+        }
+    }
+
+    fn third(view: &mut View) -> &mut Candidate {
+        view.candidates.get_mut(&NodeId(3)).unwrap()
+    }
+
+    #[test]
+    fn successor_is_the_best_acceptable_candidate() {
+        use Reason::{Disk, Learner, Partition, Priority, Required};
+        type Change = fn(&mut View);
+        let all_behind: Change = |view| {
+            view.candidates
+                .values_mut()
+                .for_each(|it| it.is_ready = false)
+        };
+        let cut_leader: Change = |view| {
+            view.links
+                .extend([1, 3].map(|id| (NodeId(id), [NodeId(2)].into())));
+        };
+        let stable = BTreeSet::from([NodeId(3)]);
+        let cases: [(Reason, Change, Option<u64>); 11] = [
+            (Required, |_| {}, Some(3)),
+            (Required, |it| third(it).priority = 2, Some(2)),
+            (Required, |it| third(it).is_ready = false, Some(2)),
+            (
+                Required,
+                |it| third(it).grade = Some(Grade::Unhealthy),
+                Some(2),
+            ),
+            (Required, all_behind, Some(2)),
+            (Learner, all_behind, None),
+            (
+                Disk(Grade::Fast),
+                |it| third(it).grade = Some(Grade::Healthy),
+                Some(2),
+            ),
+            (Priority(&stable), |_| {}, Some(3)),
+            (Priority(&stable), |it| third(it).is_ready = false, None),
+            (Partition, |_| {}, None),
+            (Partition, cut_leader, Some(2)),
+        ];
+        for (case, (reason, change, expected)) in cases.into_iter().enumerate() {
+            let mut view = view();
+            change(&mut view);
+            assert_eq!(view.successor(reason), expected.map(NodeId), "case {case}");
+        }
     }
 }

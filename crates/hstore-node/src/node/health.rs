@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Node;
 use crate::peer::kind;
+use crate::status::SlowLink;
 
 /// A node's connectivity, and its failures since it started.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +59,12 @@ impl Node {
     /// short of space.
     pub fn disk_problem(&self) -> Option<String> {
         self.shared.consensus.disk().problem()
+    }
+
+    /// Returns the members that fall further behind this leader.
+    #[doc(hidden)]
+    pub fn slow_links(&self) -> Vec<SlowLink> {
+        self.shared.slow_links.lock().clone()
     }
 
     /// Returns whether `member` is known to have only its reserve of disk space left.

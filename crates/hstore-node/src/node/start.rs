@@ -17,8 +17,8 @@ use super::peer_server::SESSIONS_MAX;
 use super::stop::close;
 use crate::background::reconciler::Reconciler;
 use crate::background::{
-    auto_compaction, checkpoints, cluster_version, disk, duplicate, events, join_pacing,
-    leadership, learner_lag, lease_expiry, least_memory, preferred_leader, probe, quota, recovery,
+    self, auto_compaction, checkpoints, cluster_version, disk, duplicate, events, join_pacing,
+    leadership, lease_expiry, least_memory, preferred_leader, probe, quota, recovery, slow_links,
     storage,
 };
 use crate::config::{NodeConfig, NodeOptions};
@@ -170,11 +170,12 @@ async fn start(
         Recovered::Nothing
     });
     let shared = Arc::new(Shared {
-        members: Members::new(&consensus, &rpc, &monitor, &tasks, &recovered),
+        members: Members::new(&consensus, &rpc, &monitor, &tasks),
         monitor,
         process: tasks.random("process"),
         recovered,
         is_behind: watch::Sender::new(false),
+        slow_links: Mutex::default(),
         fast_failover: FastFailover::new(consensus.clone(), rpc.clone()),
         started: Instant::now(),
         stopping: AtomicBool::new(false),
@@ -291,9 +292,8 @@ async fn start(
         repair::repair_segments(state(), compactor),
     );
     tasks.spawn_critical("preferred leader", preferred_leader::run(state()));
-    if shared.config.serves_as_learner {
-        tasks.spawn_critical("learner lag", learner_lag::run(state()));
-    }
+    tasks.spawn_critical("catch-up", background::catch_up::run(state()));
+    tasks.spawn_critical("slow links", slow_links::run(state()));
     Ok(shared)
 }
 

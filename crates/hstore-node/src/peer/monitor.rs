@@ -55,6 +55,9 @@ pub(crate) struct Report {
     /// Its applied index, which is 0 until it has its first copy of the data.
     #[prost(uint64, tag = "32")]
     pub(crate) applied: u64,
+    /// See `membership::readiness`. Absent before release 0.4.0.
+    #[prost(bool, optional, tag = "33")]
+    pub(crate) is_caught_up: Option<bool>,
 }
 
 /// A member's use of its disk and its quota.

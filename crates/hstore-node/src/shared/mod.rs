@@ -41,7 +41,7 @@ use crate::read::linearizable::ReadQueue;
 use crate::read::response_budget::ResponsePool;
 use crate::repair::RepairState;
 use crate::runtime::{Shutdown, Tasks};
-use crate::status::{LeaderState, Recovered};
+use crate::status::{LeaderState, Recovered, SlowLink};
 use crate::sync::Mutex;
 use crate::trace::RemoteTraces;
 use crate::watch::Hub;
@@ -63,6 +63,7 @@ pub(crate) struct Shared {
     pub(crate) recovered: watch::Sender<Recovered>,
     /// Whether this node is a learner that is catching up or cut off.
     pub(crate) is_behind: watch::Sender<bool>,
+    pub(crate) slow_links: Mutex<Vec<SlowLink>>,
     pub(crate) consensus: Consensus,
     pub(crate) members: Members,
     pub(crate) fast_failover: FastFailover,

@@ -1,0 +1,79 @@
+//! The one definition of "caught up": a member has recently applied a fresh read index.
+//!
+//! Each member tests itself, in `background::catch_up`, and states the result in its probe reports.
+//! Readiness, promotion, the permission to leave and the ranking of successors all depend on it. A
+//! count of entries would not do, because one entry can take minutes to arrive.
+
+use hstore_core::id::NodeId;
+use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::version::ClusterVersion;
+use tokio::time::Instant;
+
+use super::leader::Members;
+use crate::peer::Report;
+
+/// The maximum lag of a member whose release does not report whether it has caught up.
+const UNREPORTED_LAG_MAX: u64 = 128;
+
+impl Members {
+    /// Returns whether this node has caught up.
+    pub(crate) fn is_caught_up(&self) -> bool {
+        *self.caught_up_until.lock() > Some(Instant::now())
+            || ExtensionBug::LaggingMemberCounts.is_enabled()
+    }
+
+    /// Records the result of a test. It expires, in case this process is paused.
+    pub(crate) fn set_caught_up_until(&self, until: Option<Instant>) {
+        *self.caught_up_until.lock() = until;
+    }
+
+    /// Returns whether a peer responds to this leader, has caught up and supports the cluster version.
+    pub(crate) fn is_ready(&self, node: NodeId) -> bool {
+        let (report, lag) = (
+            self.monitor.report(node),
+            self.consensus.replication_lag(node),
+        );
+        self.consensus.is_responsive(node)
+            && is_ready(
+                report.as_ref(),
+                lag,
+                self.consensus.store().cluster_version(),
+            )
+    }
+}
+
+/// `lag` is `None` until the peer has acknowledged an entry to this leader.
+fn is_ready(report: Option<&Report>, lag: Option<u64>, version: ClusterVersion) -> bool {
+    report.zip(lag).is_some_and(|(report, lag)| {
+        report.version >= version.0 && report.is_caught_up.unwrap_or(lag <= UNREPORTED_LAG_MAX)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readiness_follows_the_report_and_not_the_number_of_entries() {
+        for (version, is_caught_up, lag, expected) in [
+            (4, Some(true), Some(5_000), true),
+            (4, Some(false), Some(1), false),
+            (4, Some(true), None, false),
+            (3, Some(true), Some(0), false),
+            (4, None, Some(128), true),
+            (4, None, Some(129), false),
+        ] {
+            let report = Report {
+                version,
+                is_caught_up,
+                ..Report::default()
+            };
+            assert_eq!(
+                is_ready(Some(&report), lag, ClusterVersion(4)),
+                expected,
+                "{report:?} {lag:?}"
+            );
+        }
+        assert!(!is_ready(None, Some(0), ClusterVersion(4)));
+    }
+}
