@@ -140,7 +140,13 @@ impl Inner {
         let synced = self.measure_syncs(&path);
         // The file may not exist. If removal fails, the next probe overwrites it.
         let _ignored = self.disk.remove_file(&path);
-        let free_bytes = self.disk.free_bytes(&self.data_dir).unwrap_or(0);
+        // Both are 0 if they are unknown.
+        let free_bytes = self
+            .disk
+            .free_bytes(&self.data_dir)
+            .ok()
+            .filter(|it| *it < u64::MAX)
+            .unwrap_or(0);
         let total_bytes = total_bytes(&self.data_dir);
         match synced {
             Ok(elapsed) => DiskExamination {

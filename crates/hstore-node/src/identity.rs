@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use hstore_core::codec::is_later_version;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, Incarnation, LogIndex, NodeId};
-use hstore_storage::disk::{Disk, read_file, write_file};
+use hstore_storage::disk::{Disk, is_unreadable, read_file, write_file};
 use prost::Message;
 
 const FILE: &str = "identity";
@@ -198,6 +198,7 @@ fn read_valid(disk: &dyn Disk, dir: &Path) -> Result<Option<Vec<u8>>, IdentityEr
     match read_file(disk, &dir.join(FILE), BYTES_MAX) {
         Ok(bytes) => Identity::decode(&bytes).map(|_identity| Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) if is_unreadable(&error) => Err(IdentityError::Corrupt),
         Err(error) => Err(error.into()),
     }
 }

@@ -7,6 +7,7 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use crate::disk::is_unreadable;
 use crate::disk::{Disk, OpenMode, SYNC_BYTES};
 use crate::snapshot::{SnapshotError, SnapshotReader};
 
@@ -67,10 +68,7 @@ impl ScrubError {
 
 /// Returns whether a read error means that the data is lost.
 pub(crate) fn is_damage(error: &io::Error) -> bool {
-    /// `EIO`, and `EBADMSG` and `EUCLEAN`, with which Linux file systems report corruption.
-    const CODES: [i32; 3] = [5, 74, 117];
-    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
-        || error.raw_os_error().is_some_and(|n| CODES.contains(&n))
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) || is_unreadable(error)
 }
 
 /// Verifies one snapshot file. The caller must disregard an error if the file has been superseded

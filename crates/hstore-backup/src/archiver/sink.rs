@@ -13,6 +13,8 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use hstore_core::id::ClusterId;
 use hstore_node::NodeError;
+use hstore_storage::disk::Disk as _;
+use hstore_storage::os::OsDisk;
 use hstore_term::units::format_bytes;
 use object_store::path::Path as ObjectPath;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _};
@@ -329,11 +331,7 @@ fn prepare(directory: &Path, data: &Path, bytes: u64) -> std::io::Result<()> {
     let mut free_bytes = 0;
     for path in [directory, data] {
         may_share |= POOLED_TYPES.contains(&(rustix::fs::statfs(path)?.f_type as u32));
-        let stats = rustix::fs::statvfs(path)?;
-        free_bytes = stats
-            .f_bavail
-            .saturating_mul(stats.f_frsize)
-            .max(free_bytes);
+        free_bytes = OsDisk.free_bytes(path)?.max(free_bytes);
     }
     // Shared space runs low for both directories.
     if may_share && free_bytes < bytes.saturating_add(RESERVED_BYTES) {

@@ -78,8 +78,8 @@ fn check_sync(name: &str, label: &str, disk: &DiskExamination) -> Option<Finding
 }
 
 fn check_free_space(name: &str, disk: &DiskExamination, store_bytes: u64) -> Option<Finding> {
-    // The probe returned no measurements.
-    if disk.sync_us.is_empty() && disk.free_bytes == 0 {
+    // The probe returned no measurements, or the file system reports no size.
+    if (disk.sync_us.is_empty() || disk.total_bytes == 0) && disk.free_bytes == 0 {
         return None;
     }
     // Garbage and the log for a lagging follower grow with the store.

@@ -73,7 +73,8 @@ pub trait Disk: Send + Sync + 'static {
     /// Makes the entries of a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Returns the space available on the file system that contains `dir`.
+    /// Returns the space available on the file system that contains `dir`, or `u64::MAX` if it
+    /// reports no size.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
 }
 
@@ -141,6 +142,16 @@ pub(crate) fn open_evicted(disk: &(impl Disk + ?Sized), path: &Path) -> io::Resu
 pub(crate) fn is_full(error: &io::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded)
+}
+
+/// Returns whether a read failed because the device or the file system has lost the data.
+#[doc(hidden)]
+pub fn is_unreadable(error: &io::Error) -> bool {
+    /// `EIO`, and `EBADMSG` and `EUCLEAN`, with which Linux file systems report corruption.
+    const CODES: [i32; 3] = [5, 74, 117];
+    error
+        .raw_os_error()
+        .is_some_and(|code| CODES.contains(&code))
 }
 
 /// Returns whether `error` is ENFILE or EMFILE, which says nothing about the disk.

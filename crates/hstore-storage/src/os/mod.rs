@@ -126,6 +126,9 @@ impl Disk for OsDisk {
 
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
         let stat = statvfs(dir)?;
+        if stat.f_blocks == 0 {
+            return Ok(u64::MAX);
+        }
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 }

@@ -84,6 +84,13 @@ impl SnapshotError {
         }
     }
 
+    pub(crate) fn read(path: &Path, offset: u64, source: io::Error) -> Self {
+        if crate::disk::is_unreadable(&source) {
+            return SnapshotError::damaged(path, offset, "the disk cannot read it");
+        }
+        SnapshotError::io("read", path, source)
+    }
+
     pub(crate) fn damaged(path: &Path, offset: u64, reason: &'static str) -> Self {
         SnapshotError::Damaged {
             path: path.into(),

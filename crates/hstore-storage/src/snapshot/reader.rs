@@ -50,7 +50,7 @@ impl SnapshotReader {
         let read = move |offset, len, _is_last_pass| {
             let mut buffer = vec![0; len];
             let read = file.read_exact_at(offset, &mut buffer);
-            read.map_err(|error| SnapshotError::io("read", &name, error))?;
+            read.map_err(|error| SnapshotError::read(&name, offset, error))?;
             Ok(Bytes::from(buffer))
         };
         let reader = SnapshotReader::generated(path, len, Arc::new(read))?;
@@ -164,7 +164,7 @@ pub(crate) fn check_preamble(path: &Path, file: &dyn File) -> Result<(), Snapsho
     let mut first = [0; PREAMBLE_BYTES];
     let read = file
         .read_at(0, &mut first)
-        .map_err(|error| SnapshotError::io("read", path, error))?;
+        .map_err(|error| SnapshotError::read(path, 0, error))?;
     match decode_preamble(&first) {
         Preamble::Supported { .. } if read == PREAMBLE_BYTES => Ok(()),
         Preamble::TooNew(found) => Err(too_new(path, found)),

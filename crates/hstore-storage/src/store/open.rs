@@ -267,8 +267,11 @@ fn check_marker(
     number: EngineNumber,
 ) -> Result<Result<Marker, RebuildReason>, StoreFault> {
     let engines = setup.engines.as_ref();
-    let Some(bytes) = engines.marker(number)? else {
-        return Ok(Err(RebuildReason::Missing));
+    let bytes = match engines.marker(number).map_err(StoreFault::from) {
+        Ok(Some(bytes)) => bytes,
+        Ok(None) => return Ok(Err(RebuildReason::Missing)),
+        Err(fault) if fault.is_damage() => return Ok(Err(RebuildReason::Damaged)),
+        Err(fault) => return Err(fault),
     };
     let marker = match Marker::decode(&bytes) {
         Ok(marker) => marker,

@@ -17,6 +17,7 @@ use super::{
     shared::{Log, Shared},
 };
 use crate::disk::File;
+use crate::scrub::is_damage;
 
 /// Reads the WAL from any thread, concurrently with the writer.
 #[derive(Clone)]
@@ -81,6 +82,12 @@ impl WalReader {
         run.file
             .read_exact_at(run.offset.into(), &mut buffer)
             .map_err(|error| {
+                if is_damage(&error) {
+                    return WalError::Corrupt {
+                        segment: run.segment,
+                        offset: run.offset.into(),
+                    };
+                }
                 WalError::io(
                     "read",
                     &self.shared.dir.join(segment_name(run.segment)),

@@ -12,6 +12,7 @@
 //! 3. Records that are not proven durable are rewritten and synced: after a failed sync in an
 //!    earlier process, the page cache may hold bytes that are not on disk.
 
+use std::cell::RefCell;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::{Range, RangeInclusive},
@@ -238,6 +239,7 @@ impl<'a> WalDirectory<'a> {
             file,
             path,
             sequence,
+            unreadable: RefCell::default(),
         })
     }
 
@@ -282,6 +284,10 @@ impl<'a> WalDirectory<'a> {
             Some(())
         })?;
         let tail = segment.scan_tail(scan.end)?;
+        // An unreadable sector may have held synced records, so it is never a torn tail.
+        if let Some(offset) = segment.unreadable.borrow().first() {
+            return Err(segment.corrupt(*offset));
+        }
         if tail.synced > scan.end && !injected_bugs::is_enabled(Bug::CorruptMiddleCut) {
             return Err(segment.corrupt(scan.end));
         }

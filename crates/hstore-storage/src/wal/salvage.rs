@@ -275,6 +275,9 @@ impl Salvage {
 
 /// Returns whether the newest segment has its full length, or has lost only unused space.
 fn has_intact_end(segment: &Segment, scan: &Scan) -> Result<bool, WalError> {
+    if segment.has_unreadable_end(scan)? {
+        return Ok(false);
+    }
     let len = segment.len()?;
     Ok(scan.head.as_ref().is_some_and(|head| len >= head.len)
         || scan.closed

@@ -9,7 +9,10 @@
 //! 1. A record is accepted only if all earlier ones were, and its tag, offset, link to the previous
 //!    record and checksum are correct.
 //! 2. A length read from disk is checked against the file size before anything is allocated.
+//! 3. An unreadable sector reads as invalid bytes, and the segment remembers it.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::{path::PathBuf, sync::Arc};
 
 use crc32c::crc32c;
@@ -29,8 +32,14 @@ use super::{
     tag::{SegmentTag, TagFilter},
 };
 use crate::disk::File;
+use crate::disk::is_unreadable;
 
 const WINDOW_BYTES: u32 = 1 << 20;
+
+const SECTOR_BYTES: u32 = 4096;
+
+/// Stands for unreadable bytes. Zeros could be the right contents.
+const UNREADABLE_BYTE: u8 = 0xa5;
 /// The offset of the segment tag in a record header. A multiple of `ALIGN_BYTES`.
 const TAG_OFFSET: u32 = 8;
 
@@ -68,6 +77,8 @@ pub(super) struct Segment {
     pub(super) file: Arc<dyn File>,
     pub(super) path: PathBuf,
     pub(super) sequence: u64,
+    /// The offsets of the unreadable sectors that scans have come across.
+    pub(super) unreadable: RefCell<BTreeSet<u32>>,
 }
 
 pub(super) struct Record<'a> {
@@ -273,6 +284,36 @@ impl Segment {
         Ok(u32::try_from(len).unwrap_or(u32::MAX))
     }
 
+    /// Returns whether an unreadable sector may hide a record that follows `scan`.
+    pub(super) fn has_unreadable_end(&self, scan: &Scan) -> Result<bool, WalError> {
+        let end = if self.broken_record_end(scan)? > scan.end {
+            u32::MAX
+        } else {
+            scan.end.saturating_add(HEADER_BYTES)
+        };
+        let sectors = scan.end - scan.end % SECTOR_BYTES..end;
+        Ok(self.unreadable.borrow().range(sectors).next().is_some())
+    }
+
+    /// Fills `buffer`. After an error that means lost data, it narrows that down to sectors.
+    fn read(&self, offset: u32, buffer: &mut [u8]) -> Result<(), WalError> {
+        match self.file.read_exact_at(offset.into(), buffer) {
+            Err(error) if is_unreadable(&error) => {}
+            result => return result.map_err(|error| WalError::io("read", &self.path, error)),
+        }
+        let first = offset / SECTOR_BYTES;
+        let last = (offset + buffer.len() as u32 - 1) / SECTOR_BYTES;
+        if first == last {
+            self.unreadable.borrow_mut().insert(first * SECTOR_BYTES);
+            buffer.fill(UNREADABLE_BYTE);
+            return Ok(());
+        }
+        let middle = (first + last).div_ceil(2) * SECTOR_BYTES;
+        let (front, back) = buffer.split_at_mut((middle - offset) as usize);
+        self.read(offset, front)?;
+        self.read(middle, back)
+    }
+
     pub(super) fn corrupt(&self, offset: u32) -> WalError {
         WalError::Corrupt {
             segment: self.sequence,
@@ -308,9 +349,7 @@ impl<'a> Window<'a> {
             let wanted = bytes.max(WINDOW_BYTES).min(self.len - offset);
             self.bytes.resize(wanted as usize, 0);
             self.start = offset;
-            let Segment { file, path, .. } = self.segment;
-            file.read_exact_at(offset.into(), &mut self.bytes)
-                .map_err(|error| WalError::io("read", path, error))?;
+            self.segment.read(offset, &mut self.bytes)?;
         }
         let from = (offset - self.start) as usize;
         Ok(Some(&self.bytes[from..from + bytes as usize]))

@@ -6,6 +6,7 @@
 //! 2. A segment leaves `Log::files` before its file is recycled or removed. An error is therefore
 //!    reported only if the segment is still there after the failed read.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -101,6 +102,7 @@ impl WalScrub {
             file,
             path,
             sequence,
+            unreadable: RefCell::default(),
         };
         match segment.len()? {
             found if found < len => Err(segment.corrupt(found)),

@@ -10,6 +10,8 @@ use hstore_etcd_snapshot::{Contents, EtcdSnapshot};
 use hstore_import::EtcdMember;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::data_dir::DataDirOptions;
+use hstore_storage::disk::Disk as _;
+use hstore_storage::os::OsDisk;
 use hstore_term::{CommandError, ErrorCode, IoContext as _, command_error, output, phrase};
 use serde_json::json;
 
@@ -97,9 +99,8 @@ pub(super) async fn run(
 
 /// The disk may be etcd's, so the rehearsal leaves at least half of its free space.
 fn check_space(dir: &Path, database_bytes: u64) -> Result<(), CommandError> {
-    let (disk, shown) = (rustix::fs::statvfs(dir), dir.display());
-    let disk = disk.map_err(std::io::Error::from).io_context(&shown)?;
-    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    let shown = dir.display();
+    let free = OsDisk.free_bytes(dir).io_context(&shown)?;
     let needed = EtcdData::needed_bytes(database_bytes).saturating_mul(2);
     if free >= needed {
         return Ok(());

@@ -17,6 +17,8 @@ use hstore_etcd_snapshot::{
 use hstore_runtime::StartRecord;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::data_dir::{DataDirOptions, ETCD_KEPT, same_dir};
+use hstore_storage::disk::Disk as _;
+use hstore_storage::os::OsDisk;
 use hstore_storage::store::InitialSnapshotWriter;
 use hstore_term::{CommandError, IoContext as _, command_error, output};
 
@@ -171,10 +173,7 @@ impl EtcdData {
         if is_fenced(data) {
             return Ok(());
         }
-        let disk = rustix::fs::statvfs(data)
-            .map_err(std::io::Error::from)
-            .io_context(&shown)?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let free = OsDisk.free_bytes(data).io_context(&shown)?;
         let database = fs::metadata(data.join("member/snap/db")).io_context(&shown)?;
         let needed = EtcdData::needed_bytes(database.len());
         if free < needed {
