@@ -53,7 +53,7 @@ pub use concurrency::{Claim, ClaimError, ClaimKind, ClaimLease, GrantedClaim, Ob
 pub use config::{KeepHistory, NodeConfig, NodeOptions, ResponseLimits};
 pub use damage::Damage;
 #[doc(hidden)]
-pub use damage::{REPLACEMENTS_PER_DAY_MAX, Replacement};
+pub use damage::{REPLACEMENTS_PER_DAY_MAX, Replacement, would_keep_its_vote};
 pub use deprecated::*;
 pub use env::{
     Class, Duplex, Env, Executor, ExecutorClosed, Executors, FRAME_BYTES_MAX, FRAMES_IN_FLIGHT_MAX,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hstore_core::id::{Incarnation, NodeId};
 
-use super::NoReplacement;
+use super::{Cause, NoReplacement};
 
 /// The default limit. A disk that loses data more often is failing.
 pub(crate) const REPLACEMENTS_PER_DAY: u32 = 3;
@@ -39,6 +39,9 @@ pub(crate) struct History {
     /// The last entry that needed a damaged value.
     #[prost(uint64, optional, tag = "7")]
     pub(crate) failed_entry: Option<u64>,
+    /// The former IDs whose files may be deleted. If this file is lost, all of them are kept.
+    #[prost(uint64, repeated, tag = "8")]
+    pub(crate) redundant_ids: Vec<u64>,
 }
 
 /// A node's change to a new member ID.
@@ -85,6 +88,17 @@ impl History {
             0 => Err(NoReplacement::Disabled),
             limit if earlier.count() >= limit as usize => Err(NoReplacement::Exhausted(limit)),
             _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn record_fence(&mut self, node: NodeId, cause: &Cause) {
+        self.redundant_ids.retain(|id| *id != node.0);
+        if cause.leaves_redundant_files() {
+            push_bounded(
+                &mut self.redundant_ids,
+                node.0,
+                REPLACEMENTS_PER_DAY_MAX as usize,
+            );
         }
     }
 

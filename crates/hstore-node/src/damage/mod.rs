@@ -3,9 +3,11 @@
 //! A second copy of a small file, or a peer's records, repair damage without any risk and are tried
 //! first. [`decide`] chooses the remedy for the damage that remains.
 
+mod cause;
 pub(crate) mod file;
 mod history;
 
+pub(crate) use cause::Cause;
 pub(crate) use history::{History, REPLACEMENTS_PER_DAY};
 pub use history::{REPLACEMENTS_PER_DAY_MAX, Replacement};
 
@@ -72,10 +74,23 @@ pub(crate) fn decide(condition: Condition, replacement: Result<(), NoReplacement
         (true, true, true) => Remedy::NotNeeded,
         (true, false, true) => Remedy::Supersede,
         (true, true, false) => Remedy::Rebuild,
+        // No other member depends on its vote, or has more of its data.
+        (false, _, true) if replacement == Err(NoReplacement::Alone) => Remedy::Supersede,
         (true, false, false) | (false, _, _) => {
             replacement.map_or_else(Remedy::Manual, |()| Remedy::Replace)
         }
     }
+}
+
+/// Returns whether a stopped member of a larger cluster would vote again if it were started.
+#[doc(hidden)]
+pub fn would_keep_its_vote(is_trusted: bool, has_all_data: bool) -> bool {
+    let condition = Condition {
+        is_trusted,
+        are_files_intact: has_all_data,
+        is_store_intact: has_all_data,
+    };
+    decide(condition, Ok(())) != Remedy::Replace
 }
 
 /// The part of a replica that is damaged.

@@ -22,7 +22,7 @@ use crate::background::{
     storage,
 };
 use crate::config::{NodeConfig, NodeOptions};
-use crate::damage::{History, file};
+use crate::damage::{Cause, History, file};
 use crate::env::{Env, Executor, ReadPool};
 use crate::error::{NodeError, StartError, StopReason};
 use crate::identity::{Identity, Stage};
@@ -118,9 +118,9 @@ async fn start(
     let shutdown = Shutdown::new(history.may_restart(env.clock.since_epoch()));
     let (fence, repairs) = (Fence::default(), std::mem::take(&mut storage.repairs));
     if let Some(loss) = storage.loss.take() {
-        fence.raise(loss);
+        fence.raise(Cause::Damage(loss));
     } else if matches!(replacement, Progress::Fenced(_)) {
-        fence.raise("an earlier run found that this node's data cannot be trusted".to_owned());
+        fence.raise(Cause::Remembered);
     }
     let tasks = Tasks::new(shutdown.clone(), env.seed, env.gate.clone());
     let directory = Directory::new(identity.clone(), env.transport.clone(), shutdown.clone());
@@ -330,10 +330,10 @@ async fn open_directory(
             return Err(StartError::NoCluster);
         }
         let progress = replacement::prepare(&env, dir, &mut identity)?;
-        if progress == Progress::TakingOver {
-            repair::make_room_to_start(disk, &config);
-        }
         let mut history = file::load(disk, &dir.join(History::FILE));
+        if progress == Progress::TakingOver {
+            repair::make_room_to_start(disk, &config, &history);
+        }
         let storage = recover(&config, &env, &identity, &mut history)?;
         Ok((identity, progress, history, storage))
     };

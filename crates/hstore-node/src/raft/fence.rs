@@ -9,22 +9,25 @@ use tokio_util::sync::CancellationToken;
 
 use super::consensus::Consensus;
 use super::types::{TypeConfig, core_log_id};
+use crate::damage::Cause;
 
-/// Clones share the state. The first reason wins.
+/// Clones share the state. The first cause wins.
 #[derive(Clone, Default)]
 pub(crate) struct Fence {
-    reason: Arc<OnceLock<String>>,
+    /// The cause and its description.
+    cause: Arc<OnceLock<(Cause, String)>>,
     raised: CancellationToken,
 }
 
 impl Fence {
-    pub(crate) fn raise(&self, reason: String) {
-        self.reason.get_or_init(|| reason);
+    pub(crate) fn raise(&self, cause: Cause) {
+        let reason = cause.to_string();
+        self.cause.get_or_init(|| (cause, reason));
         self.raised.cancel();
     }
 
     pub(crate) fn reason(&self) -> Option<&str> {
-        self.reason.get().map(String::as_str)
+        self.cause.get().map(|(_cause, reason)| reason.as_str())
     }
 }
 
@@ -35,10 +38,10 @@ impl Consensus {
         self.fence.reason().is_some()
     }
 
-    /// Waits until this node is fenced, and returns the reason. Cancel safe.
-    pub(crate) async fn fenced(&self) -> &str {
+    /// Waits until this node is fenced, and returns the cause. Cancel safe.
+    pub(crate) async fn fenced(&self) -> &Cause {
         self.fence.raised.cancelled().await;
-        self.fence.reason().expect("the reason is set first")
+        &self.fence.cause.get().expect("the cause is set first").0
     }
 
     /// Fences this node if its leader lacks an entry that is committed here, which means that a
@@ -58,11 +61,7 @@ impl Consensus {
             && request.vote >= self.vote()
             && Some(request.vote) >= self.contact.lock().newest
         {
-            let index = committed.index;
-            self.fence.raise(format!(
-                "the leader lacks the committed entry {index}, so a majority has lost writes that \
-                 only this node's old files have"
-            ));
+            self.fence.raise(Cause::LeaderLacksEntry(committed.index));
         }
     }
 }

@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use futures::StreamExt;
 use hstore_core::error::ErrorCode;
-use hstore_core::id::NodeId;
+use hstore_core::id::{LogIndex, NodeId};
 use openraft::raft::AppendError;
 use tokio::time::Instant;
 
@@ -20,6 +20,7 @@ use super::consensus::Consensus;
 use super::election::NO_SUCCESSOR;
 use super::types::core_log_id;
 use super::wire;
+use crate::damage::Cause;
 use crate::env::Duplex;
 use crate::peer::{Rejection, decode_request, kind};
 
@@ -81,9 +82,7 @@ impl Consensus {
             Err(AppendError::Conflict { .. }) => {
                 // A heartbeat names the last entry that this node acknowledged as durable.
                 let index = prev.map_or(0, |id| id.index);
-                self.fence.raise(format!(
-                    "the acknowledged entry {index} is missing: the data directory was rolled back"
-                ));
+                self.fence.raise(Cause::RolledBack(LogIndex(index)));
                 return Err(fenced());
             }
             Ok(_) | Err(AppendError::HigherVote(_)) => response,

@@ -11,6 +11,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{Stream, StreamExt, TryStreamExt as _, stream};
 use hstore_core::codec::BatchSummary;
@@ -21,10 +22,12 @@ use hstore_storage::wal::{LogEntry, Recovered, WalError, WalReader};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{oneshot, watch};
+use tokio::time::sleep;
 
 use super::archive::Backlog;
 use super::codec;
 use super::disk_health::Activity;
+use super::log_damage::LogDamage;
 use super::log_writer::LogWriter;
 use super::snapshot::SnapshotFiles;
 use super::state_machine::AppliedState;
@@ -38,6 +41,9 @@ pub(crate) const READ_BYTES_MAX: usize = 1024 * 1024;
 
 /// Bounds the pause after a large entry, in calls of `Log::pace`.
 const PACE_DEBT_MAX: u64 = 10;
+
+/// Slows the retries of a read until its damage is repaired.
+const DAMAGED_READ_PAUSE: Duration = Duration::from_millis(200);
 
 /// The bounds of the log, including unwritten entries.
 #[derive(Clone, Copy, Default)]
@@ -62,6 +68,7 @@ pub(crate) struct Log {
     extent: Arc<Mutex<Extent>>,
     vote: Arc<Mutex<Option<Vote>>>,
     backlog: Arc<Backlog>,
+    pub(super) damage: Arc<LogDamage>,
     /// The reads that need the disk.
     reads: Arc<Mutex<Activity>>,
     /// Absent only in openraft's storage suite, which changes the log without a state machine.
@@ -92,6 +99,7 @@ impl Log {
             })),
             vote: Arc::new(Mutex::new(vote)),
             backlog: Arc::default(),
+            damage: Arc::default(),
             reads: Arc::default(),
             machine: None,
         })
@@ -112,6 +120,10 @@ impl Log {
             return Ok(());
         }
         Err(self.shutdown.fail(ErrorCode::Internal, violation))
+    }
+
+    fn applied_index(&self) -> Option<LogIndex> {
+        self.machine.as_ref()?.0.borrow().last.map(|id| id.index)
     }
 
     pub(crate) fn writer(&self) -> &LogWriter {
@@ -216,7 +228,8 @@ impl Log {
         self.try_read(start, end).await
     }
 
-    /// Like `read`, but returns `None` if the range was concurrently purged or truncated.
+    /// Like `read`, but returns `None` if the range was concurrently purged or truncated, or will
+    /// be purged because it is damaged.
     async fn try_read(&self, start: u64, end: u64) -> io::Result<Option<Vec<LogEntry>>> {
         let (first_unwritten, unwritten) = self.writer.unwritten(start, end);
         let written_end = first_unwritten.map_or(end, |first| first.min(end));
@@ -269,6 +282,13 @@ impl Log {
         match result {
             Ok(entries) => Ok(Some(entries)),
             Err(WalError::Purged { .. }) => Ok(None),
+            // The store has these entries, so a snapshot can replace them.
+            Err(error)
+                if Some(LogIndex(start)) <= self.applied_index() && self.damage.report(&error) =>
+            {
+                sleep(DAMAGED_READ_PAUSE).await;
+                Ok(None)
+            }
             Err(error) => Err(self.writer.fail(&error)),
         }
     }
@@ -449,8 +469,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         if current.map(|id| id.index) <= last.map(|id| id.index) {
             return Ok(());
         }
-        let applied = self.machine.as_ref().and_then(|it| it.0.borrow().last);
-        let keeps_applied = applied.map(|id| id.index) <= last.map(|id| id.index);
+        let keeps_applied = self.applied_index() <= last.map(|id| id.index);
         self.check(keeps_applied, "an applied entry would be truncated")?;
         self.writer.truncate_after(last).await?;
         let mut extent = self.extent.lock();

@@ -59,6 +59,8 @@ struct Queue {
     stats: WalStats,
     /// The newest vote, whether it is written or queued.
     vote: Option<Bytes>,
+    /// The last durable entry.
+    synced: Option<LogIndex>,
     /// The number of batches written.
     batches: u64,
 }
@@ -89,6 +91,7 @@ impl LogWriter {
             queue: Arc::new(Mutex::new(Queue {
                 stats,
                 vote,
+                synced: last_index(&wal),
                 ..Queue::default()
             })),
             wal: Arc::new(Mutex::new(Some(wal))),
@@ -229,6 +232,11 @@ impl LogWriter {
         (first, entries)
     }
 
+    /// Returns the index of the last durable entry.
+    pub(super) fn synced(&self) -> Option<LogIndex> {
+        self.queue.lock().synced
+    }
+
     /// Returns the WAL statistics as of the last sync.
     pub(crate) fn stats(&self) -> WalStats {
         self.queue.lock().stats
@@ -311,6 +319,9 @@ impl LogWriter {
             let (stats, mut queue) = (wal.stats(), self.queue.lock());
             queue.stats = stats;
             queue.batches += 1;
+            if result.is_ok() {
+                queue.synced = last_index(wal);
+            }
             drop(queue);
             if let (Ok(()), Some(last)) = (&result, last) {
                 self.timeline.synced(last);
@@ -362,6 +373,10 @@ impl LogWriter {
     pub(super) fn fail(&self, error: &WalError) -> io::Error {
         self.shutdown.fail(wal_code(error), error)
     }
+}
+
+fn last_index(wal: &Wal) -> Option<LogIndex> {
+    wal.reader().state().last.map(|id| id.index)
 }
 
 fn last_appended(changes: &[Change]) -> Option<LogIndex> {

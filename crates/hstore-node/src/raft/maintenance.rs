@@ -5,11 +5,16 @@ use std::io;
 use hstore_storage::wal::{Wal, WalError};
 
 use super::consensus::Consensus;
+use super::log_damage::LogDamage;
 use super::snapshot::SnapshotFiles;
 
 impl Consensus {
     pub(crate) fn snapshot_files(&self) -> &SnapshotFiles {
         &self.snapshots
+    }
+
+    pub(crate) fn log_damage(&self) -> &LogDamage {
+        &self.log.damage
     }
 
     pub(crate) fn snapshot_progress(&self) -> u64 {

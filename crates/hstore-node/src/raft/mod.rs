@@ -24,6 +24,7 @@ mod handlers;
 mod inflight_appends;
 mod lease_clock;
 mod log;
+mod log_damage;
 mod log_writer;
 mod maintenance;
 mod membership;

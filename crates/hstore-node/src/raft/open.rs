@@ -118,9 +118,10 @@ impl ConsensusBuilder<'_> {
             shutdown(),
             timeline.clone(),
         );
-        // A store that is ahead of the log would have to be rebuilt after a process crash.
-        let hook_writer = writer.clone();
-        let store = Arc::new(store.with_capture_hook(move || hook_writer.sync_deferred()));
+        // The watermark can cover only synced entries.
+        let (hook_writer, synced_writer) = (writer.clone(), writer.clone());
+        let store = store.with_capture_hook(move || hook_writer.sync_deferred());
+        let store = Arc::new(store.with_watermark(move || synced_writer.synced()));
         let log = Log::new(reader, writer, executors.clone(), shutdown(), &recovered)
             .map_err(|error| codec_error(&error))?;
         let (disk, dir) = (storage.setup.disk, storage.setup.snapshots);

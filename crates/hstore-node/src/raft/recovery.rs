@@ -3,7 +3,7 @@
 //! Invariants:
 //! - `purged <= snapshot` and `applied <= last`.
 //! - The store is opened only after its evidence of a longer log has been checked, because a
-//!   rebuild deletes that evidence.
+//!   rebuild deletes that evidence. An intact store that is ahead of the log is kept.
 //! - A snapshot takes precedence over a conflicting log tail, because it contains only committed
 //!   entries.
 
@@ -12,6 +12,9 @@ use std::sync::Arc;
 
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
+use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::membership::Membership;
+use hstore_storage::disk::io_code;
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
 use hstore_storage::scrub::keep_copy;
@@ -19,7 +22,9 @@ use hstore_storage::snapshot::{self, Newest, SnapshotHeader};
 use hstore_storage::store::{LogRange, OpenOutcome, Store, StoreConfig, StoreError};
 use hstore_storage::wal::{Recovered, Salvage, Wal, WalError, WalOptions};
 
+use super::codec::{decode_vote, encode_vote};
 use super::log_writer::wal_code;
+use super::types::Vote;
 use crate::config::NodeOptions;
 use crate::damage::{COPIES_DIR, Component, Condition, Damage, History, Remedy, decide};
 use crate::env::Env;
@@ -31,6 +36,8 @@ use crate::runtime::split_mix;
 const PLACEHOLDER_SEGMENT_BYTES: u32 = 64 << 10;
 
 const FROM_COPY: Result<&str, &str> = Ok("restored from its second copy");
+const FROM_STORE: Result<&str, &str> =
+    Ok("restored from the store; after a crash, that may lack the writes of the last 5 s");
 
 /// The storage on which Raft starts.
 pub(crate) struct Storage {
@@ -140,7 +147,11 @@ impl<'a> Recovery<'a> {
     ) -> Result<Storage, StartError> {
         let (log, state) = self.find_log(has_voted)?;
         let loss = self.find_loss(&state)?;
-        let (needed, component, cause) = self.needed_snapshot(&log, &state);
+        let (mut needed, mut component, mut cause) = self.needed_snapshot(&log, &state);
+        if let Some(index) = loss {
+            (needed, component, cause) =
+                (needed.max(loss), Component::Wal, lost_tail(&state, index));
+        }
         let is_covered = |last: Option<LogId>| last.map(|id| id.index) >= needed;
         let condition = Condition {
             is_trusted: loss.is_none(),
@@ -150,15 +161,21 @@ impl<'a> Recovery<'a> {
         };
         let remedy = decide(condition);
         if remedy == Remedy::Supersede {
-            let written = Store::checkpoint_engine(self.setup.clone());
+            // The store may know of members that the history does not.
+            let may_continue = |it: &Membership| loss.is_none() || it.members.len() == 1;
+            let written = Store::checkpoint_engine(self.setup.clone(), may_continue);
             self.newest.snapshot = written.map_err(store_error)?;
         }
         if !matches!(remedy, Remedy::NotNeeded | Remedy::Supersede) || !is_covered(self.covered()) {
-            return Err(StartError::Corrupt(loss.unwrap_or(cause)));
+            return Err(StartError::Corrupt(cause));
         }
         if remedy == Remedy::Supersede || matches!(log, FoundLog::Damaged(..)) {
-            self.repairs
-                .push(Damage::new(component, &cause, Ok("replaced by a snapshot")));
+            let action = if loss.is_some() {
+                FROM_STORE
+            } else {
+                Ok("replaced by a snapshot")
+            };
+            self.repairs.push(Damage::new(component, &cause, action));
         }
         let (wal, recovered) = match log {
             FoundLog::Intact(wal, recovered) => (*wal, recovered),
@@ -194,22 +211,26 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Describes the entries that the log has lost since a clean stop, if there are any.
-    fn find_loss(&self, log: &Recovered) -> Result<Option<String>, StartError> {
+    /// Returns the last entry that the log is known to have lost, if any.
+    fn find_loss(&self, log: &Recovered) -> Result<Option<LogIndex>, StartError> {
         let end = log
             .last
             .iter()
             .chain(&self.covered())
             .map(|id| id.index)
             .max();
-        let applied = Store::closed_at(&self.setup).map_err(store_error)?;
-        let lost = applied
-            .map(|id| id.index)
+        let closed = Store::closed_at(&self.setup).map_err(store_error)?;
+        let watermark =
+            Store::watermark(&self.setup).filter(|_| !ExtensionBug::LostTailIgnored.is_enabled());
+        let lost = watermark
+            .max(closed.map(|id| id.index))
             .filter(|index| Some(*index) > end);
-        let end = end.unwrap_or_default();
-        Ok(lost.map(|index| {
-            format!("the log ends at entry {end}, but had entry {index} at the last stop")
-        }))
+        if let Some(index) = lost {
+            // Opening the engine erases the record of its clean stop.
+            Store::raise_watermark(&self.setup, index)
+                .map_err(|error| start_error(io_code(&error), &error))?;
+        }
+        Ok(lost)
     }
 
     /// Returns the last entry that a snapshot must cover, and the damage if none does.
@@ -255,18 +276,24 @@ impl<'a> Recovery<'a> {
     }
 
     fn open_store(mut self, mut wal: Wal, mut recovered: Recovered) -> Result<Storage, StartError> {
-        if let Some(header) = self.header() {
-            truncate_conflict(&mut wal, &mut recovered, header).map_err(|it| wal_error(&it))?;
-        }
+        // An intact store is reused however far it is ahead, because it has only committed entries.
+        let unbounded = |last| LogId {
+            index: LogIndex(u64::MAX),
+            ..last
+        };
         self.setup.log = LogRange {
             purged: recovered.purged,
-            last: recovered.last,
+            last: recovered.last.map(unbounded),
         };
         let (store, opened) = Store::open_with(self.setup.clone()).map_err(store_error)?;
         match opened {
             OpenOutcome::Empty => tracing::debug!("created a new store"),
             OpenOutcome::Reused => tracing::debug!("opened the existing store"),
             OpenOutcome::Rebuilt { reason } => tracing::info!("rebuilt the store: {reason}"),
+        }
+        self.cover_store(&store, &mut wal, &mut recovered)?;
+        if let Some(header) = self.header() {
+            truncate_conflict(&mut wal, &mut recovered, header).map_err(|it| wal_error(&it))?;
         }
         for repair in &self.repairs {
             tracing::warn!(
@@ -284,6 +311,43 @@ impl<'a> Recovery<'a> {
             repairs: self.repairs,
             loss: None,
         })
+    }
+
+    /// If the store is ahead of the log, makes the snapshot and the vote cover it.
+    fn cover_store(
+        &mut self,
+        store: &Store,
+        wal: &mut Wal,
+        log: &mut Recovered,
+    ) -> Result<(), StartError> {
+        let ((Some(applied), membership), Some(last)) = (store.applied(), log.last) else {
+            return Ok(());
+        };
+        if applied.index < last.index || applied == last {
+            return Ok(());
+        }
+        let (is_alone, cause) = (membership.members.len() == 1, lost_tail(log, applied.index));
+        // A node saves its leader's vote before it accepts any entry, so an older vote is a loss.
+        let leader = Vote::new_committed(applied.term.0, applied.leader.0);
+        let saved = log.vote.as_deref().and_then(|it| decode_vote(it).ok());
+        if saved.is_none_or(|it| it.leader_id < leader.leader_id) {
+            if !is_alone {
+                return Err(StartError::Corrupt(cause));
+            }
+            let vote = log.vote.insert(encode_vote(&leader)).clone();
+            wal.save_vote(vote)
+                .and_then(|()| wal.sync())
+                .map_err(|it| wal_error(&it))?;
+        }
+        if self.covered() != Some(applied) {
+            self.newest.snapshot = Some(store.checkpoint().map_err(store_error)?);
+            // With other members, the entries may just not have been synced here yet.
+            if is_alone {
+                self.repairs
+                    .push(Damage::new(Component::Wal, &cause, FROM_STORE));
+            }
+        }
+        Ok(())
     }
 
     fn placeholder(mut self, loss: String) -> Result<Storage, StartError> {
@@ -313,6 +377,11 @@ impl<'a> Recovery<'a> {
     fn covered(&self) -> Option<LogId> {
         self.header().map(|header| header.last)
     }
+}
+
+fn lost_tail(log: &Recovered, had: LogIndex) -> String {
+    let end = log.last.unwrap_or_default().index;
+    format!("the log ends at entry {end}, but had entry {had} before the node stopped")
 }
 
 /// Truncates a log tail that conflicts with the snapshot. Those entries were never committed: the

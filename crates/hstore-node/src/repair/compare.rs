@@ -104,14 +104,14 @@ pub(super) async fn compare(shared: &Shared, is_readable: bool) -> Result<Verdic
             return Ok(verdict);
         }
     }
-    Err("no other voter returned a comparable hash".into())
+    Err(Obstacle::NoComparableHash)
 }
 
 /// Returns the voters, unless they are being changed.
 pub(super) fn voters(shared: &Shared) -> Result<BTreeSet<NodeId>, Obstacle> {
     match <[_; 1]>::try_from(shared.consensus.membership().voters) {
         Ok([voters]) => Ok(voters),
-        Err(_joint) => Err("a membership change is in progress".into()),
+        Err(_joint) => Err(Obstacle::MembershipChanging),
     }
 }
 
@@ -185,7 +185,7 @@ pub(crate) async fn respond_with_digest(shared: &Shared, body: &Bytes) -> Result
     let _permit = permit.map_err(busy)?;
     match digest(shared, request, |_bytes| {}).await {
         Ok(digest) => Ok(encode(&digest)),
-        Err(Obstacle(reason)) => Err(Rejection::new(ErrorCode::Internal, reason)),
+        Err(reason) => Err(Rejection::new(ErrorCode::Internal, reason.to_string())),
     }
 }
 
@@ -198,7 +198,7 @@ async fn digest(
     let mut applied = shared.consensus.applied();
     let reached = applied.wait_for(|applied| applied.index().0 >= request.index);
     if !matches!(timeout(CATCH_UP_TIMEOUT, reached).await, Ok(Ok(_))) {
-        return Err("the node is lagging".into());
+        return Err(Obstacle::Lagging);
     }
     let stats = shared.store().stats();
     // A lower revision is itself a divergence, which shows in the hash.
@@ -206,7 +206,7 @@ async fn digest(
     let mut walk = HashWalk::begin(shared.store().clone(), revision)??;
     loop {
         if needs_compaction(shared) {
-            return Err("hashing would delay a compaction while the store is nearly full".into());
+            return Err(Obstacle::CompactionDue);
         }
         let step = move || (walk.step(STEP_BYTES as usize), walk);
         let result;

@@ -79,12 +79,7 @@ pub(super) async fn run(shared: Arc<Shared>, executor: Executor) {
         disk.admission
             .set_room(space.is_limited().then_some(space.room));
         room_maker
-            .poll(
-                &shared,
-                &executor,
-                space.for_data..space.capacity,
-                space.reserve,
-            )
+            .poll(&shared, space.for_data..space.capacity, space.reserve)
             .await;
         let pace = space.pace(&shared);
         shared.consensus.pace_log(pace);

@@ -1,6 +1,6 @@
 //! Gives the node's tasks the remedy for damage, and keeps the history on which it depends.
 
-use crate::damage::{Condition, History, NoReplacement, Remedy, decide, file};
+use crate::damage::{Cause, Condition, History, NoReplacement, Remedy, decide, file};
 use crate::shared::Shared;
 
 impl Shared {
@@ -18,8 +18,8 @@ impl Shared {
     }
 
     /// Makes one attempt, in the background, to rejoin under a new ID if the disk is still full.
-    pub(crate) fn request_replacement(&self, reason: String) {
-        self.repair.progress.lock().requested_replacement = Some(reason);
+    pub(crate) fn request_replacement(&self, cause: Cause) {
+        self.repair.progress.lock().requested_replacement = Some(cause);
     }
 
     /// Edits the history, and saves it if that changed anything.

@@ -8,6 +8,8 @@ mod compare;
 mod disk_space;
 mod history;
 mod make_room;
+mod obstacle;
+mod old_files;
 mod reclaim;
 mod remedy;
 pub(crate) mod replacement;
@@ -23,6 +25,7 @@ use std::time::Duration;
 use hstore_core::options::Options;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::obstacle::Obstacle;
 use self::reclaim::Reclaimer;
 use crate::damage::file;
 use crate::shared::Shared;
@@ -47,16 +50,6 @@ const RETRY_MIN: Duration = Duration::from_mins(1);
 
 /// Also the latest time of the first scrub, so that frequent restarts do not prevent scrubs.
 const RETRY_MAX: Duration = Duration::from_hours(1);
-
-/// The reason that a step did not succeed, as shown to the operator.
-#[derive(Debug)]
-struct Obstacle(String);
-
-impl<T: std::fmt::Display> From<T> for Obstacle {
-    fn from(reason: T) -> Obstacle {
-        Obstacle(reason.to_string())
-    }
-}
 
 /// Derives the configuration of self-repair from the cluster's options.
 pub(crate) type ConfigSource = Box<dyn Fn(&Options) -> RepairConfig + Send>;
@@ -94,6 +87,7 @@ pub(crate) async fn start(shared: &Arc<Shared>) {
         save_status(shared, status.clone()).await;
     }
     shared.repair.progress.lock().status = status;
+    shared.consensus.log_damage().enable_repair();
     let tasks = &shared.tasks;
     tasks.spawn_critical("scrub", run(shared.clone(), has_restarted));
     let executor = shared.env.lanes.lane("disk space");

@@ -52,8 +52,8 @@ impl Reclaimer {
             .await
             .and(wal)
             .err()
-            .map(|Obstacle(reason)| {
-                tracing::info!(reason, "postponed reclaiming disk space");
+            .map(|reason| {
+                tracing::info!(%reason, "postponed reclaiming disk space");
                 (Instant::now(), back_off(self.retry.map(|(_, pause)| pause)))
             });
     }
@@ -92,7 +92,7 @@ impl Reclaimer {
             .run(move || store.rewrite_engine(&|| true))
             .await??
         {
-            return Err("the store is busy".into());
+            return Err(Obstacle::StoreBusy);
         }
         self.engine_bytes = measure().await?;
         Ok(())

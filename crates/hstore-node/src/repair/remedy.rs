@@ -13,11 +13,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::compare::{Verdict, compare, voters};
 use super::verify::{Finding, Findings, rewrite_identity};
-use super::{Obstacle, POLL, TICK, save_status, segments, supersede};
-use crate::damage::{COPIES_DIR, Component, Condition, Damage, Remedy};
+use super::{Obstacle, POLL, TICK, old_files, save_status, segments, supersede};
+use crate::damage::{COPIES_DIR, Cause, Component, Condition, Damage, Remedy};
 use crate::error::Halt;
 use crate::repair::ScrubStatus;
-use crate::repair::replacement;
 use crate::shared::Shared;
 
 /// Scrubs and repairs the node, and returns whether no damage remains. `has_restarted` means that
@@ -31,6 +30,7 @@ pub(super) async fn scrub(shared: &Shared, has_restarted: bool) -> bool {
     findings.verify_identity(shared).await;
     findings.verify_durable_files(shared).await;
     findings.verify_store(shared).await;
+    findings.add_failed_read(shared);
     let verified = findings.damage.len();
     preserve(shared, &findings.damage, &known).await;
     let mut segments = repair_segments(shared).await;
@@ -42,7 +42,7 @@ pub(super) async fn scrub(shared: &Shared, has_restarted: bool) -> bool {
     }
     preserve(shared, &findings.damage[verified..], &known).await;
     if has_restarted && matches!(remedy, Ok(Remedy::Rebuild | Remedy::Replace)) {
-        remedy = Err("the damage is still there after a repair; check the hardware".into());
+        remedy = Err(Obstacle::RepairDidNotHelp);
     }
     let is_rewritten = findings.is_damaged(Component::Identity);
     let identity = if is_rewritten {
@@ -53,7 +53,7 @@ pub(super) async fn scrub(shared: &Shared, has_restarted: bool) -> bool {
     let identity = identity.map(|()| "rewritten from memory");
     let data = match (remedy, &identity) {
         (Ok(remedy), Ok(_)) => apply(shared, &findings, remedy).await,
-        (Ok(_), Err(_)) => Err("the identity must be repaired first".into()),
+        (Ok(_), Err(_)) => Err(Obstacle::IdentityDamaged),
         (Err(obstacle), _) => Err(obstacle),
     };
     let mut damage = carry_over(known, &findings, has_restarted);
@@ -63,7 +63,8 @@ pub(super) async fn scrub(shared: &Shared, has_restarted: bool) -> bool {
             Component::Segment if segments.is_ok() => &segments,
             _ => &data,
         };
-        let result = result.as_deref().map_err(|it| it.0.as_str());
+        let result = result.as_ref().map_err(Obstacle::to_string);
+        let result = result.as_deref().copied().map_err(String::as_str);
         Damage::new(finding.component, &finding.description, result)
     }));
     let is_intact = damage.iter().all(|it| it.is_repaired);
@@ -76,7 +77,7 @@ pub(super) async fn scrub(shared: &Shared, has_restarted: bool) -> bool {
         "scrub finished"
     );
     if is_intact {
-        replacement::remove_old_files(shared).await;
+        old_files::remove(shared, old_files::KEPT_IDS).await;
     }
     is_intact
 }
@@ -98,7 +99,11 @@ async fn begin(shared: &Shared) {
 }
 
 async fn repair_segments(shared: &Shared) -> Result<&'static str, Obstacle> {
-    let executor = shared.repair.executor.get().ok_or("self-repair is off")?;
+    let executor = shared
+        .repair
+        .executor
+        .get()
+        .ok_or(Obstacle::SelfRepairOff)?;
     segments::repair_all(shared, executor).await?;
     supersede::release_segments(shared).await?;
     Ok(segments::ACTION)
@@ -127,7 +132,7 @@ async fn choose(
     let lost = unrepaired.filter(|_| shared.store().is_checkpoint_damaged());
     let is_store_intact = !findings.is_damaged(Component::Store) && unrepaired.is_none();
     if is_store_intact && !findings.is_intact(Component::Store) {
-        return Err("the store could not be verified".into());
+        return Err(Obstacle::StoreUnverified);
     }
     let condition = Condition {
         is_trusted: !is_store_intact || matches_majority(shared, findings).await?,
@@ -139,15 +144,11 @@ async fn choose(
             Ok(Remedy::Rebuild)
         }
         Remedy::Rebuild if !durable.iter().all(|it| findings.is_intact(*it)) => {
-            Err("the snapshot and the WAL could not be verified".into())
+            Err(Obstacle::FilesUnverified)
         }
         Remedy::Replace if !is_store_intact => {
             let Verdict::Outvoted(majority) = compare(shared, false).await? else {
-                return Err(
-                    "no majority has intact data; start the members that are down, restore \
-                            a backup, or run hstore-server recover"
-                        .into(),
-                );
+                return Err(Obstacle::NoIntactMajority);
             };
             findings.majority = majority;
             Ok(Remedy::Replace)
@@ -167,9 +168,9 @@ async fn matches_majority(shared: &Shared, findings: &mut Findings) -> Result<bo
             findings.majority.clone_from(&majority);
             (majority, Ok(false))
         }
-        Ok(Verdict::Disputed(others)) => (others, Err("no majority has the same hash".into())),
-        Err(Obstacle(reason)) => {
-            findings.add(Component::Hash, ScrubError::Failed(reason));
+        Ok(Verdict::Disputed(others)) => (others, Err(Obstacle::HashDisputed)),
+        Err(reason) => {
+            findings.add(Component::Hash, ScrubError::Failed(reason.to_string()));
             return Ok(true);
         }
     };
@@ -215,11 +216,12 @@ async fn apply(
     remedy: Remedy,
 ) -> Result<&'static str, Obstacle> {
     let cause = || {
-        findings
-            .damage
-            .last()
-            .map_or("", |it| &it.description)
-            .to_owned()
+        let description = findings.damage.last().map(|it| it.description.clone());
+        if findings.is_damaged(Component::Hash) {
+            Cause::Outvoted(description.unwrap_or_default())
+        } else {
+            Cause::Damage(description.unwrap_or_default())
+        }
     };
     let action = match remedy {
         // A damaged snapshot that is not the newest needs no remedy, but is removed.
@@ -255,7 +257,7 @@ async fn apply(
                 .leader()
                 .is_some_and(|it| findings.majority.contains(&it))
             {
-                return Err("the leader is not part of the majority with the same hash".into());
+                return Err(Obstacle::LeaderOutvoted);
             }
             tracing::warn!("replacing this member's data with that of the majority");
             shared.consensus.fence.raise(cause());
@@ -299,7 +301,9 @@ async fn supersede_damaged(shared: &Shared, findings: &Findings) -> Result<(), O
     let mut after = Findings::default();
     after.verify_durable_files(shared).await;
     match after.damage.pop() {
-        Some(finding) => Err(format!("after the repair, {}", finding.description).into()),
+        Some(finding) => Err(Obstacle::StillDamaged {
+            description: finding.description,
+        }),
         None => Ok(()),
     }
 }

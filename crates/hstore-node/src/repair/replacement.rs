@@ -9,7 +9,6 @@
 //! 3. The file names the running node, which catches up and takes over the old member's settings
 //!    and vote. Then the file is removed.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +20,7 @@ use hstore_core::proposal::Command;
 use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValue};
 use tokio::time::{Instant, sleep};
 
+use super::old_files;
 use crate::damage::REPLACEMENTS_PER_DAY;
 use crate::env::Env;
 use crate::error::{Halt, NodeError, StopReason};
@@ -31,12 +31,6 @@ use crate::shared::Shared;
 use crate::status::Recovered;
 
 const DIR: &str = "replacement";
-
-/// The prefix of the directories that hold the files of former IDs.
-pub(super) const ASIDE_PREFIX: &str = "replaced-";
-
-/// The number of those directories that [`remove_old_files`] keeps.
-const ASIDE_MAX: usize = 2;
 
 const ATTEMPT_MAX: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -72,16 +66,11 @@ pub(crate) fn prepare(
         return Ok(Progress::Fenced(successor.incarnation));
     }
     if successor.node != identity.node {
-        let aside = dir.join(format!("{ASIDE_PREFIX}{}", identity.node));
+        let aside = old_files::path(dir, identity.node);
         identity.write(disk, &aside)?;
         // The only intact copy may be the one that moves with the log.
         Identity::repair(disk, dir)?;
-        for name in ["wal", "snapshots"] {
-            if disk.exists(&dir.join(name))? {
-                disk.rename(&dir.join(name), &aside.join(name))?;
-                disk.sync_dir(&aside.join(name))?;
-            }
-        }
+        old_files::set_aside(disk, dir, identity.node)?;
         if disk.exists(&dir.join("store"))? {
             // This fails if it is a mount point, or has been moved before a crash.
             let _best_effort = disk.rename(&dir.join("store"), &aside.join("store"));
@@ -110,14 +99,21 @@ pub(crate) async fn run(shared: Arc<Shared>, progress: Progress, was_fenced_at_s
             () = retry(|deadline| take_over(&shared, deadline)) => {
                 shared.write_files(|disk, dir| Ok(disk.remove_dir_all(&dir.join(DIR))?)).await;
                 tracing::info!(node = %shared.identity.node, "replacement complete");
-                remove_old_files(&shared).await;
+                old_files::remove(&shared, old_files::KEPT_IDS).await;
             }
         }
     }
-    let reason = shared.consensus.fenced().await;
+    let cause = shared.consensus.fenced().await;
+    let reason = &cause.to_string();
     shared.recovered.send_replace(Recovered::Nothing);
     shared.hub.close();
     tracing::error!(reason, "this member no longer votes or serves data");
+    // After a restart, new damage must not hide the original cause.
+    if !matches!(progress, Progress::Fenced(_)) {
+        shared
+            .update_history(|it| it.record_fence(shared.identity.node, cause))
+            .await;
+    }
     let incarnation = match progress {
         Progress::Fenced(incarnation) => incarnation,
         Progress::NotNeeded | Progress::TakingOver => {
@@ -150,23 +146,6 @@ pub(crate) async fn run(shared: Arc<Shared>, progress: Progress, was_fenced_at_s
         .await;
     if save(successor.clone()).await {
         shared.shutdown.halt(Halt::Replaced(successor.node));
-    }
-}
-
-/// Deletes the files of all but the latest former IDs of this node.
-pub(crate) async fn remove_old_files(shared: &Shared) {
-    let (disk, dir) = (shared.env.disk.clone(), shared.config.data_dir.clone());
-    let remove = move || {
-        let numbered = |name: String| {
-            let id: u64 = name.strip_prefix(ASIDE_PREFIX)?.parse().ok()?;
-            Some((id, dir.join(name)))
-        };
-        let aside: BTreeMap<_, _> = disk.list(&dir)?.into_iter().filter_map(numbered).collect();
-        let mut old = aside.values().rev().skip(ASIDE_MAX);
-        old.try_for_each(|path| disk.remove_dir_all(path))
-    };
-    if let Ok(Err(error)) = shared.identity_executor.run(remove).await {
-        tracing::warn!(%error, "failed to delete the files of a former member ID");
     }
 }
 

@@ -14,7 +14,7 @@ use hstore_storage::store::DamagedSegment;
 use tokio::time::{Instant, sleep};
 
 use super::{Obstacle, save_status};
-use crate::damage::{Component, Damage};
+use crate::damage::{Cause, Component, Damage};
 use crate::env::Executor;
 use crate::error::StopReason;
 use crate::peer::{Rejection, decode_request, encode, kind};
@@ -32,7 +32,9 @@ pub(crate) async fn repair_segments(shared: Arc<Shared>, executor: Executor) {
     let mut pause = POLL;
     loop {
         sleep(pause).await;
-        if shared.shutdown.needs_scrub.swap(false, Ordering::Relaxed) {
+        if shared.shutdown.needs_scrub.swap(false, Ordering::Relaxed)
+            || shared.consensus.log_damage().is_pending()
+        {
             request_scrub(&shared);
         }
         let requested = shared.repair.progress.lock().requested_replacement.take();
@@ -40,12 +42,12 @@ pub(crate) async fn repair_segments(shared: Arc<Shared>, executor: Executor) {
             let is_full = async { shared.consensus.disk().admission.refused().is_some() };
             replace(&shared, reason, is_full).await;
         }
-        let Err(Obstacle(reason)) = repair_all(&shared, &executor).await else {
+        let Err(reason) = repair_all(&shared, &executor).await else {
             pause = POLL;
             continue;
         };
         if pause == POLL {
-            tracing::error!(reason, "cannot repair a damaged segment yet");
+            tracing::error!(%reason, "cannot repair a damaged segment yet");
         } else if shared.consensus.hold.is_active() {
             give_up_replica(&shared, &executor, &reason).await;
         } else {
@@ -65,7 +67,7 @@ fn request_scrub(shared: &Shared) {
 }
 
 /// Replaces or stops a node that cannot apply its next entry.
-async fn give_up_replica(shared: &Shared, executor: &Executor, cause: &str) {
+async fn give_up_replica(shared: &Shared, executor: &Executor, cause: &Obstacle) {
     let reason = format!("a committed entry needs a damaged value, and {cause}");
     if let Err(refusal) = shared.check_replacement() {
         let reason = StopReason::DataCorrupt(format!("{reason}; {refusal}"));
@@ -74,17 +76,17 @@ async fn give_up_replica(shared: &Shared, executor: &Executor, cause: &str) {
     // As the leader it would stall the cluster, even if it cannot be spared as a voter.
     let _not_leader = shared.members.transfer_leader(None).await;
     // The peers that consent may have been unreachable before.
-    replace(shared, reason, async {
+    replace(shared, Cause::Damage(reason), async {
         repair_all(shared, executor).await.is_err()
     })
     .await;
 }
 
 /// Fences this node if the cluster can spare it, and that `is_still_needed` then.
-async fn replace(shared: &Shared, reason: String, is_still_needed: impl Future<Output = bool>) {
+async fn replace(shared: &Shared, reason: Cause, is_still_needed: impl Future<Output = bool>) {
     let permission = async {
         shared.check_replacement()?;
-        Ok(shared.members.leave_for_repair().await?)
+        Ok::<_, Obstacle>(shared.members.leave_for_repair().await?)
     };
     match permission.await {
         Ok(_permission) => {
@@ -93,8 +95,8 @@ async fn replace(shared: &Shared, reason: String, is_still_needed: impl Future<O
                 std::future::pending::<()>().await;
             }
         }
-        Err(Obstacle(obstacle)) => {
-            tracing::error!(reason, obstacle, "cannot replace this member yet");
+        Err(obstacle) => {
+            tracing::error!(%reason, %obstacle, "cannot replace this member yet");
         }
     }
 }
@@ -122,7 +124,7 @@ async fn repair(shared: &Shared, executor: &Executor, path: PathBuf) -> Result<(
         .run(move || store.repair_segment(damaged))
         .await??
     {
-        return Err(format!("no other member provided the records that {name} has lost").into());
+        return Err(Obstacle::NoRecords { segment: name });
     }
     tracing::warn!(path = name, fetched_blocks, "repaired a damaged segment");
     if report(shared, &name) {

@@ -16,6 +16,7 @@ use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingKey}
 use tokio::time::{sleep, timeout};
 
 use super::Obstacle;
+use crate::raft::ChangeError;
 use crate::shared::Shared;
 use crate::status::Role;
 
@@ -44,9 +45,9 @@ pub(super) async fn run(shared: Arc<Shared>) {
         if let Some((&(_term, voter), _)) = overdue.next()
             && !membership.is_joint()
             && let Some(spare) = find_spare(&shared, membership)
-            && let Err(Obstacle(reason)) = replace(&shared, membership, voter, spare).await
+            && let Err(reason) = replace(&shared, membership, voter, spare).await
         {
-            tracing::warn!(%voter, %spare, reason, "failed to replace a dead voter");
+            tracing::warn!(%voter, %spare, %reason, "failed to replace a dead voter");
         }
     }
 }
@@ -100,8 +101,10 @@ async fn replace(
     }
     let replaced = BTreeSet::from([voter]);
     let change = shared.consensus.promote(membership, spare, &replaced);
-    let result = timeout(CHANGE_TIMEOUT, change).await?;
-    result.map_err(|error| format!("the membership change failed: {error:?}"))?;
+    let result = timeout(CHANGE_TIMEOUT, change).await;
+    result
+        .unwrap_or(Err(ChangeError::Unknown))
+        .map_err(Obstacle::Change)?;
     let name = |node| membership.members.get(&node).map(|it| it.name.as_str());
     tracing::warn!(
         dead = name(voter),

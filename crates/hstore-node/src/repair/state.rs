@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-use crate::damage::{Damage, REPLACEMENTS_PER_DAY};
+use crate::damage::{Cause, Damage, REPLACEMENTS_PER_DAY};
 use crate::env::{Executor, ExecutorClosed};
 use crate::sync::Mutex;
 
@@ -83,7 +83,7 @@ pub(crate) struct RepairProgress {
     /// `None` until the host program has set it.
     config: Option<RepairConfig>,
     /// The reason for which this node should give up its data.
-    pub(crate) requested_replacement: Option<String>,
+    pub(crate) requested_replacement: Option<Cause>,
     pub(crate) status: ScrubStatus,
     /// Whether a scrub has been requested since the last one began.
     pub(crate) is_requested: bool,

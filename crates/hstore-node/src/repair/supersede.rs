@@ -27,7 +27,7 @@ pub(super) async fn check_free_space(shared: &Shared, bytes: u64) -> Result<(), 
     let free = shared.repair.run(move || disk.free_bytes(&dir)).await??;
     let needed = bytes + u64::from(shared.config.segment_bytes);
     if free < needed {
-        return Err(format!("{needed} bytes of disk space are needed, but {free} are free").into());
+        return Err(Obstacle::NoSpace { needed, free });
     }
     Ok(())
 }
@@ -38,16 +38,21 @@ pub(super) async fn replace_wal(shared: &Shared) -> Result<(), Obstacle> {
     check_free_space(shared, shared.config.segment_bytes.into()).await?;
     let start = |wal: &mut Wal| wal.start_segment().map(|()| *wal.segments().end());
     let segment = consensus.with_wal(start).await?;
+    // The last entries may commit only once a follower has a snapshot instead of the damaged ones.
+    write_snapshot(shared).await?;
+    checkpoints::purge(shared, Purge::Damage).await?;
     let (last, deadline) = (consensus.last_index(), Instant::now() + WAIT_MAX);
     // Uncommitted entries may be truncated instead of applied.
     while applied(shared) < last.min(consensus.last_index()) {
         if Instant::now() >= deadline {
-            return Err("the log has entries that cannot be committed without a quorum".into());
+            return Err(Obstacle::Uncommitted);
         }
         sleep(POLL).await;
     }
     write_snapshot(shared).await?;
-    purge_before(shared, segment, Purge::Damage).await
+    purge_before(shared, segment, Purge::Damage).await?;
+    consensus.log_damage().take();
+    Ok(())
 }
 
 /// Waits until an undamaged snapshot covers everything that has been applied so far.
@@ -59,7 +64,7 @@ pub(super) async fn write_snapshot(shared: &Shared) -> Result<(), Obstacle> {
         || consensus.snapshot_log_id().map(|id| id.index) < Some(applied)
     {
         if started_at.elapsed() >= SNAPSHOT_TIMEOUT {
-            return Err("timed out waiting for a new snapshot".into());
+            return Err(Obstacle::SnapshotTimeout);
         }
         if requested_at.is_none() {
             check_space_for_copy(shared).await?;
@@ -104,7 +109,7 @@ pub(super) async fn purge_before(
             return Ok(());
         }
         if Instant::now() >= deadline {
-            return Err("a follower or the continuous backup still needs the log".into());
+            return Err(Obstacle::LogInUse);
         }
         checkpoints::purge(shared, reason).await?;
         sleep(3 * POLL).await;

@@ -62,7 +62,7 @@ impl Findings {
     }
 
     fn add_all(&mut self, component: Component, errors: Result<Vec<ScrubError>, Obstacle>) {
-        let errors = errors.unwrap_or_else(|Obstacle(reason)| vec![ScrubError::Failed(reason)]);
+        let errors = errors.unwrap_or_else(|reason| vec![ScrubError::Failed(reason.to_string())]);
         for error in errors {
             self.add(component, error);
         }
@@ -77,6 +77,17 @@ impl Findings {
         self.add_all(Component::Wal, wal.await);
         if let Err(obstacle) = self.verify_snapshots(shared).await {
             self.add_all(Component::Snapshot, Err(obstacle));
+        }
+    }
+
+    /// Adds the damage that a read of the log has found. The scrub bypasses the page cache, and
+    /// would miss damage there.
+    pub(super) fn add_failed_read(&mut self, shared: &Shared) {
+        if let Some(error) = shared.consensus.log_damage().take()
+            && !self.is_damaged(Component::Wal)
+        {
+            let (location, message) = (None, error.to_string());
+            self.add(Component::Wal, ScrubError::Damaged { location, message });
         }
     }
 
@@ -106,7 +117,7 @@ impl Findings {
     pub(super) async fn verify_store(&mut self, shared: &Shared) {
         let errors = drive(shared, shared.store().clone().scrub()).await;
         let snapshots = shared.config.data_dir.join("snapshots");
-        for error in errors.unwrap_or_else(|Obstacle(reason)| vec![ScrubError::Failed(reason)]) {
+        for error in errors.unwrap_or_else(|reason| vec![ScrubError::Failed(reason.to_string())]) {
             let component = match &error {
                 ScrubError::Damaged {
                     location: Some((path, _)),
@@ -141,7 +152,7 @@ pub(super) async fn rewrite_identity(shared: &Shared) -> Result<(), Obstacle> {
     let membership = shared.store().applied().1;
     let is_member = membership.members.contains_key(&shared.identity.node);
     let since = membership.log_id.filter(|_| is_member);
-    let since = since.ok_or("the node has not finished joining")?.index;
+    let since = since.ok_or(Obstacle::Joining)?.index;
     let identity = shared.identity.clone().member(since);
     let is_upgraded = shared.store().cluster_version() > ClusterVersion::INITIAL;
     let written = shared.write_files(move |disk, dir| {
@@ -151,7 +162,7 @@ pub(super) async fn rewrite_identity(shared: &Shared) -> Result<(), Obstacle> {
         }
         Ok(())
     });
-    Ok(written.await.then_some(()).ok_or("the disk failed")?)
+    written.await.then_some(()).ok_or(Obstacle::DiskFailed)
 }
 
 /// Runs a scrub to its end and returns its errors, of which there is at most one per file.

@@ -58,6 +58,7 @@ impl Store {
     ) -> Result<CapturedState, StoreFault> {
         let active = self.active_engine()?;
         let capture = self.capture()?;
+        self.update_watermark(capture.applied.map(|id| id.index));
         let (buffered, in_engine) = {
             let shared = self.read();
             if shared.flushed == capture.applied {

@@ -56,6 +56,7 @@ mod snapshot_stream;
 mod state_chunks;
 mod types;
 mod walk;
+mod watermark;
 
 #[cfg(test)]
 mod tests;
@@ -69,7 +70,7 @@ use bytes::Bytes;
 use hstore_core::auth::{Auth, AuthRefusal, Principal};
 use hstore_core::error::ErrorCode;
 use hstore_core::functions::Functions;
-use hstore_core::id::{LeaseTime, LogId, Revision};
+use hstore_core::id::{LeaseTime, LogId, LogIndex, Revision};
 use hstore_core::key::KeyRange;
 use hstore_core::machine::{Machine, Notices};
 use hstore_core::membership::Membership;
@@ -147,6 +148,8 @@ pub struct Store {
     failure: OnceLock<(ErrorCode, String)>,
     /// See [`Store::with_capture_hook`].
     capture_hook: Option<Box<dyn Fn() + Send + Sync>>,
+    /// See [`Store::with_watermark`].
+    synced_index: Option<Box<dyn Fn() -> Option<LogIndex> + Send + Sync>>,
     /// Held for an entire checkpoint or installation, so that manifests are written in order.
     checkpointing: Mutex<()>,
     /// Held for a compaction step.

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 
 use bytes::Bytes;
+use hstore_core::membership::Membership;
 use tracing::{info, warn};
 
 use hstore_core::id::{ClusterId, LogId, LogIndex};
@@ -110,10 +111,12 @@ impl Store {
     }
 
     /// Writes a snapshot of the existing engine, whatever the log contains. Returns `None` if the
-    /// engine cannot be trusted or is behind the newest manifest. It removes no segment.
+    /// engine cannot be trusted, is behind the newest manifest, or its membership is not accepted. It
+    /// removes no segment.
     #[doc(hidden)]
     pub fn checkpoint_engine(
         setup: StoreConfig,
+        accepts: impl FnOnce(&Membership) -> bool,
     ) -> Result<Option<(PathBuf, SnapshotHeader)>, StoreError> {
         let (segments, purged) = checkpoint::open_segments(&setup)?;
         let last = Some(LogId {
@@ -124,10 +127,11 @@ impl Store {
         let Some(loaded) = loaded.filter(|it| it.state.applied.is_some()) else {
             return Ok(None);
         };
+        let is_accepted = accepts(&loaded.state.membership);
         let store = Store::new(setup, segments, loaded);
-        let snapshot = store.checkpoint()?;
+        let snapshot = is_accepted.then(|| store.checkpoint()).transpose()?;
         store.close_as(store.was_closed_cleanly)?;
-        Ok(Some(snapshot))
+        Ok(snapshot)
     }
 
     /// Moves the blocks out of the engine of an earlier release. After a crash, this continues.
@@ -160,6 +164,7 @@ impl Store {
             loaded_bytes: AtomicU64::new(0),
             force_reclaim: AtomicBool::new(false),
             capture_hook: None,
+            synced_index: None,
             failure: OnceLock::new(),
             checkpointing: Mutex::new(()),
             compactor: Mutex::default(),

@@ -114,13 +114,19 @@ impl<'a> Assessment<'a> {
         let running = self.names(Presence::Running);
         let is_up = |node| node == own || self.old.members.get(&node) == Some(&Presence::Running);
         if self.check().is_ok() && !running.is_empty() {
-            warnings.push(if is_quorum(membership, is_up) {
-                format!("starting this node restores a quorum with {running}, and loses nothing")
-            } else if let Some(name) = self.newer_member() {
-                format!("{name} has acknowledged writes that this node lacks; recover it instead")
-            } else {
-                format!("newer data may be on {running}; stop and compare with --dry-run")
-            });
+            warnings.push(
+                if self.survivor.keeps_vote && is_quorum(membership, is_up) {
+                    format!(
+                        "starting this node restores a quorum with {running}, and loses nothing"
+                    )
+                } else if let Some(name) = self.newer_member() {
+                    format!(
+                        "{name} has acknowledged writes that this node lacks; recover it instead"
+                    )
+                } else {
+                    format!("newer data may be on {running}; stop and compare with --dry-run")
+                },
+            );
         }
         warnings
     }

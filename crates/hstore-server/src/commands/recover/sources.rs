@@ -10,6 +10,7 @@ use std::{fs, io};
 
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, LogId, LogIndex, Term};
+use hstore_node::{Identity, Stage};
 use hstore_runtime::replay_target;
 use hstore_storage::os::OsDisk;
 use hstore_storage::snapshot::{self, SnapshotHeader};
@@ -43,6 +44,10 @@ pub(super) struct Sources {
     pub(super) end: LogIndex,
     /// Whether some file proves that the node applied no later entry.
     pub(super) is_end_known: bool,
+    /// The end of the log and the snapshot, unless the vote or that end may be lost.
+    log_end: Option<LogIndex>,
+    /// The last entry that is known to have been synced.
+    synced: Option<LogIndex>,
     /// The damage that was found, whether or not it loses data.
     pub(super) damage: Vec<String>,
 }
@@ -96,6 +101,13 @@ impl Sources {
         (self.end.0 - base.next.0).saturating_sub(intact.sum())
     }
 
+    /// Returns whether the node has its vote and all synced entries, and has not been fenced.
+    pub(super) fn is_trusted(&self) -> bool {
+        let successor = Identity::read(&OsDisk, &self.data.join("replacement"));
+        let is_fenced = matches!(successor, Ok(Some(it)) if it.stage == Stage::Drawn);
+        !is_fenced && self.log_end.is_some() && self.log_end >= self.synced
+    }
+
     /// Records damage, under the paths of the node's own files.
     pub(super) fn note(&mut self, damage: &str) {
         let damage = VIEWS.iter().fold(damage.to_owned(), |text, view| {
@@ -147,6 +159,9 @@ impl Sources {
         let (state, knows_last) = log.last_state();
         self.is_end_known = knows_last && state.last.is_some();
         self.runs = log.runs().collect();
+        self.log_end = log
+            .state()
+            .and_then(|it| it.last.iter().chain(&snapshot).map(|id| id.index).max());
         let first = LogIndex(state.purged.map_or(0, |purged| purged.index.0 + 1));
         if log.state().is_none() || !self.is_end_known || log.intact_from() > first {
             self.note(&format!(
@@ -174,8 +189,7 @@ impl Sources {
 
     fn find_store(&mut self, view: &Path, cluster: ClusterId) -> Result<(), CommandError> {
         let (store, copy) = (self.data.join("store"), view.join("store"));
-        clone_tree(&store, &copy, |from, to| fs::copy(from, to).map(drop))
-            .io_context(store.display())?;
+
         let target = replay_target(view, cluster)?;
         let setup = StoreSetup {
             options: StoreOptions::default(),
@@ -186,12 +200,27 @@ impl Sources {
             log: LogRange::default(),
         }
         .into();
+        self.synced = Store::watermark(&setup);
+        if let Some(synced) = self.synced {
+            if synced >= self.end {
+                self.note(&format!(
+                    "the log has lost its end, up to entry {synced} at least"
+                ));
+                self.is_end_known = false;
+            }
+            self.extend_to(synced);
+        }
+        clone_tree(&store, &copy, |from, to| fs::copy(from, to).map(drop))
+            .io_context(store.display())?;
         let failed = |error: StoreError| damaged(&store, &error.into());
         if let Some(closed) = Store::closed_at(&setup).map_err(|it| failed(it.into()))? {
             self.extend_to(closed.index);
+            self.synced = self.synced.max(Some(closed.index));
             self.is_end_known |= self.end.0 == closed.index.0 + 1;
         }
-        if let Some((path, header)) = Store::checkpoint_engine(setup).map_err(failed)? {
+        if let Some((path, header)) =
+            Store::checkpoint_engine(setup, |_membership| true).map_err(failed)?
+        {
             self.add_base(path, &header);
         }
         fs::remove_dir_all(&copy).io_context(copy.display())

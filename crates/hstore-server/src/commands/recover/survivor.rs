@@ -42,6 +42,8 @@ pub(super) struct Survivor {
     pub(super) losses: Losses,
     /// Whether any file is damaged, even if nothing is lost.
     pub(super) is_damaged: bool,
+    /// Whether the node would count towards a quorum if it were started.
+    pub(super) keeps_vote: bool,
     new_cluster: ClusterId,
     // Declared before `staging`, so that its files are closed before they are removed.
     replay: Replay,
@@ -103,6 +105,7 @@ impl Survivor {
             record,
             last,
             membership,
+            keeps_vote: hstore_node::would_keep_its_vote(sources.is_trusted(), losses.is_empty()),
             is_damaged: !sources.damage.is_empty() || !losses.is_empty(),
             losses,
             new_cluster,
