@@ -8,7 +8,7 @@ use hstore_core::reply::Outcome;
 
 use crate::env::Hello;
 use crate::membership::op::LeaderOp;
-use crate::peer::wire::{IndexWire, ReadIndexRequest, decode_progress, decode_report};
+use crate::peer::wire::{ReadIndexRequest, ReadIndexResponse, decode_progress, decode_report};
 use crate::peer::{Report, RpcRequest, RpcResponse, decode};
 use crate::proposals_of;
 use crate::propose::wire::{ForwardRequest, ForwardResponse};
@@ -25,7 +25,7 @@ pub fn fuzz_peer_frame(frame: &Bytes) {
     black_box((decode::<String>(frame), decode::<Report>(frame)));
     black_box((
         decode::<ReadIndexRequest>(frame),
-        decode::<IndexWire>(frame),
+        decode::<ReadIndexResponse>(frame),
     ));
     black_box((decode_report(frame), decode_progress(frame)));
     black_box(wire::decode_vote_request(frame));

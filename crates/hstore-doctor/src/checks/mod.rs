@@ -363,15 +363,25 @@ fn check_state_hashes(facts: &Facts, findings: &mut Vec<Finding>) {
                 .push(nodes::name(row));
         }
     }
+    let rows = facts.cluster.iter().flat_map(|it| &it.members);
+    let voters: Vec<String> = rows.filter(|row| row.voter).map(nodes::name).collect();
+    let is_majority =
+        |names: &[String]| 2 * voters.iter().filter(|it| names.contains(it)).count() > voters.len();
     for (index, hashes) in by_index {
         if hashes.len() < 2 {
             continue;
         }
-        let nodes: Vec<&str> = hashes.values().flatten().map(String::as_str).collect();
-        let message = format!(
-            "{} have different state at log index {index}: at least one has corrupt data",
-            nodes.join(" and ")
-        );
+        let majority = hashes.values().find(|names| is_majority(names));
+        let others = hashes.values().filter(|names| Some(*names) != majority);
+        let nodes: Vec<&str> = others.flatten().map(String::as_str).collect();
+        let names = nodes.join(" and ");
+        let message = if majority.is_some() {
+            format!("the state of {names} differs from that of a majority at log index {index}")
+        } else {
+            format!(
+                "{names} have different state at log index {index}: at least one has corrupt data"
+            )
+        };
         let help = "run `hstore-cli scrub`, which repairs a node that differs from a majority";
         findings.push(Problem.finding(Code::StateDiffers, &nodes, message, help));
     }

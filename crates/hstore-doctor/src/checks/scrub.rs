@@ -10,7 +10,8 @@ pub(super) fn check(node: &NodeFacts, findings: &mut Vec<Finding>) {
         findings.push(if damage.component == "member" {
             let message =
                 format!("{name} replaced itself within the last day: {description} ({action})");
-            let help = "check the node's disk and memory, then delete the old files";
+            let help = "check the node's disk and memory; delete the old files unless the message says \
+                        that only they have some writes";
             Note.finding(Code::SelfReplaced, &[name], message, help)
         } else if damage.repaired {
             let message = format!("{name} repaired damage: {description} ({action})");

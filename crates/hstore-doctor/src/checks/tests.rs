@@ -304,7 +304,11 @@ fn reports_remaining_finding_codes() {
     check("note round_trip n2", |facts| {
         facts.nodes[1].rtts = vec![Duration::from_millis(150)];
     });
-    check("problem state_differs n1,n3,n2", |facts| {
+    check("problem state_differs n2", |facts| {
+        facts.view().members[1].state_hash = 8;
+    });
+    check("problem state_differs n1,n2,n3", |facts| {
+        facts.view().members[2].state_hash = 9;
         facts.view().members[1].state_hash = 8;
     });
     check("outage alarm n2", |facts| {

@@ -3,20 +3,22 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use hstore_core::id::{NodeId, Term};
+use hstore_core::id::{LogIndex, NodeId, Term};
 use tokio::time::Instant;
 
 use super::Node;
 use crate::env::{Class, Duplex, Hello};
 use crate::error::AcceptError;
 use crate::membership::op::{LeaderOp, OpError, OpReply};
-use crate::peer::wire::{IndexWire, ReadIndexRequest, TermResponse, encode_report};
+use crate::peer::wire::{ReadIndexRequest, ReadIndexResponse, TermResponse, encode_report};
 use crate::peer::{Rejection, RpcRequest, RpcResponse, decode_request, encode, kind, read_frame};
 use crate::propose::serve_forwards;
+use crate::read::history;
 use crate::repair;
 use crate::shared::Shared;
 
@@ -117,16 +119,11 @@ async fn handle_rpc(
         kind::VOTE | kind::PRE_VOTE => consensus.handle_vote(kind, &body).await,
         kind::TRANSFER => consensus.handle_transfer(&body).await,
         kind::HEARTBEAT => consensus.handle_heartbeat(&body).await,
-        kind::READ_INDEX => {
-            let ReadIndexRequest { term } = decode_request(&body)?;
-            let index = if let Some(index) = consensus.read_index_for(from, Term(term)).await {
-                index
-            } else {
-                let deadline = Instant::now() + consensus.timing().read_round();
-                shared.reads.index(deadline).await?
-            };
-            consensus.announce_commit(from, index);
-            Ok(encode(&IndexWire { index: index.0 }))
+        kind::READ_INDEX => respond_with_read_index(shared, from, decode_request(&body)?).await,
+        kind::STATE_HASH => Box::pin(history::respond_with_hash(consensus, &body)).await,
+        kind::SCRUB => {
+            shared.shutdown.needs_scrub.store(true, Ordering::Relaxed);
+            Ok(Bytes::new())
         }
         kind::RENEW_LEASES => shared.renewer.serve_renew(from, &body).await,
         kind::LEASE_AGE => shared.renewer.serve_age(&body),
@@ -170,4 +167,40 @@ async fn handle_rpc(
             reply.map(OpReply::encode).map_err(OpError::into_rejection)
         }
     }
+}
+
+async fn respond_with_read_index(
+    shared: &Shared,
+    from: NodeId,
+    request: ReadIndexRequest,
+) -> Result<Bytes, Rejection> {
+    let consensus = &shared.consensus;
+    let unverified = request
+        .last_index
+        .filter(|_| request.verified_process != Some(shared.process));
+    // Read before the leadership is confirmed, because a former leader may truncate its log.
+    let common =
+        unverified.map(|it| LogIndex(it).min(consensus.last_log_id().unwrap_or_default().index));
+    let index = if let Some(index) = consensus.read_index_for(from, Term(request.term)).await {
+        index
+    } else {
+        let deadline = Instant::now() + consensus.timing().read_round();
+        shared.reads.index(deadline).await?
+    };
+    let history = match common {
+        Some(common) => Some(
+            Box::pin(history::describe(
+                consensus,
+                shared.process,
+                common.max(index),
+            ))
+            .await?,
+        ),
+        None => None,
+    };
+    consensus.announce_commit(from, history.map_or(index, |it| LogIndex(it.index)));
+    Ok(encode(&ReadIndexResponse {
+        index: index.0,
+        history,
+    }))
 }

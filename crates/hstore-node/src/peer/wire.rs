@@ -124,6 +124,36 @@ pub(crate) struct IndexWire {
 pub(crate) struct ReadIndexRequest {
     #[prost(uint64, tag = "1")]
     pub(crate) term: u64,
+    /// The end of the sender's log. Absent before release 0.4.0.
+    #[prost(uint64, optional, tag = "2")]
+    pub(crate) last_index: Option<u64>,
+    /// The process whose history the sender has verified in that term; see `read::history`.
+    #[prost(fixed64, optional, tag = "3")]
+    pub(crate) verified_process: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct ReadIndexResponse {
+    #[prost(uint64, tag = "1")]
+    pub(crate) index: u64,
+    /// Set if the follower has yet to verify it.
+    #[prost(message, optional, tag = "2")]
+    pub(crate) history: Option<HistoryWire>,
+}
+
+/// The ID of a leader's last applied entry, and the state hash after it.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct HistoryWire {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) process: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) term: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) leader: u64,
+    #[prost(uint64, tag = "4")]
+    pub(crate) index: u64,
+    #[prost(fixed64, tag = "5")]
+    pub(crate) state_hash: u64,
 }
 
 /// The term in which the sender follows the recipient, or 0 if it does not.

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hstore_core::id::{LogIndex, NodeId};
+use hstore_core::id::{LogId, LogIndex, NodeId};
 use hstore_core::membership::{Member, Membership};
 use hstore_core::peer_url::is_url;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -202,6 +202,10 @@ impl Consensus {
         }
         self.followers.expedite(to);
         let _stopped = self.raft.trigger().transfer_leader(to.0).await;
+    }
+
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
+        self.log.bounds().1
     }
 
     /// Returns the last log index, or 0 if the log is empty.

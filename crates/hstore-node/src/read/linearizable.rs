@@ -21,10 +21,10 @@ use hstore_core::injected_bugs::{self, Bug};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::history::LeaderClient;
 use super::single_voter::SingleVoter;
 use crate::error::NodeError;
-use crate::peer::wire::{IndexWire, ReadIndexRequest};
-use crate::peer::{InflightLimit, RpcClient, decode, encode, kind};
+use crate::peer::{InflightLimit, RpcClient};
 use crate::raft::{AppliedState, Consensus, StateChanges};
 use crate::status::Role;
 
@@ -118,6 +118,7 @@ struct IndexSource {
     consensus: Consensus,
     rpc: RpcClient,
     single_voter: SingleVoter,
+    leader_client: LeaderClient,
 }
 
 /// The task that releases reads once their read index is applied.
@@ -144,6 +145,7 @@ pub(crate) fn pipeline(
         applied: consensus.applied(),
         changes: consensus.changes(),
         source: Arc::new(IndexSource {
+            leader_client: LeaderClient::new(consensus.clone(), rpc.clone()),
             consensus,
             rpc,
             single_voter: SingleVoter::default(),
@@ -279,22 +281,12 @@ impl IndexSource {
             // Only peers are waiting. They must retry at the actual leader.
             return None;
         }
-        let term = self.consensus.follower_term(leader).await;
-        let term = term.unwrap_or_default().0;
-        let request = encode(&ReadIndexRequest { term });
-        let call = self.rpc.call(leader, kind::READ_INDEX, request, deadline);
         // Stop waiting if the leader changes.
-        let response = tokio::select! {
+        tokio::select! {
             biased;
-            response = call => response.ok()?,
-            () = leader_changed(&self.consensus, leader) => return None,
-        };
-        let index: IndexWire = decode(&response)?;
-        // A read index is in the leader's term. If an older entry is applied there, this replica has
-        // diverged, and the leader's next append fences it.
-        let applied = self.consensus.applied().borrow().last;
-        let has_diverged = applied.is_some_and(|id| id.index.0 >= index.index && id.term.0 < term);
-        (!has_diverged && !self.consensus.is_fenced()).then_some(LogIndex(index.index))
+            index = self.leader_client.read_index(leader, deadline) => index,
+            () = leader_changed(&self.consensus, leader) => None,
+        }
     }
 
     /// Returns the local applied index if an injected bug uses it as the read index.
