@@ -60,6 +60,10 @@ pub(crate) async fn serve_forwards<F: Fn()>(
             }
             request = read_frame::<ForwardRequest>(&mut duplex.rx) => {
                 let Some(request) = request else { return };
+                // An empty proposal would make its whole batch malformed.
+                if request.items.iter().any(|item| item.proposal.is_empty()) {
+                    return;
+                }
                 on_results = Some(on_request());
                 for item in &request.items {
                     if let Some(trace) = remote_traces.start(&item.trace_context) {

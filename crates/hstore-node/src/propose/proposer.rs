@@ -222,7 +222,7 @@ impl Proposer {
     ) {
         match result {
             Ok(outcomes) => {
-                debug_assert_eq!(outcomes.len(), batch.len());
+                assert_eq!(outcomes.len(), batch.len(), "each proposal has one outcome");
                 let mut outcomes = outcomes.into_iter();
                 for pending in batch {
                     pending.complete(outcomes.next().ok_or(Failure::Unknown));

@@ -248,7 +248,18 @@ impl Consensus {
         }
         let result = self.disk.unless_blocked(rx).await;
         match result.ok_or(ProposeError::Unknown)? {
-            Ok(Ok(response)) => Ok((core_log_id(&response.log_id).index, response.data)),
+            Ok(Ok(response)) => {
+                let id = response.log_id;
+                assert_eq!(
+                    id.leader_id, leader,
+                    "an outcome is that of this leader's entry"
+                );
+                assert!(
+                    id.index <= self.applied.borrow().index().0,
+                    "an entry is applied before it is acknowledged"
+                );
+                Ok((LogIndex(id.index), response.data))
+            }
             // openraft returns these errors before appending; see `ClientWriteError`.
             Ok(Err(
                 ClientWriteError::ForwardToLeader(_)

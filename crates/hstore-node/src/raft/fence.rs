@@ -8,7 +8,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio_util::sync::CancellationToken;
 
 use super::consensus::Consensus;
-use super::types::{TypeConfig, core_log_id};
+use super::types::{RaftLogId, TypeConfig, Vote, core_log_id};
 use crate::damage::Cause;
 
 /// Clones share the state. The first cause wins.
@@ -47,19 +47,29 @@ impl Consensus {
     /// Fences this node if its leader lacks an entry that is committed here, which means that a
     /// majority has lost it. openraft would truncate that entry, or take it for the leader's.
     pub(super) fn check_leader_log(&self, request: &AppendEntriesRequest<TypeConfig>) {
+        let entries = request.entries.iter().map(|entry| &entry.log_id);
+        let ids = entries
+            .chain(&request.prev_log_id)
+            .chain(&request.leader_commit);
+        self.check_leader_ids(request.vote, ids);
+    }
+
+    /// Like `check_leader_log`, for any IDs from the log of the leader with `vote`.
+    pub(super) fn check_leader_ids<'a>(
+        &self,
+        vote: Vote,
+        mut ids: impl Iterator<Item = &'a RaftLogId>,
+    ) {
         let committed = self.raft.metrics().borrow_watched().local_committed;
         let committed = committed.as_ref().map(core_log_id);
         let Some(committed) = committed.max(self.applied.borrow().last) else {
             return;
         };
-        let entries = request.entries.iter().map(|entry| &entry.log_id);
-        let mut ids = entries
-            .chain(&request.prev_log_id)
-            .chain(&request.leader_commit);
+
         // A deposed leader may lack it.
         if ids.any(|id| !can_share_log(core_log_id(id), committed))
-            && request.vote >= self.vote()
-            && Some(request.vote) >= self.contact.lock().newest
+            && vote >= self.vote()
+            && Some(vote) >= self.contact.lock().newest
         {
             self.fence.raise(Cause::LeaderLacksEntry(committed.index));
         }

@@ -42,7 +42,7 @@ pub(super) enum Ack {
     Deliver,
     /// Withhold it, because a later request ends at the same entry.
     Withhold,
-    /// A protocol error: no request was in flight.
+    /// A protocol error: no request was in flight, or it did not have the acknowledged entry.
     Unexpected,
 }
 
@@ -93,7 +93,8 @@ impl InflightAppends {
 
     /// Records the response to the oldest request: the follower's log matches up to `matching`.
     pub(super) fn on_ack(&mut self, matching: Option<RaftLogId>) -> Ack {
-        let Some(SentAppend { end, .. }) = self.sent.pop_front() else {
+        let Some(SentAppend { end, .. }) = self.sent.pop_front().filter(|it| matching <= it.end)
+        else {
             return Ack::Unexpected;
         };
         self.matched = matching;
@@ -150,6 +151,13 @@ mod tests {
         assert_eq!(appends.on_ack(Some(id(5))), Ack::Deliver);
         assert_eq!(appends.on_ack(Some(id(6))), Ack::Deliver);
         assert_eq!(appends.len(), 0);
+    }
+
+    #[test]
+    fn ack_beyond_the_request_is_a_protocol_error() {
+        let mut appends = InflightAppends::default();
+        appends.on_send(&request(5, 1), true);
+        assert_eq!(appends.on_ack(Some(id(6))), Ack::Unexpected);
     }
 
     #[test]

@@ -445,7 +445,9 @@ impl RaftLogStorage<TypeConfig> for Log {
             .1
             .into_iter()
             .chain(entries.iter().map(|it| it.id));
-        self.check(ids.is_sorted(), "log IDs would decrease")?;
+        self.check(ids.clone().is_sorted(), "log IDs would decrease")?;
+        let is_consecutive = ids.is_sorted_by(|a, b| a.index.0 + 1 == b.index.0);
+        self.check(is_consecutive, "the log would have a gap")?;
         let first = entries.first().map(|entry| entry.id.index.0);
         let last = entries.last().map(|entry| entry.id);
         let bytes: usize = entries.iter().map(|entry| entry.payload.len()).sum();

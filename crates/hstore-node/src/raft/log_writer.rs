@@ -346,8 +346,11 @@ impl LogWriter {
                 let count = entries.len();
                 wal.append(std::mem::take(entries))?;
                 let mut queue = self.queue.lock();
-                let written = count.min(queue.unwritten.len());
-                queue.unwritten.drain(..written);
+                assert!(
+                    count <= queue.unwritten.len(),
+                    "an entry stays readable until it is written"
+                );
+                queue.unwritten.drain(..count);
                 Ok(())
             }
             Change::Barrier(_) => Ok(()),

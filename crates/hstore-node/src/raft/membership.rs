@@ -64,6 +64,7 @@ impl Consensus {
         node: NodeId,
         member: Member,
     ) -> Result<(), ChangeError> {
+        assert!(!from.members.contains_key(&node), "a node ID is added once");
         let change = ChangeMembers::AddNodes(BTreeMap::from([(node.0, member)]));
         self.change(from, change, true).await
     }
@@ -77,6 +78,10 @@ impl Consensus {
         node: NodeId,
         replaced: &BTreeSet<NodeId>,
     ) -> Result<(), ChangeError> {
+        assert!(
+            from.members.contains_key(&node),
+            "a voter is a learner first"
+        );
         let retained = from.voters.iter().flatten();
         let retained = retained.filter(|voter| !replaced.contains(voter));
         let voters = retained.chain([&node]).copied().collect();
@@ -132,6 +137,9 @@ impl Consensus {
         if from.is_joint() {
             return Err(ChangeError::Busy);
         }
+        assert!(!voters.is_empty(), "the last voter is never removed");
+        let added = voters.iter().filter(|it| !from.is_voter(**it));
+        assert!(added.count() <= 1, "learners are promoted one at a time");
         let finish = ChangeMembers::ReplaceAllVoters(voters.iter().map(|voter| voter.0).collect());
         let mut joint = from.clone();
         joint.voters.push(voters);

@@ -138,7 +138,11 @@ impl Pacer {
         configs: &[BTreeSet<u64>],
         in_flight: &InflightAppends,
     ) {
-        debug_assert_eq!(request.prev_log_id, end_of(&self.held));
+        assert_eq!(
+            request.prev_log_id,
+            end_of(&self.held),
+            "the appends of a stream are consecutive"
+        );
         let now = Instant::now();
         if request.leader_commit >= end_of(&self.held) && self.hedge_at.take().is_some() {
             self.backoff_appends /= 2;

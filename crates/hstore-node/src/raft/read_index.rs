@@ -25,7 +25,14 @@ impl Consensus {
     /// not the leader or cannot confirm it.
     pub(crate) async fn read_index(&self) -> Option<LogIndex> {
         match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
-            Ok((read, _applied)) => Some(LogIndex(read.index())),
+            Ok((read, _applied)) => {
+                assert_eq!(
+                    read.committed_leader_id().node_id,
+                    self.node.0,
+                    "a read index is in this leader's term"
+                );
+                Some(LogIndex(read.index()))
+            }
             Err(RaftError::APIError(
                 LinearizableReadError::ForwardToLeader(_)
                 | LinearizableReadError::QuorumNotEnough(_),

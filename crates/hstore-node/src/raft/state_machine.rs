@@ -150,6 +150,11 @@ impl StateMachine {
         let (applied, membership) = self.store.applied_since(current);
         self.publish(applied, membership, own);
         if let Some(last) = last {
+            assert_eq!(
+                applied.map(|id| id.index),
+                Some(last),
+                "a write is visible before its response"
+            );
             self.timeline.applied(last);
         }
         for (responder, outcomes) in responses {
@@ -275,6 +280,17 @@ impl StateMachine {
     /// Publishes the applied state. `membership` is set if it may have changed, and `own` is true
     /// if no other process timestamped any of the entries.
     fn publish(&self, last: Option<LogId>, membership: Option<Membership>, own: bool) {
+        let before = self.applied.borrow().last;
+        assert!(
+            before <= last,
+            "the applied entry goes back from {before:?} to {last:?}"
+        );
+        if let Some(membership) = &membership {
+            assert!(
+                membership.log_id <= last,
+                "the applied membership is that of an applied entry"
+            );
+        }
         let (time, next_expiry) = self.store.lease_clock();
         self.clock.on_apply(time, own, next_expiry);
         // Publish the settings first. Otherwise, a read woken by the applied index could miss an

@@ -217,12 +217,13 @@ pub(crate) fn decode_append(
         return None;
     }
     let mut separate = separate.into_iter();
+    let (vote, mut previous) = (header.vote?.vote(), header.prev.map(decode_log_id));
     let mut next = header.prev.map_or(Some(0), |id| id.index.checked_add(1))?;
     let mut entries = Vec::with_capacity(header.entries.len());
     for entry in header.entries {
         let id = decode_log_id(entry.id?);
-        // openraft assumes that the entries are contiguous.
-        if next != id.index {
+        // The log and openraft assert that the IDs are contiguous and increase, up to the vote.
+        if next != id.index || previous.replace(id) > Some(id) || id.leader_id > vote.leader_id {
             return None;
         }
         next = next.checked_add(1)?;
@@ -236,7 +237,7 @@ pub(crate) fn decode_append(
         return None;
     }
     Some(AppendEntriesRequest {
-        vote: header.vote?.vote(),
+        vote,
         prev_log_id: header.prev.map(decode_log_id),
         entries,
         leader_commit: header.commit.map(decode_log_id),
@@ -385,6 +386,9 @@ pub(crate) fn decode_snapshot_begin(wire: &SnapshotBegin) -> Option<(Vote, Meta)
         last_log_id: Some(decode_log_id(wire.last?)),
         last_membership: stored_membership(&membership).ok()?,
     };
+    if *meta.last_membership.log_id() > meta.last_log_id {
+        return None;
+    }
     Some((wire.vote?.vote(), meta))
 }
 
@@ -396,6 +400,32 @@ mod tests {
     use super::*;
     use crate::raft::types::{Entry, raft_log_id};
     use crate::testing::log_id;
+
+    #[test]
+    fn append_whose_terms_decrease_or_exceed_the_vote_is_rejected() {
+        let id = |term, index| RaftLogId::new(LeaderId::new(term, 1), index);
+        for (terms, is_valid) in [
+            ([1, 2, 3], true),
+            ([2, 1, 3], false),
+            ([1, 3, 2], false),
+            ([1, 2, 4], false),
+        ] {
+            let request = AppendEntriesRequest {
+                vote: Vote::new_committed(3, 1),
+                prev_log_id: Some(id(terms[0], 0)),
+                entries: [id(terms[1], 1), id(terms[2], 2)]
+                    .map(Entry::new_blank)
+                    .into(),
+                leader_commit: None,
+            };
+            let header = decode(&encode_append(&request, false)[0]).unwrap();
+            assert_eq!(
+                decode_append(header, Vec::new()).is_some(),
+                is_valid,
+                "{terms:?}"
+            );
+        }
+    }
 
     #[test]
     fn append_that_reaches_the_largest_index_is_rejected() {

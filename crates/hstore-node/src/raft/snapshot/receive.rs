@@ -287,6 +287,10 @@ impl SnapshotInbox {
 /// deferred. See `redundant_snapshot_is_acknowledged_only_once_the_log_is_synced`.
 async fn install(consensus: &Consensus, vote: Vote, snapshot: Snapshot) -> Result<Vote, String> {
     let last = snapshot.meta.last_log_id;
+    consensus.check_leader_ids(vote, last.iter());
+    if let Some(reason) = consensus.fence.reason() {
+        return Err(reason.to_owned());
+    }
     consensus.sync_deferred();
     let response = consensus.raft.install_full_snapshot(vote, snapshot).await;
     let own_vote = response.map_err(|fatal| fatal.to_string())?.vote;
