@@ -17,6 +17,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests"))]
 
 mod addresses;
+mod bandwidth;
 mod deprecated;
 mod listener;
 mod origin;
@@ -31,6 +32,8 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 pub use addresses::Addresses;
+#[doc(hidden)]
+pub use bandwidth::Bandwidth;
 pub use deprecated::*;
 pub use origin::Origins;
 pub use ports::take_port;

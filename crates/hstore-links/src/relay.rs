@@ -5,7 +5,6 @@
 //! - EOF and resets obey the same rules as data: they do not cross a cut link.
 
 use std::io;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -123,8 +122,15 @@ impl Pipe {
     /// Forwards data until EOF. Returns an error if the connection is reset.
     async fn run(mut self, from: &mut OwnedReadHalf, to: &mut OwnedWriteHalf) -> io::Result<()> {
         let (sender, mut queue) = mpsc::channel(CHUNKS_MAX);
+        let bandwidth = self
+            .table
+            .borrow()
+            .bandwidth
+            .clone()
+            .filter(|it| it.to == self.link.1);
+        let chunk_bytes = bandwidth.as_ref().map_or(usize::MAX, |it| it.chunk_bytes());
         let read = async move {
-            let mut buffer = vec![0; CHUNK_BYTES_MAX];
+            let mut buffer = vec![0; CHUNK_BYTES_MAX.min(chunk_bytes)];
             loop {
                 let chunk = match from.read(&mut buffer).await {
                     Ok(0) => Chunk::Eof,
@@ -132,14 +138,18 @@ impl Pipe {
                     Err(_) => Chunk::Reset,
                 };
                 let is_last = !matches!(chunk, Chunk::Bytes(_));
-                if sender.send((Instant::now(), chunk)).await.is_err() || is_last {
+                let sent_at = match (&bandwidth, &chunk) {
+                    (Some(bandwidth), Chunk::Bytes(bytes)) => bandwidth.enqueue(bytes.len()).await,
+                    _ => Instant::now(),
+                };
+                if sender.send((sent_at, chunk)).await.is_err() || is_last {
                     return;
                 }
             }
         };
         let write = async {
-            while let Some((read_at, chunk)) = queue.recv().await {
-                self.wait_for_link(read_at).await;
+            while let Some((sent_at, chunk)) = queue.recv().await {
+                self.wait_for_link(sent_at).await;
                 match chunk {
                     Chunk::Bytes(bytes) => to.write_all(&bytes).await?,
                     Chunk::Eof => return to.shutdown().await,
@@ -155,18 +165,16 @@ impl Pipe {
         }
     }
 
-    /// Waits until the link is not cut and its delay has elapsed since `read_at`.
-    async fn wait_for_link(&mut self, read_at: Instant) {
+    /// Waits until the link is not cut and its delay has elapsed since `sent_at`.
+    async fn wait_for_link(&mut self, sent_at: Instant) {
         let (from, to) = self.link;
         loop {
             let (is_cut, delay) = {
                 let table = self.table.borrow_and_update();
                 (table.is_cut(from, to), table.delay(from, to))
             };
-            if !is_cut && delay == Duration::ZERO {
-                return;
-            }
-            let due = read_at + delay;
+
+            let due = sent_at + delay;
             if !is_cut && due <= Instant::now() {
                 return;
             }

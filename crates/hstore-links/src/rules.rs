@@ -5,9 +5,12 @@
 //! - Rules are cumulative, and each can be removed independently.
 //! - A link without rules forwards all data immediately.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{broadcast, watch};
+
+use crate::Bandwidth;
 
 /// Identifies a node, starting at 1. Clients and tools have the number 0.
 pub type NodeNumber = u32;
@@ -51,6 +54,7 @@ struct Rule {
 pub(crate) struct RuleTable {
     rules: Vec<Rule>,
     next_id: u64,
+    pub(crate) bandwidth: Option<Arc<Bandwidth>>,
 }
 
 impl RuleTable {
@@ -102,6 +106,15 @@ impl Links {
     pub fn remove_rule(&self, id: RuleId) {
         let remove = |table: &mut RuleTable| table.rules.retain(|rule| rule.id != id);
         self.table.send_modify(remove);
+    }
+
+    /// Limits the traffic towards a node on the connections that open from now on.
+    #[doc(hidden)]
+    pub fn limit(&self, to: NodeNumber, bytes_per_second: u64) -> Arc<Bandwidth> {
+        let bandwidth = Arc::new(Bandwidth::new(to, bytes_per_second));
+        self.table
+            .send_modify(|table| table.bandwidth = Some(bandwidth.clone()));
+        bandwidth
     }
 
     /// Removes all rules.

@@ -15,6 +15,7 @@
 mod apiserver;
 mod backup;
 mod capacity;
+mod catch_up;
 mod cgroup;
 mod change;
 mod chart;
@@ -80,6 +81,9 @@ fn benchmarks() -> Vec<Benchmark> {
             .about("Measure one node with many leases and watches, beside etcd")
             .with(&[Stores])
             .released_as(&["bench-capacity"]),
+        Benchmark::new("catch-up", catch_up::measure)
+            .about("Compare how a restarted follower catches up over slow links")
+            .with(&[Stores, WholeSeconds("30", 600)]),
         Benchmark::new("change", change::measure)
             .about("Compare increments of one key with puts and with etcd's compare-and-swap loop")
             .with(&[Etcd, Rounds("5"), WholeSeconds("5", 600)])
