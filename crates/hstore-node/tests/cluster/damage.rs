@@ -27,9 +27,17 @@ enum Harm {
     Flip,
     Truncate,
     Remove,
+    Zero,
+    Unreadable,
 }
 
-const HARMS: [Harm; 3] = [Harm::Flip, Harm::Truncate, Harm::Remove];
+const HARMS: [Harm; 5] = [
+    Harm::Flip,
+    Harm::Truncate,
+    Harm::Remove,
+    Harm::Zero,
+    Harm::Unreadable,
+];
 
 impl Host {
     async fn stop(&mut self, node: &Node, stop: Stop) {
@@ -54,6 +62,12 @@ impl Host {
         let offset = (file.len().unwrap() / 2).min(20_000);
         match harm {
             Harm::Flip => assert!(self.disk.flip(&path, offset, 1)),
+            Harm::Zero => {
+                let start = offset / 512 * 512;
+                let len = (file.len().unwrap() - start).min(512);
+                file.write_at(start, &vec![0; len as usize]).unwrap();
+            }
+            Harm::Unreadable => assert!(self.disk.make_unreadable(&path, offset)),
             Harm::Truncate => file.set_len(offset).unwrap(),
             Harm::Remove => self.disk.remove_file(&path).unwrap(),
         }
@@ -94,7 +108,7 @@ impl Host {
 #[tokio::test(start_paused = true)]
 async fn member_heals_from_any_damaged_file_and_changes_its_id_only_after_a_loss() {
     for name in ["identity", "snapshots", "wal", SEGMENTS] {
-        for (harm, stop) in HARMS.into_iter().zip(STOPS.into_iter().rev()) {
+        for (harm, stop) in HARMS.into_iter().zip(STOPS.into_iter().rev().cycle()) {
             let (mut hosts, mut nodes) = filled(3).await;
             let (old, expected) = (nodes[0].status().node, hash(&nodes[0]).await);
             // The oldest segment is in the manifest, so the log cannot replace it.
@@ -108,7 +122,8 @@ async fn member_heals_from_any_damaged_file_and_changes_its_id_only_after_a_loss
             hosts[0].harm(file, harm);
             hosts[0].start_and_heal(&mut nodes[0]).await;
             assert_eq!(hash(&nodes[0]).await, expected);
-            let is_lost = harm != Harm::Flip && ["wal", SEGMENTS].contains(&name);
+            let is_lost =
+                [Harm::Truncate, Harm::Remove].contains(&harm) && ["wal", SEGMENTS].contains(&name);
             assert_eq!(nodes[0].status().node != old, is_lost, "{name} {harm:?}");
             let kept = hosts[0].files(&format!("replaced-{old}/snapshots"));
             assert_eq!(!kept.is_empty(), is_lost);
@@ -128,6 +143,7 @@ async fn single_node_survives_damage_to_each_copy_of_its_metadata_in_turn() {
             "identity",
             "snapshots/newest.copy",
             "snapshots",
+            "snapshots/watermark",
             "repair-history",
         ] {
             host.stop(node, Stop::PowerLoss).await;

@@ -318,3 +318,40 @@ async fn idle_connection_stays_open() {
     client.tx.send("late".into()).await.unwrap();
     assert_eq!(receive(&mut server).await, Some("late".into()));
 }
+
+#[tokio::test]
+async fn abandoned_transfer_resets_its_connection() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let to = PeerAddress {
+        node: NodeId(1),
+        address: listener.local_addr().unwrap().to_string(),
+    };
+    let hello = Hello {
+        class: Class::Snapshot,
+        ..hello(NodeId(2))
+    };
+    let accept = async {
+        let (mut socket, _address) = listener.accept().await.unwrap();
+        FrameWriter::new(&mut socket)
+            .send([Bytes::new()])
+            .await
+            .unwrap();
+        socket
+    };
+    let (connection, socket) = tokio::join!(PeerTransport::default().connect(to, hello), accept);
+    connection
+        .unwrap()
+        .tx
+        .send(vec![0; 32 << 20].into())
+        .await
+        .unwrap();
+    // An orderly close would wait behind the data, which this end does not read.
+    timeout(TIMEOUT, socket.ready(tokio::io::Interest::ERROR))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        socket.take_error().unwrap().unwrap().kind(),
+        io::ErrorKind::ConnectionReset
+    );
+}

@@ -186,3 +186,37 @@ fn scrub_finds_damage_on_the_device_at_the_end_of_the_log() {
         node.cli("scrub --json").stdout.contains(".wal is damaged")
     });
 }
+
+#[test]
+fn volume_that_reports_no_size_is_not_full() {
+    let world = World::new();
+    let mount = require!(Disk::tmpfs(world.dir(), "mount", "size=0"));
+    let node = world
+        .launch_in("n1", &mount.path().join("data"), "start")
+        .ready();
+    let report = node.cli("doctor --json");
+    assert_contains(&report.stdout, "findings");
+    assert!(!report.stdout.contains("disk_full"), "{}", report.stdout);
+    node.put("k", "v");
+    assert_eq!(http(&node.address(), "GET /readyz", "").0, 200);
+}
+
+#[test]
+fn member_replaces_itself_if_its_log_is_a_mount_point() {
+    let world = World::new();
+    let mut nodes = world.cluster(3, "");
+    let (data, old_id) = (world.data("n3"), nodes[2].record().node_id);
+    nodes[2].put("k", "v");
+    nodes[2].stop();
+    fs::remove_dir_all(data.join("wal")).unwrap();
+    let volume = require!(Disk::tmpfs(&data, "wal", "size=200m"));
+    let mut replaced = world.launch("n3", "start");
+    replaced.process.await_output("replacement complete");
+    assert!(
+        volume
+            .path()
+            .join(format!("replaced-{old_id}/identity"))
+            .exists()
+    );
+    assert_eq!(nodes[2].get("k"), "v");
+}

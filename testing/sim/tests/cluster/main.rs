@@ -32,6 +32,7 @@ mod seeds;
 mod server_tasks;
 mod settings;
 mod silent_leaders;
+mod slow_links;
 mod startup;
 mod stopped_members;
 mod successors;

@@ -59,6 +59,10 @@ impl Case {
         let mut model = cluster.reset();
         cluster.processes[0].await_output("cluster id");
         model.write(&mut cluster.kv(), 100_000);
+        let hides_writes = [Damage::ZeroedTail, Damage::RolledBack].contains(&self.damage);
+        if hides_writes && self.kind.contains(".wal") && self.moment == Moment::Crashed {
+            cluster.await_flush();
+        }
         match self.moment {
             Moment::Stopped => cluster.stop(0),
             Moment::Crashed => cluster.processes[0].kill(),
@@ -68,7 +72,11 @@ impl Case {
         let path = files::by_kind(&data).remove(&self.kind).unwrap_or_default();
         let is_mirrored = MIRRORED.iter().any(|name| self.kind.starts_with(name));
         let original = is_mirrored.then(|| fs::read(&path).unwrap());
-        if self.damage.inflict(&path).is_none() {
+        let saved = cluster
+            .world
+            .path("saved-a")
+            .join(path.strip_prefix(&data).unwrap_or(&path));
+        if self.damage.inflict(&path, &saved).is_none() {
             return (Outcome::NotApplicable, Duration::ZERO);
         }
         let mut time = Duration::ZERO;

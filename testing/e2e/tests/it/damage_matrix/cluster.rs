@@ -147,6 +147,16 @@ impl Cluster {
         ));
     }
 
+    /// Waits until the first member's log is not the only trace of any write.
+    pub(super) fn await_flush(&self) {
+        let applied = self.kv().status().unwrap().raft_applied_index;
+        wait_for("the watermark covers the writes", || {
+            let bytes = fs::read(self.data().join("snapshots/watermark")).unwrap_or_default();
+            let index = bytes.get(1..).and_then(<[u8]>::first_chunk);
+            index.is_some_and(|index| u64::from_le_bytes(*index) >= applied)
+        });
+    }
+
     pub(super) fn has_all_voters(&self) -> bool {
         self.kv().members().is_ok_and(|members| {
             members.len() == self.names().len() && members.iter().all(|it| !it.is_learner)

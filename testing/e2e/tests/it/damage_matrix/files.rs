@@ -12,11 +12,21 @@ pub(super) enum Damage {
     Flipped,
     Truncated,
     Missing,
+    ZeroedSector,
+    ZeroedTail,
+    /// The file has the contents that it had before the node started.
+    RolledBack,
 }
 
 impl Damage {
     /// Damages the middle of the used bytes. Returns `None` if the file is gone or has none.
-    pub(super) fn inflict(self, path: &Path) -> Option<()> {
+    pub(super) fn inflict(self, path: &Path, saved: &Path) -> Option<()> {
+        if self == Damage::RolledBack {
+            let old = fs::read(saved)
+                .ok()
+                .filter(|old| fs::read(path).is_ok_and(|new| new != *old))?;
+            return fs::write(path, old).ok();
+        }
         if self == Damage::Missing {
             return fs::remove_file(path).ok();
         }
@@ -25,12 +35,16 @@ impl Damage {
         let chunks = bytes.chunks(512).rposition(is_used)? + 1;
         let middle = bytes.len().min(chunks * 512) / 2;
         let file = fs::File::options().write(true).open(path).ok()?;
-        if self == Damage::Flipped {
-            file.write_all_at(&[bytes[middle] ^ 1], middle as u64)
-                .unwrap();
-        } else {
-            file.set_len(middle as u64).unwrap();
+        let sector = middle / 512 * 512;
+        let zero =
+            |end: usize| file.write_all_at(&vec![0; end.min(bytes.len()) - sector], sector as u64);
+        match self {
+            Damage::Flipped => file.write_all_at(&[bytes[middle] ^ 1], middle as u64),
+            Damage::ZeroedSector => zero(sector + 512),
+            Damage::ZeroedTail => zero(chunks * 512),
+            _ => file.set_len(middle as u64),
         }
+        .unwrap();
         Some(())
     }
 }

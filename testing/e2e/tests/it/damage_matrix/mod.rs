@@ -27,15 +27,17 @@ const SHAPES: [Shape; 3] = [Shape::One, Shape::Three, Shape::EtcdFlags];
 /// Enough for a segment that the snapshot lists, and one that it does not.
 const SMALL_MB: usize = 6;
 
-const SAMPLE: [&str; 9] = [
+const SAMPLE: [&str; 11] = [
     "One Stopped Flipped settings.toml",
     "One Stopped Missing tls/trust.json",
     "One Stopped Missing wal/N.wal",
     "One Crashed Missing identity",
     "One Crashed Truncated wal/N.wal",
+    "One Crashed ZeroedTail wal/N.wal",
     "One Crashed Truncated snapshots/segments/N.seg",
     "Three Stopped Missing snapshots/segments/N.seg",
     "Three Crashed Missing wal/N.wal",
+    "Three Stopped RolledBack wal/N.wal",
     "Three Running Flipped snapshots/segments/N.seg",
 ];
 
@@ -116,8 +118,20 @@ fn cases(cluster: &Cluster) -> Vec<Case> {
         if cluster.shape == Shape::EtcdFlags && kind.contains('/') && !kind.contains(".wal") {
             continue;
         }
+        let mut damages = vec![
+            Damage::Flipped,
+            Damage::Truncated,
+            Damage::Missing,
+            Damage::ZeroedSector,
+        ];
+        if ["wal/", "snapshots/", "store/"]
+            .iter()
+            .any(|dir| kind.starts_with(dir))
+        {
+            damages.extend([Damage::ZeroedTail, Damage::RolledBack]);
+        }
         for moment in [Moment::Stopped, Moment::Crashed, Moment::Running] {
-            for damage in [Damage::Flipped, Damage::Truncated, Damage::Missing] {
+            for &damage in &damages {
                 let kind = kind.clone();
                 cases.push(Case {
                     kind,

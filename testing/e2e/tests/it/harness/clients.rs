@@ -68,6 +68,12 @@ impl Kv {
         Ok(self.runtime.block_on(within(DEADLINE, call))?.members)
     }
 
+    pub(crate) fn status(&self) -> Result<StatusResponse, Status> {
+        let mut client = MaintenanceClient::new(self.channel.clone());
+        self.runtime
+            .block_on(within(DEADLINE, client.status(StatusRequest {})))
+    }
+
     /// Writes a key and returns the revision.
     pub(crate) fn put(
         &mut self,

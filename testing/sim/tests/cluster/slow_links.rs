@@ -1,0 +1,61 @@
+//! A member behind a link that is slower than the writes.
+
+use hstore_sim::net::LinkSpec;
+
+use crate::support::*;
+
+const LINK: LinkSpec = LinkSpec {
+    bytes_per_second: 30_000,
+    queue: Duration::from_secs(1),
+    round_trip: Duration::from_millis(20),
+    loss_percent: 0,
+};
+
+/// Overwrites one key with about 100 kB/s, and compacts its history.
+async fn outrun(leader: &Node, seconds: u64) {
+    for _ in 0..2 * seconds {
+        let revision = write(leader, "k", &"v".repeat(50_000)).await.unwrap();
+        execute(
+            leader,
+            Command::Compact(hstore_core::command::Compact { revision }),
+        )
+        .await;
+        sleep(Duration::from_millis(490)).await;
+    }
+}
+
+#[test]
+fn leader_reports_both_rates_until_the_writes_slow_down() {
+    run(1, async |world| {
+        let nodes = world.cluster(3).await;
+        world.net.set_link(&world.address(2), LINK);
+        outrun(&nodes[0], 22).await;
+        let [slow] = &nodes[0].slow_links()[..] else {
+            panic!("{:?}", nodes[0].slow_links());
+        };
+        assert_eq!(slow.name, "n2");
+        assert!(
+            (90_000..110_000).contains(&slow.written_bytes_per_second),
+            "{slow:?}"
+        );
+        assert!(
+            (25_000..32_000).contains(&slow.received_bytes_per_second),
+            "{slow:?}"
+        );
+        wait_for("the report ends", || nodes[0].slow_links().is_empty()).await;
+    });
+}
+
+#[test]
+fn slow_member_does_not_keep_the_leader_from_purging_its_log() {
+    run(2, async |world| {
+        snapshot_early(&world);
+        let nodes = world.cluster(3).await;
+        world.net.set_link(&world.address(2), LINK);
+        outrun(&nodes[0], 20).await;
+        let status = nodes[0].status();
+        let retained = status.last.unwrap().0 - status.purged.unwrap().index.0;
+        assert!(retained < 30, "{retained} entries");
+        world.settle().await;
+    });
+}
