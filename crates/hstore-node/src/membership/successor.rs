@@ -196,7 +196,7 @@ mod tests {
         let all_behind: Change = |view| {
             view.candidates
                 .values_mut()
-                .for_each(|it| it.is_ready = false)
+                .for_each(|it| it.is_ready = false);
         };
         let cut_leader: Change = |view| {
             view.links

@@ -34,6 +34,8 @@ pub(super) enum Obstacle {
     MembershipChanging,
     #[error("the node is lagging")]
     Lagging,
+    #[error("the WAL must be repaired first")]
+    ReplicationBlocked,
     #[error("hashing would delay a compaction while the store is nearly full")]
     CompactionDue,
     #[error("the store is busy")]

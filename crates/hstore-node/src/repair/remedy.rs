@@ -159,7 +159,13 @@ async fn choose(
 
 /// Returns false if a majority has other data. Fails if the hashes differ, but no majority agrees.
 async fn matches_majority(shared: &Shared, findings: &mut Findings) -> Result<bool, Obstacle> {
-    let (others, result) = match compare(shared, true).await {
+    // The comparison would wait for the member that is waiting for this repair.
+    let verdict = if findings.blocks_replication {
+        Err(Obstacle::ReplicationBlocked)
+    } else {
+        compare(shared, true).await
+    };
+    let (others, result) = match verdict {
         Ok(Verdict::Consistent) => {
             findings.is_consistent = true;
             return Ok(true);

@@ -30,6 +30,8 @@ pub(super) struct Findings {
     pub(super) skipped: Vec<(Component, String)>,
     /// Whether the hashes were compared, and matched.
     pub(super) is_consistent: bool,
+    /// Whether a member may be unable to catch up until the WAL is repaired.
+    pub(super) blocks_replication: bool,
     /// A majority with the same data, if this replica lacks that data.
     pub(super) majority: BTreeSet<NodeId>,
 }
@@ -83,7 +85,9 @@ impl Findings {
     /// Adds the damage that a read of the log has found. The scrub bypasses the page cache, and
     /// would miss damage there.
     pub(super) fn add_failed_read(&mut self, shared: &Shared) {
-        if let Some(error) = shared.consensus.log_damage().take()
+        let error = shared.consensus.log_damage().take();
+        self.blocks_replication = error.is_some();
+        if let Some(error) = error
             && !self.is_damaged(Component::Wal)
         {
             let (location, message) = (None, error.to_string());
