@@ -62,7 +62,7 @@ struct Network {
     generation: AtomicU64,
     /// The number of forwarding connections opened so far.
     forwards: AtomicU64,
-    /// The number of snapshot connections opened so far, and the time that each frame takes.
+    /// The number of snapshot connections opened so far, and the time that 256 KiB take.
     transfers: AtomicU64,
     transfer_delay: Option<Duration>,
     /// Multiplies that time for new connections, unless it is 0.
@@ -98,7 +98,7 @@ impl Transport for Network {
             #[allow(clippy::disallowed_methods, reason = "the link belongs to no node")]
             tokio::spawn(async move {
                 while let Some(frame) = sent.recv().await {
-                    sleep(delay).await;
+                    sleep(delay * frame.len() as u32 / (256 << 10)).await;
                     frames.lock().unwrap().push((hello, frame.clone()));
                     let _closed = tx.send(frame).await;
                 }
@@ -110,7 +110,7 @@ impl Transport for Network {
             #[allow(clippy::disallowed_methods, reason = "the link belongs to no node")]
             tokio::spawn(async move {
                 while let Some(frame) = sent.recv().await {
-                    sleep(delay * (frame.len() >> 20) as u32).await;
+                    sleep(delay * (frame.len() >> 10) as u32 / 1024).await;
                     if sent.is_closed() || tx.send(frame).await.is_err() {
                         break;
                     }

@@ -153,7 +153,10 @@ async fn single_node_survives_damage_to_each_copy_of_its_metadata_in_turn() {
         }
     }
     let status = node.scrub_status();
-    assert_eq!((summary(&status).as_str(), status.repairs), ("snapshot", 6));
+    assert_eq!(
+        (summary(&status).as_str(), status.repairs),
+        ("snapshot", 10)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -204,7 +207,7 @@ async fn cluster_returns_after_every_member_is_damaged_in_every_kind_of_file() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn single_node_that_lost_its_newest_wal_file_refuses_and_keeps_its_segments() {
+async fn single_node_that_lost_its_newest_wal_file_keeps_its_data() {
     // An earlier release wrote no marker, so only its closed store proves the loss.
     for (stop, has_marker) in [(Stop::PowerLoss, true), (Stop::Clean, false)] {
         let (mut hosts, nodes) = filled(1).await;
@@ -216,12 +219,20 @@ async fn single_node_that_lost_its_newest_wal_file_refuses_and_keeps_its_segment
         while host.files("wal").len() < 2 {
             put(&node, 0, 30_000).await;
         }
+        let expected = hash(&node).await;
         host.stop(&node, stop).await;
         if !has_marker {
+            host.harm("snapshots/watermark", Harm::Remove);
             let marker = host.newest("wal").with_extension("newest");
             host.disk.remove_file(&marker).unwrap();
         }
         host.harm("wal", Harm::Remove);
+        if stop == Stop::Clean {
+            let node = host.start("a").await;
+            assert_eq!(hash(&node).await, expected);
+            assert_eq!(summary(&node.scrub_status()), "wal");
+            continue;
+        }
         let segments = host.files(SEGMENTS);
         for _start in 0..2 {
             assert!(host.refusal().await.contains("hstore-server recover"));

@@ -195,16 +195,20 @@ async fn concurrent_transfers_are_acknowledged_only_once_installed() {
     let transfer = async |count: usize| {
         let (mut near, far) = Duplex::pair();
         node.accept(&frames[0].0, far).unwrap();
-        for (_hello, frame) in &frames[..count] {
-            near.tx.send(frame.clone()).await.unwrap();
-        }
-        while near.rx.recv().await.is_some() {}
+        let sending = async {
+            for (_hello, frame) in &frames[..count] {
+                // The second transfer is redundant once the first has been installed.
+                let _closed = near.tx.send(frame.clone()).await;
+            }
+        };
+        let receiving = async { while near.rx.recv().await.is_some() {} };
+        tokio::join!(sending, receiving);
         revision()
     };
     let old = revision();
     network.lanes.pause("snapshot");
     let stepping = async {
-        for _ in 0..100 {
+        for _ in 0..100 + frames.len() {
             sleep(Duration::from_millis(10)).await;
             network.lanes.step("snapshot");
         }

@@ -176,7 +176,13 @@ impl SnapshotInbox {
                 send_ack(duplex, received, None).await.ok()?;
                 read_frame(&mut duplex.rx).await
             };
-            let Some(Some(request)) = superseded.run_until_cancelled(next).await else {
+            let next = tokio::select! {
+                // Chunks that have arrived need not be sent again.
+                biased;
+                next = next => next,
+                () = superseded.cancelled() => None,
+            };
+            let Some(request) = next else {
                 // Keep the transfer for the next connection.
                 *self.partial.lock() = Some(partial);
                 return Err("connection lost".to_owned());

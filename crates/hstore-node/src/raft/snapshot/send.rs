@@ -15,7 +15,7 @@ use hstore_core::id::NodeId;
 use hstore_storage::snapshot::SnapshotReader;
 use openraft::errors::StreamingError;
 use openraft::raft::SnapshotResponse;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::files::{SentSnapshot, Snapshot, SnapshotData, SnapshotFiles};
 use crate::env::{Class, Duplex, TransportError};
@@ -24,11 +24,6 @@ use crate::raft::types::{TypeConfig, Vote, network_error, unreachable};
 use crate::raft::wire::{SnapshotAck, SnapshotBegin, SnapshotChunk, encode_snapshot_begin};
 
 const CHUNK_BYTES: usize = 256 * 1024;
-
-/// How long a transfer tries to resume. openraft would start over with the newest snapshot, but
-/// holding on to this one delays compaction.
-const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
-const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 
 const POSTPONED: &str = "the leader is short of space";
 
@@ -69,24 +64,16 @@ pub(crate) async fn send_snapshot(
         reader,
         chunks: VecDeque::new(),
         received: 0,
-        progressed_at: Instant::now(),
     };
     loop {
-        let lost = match transfer.run(duplex).await {
-            Err(lost @ StreamingError::Network(_)) if transfer.received > 0 => lost,
+        let before = transfer.received;
+        match transfer.run(duplex).await {
+            Err(StreamingError::Network(_)) if transfer.received > before => {}
             result => return result,
-        };
-        duplex = loop {
-            if transfer.progressed_at.elapsed() >= RESUME_TIMEOUT || snapshots.is_postponed(to) {
-                return Err(lost);
-            }
-            sleep(RECONNECT_PAUSE).await;
-            match connect().await {
-                Ok(duplex) => break duplex,
-                Err(TransportError::Unreachable { .. }) => {}
-                Err(error) => return Err(unreachable(&error).into()),
-            }
-        };
+        }
+        // openraft would start over with the newest snapshot. There is only one attempt, because
+        // holding this one for a peer that is down would delay compaction.
+        duplex = connect().await.map_err(|error| unreachable(&error))?;
     }
 }
 
@@ -101,7 +88,6 @@ struct Transfer<'a> {
     /// The unacknowledged chunks with their offsets, because the reader cannot go back.
     chunks: VecDeque<(u64, Bytes)>,
     received: u64,
-    progressed_at: Instant,
 }
 
 impl Transfer<'_> {
@@ -149,7 +135,6 @@ impl Transfer<'_> {
                 Progress::Received(received) => {
                     // The keepalives after the last chunk are not receipts.
                     self.rpc.record_receipt(to, &mut window);
-                    self.progressed_at = Instant::now();
                     self.record(received);
                 }
                 Progress::Rejected(reason) => {
