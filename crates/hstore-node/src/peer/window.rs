@@ -126,6 +126,11 @@ impl Window {
         } else {
             fragment.bytes / 2
         };
+        // The effect shows a round trip later, so full steps near the target would overshoot it.
+        let headroom = target
+            .saturating_sub(round_trip)
+            .div_duration_f64(QUEUE_TARGET);
+        let step = (step as f64 * headroom) as usize;
         // Light traffic must not open a window that the link has not been seen to carry.
         let proven = fragment.in_flight_bytes as f64 * target.div_duration_f64(latency).max(2.0);
         (proven as usize).clamp(self.limit_bytes, self.limit_bytes + step)

@@ -226,7 +226,7 @@ mod tests {
     async fn batch_larger_than_queue_is_admitted_incrementally() {
         let (queue, mut leader_rx) = Queue::for_test(2);
         let (mut local, remote) = Duplex::pair();
-        let frame = request(&[60, 101, 60, 100, 0, 0]);
+        let frame = request(&[60, 101, 60, 100, 1, 1]);
         local.tx.send(frame).await.unwrap();
         let proposing = async {
             let first = leader_rx.recv().await.unwrap();

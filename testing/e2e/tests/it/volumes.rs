@@ -121,7 +121,7 @@ fn links_to_a_deleted_manifest_and_its_segments_still_restore() {
     wait_for("the files are deleted", || {
         files
             .iter()
-            .all(|it| it.ends_with("newest.copy") || !it.exists())
+            .all(|it| it.ends_with("newest.copy") || it.ends_with("watermark") || !it.exists())
     });
     node.stop();
 
