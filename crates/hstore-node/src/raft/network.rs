@@ -258,7 +258,12 @@ where
 {
     /// Returns the next response, or `None` after the last.
     async fn next(&mut self) -> Option<StreamItem> {
+        let mut has_read = false;
         loop {
+            // With nothing unsent, the entries may just not have been read yet.
+            if (has_read || self.connection.has_unsent()) && self.pacer.delays_purge() {
+                return Some(Err(network_error("the follower needs a snapshot")));
+            }
             let wake_at = self.send_due();
             if self.connection.has_unsent() && self.client.network.has_newer_vote(self.vote) {
                 return Some(Err(network_error("this node is no longer the leader")));
@@ -270,10 +275,9 @@ where
             } else {
                 self.waiting_since = None;
             }
-            match self.step(wake_at).await {
-                Step::Request(request) if self.pacer.delays_purge(&request) => {
-                    return Some(Err(network_error("the follower needs a snapshot")));
-                }
+            let step = self.step(wake_at).await;
+            has_read = matches!(step, Step::Request(_));
+            match step {
                 Step::Request(request) => self.push(request),
                 Step::Wake => {}
                 Step::InputEnded => {

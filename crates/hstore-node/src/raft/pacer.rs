@@ -111,9 +111,9 @@ impl Pacer {
         self.follower.wake.notified().await;
     }
 
-    /// Returns whether the entries after `request` are waiting to be purged.
-    pub(super) fn delays_purge(&self, request: &Request) -> bool {
-        let next = end_of(request).map_or(0, |id| id.index + 1);
+    /// Returns whether the entries after the last request are waiting to be purged.
+    pub(super) fn delays_purge(&self) -> bool {
+        let next = end_of(&self.held).map_or(0, |id| id.index + 1);
         next < self.follower.state.lock().first_retained
     }
 
