@@ -81,6 +81,8 @@ impl Store {
             self.flush_to_segments(&active, until, writer)?;
             self.save_segments(writer, batch)?;
         }
+        // The engine buffers writes. If the log loses its tail in a crash, they are the only copy.
+        active.engine.flush()?;
         let mut shared = self.write();
         shared.flushed = capture.applied;
         shared.flushed_compacted = capture.compacted;
