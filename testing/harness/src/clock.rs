@@ -9,8 +9,18 @@ use crate::shell;
 
 /// Compiles the library in `dir` and returns its path. `clock.c` describes its use.
 pub fn compile_shim(dir: &Path) -> Result<PathBuf> {
-    std::fs::write(dir.join("clock.c"), include_str!("clock.c"))?;
-    let arguments = "-O2 -shared -fPIC -o clock.so clock.c -ldl".split(' ');
-    shell::read(Command::new("cc").current_dir(dir).args(arguments))?;
-    Ok(dir.join("clock.so"))
+    compile_library(dir, "clock", include_str!("clock.c"))
+}
+
+/// Compiles C source to a shared library in `dir`, and returns its path.
+#[doc(hidden)]
+pub fn compile_library(dir: &Path, name: &str, source: &str) -> Result<PathBuf> {
+    std::fs::write(dir.join(format!("{name}.c")), source)?;
+    let arguments = format!("-O2 -shared -fPIC -o {name}.so {name}.c -ldl");
+    shell::read(
+        Command::new("cc")
+            .current_dir(dir)
+            .args(arguments.split(' ')),
+    )?;
+    Ok(dir.join(format!("{name}.so")))
 }

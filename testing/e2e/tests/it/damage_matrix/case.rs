@@ -56,6 +56,7 @@ pub(super) enum Outcome {
 impl Case {
     /// Returns the outcome, and the longest time for which the node did not serve every key.
     pub(super) fn run(&self, cluster: &mut Cluster) -> (Outcome, Duration) {
+        cluster.has_bad_sectors = self.damage == Damage::Unreadable;
         let mut model = cluster.reset();
         cluster.processes[0].await_output("cluster id");
         model.write(&mut cluster.kv(), 100_000);
@@ -89,6 +90,11 @@ impl Case {
         cluster.restart();
         let Some(restart_time) = supervise(cluster, &model) else {
             assert!(files::holds_data(&path), "metadata must be repaired");
+            let is_lost_tail = self.damage == Damage::ZeroedTail && self.kind.contains(".wal");
+            assert!(
+                !is_lost_tail || self.moment == Moment::Running,
+                "the store has the lost entries"
+            );
             // A running node merges intact segments, and deletes the output of an interrupted merge.
             let is_running = !cluster.processes[0].has_exited();
             before.retain(|(file, _)| !is_running || *file == path);
@@ -162,12 +168,17 @@ fn supervise(cluster: &mut Cluster, model: &Model) -> Option<Duration> {
 /// Returns the outcome, and the number of keys that differ afterwards.
 fn recover(cluster: &mut Cluster, model: &Model) -> (Outcome, usize) {
     let command = "recover --data data-a --yes --json";
-    let (mut output, mut outcome) = (cluster.world.server(command), Outcome::Recovered);
+    let (mut output, mut outcome) = (
+        cluster.world.run(&mut cluster.server(command)),
+        Outcome::Recovered,
+    );
     if output.code != 0 {
         output
             .failed(1, "data_corrupt")
             .stderr_has("--discard-damaged");
-        output = cluster.world.server(format!("{command} --discard-damaged"));
+        output = cluster
+            .world
+            .run(cluster.server(command).arg("--discard-damaged"));
         outcome = Outcome::Salvaged;
     }
     let (named, report) = (output.stderr.clone(), output.json());

@@ -3,12 +3,14 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use hstore_client::Tls;
+use hstore_harness::clock::compile_library;
 
 use super::model::Model;
 use crate::etcd_mode::launch_member_with;
-use crate::harness::{Kv, Process, Signal, World, wait_for};
+use crate::harness::{Args, Kv, Process, Signal, World, files_under, server_binary, wait_for};
 use crate::volumes::snapshot_file;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -28,6 +30,8 @@ pub(super) struct Cluster {
     pub(super) processes: Vec<Process>,
     pub(super) world: World,
     pub(super) shape: Shape,
+    /// Whether new servers get errors for unreadable sectors.
+    pub(super) has_bad_sectors: bool,
     tls: Option<Tls>,
     /// The contents of the saved directories.
     model: Model,
@@ -40,9 +44,16 @@ impl Cluster {
             processes: Vec::new(),
             world: World::new(),
             shape,
+            has_bad_sectors: false,
             tls: None,
             model: Model::default(),
         };
+        compile_library(
+            cluster.world.dir(),
+            "unreadable",
+            include_str!("unreadable.c"),
+        )
+        .unwrap();
         if shape == Shape::EtcdFlags {
             cluster.start();
             cluster.write(megabytes * 1_000_000);
@@ -123,7 +134,17 @@ impl Cluster {
         if self.shape == Shape::EtcdFlags {
             return launch_member_with(&self.world, name, "");
         }
-        self.world.launch(name, "start --recorded").process
+        self.world
+            .launch_with(name, self.server(""), "start --recorded")
+            .process
+    }
+
+    pub(super) fn server(&self, args: impl Args) -> Command {
+        let mut command = self.world.command(server_binary(), args);
+        if self.has_bad_sectors {
+            command.env("LD_PRELOAD", self.world.path("unreadable.so"));
+        }
+        command
     }
 
     /// Kills the first member if it runs, and starts it.
@@ -154,6 +175,13 @@ impl Cluster {
             let bytes = fs::read(self.data().join("snapshots/watermark")).unwrap_or_default();
             let index = bytes.get(1..).and_then(<[u8]>::first_chunk);
             index.is_some_and(|index| u64::from_le_bytes(*index) >= applied)
+        });
+        let modified = |path: PathBuf| path.metadata().and_then(|it| it.modified()).ok();
+        wait_for("sled has written its buffer", || {
+            let mut files = files_under(&self.data().join("store"));
+            files.retain(|path| path.ends_with("db"));
+            files.into_iter().filter_map(modified).max()
+                >= modified(self.data().join("snapshots/watermark"))
         });
     }
 

@@ -14,6 +14,8 @@ pub(super) enum Damage {
     Missing,
     ZeroedSector,
     ZeroedTail,
+    /// Reads of one sector fail with EIO; see `unreadable.c`.
+    Unreadable,
     /// The file has the contents that it had before the node started.
     RolledBack,
 }
@@ -42,6 +44,7 @@ impl Damage {
             Damage::Flipped => file.write_all_at(&[bytes[middle] ^ 1], middle as u64),
             Damage::ZeroedSector => zero(sector + 512),
             Damage::ZeroedTail => zero(chunks * 512),
+            Damage::Unreadable => file.write_all_at(b"UNREADABLE", sector as u64),
             _ => file.set_len(middle as u64),
         }
         .unwrap();

@@ -27,7 +27,8 @@ const SHAPES: [Shape; 3] = [Shape::One, Shape::Three, Shape::EtcdFlags];
 /// Enough for a segment that the snapshot lists, and one that it does not.
 const SMALL_MB: usize = 6;
 
-const SAMPLE: [&str; 11] = [
+const SAMPLE: [&str; 13] = [
+    "One Stopped Unreadable identity",
     "One Stopped Flipped settings.toml",
     "One Stopped Missing tls/trust.json",
     "One Stopped Missing wal/N.wal",
@@ -37,6 +38,7 @@ const SAMPLE: [&str; 11] = [
     "One Crashed Truncated snapshots/segments/N.seg",
     "Three Stopped Missing snapshots/segments/N.seg",
     "Three Crashed Missing wal/N.wal",
+    "Three Crashed Unreadable wal/N.wal",
     "Three Stopped RolledBack wal/N.wal",
     "Three Running Flipped snapshots/segments/N.seg",
 ];
@@ -124,6 +126,7 @@ fn cases(cluster: &Cluster) -> Vec<Case> {
             Damage::Missing,
             Damage::ZeroedSector,
         ];
+        damages.extend((cluster.shape != Shape::EtcdFlags).then_some(Damage::Unreadable));
         if ["wal/", "snapshots/", "store/"]
             .iter()
             .any(|dir| kind.starts_with(dir))
