@@ -29,6 +29,8 @@ pub const ADDITIONAL_RUNS: &[&str] = &[
     "sim --from 2001 --seeds 1000",
     "sim --from 3001 --seeds 1000",
     "sim --from 4001 --seeds 1000",
+    "sim --scenario links --seeds 300",
+    "sim --scenario losses --seeds 1000",
     // The random seeds include the control seeds.
     "sim planted --clean 0",
     // Each run picks a random seed.
