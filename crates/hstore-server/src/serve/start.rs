@@ -19,6 +19,7 @@ use hstore_term::{CommandError, IoContext as _, command_error, output};
 use hstore_tls::Security;
 use tokio::time::Instant;
 
+use super::admission::founding;
 use super::admission::{Admission, Admitted};
 use super::decision::{Decision, Refusal, decide};
 use super::directory::Directory;
@@ -114,6 +115,8 @@ pub(super) async fn start(
     if record.forming {
         control.gate.set(Cause::Forming, true);
         node.pause_leases(true);
+    } else {
+        founding::resume_leases(&node, &data, &settings);
     }
     let monitor = Monitor::new(
         &node,

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use hstore_harness::tools;
 
@@ -131,6 +132,62 @@ fn rolling_takeover_keeps_writes_and_watches_and_can_be_undone_early() {
     drop(c);
     let _c = cluster.start("c");
     assert_one_cluster_with(&world, "w/missed-by-a");
+}
+
+#[test]
+fn renewals_by_a_leader_of_etcd_without_a_quorum_are_honored() {
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
+    let cluster = Members {
+        flags: "--election-timeout 2000".to_owned(),
+        ..Members::new(&world)
+    };
+    let mut members = NAMES.map(|name| (name, cluster.start_etcd(&program, name)));
+    await_published(|name| put(&world, name, "ready"));
+    members.sort_by_cached_key(|(name, _)| {
+        let status = Kv::connect(&client(&world, name)).status().unwrap();
+        status.leader != status.header.unwrap().member_id
+    });
+    let [(leader, _), (first, one), (second, other)] = &mut members;
+    one.kill();
+    *one = cluster.start(first);
+    put(&world, first, "forwarded");
+    let lease = |name: &str, action: &str| {
+        http(
+            &client(&world, name),
+            &format!("POST /v3/lease/{action}"),
+            r#"{"ID":7,"TTL":4}"#,
+        )
+        .1
+    };
+    assert_contains(&lease(leader, "grant"), r#""TTL":"4""#);
+    let mut renewed_at = Instant::now();
+    other.kill();
+    *other = cluster.start(second);
+    wait_for("etcd's leader steps down", || {
+        let sent_at = Instant::now();
+        let headers = ["grpc-timeout: 1S"];
+        let (_, text) = http_with(
+            &client(&world, leader),
+            "POST /v3/lease/keepalive",
+            &headers,
+            r#"{"ID":7}"#,
+        );
+        renewed_at = if text.contains("TTL") {
+            sent_at
+        } else {
+            renewed_at
+        };
+        renewed_at != sent_at
+    });
+    wait_for("the lease expires", || {
+        lease(second, "timetolive").contains(r#""TTL":"-1""#)
+    });
+    assert!(
+        renewed_at.elapsed() >= Duration::from_secs(4),
+        "it lasted {:?}",
+        renewed_at.elapsed()
+    );
 }
 
 #[test]

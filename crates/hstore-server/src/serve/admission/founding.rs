@@ -2,11 +2,14 @@
 //!
 //! Invariant: a cluster that is forming acknowledges no write, because too few nodes would have it.
 
+use std::path::Path;
 use std::time::Duration;
 
 use hstore_api::enable_authentication;
 use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
+use hstore_node::Node;
+use hstore_runtime::data_dir::ETCD_KEPT;
 use hstore_term::CommandError;
 use hstore_tls::{JoinToken, Trust};
 use tokio::time::{Instant, sleep, timeout};
@@ -17,6 +20,7 @@ use crate::serve::progress::Progress;
 use crate::serve::run::gate::Cause;
 use crate::serve::run::server::RunningServer;
 use crate::serve::security::trust_error;
+use crate::settings::Settings;
 
 const TOKEN_LIFETIME: Duration = Duration::from_hours(1);
 
@@ -69,6 +73,21 @@ pub(crate) async fn wait_for_members(server: &RunningServer, progress: Progress)
         let reason = format!("the cluster has fewer than {expected} voters");
         rounds.next(Some(reason), Duration::ZERO).await;
     }
-    server.node.pause_leases(false);
+    resume_leases(&server.node, &server.data, &server.settings);
     server.listeners.gate.set(Cause::Forming, false);
+}
+
+/// Lets leases age. After a takeover, first waits for two of etcd's election timeouts: for so long,
+/// a leader of etcd that has lost its quorum still acknowledges renewals.
+pub(crate) fn resume_leases(node: &Node, data: &Path, settings: &Settings) {
+    let was_etcd = data.join(ETCD_KEPT).exists();
+    node.pause_leases(was_etcd);
+    if was_etcd {
+        // The setting is half of etcd's.
+        let (node, delay) = (node.clone(), 4 * settings.election);
+        tokio::spawn(async move {
+            let _running = timeout(delay, node.failed()).await;
+            node.pause_leases(false);
+        });
+    }
 }
