@@ -106,12 +106,13 @@ limits! {
     FUNCTIONS = "functions", Cluster, "delete unused functions; see `hstore-cli function list`";
     FUNCTION_MODULES = "function_bytes", Cluster, "delete unused functions, or shrink their modules";
     IDEMPOTENCY = "idempotency_bytes", Cluster, "send idempotency keys only with writes that need them";
-    LEASES = "leases", Cluster, "revoke unused leases, share them between keys, or give every member more memory";
+    LEASES = "leases", Cluster, "revoke unused leases, share them between keys, or give every voter more memory";
     NODES_WITH_SETTINGS = "nodes_with_settings", Cluster, "replace per-node settings with cluster-wide ones";
     UNSTARTED_MEMBERS = "unstarted_members", Cluster, "start or remove the members that were added";
     USER_LEASES = "user_leases", Cluster, "revoke the user's unused leases, or raise the limit: hstore-cli config set user-leases N";
 
     DASHBOARDS = "dashboard_streams", Node, "close unused dashboards, or open them on another node";
+    INDEX = "index_bytes", Node, "give the node more memory, or delete keys and run `hstore-cli compact`; at its limit, a voter shortens the default history and then refuses writes";
     QUOTA = "quota_bytes", Node, "delete unused keys, then hstore-cli compact; or hstore-cli config set quota-bytes SIZE";
     USER_WATCHES = "user_watches", Node, "close the user's unused watches, or raise the limit: hstore-cli config set user-watches N";
     WATCHES = "watches", Node, FEWER_WATCHES;

@@ -101,6 +101,17 @@ impl Txn {
                 Operation::Txn(txn) => txn.is_broad(),
             })
     }
+
+    /// Returns whether no branch has a put or a delete.
+    #[doc(hidden)]
+    pub fn is_read_only(&self) -> bool {
+        let mut operations = self.then.iter().chain(&self.otherwise);
+        operations.all(|operation| match operation {
+            Operation::Delete(_) | Operation::Put(_) => false,
+            Operation::Range(_) => true,
+            Operation::Txn(txn) => txn.is_read_only(),
+        })
+    }
 }
 
 /// An operation in a transaction.

@@ -60,6 +60,10 @@ macro_rules! commands {
         }
 
         impl Command {
+            /// The names of all variants, for tests that must cover each.
+            #[doc(hidden)]
+            pub const KINDS: &[&str] = &[$(stringify!($variant)),*];
+
             /// Returns the cluster version from which the command may be proposed.
             #[inline]
             pub fn since(&self) -> ClusterVersion {
@@ -138,7 +142,7 @@ commands! {
     PreparedTxn(Box<PreparedTxn>) since 3,
     /// Runs a write that has an idempotency key or a TTL. See [`Command::with_options`].
     WithOptions(Box<WithOptions>) since 3,
-    /// Records the memory of the smallest member, which limits leases and writes. Replies like
+    /// Records the memory of the smallest voter, which limits leases and writes. Replies like
     /// [`Command::LogRenewals`]. Only the leader proposes this.
     SetLeastMemory(u64) since 4,
 }

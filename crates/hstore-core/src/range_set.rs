@@ -7,6 +7,13 @@ use std::ops::Bound;
 
 use crate::key::KeyRange;
 
+/// The exclusive end of a range.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum End<'a> {
+    At(&'a [u8]),
+    Unbounded,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RangeSet(BTreeMap<Vec<u8>, Option<Vec<u8>>>);
 
@@ -52,8 +59,11 @@ impl RangeSet {
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        let end = self.end_of_range_at(key);
-        end.is_some_and(|end| end.as_ref().is_none_or(|end| key < &end[..]))
+        self.end_of(key).is_some()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
     }
 
     pub(crate) fn contains_any(&self, keys: &BTreeSet<&[u8]>) -> bool {
@@ -64,25 +74,29 @@ impl RangeSet {
         })
     }
 
-    /// Returns whether the set contains all of `keys`. An empty range is covered only if its start
-    /// key is, so that requesting one reveals nothing to an unauthorized user.
-    pub(crate) fn covers(&self, keys: &KeyRange) -> bool {
-        if !self.contains(keys.start()) {
-            return false;
-        }
-        match (keys, self.end_of_range_at(keys.start())) {
-            (KeyRange::One(_), _) | (_, Some(None)) => true,
-            (KeyRange::Span { end, .. }, Some(Some(covered))) => end[..] <= covered[..],
-            (KeyRange::From(_), Some(Some(_))) | (_, None) => false,
-        }
-    }
-
-    /// Returns the end of the last range that starts at or before `key`.
-    fn end_of_range_at(&self, key: &[u8]) -> Option<&Option<Vec<u8>>> {
+    /// Returns the end of the range that contains `key`.
+    pub(crate) fn end_of(&self, key: &[u8]) -> Option<End<'_>> {
         let to_key = (Bound::Unbounded, Bound::Included(key));
-        let prev = self.0.range::<[u8], _>(to_key).next_back();
-        prev.map(|(_, end)| end)
+        let (_, end) = self.0.range::<[u8], _>(to_key).next_back()?;
+        let end = end.as_deref().map_or(End::Unbounded, End::At);
+        (End::At(key) < end).then_some(end)
     }
+}
+
+/// Returns whether the ranges that `end_of` finds contain all of `keys`. An empty range is covered
+/// only if its start key is, so that requesting one reveals nothing to an unauthorized user.
+pub(crate) fn covers<'a>(keys: &KeyRange, end_of: impl Fn(&[u8]) -> Option<End<'a>>) -> bool {
+    let wanted = match keys {
+        KeyRange::One(end) | KeyRange::Span { end, .. } => End::At(end),
+        KeyRange::From(_) => End::Unbounded,
+    };
+    let mut reached = end_of(keys.start());
+    while let Some(End::At(end)) = reached
+        && End::At(end) < wanted
+    {
+        reached = end_of(end);
+    }
+    reached.is_some()
 }
 
 #[cfg(test)]
@@ -90,6 +104,12 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+
+    impl RangeSet {
+        fn covers(&self, keys: &KeyRange) -> bool {
+            covers(keys, |key| self.end_of(key))
+        }
+    }
 
     fn one(key: &'static str) -> KeyRange {
         KeyRange::One(Bytes::from_static(key.as_bytes()))

@@ -15,9 +15,9 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use super::credentials::{CREDENTIAL_BYTES, Credential};
-use super::permissions::PermissionSet;
+use super::permissions::{Grants, PermissionSet};
 use super::{
-    AuthCommand, AuthRefusal, BACKUP_ROLE, PasswordHash, Permission, Principal, ROOT_ROLE,
+    Access, AuthCommand, AuthRefusal, BACKUP_ROLE, PasswordHash, Permission, Principal, ROOT_ROLE,
     ROOT_USER, TokenKey,
 };
 use crate::id::AuthRevision;
@@ -65,6 +65,8 @@ pub struct User {
 pub struct Role {
     /// Sorted by key range, with at most one permission per range.
     pub(crate) permissions: Vec<Permission>,
+    /// Computed on first use if the role is large, and reset when it changes.
+    pub(crate) grants: OnceLock<Arc<Grants>>,
 }
 
 impl User {
@@ -112,7 +114,7 @@ impl Role {
             .binary_search_by(|permission| compare(&permission.keys, keys))
     }
 
-    fn bytes(&self, name: &str) -> usize {
+    pub(super) fn bytes(&self, name: &str) -> usize {
         let permissions = self.permissions.iter().map(permission_bytes);
         ENTRY_BYTES + name.len() + permissions.sum::<usize>()
     }
@@ -199,6 +201,27 @@ impl Auth {
         self.check(principal, |granted| granted.may_write(keys))
     }
 
+    /// Requires read or write permission on every key of a set. `seek` returns the first key that is
+    /// not less than its argument. Only one key of each granted range is visited.
+    #[doc(hidden)]
+    pub fn check_keys(
+        &self,
+        principal: &Principal,
+        access: Access,
+        seek: impl Fn(&[u8]) -> Option<Bytes>,
+    ) -> Result<(), AuthRefusal> {
+        self.check(principal, |granted| granted.allows_all(access, seek))
+    }
+
+    /// Returns the lookups that checking one key takes, and the number of writable ranges.
+    #[doc(hidden)]
+    pub fn check_cost(&self, principal: &Principal) -> (usize, usize) {
+        let granted = self.permissions(principal).ok().flatten();
+        granted
+            .filter(|it| !it.is_root())
+            .map_or((0, 0), PermissionSet::cost)
+    }
+
     /// Returns whether `principal` has unrestricted access, so that per-key checks can be skipped.
     pub fn is_unlimited(&self, principal: &Principal) -> bool {
         self.check_root(principal).is_ok()
@@ -239,8 +262,7 @@ impl Auth {
         }
         Ok(Some(user.permissions.get_or_init(|| {
             let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
-            let permissions = roles.flat_map(|role| &role.permissions);
-            PermissionSet::new(user.roles(), permissions)
+            PermissionSet::new(user.roles(), roles)
         })))
     }
 
@@ -458,7 +480,9 @@ impl Auth {
     /// Modifies a role and invalidates the cached permissions of its users.
     fn update_role(&mut self, name: &str, change: impl FnOnce(&mut Role)) {
         if let Some(role) = self.roles.get_mut(name) {
-            change(Arc::make_mut(role));
+            let role = Arc::make_mut(role);
+            change(role);
+            role.grants = OnceLock::new();
         }
         if !injected_bugs::is_enabled(Bug::RightsOutliveTheirRole) {
             for user in self.users_with_role(name) {

@@ -279,7 +279,10 @@ impl wire::Auth {
             let read = |wire| Permission::try_from(wire).map(|read| read.deep_copy());
             let permissions = role.permissions.into_iter().map(read);
             let permissions = permissions.collect::<Result<_, _>>()?;
-            let decoded = Arc::new(Role { permissions });
+            let decoded = Arc::new(Role {
+                permissions,
+                ..Role::default()
+            });
             if auth.roles.insert(role.name.into(), decoded).is_some() {
                 return Err(DecodeError::Malformed("duplicate role"));
             }

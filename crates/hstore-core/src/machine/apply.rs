@@ -208,7 +208,7 @@ impl Machine {
                 self.nodes.reserve(request, index).map(Reply::Node)
             }
             Command::RevokeLease { lease } if self.leases.contains(lease) => {
-                let removed = self.remove_lease(view, lease)?;
+                let removed = self.remove_lease(view, lease, Some(principal))?;
                 removed.map(|_keys| Reply::Lease(LeaseReply::Revoked))
             }
             Command::RevokeLease { .. } => Err(Refusal::LeaseNotFound),
@@ -311,12 +311,18 @@ impl Machine {
     fn expire_leases<V: View>(&mut self, view: &mut V) -> Result<Result<Reply, Refusal>, V::Fault> {
         let (mut count, mut keys) = (0, 0);
         while let Some(lease) = self.leases.first_expired() {
-            let next = view.attached(lease).len();
+            let next = view
+                .attached_from(
+                    lease,
+                    &[],
+                    EXPIRED_KEYS_MAX + 1 - keys.min(EXPIRED_KEYS_MAX),
+                )
+                .len();
             let full = count >= EXPIRED_LEASES_MAX || keys + next > EXPIRED_KEYS_MAX;
             if full && count > 0 {
                 break;
             }
-            match self.remove_lease(view, lease)? {
+            match self.remove_lease(view, lease, None)? {
                 Ok(removed) => keys += removed,
                 Err(refusal) => return Ok(Err(refusal)),
             }
@@ -333,9 +339,13 @@ impl Machine {
         &mut self,
         view: &mut V,
         lease: i64,
+        revoked_by: Option<&Principal>,
     ) -> Result<Result<usize, Refusal>, V::Fault> {
         let mut keys = 0;
         let result = self.write(view, |_, writer| {
+            writer
+                .view()
+                .ends_lease(lease, writer.revision(), revoked_by);
             keys = lease::delete_keys(writer, lease);
             Ok(Ok(Reply::Lease(LeaseReply::Revoked)))
         })?;

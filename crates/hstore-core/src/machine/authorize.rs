@@ -9,10 +9,12 @@
 //!   version 3 on, so does renewing it.
 //! - A command that has no rule here requires the root role.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::{Machine, View};
-use crate::auth::{Auth, AuthRefusal, Principal};
+use crate::auth::{Access, Auth, AuthRefusal, Principal};
 use crate::command::{Delete, Operation, Put, Txn};
 use crate::injected_bugs::{self, Bug};
 use crate::key::KeyRange;
@@ -30,11 +32,7 @@ pub(super) fn check<V: View>(
     if !auth.is_enabled() {
         return Ok(());
     }
-    let checker = PermissionChecker {
-        view,
-        auth,
-        principal,
-    };
+    let mut checker = PermissionChecker::new(view, auth, principal);
     match command {
         // The lease clock alone determines the effect, so any principal may propose this.
         Command::ExpireLeases => Ok(()),
@@ -54,17 +52,27 @@ pub(super) fn check<V: View>(
     }
 }
 
-struct PermissionChecker<'a, V> {
+pub(super) struct PermissionChecker<'a, V> {
     view: &'a V,
     auth: &'a Auth,
     principal: &'a Principal,
+    checked_leases: BTreeSet<i64>,
 }
 
-impl<V: View> PermissionChecker<'_, V> {
-    fn put(&self, put: &Put) -> Result<(), AuthRefusal> {
+impl<'a, V: View> PermissionChecker<'a, V> {
+    pub(super) fn new(view: &'a V, auth: &'a Auth, principal: &'a Principal) -> Self {
+        PermissionChecker {
+            view,
+            auth,
+            principal,
+            checked_leases: BTreeSet::new(),
+        }
+    }
+
+    fn put(&mut self, put: &Put) -> Result<(), AuthRefusal> {
         let keys = KeyRange::One(put.key.clone());
         self.auth.check_write(self.principal, &keys)?;
-        if put.lease != 0 {
+        if put.lease != 0 && self.checked_leases.insert(put.lease) {
             self.lease_keys(put.lease)?;
         }
         if put.prev_kv && !injected_bugs::is_enabled(Bug::PreviousNeedsNoRight) {
@@ -90,15 +98,11 @@ impl<V: View> PermissionChecker<'_, V> {
     /// Requires write permission on every key of a lease. A missing lease passes, and the command
     /// itself reports the error.
     fn lease_keys(&self, lease: i64) -> Result<(), AuthRefusal> {
-        self.auth.check_user(self.principal)?;
-        if self.auth.is_unlimited(self.principal) {
-            return Ok(());
-        }
-        let mut keys = self.view.attached(lease).into_iter();
-        keys.try_for_each(|key| self.auth.check_write(self.principal, &KeyRange::One(key)))
+        let seek = |from: &[u8]| self.view.attached_from(lease, from, 1).pop();
+        self.auth.check_keys(self.principal, Access::Write, seek)
     }
 
-    fn txn(&self, txn: &Txn) -> Result<(), AuthRefusal> {
+    pub(super) fn txn(&mut self, txn: &Txn) -> Result<(), AuthRefusal> {
         // Even an empty transaction reveals the current revision.
         self.auth.check_user(self.principal)?;
         for compare in &txn.compare {

@@ -43,6 +43,9 @@ pub const LEASE_LIMIT_MAX: u64 = 4_000_000;
 /// Maximum number of keys deleted by one `ExpireLeases`, unless a single lease has more.
 pub(super) const EXPIRED_KEYS_MAX: usize = 1024;
 
+/// The number of keys that the end of a lease lists at a time.
+const PAGE_KEYS: usize = 128;
+
 /// Maximum number of leases removed by one `ExpireLeases`.
 #[doc(hidden)]
 pub const EXPIRED_LEASES_MAX: usize = 1024;
@@ -55,7 +58,7 @@ pub(super) struct Leases {
     /// Every renewal before this time has been applied. At most `now`.
     pub(super) logged_through: LeaseTime,
     pub(super) by_id: LeaseTable,
-    /// The memory of the smallest member in bytes, or 0 if it is unknown.
+    /// The memory of the smallest voter in bytes, or 0 if it is unknown.
     pub(super) least_memory: u64,
     /// Contains exactly one entry per lease, with the end that `by_id` has stored.
     by_expiry: BTreeSet<(LeaseTime, i64)>,
@@ -200,6 +203,11 @@ impl Leases {
         }
     }
 
+    pub(super) fn due(&self, time: LeaseTime) -> impl Iterator<Item = i64> {
+        let due = self.by_expiry.range(..=(time.max(self.now), i64::MAX));
+        due.map(|(_ends, id)| *id)
+    }
+
     pub(super) fn next_expiry(&self) -> Option<LeaseTime> {
         self.by_expiry.first().map(|(ends, _)| *ends)
     }
@@ -225,13 +233,19 @@ impl Leases {
 
 /// Deletes all keys attached to `lease` and returns their count.
 pub(super) fn delete_keys<V: View>(writer: &mut Writer<'_, V>, lease: i64) -> usize {
-    let mut keys = writer.view().attached(lease);
     if injected_bugs::is_enabled(Bug::LeaseKeysStay) {
-        keys.clear();
+        return 0;
     }
-    let count = keys.len();
-    for key in keys {
-        writer.delete(key);
+    let (mut count, mut from) = (0, Some(Vec::new()));
+    while let Some(start) = from {
+        let page = writer.view().attached_from(lease, &start, PAGE_KEYS);
+        from = page
+            .get(PAGE_KEYS - 1)
+            .map(|last| [last, &[0][..]].concat());
+        count += page.len();
+        for key in page {
+            writer.delete(key);
+        }
     }
     count
 }

@@ -52,6 +52,8 @@ pub use response_limit::{RECORD_BYTES, RESPONSE_BYTES_MAX};
 #[doc(hidden)]
 pub use state::{LEASES_BYTES_MAX, StateCopy};
 pub use state::{STATE_BYTES_MAX, join_state};
+#[doc(hidden)]
+pub use txn::read_txn;
 pub use view::View;
 pub(crate) use writer::COPIED_BYTES_MAX;
 pub use writer::SCANNED_BYTES_MAX;
@@ -247,13 +249,19 @@ impl Machine {
         self.leases.by_id.iter().map(|(id, _lease)| id)
     }
 
+    /// Returns the leases that may have expired by `time`, earliest first.
+    #[doc(hidden)]
+    pub fn leases_due(&self, time: LeaseTime) -> impl Iterator<Item = i64> {
+        self.leases.due(time)
+    }
+
     /// Returns the number of leases.
     #[doc(hidden)]
     pub fn lease_count(&self) -> u64 {
         self.leases.count()
     }
 
-    /// Returns the memory of the smallest member in bytes, or 0 if it is unknown.
+    /// Returns the memory of the smallest voter in bytes, or 0 if it is unknown.
     #[doc(hidden)]
     pub fn least_memory(&self) -> u64 {
         self.leases.least_memory

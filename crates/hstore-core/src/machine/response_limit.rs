@@ -97,7 +97,7 @@ impl<V: View> View for LimitedView<'_, V> {
 
     fn hold(&self, bytes: usize) -> Result<(), Self::Fault> {
         if self.limit.charge(bytes) {
-            Ok(())
+            self.view.hold(bytes).map_err(ReadError::Storage)
         } else {
             Err(ReadError::LimitExceeded)
         }

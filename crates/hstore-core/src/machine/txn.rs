@@ -8,13 +8,17 @@
 
 use bytes::Bytes;
 
+use super::authorize::PermissionChecker;
+use super::lease::Leases;
+use super::response_limit::RESPONSE_BYTES_MAX;
 use super::writer::{COPIED_BYTES_MAX, Writer};
 use super::{View, compare, delete, put, read};
+use crate::auth::{Auth, Principal};
 use crate::command::{Delete, Operation, Put, Txn};
 use crate::id::Revision;
 use crate::limits::TXN_DEPTH_CEILING;
 use crate::prepared::PreparedTxn;
-use crate::range::Range;
+use crate::range::{Filter, Range, Sort};
 use crate::reply::{Refusal, Reply};
 
 /// Runs a transaction on a store at revision `current`.
@@ -51,6 +55,56 @@ pub(super) fn txn<V: View>(
         writes_left: plan.writes(),
     };
     plan.run(writer, &mut deferral).map(Ok)
+}
+
+/// Runs a [read-only](Txn::is_read_only) transaction at revision `current`, without the log.
+/// It gives up with [`Reply::TooLarge`] once `is_wanted` returns false.
+#[doc(hidden)]
+pub fn read_txn<V: View>(
+    view: &mut V,
+    (auth, principal): (&Auth, &Principal),
+    (compacted, current): (Revision, Revision),
+    request: &Txn,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<Result<Reply, Refusal>, V::Fault> {
+    if let Err(refusal) = PermissionChecker::new(view, auth, principal).txn(request) {
+        return Ok(Err(refusal.into()));
+    }
+    let (leases, mut prepared) = (
+        Leases::default(),
+        PreparedTxn::new(request.clone(), current),
+    );
+    prepared.defers_ranges = true;
+    let mut writer = Writer::new(view, &leases, current, true);
+    let mut result = txn(&mut writer, current, compacted, prepared)?;
+    for reply in result.iter_mut().flat_map(Reply::deferred_ranges) {
+        if !writer.may_scan() || !is_wanted() {
+            return Ok(Ok(Reply::TooLarge));
+        }
+        if let Reply::DeferredRange(range) = reply {
+            let read = read::read_at(writer.view(), range.revision, range)?;
+            // The index counts keys without visiting them.
+            let is_plain = range.sort == Sort::default() && range.filter == Filter::default();
+            writer.count_scan(
+                if is_plain {
+                    read.records.len() as u64
+                } else {
+                    read.count
+                },
+                0,
+            );
+            *reply = Reply::Range(read);
+        }
+    }
+    let is_too_large =
+        |reply: &Reply| writer.is_response_too_large() || reply.record_bytes() > RESPONSE_BYTES_MAX;
+    Ok(result.map(|reply| {
+        if is_too_large(&reply) {
+            Reply::TooLarge
+        } else {
+            reply
+        }
+    }))
 }
 
 /// Decides which reads are left to the node that responds.

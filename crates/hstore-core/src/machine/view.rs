@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use crate::auth::Principal;
 use crate::id::Revision;
 use crate::key::KeyRange;
 use crate::record::{Meta, Position, Record};
@@ -52,6 +53,17 @@ pub trait View {
 
     /// Returns the live keys currently attached to `lease`, in key order.
     fn attached(&self, lease: i64) -> Vec<Bytes>;
+
+    /// Like `attached`, but returns at most `limit` keys that are not less than `from`.
+    #[doc(hidden)]
+    fn attached_from(&self, lease: i64, from: &[u8], limit: usize) -> Vec<Bytes> {
+        let keys = self.attached(lease).into_iter();
+        keys.filter(|key| **key >= *from).take(limit).collect()
+    }
+
+    /// Announces that `revision` will delete the keys of `lease`, which has expired or was revoked.
+    #[doc(hidden)]
+    fn ends_lease(&self, _lease: i64, _revision: Revision, _revoked_by: Option<&Principal>) {}
 
     /// Loads the value of a record returned by `get` or `scan`.
     fn value(&self, key: &[u8], meta: &Meta) -> Result<Bytes, Self::Fault>;

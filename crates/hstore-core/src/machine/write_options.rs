@@ -114,7 +114,11 @@ impl Machine {
             let bytes = digest(&[key, &attempt.to_le_bytes(), &salt.to_le_bytes()]);
             (i64::from_le_bytes(bytes) & i64::MAX).max(1)
         });
-        let free = ids.find(|id| view.attached(*id).iter().all(|other| other == key));
+        let free = ids.find(|id| {
+            view.attached_from(*id, &[], 2)
+                .iter()
+                .all(|other| other == key)
+        });
         free.expect("the number of leases is limited")
     }
 }

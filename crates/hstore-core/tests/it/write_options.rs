@@ -368,7 +368,7 @@ fn encodings_are_stable() {
 }
 
 #[test]
-#[ignore = "measures the figures in docs/limits.md"]
+#[ignore = "measures the figures in ADR 0030"]
 #[allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
