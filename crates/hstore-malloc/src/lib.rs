@@ -7,6 +7,19 @@ pub fn share_arenas() {
     #[cfg(target_env = "gnu")]
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 1);
+        // glibc would raise these to 32 and 64 MiB, and large buffers would leave holes in the heap.
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 2 << 20);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 8 << 20);
+    }
+}
+
+/// Returns freed pages to the OS. glibc would keep them for the threads that allocated them.
+#[doc(hidden)]
+pub fn release_free_pages() {
+    // SAFETY: `malloc_trim` takes no pointers, and locks each arena in turn.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0);
     }
 }
 

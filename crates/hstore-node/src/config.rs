@@ -49,6 +49,12 @@ pub struct NodeOptions {
     /// Whether the API serves all requests while the node is a learner.
     #[doc(hidden)]
     pub serves_as_learner: bool,
+    /// See [`MemoryPlan::index`].
+    #[doc(hidden)]
+    pub index_bytes_max: usize,
+    /// Whether nobody chose `keep_history`, so that it yields to `index_bytes_max`.
+    #[doc(hidden)]
+    pub has_default_retention: bool,
 }
 
 impl NodeOptions {
@@ -65,6 +71,7 @@ impl NodeOptions {
         // Such a quota tests etcd's alarm, typically with values that compress to nothing.
         options.strict_quota_below_bytes = Some(QUOTA_BYTES_MIN);
         options.serves_as_learner = true;
+        options.has_default_retention = true;
         options
     }
 
@@ -73,6 +80,7 @@ impl NodeOptions {
     pub fn with_memory(mut self, memory_bytes: Option<u64>) -> NodeOptions {
         let plan = MemoryPlan::new(memory_bytes);
         self.cache_bytes = plan.cache as u64;
+        self.index_bytes_max = plan.index;
         self.recent_bytes_max = plan.write_buffer;
         self.proposal_bytes_max = plan.proposals;
         self.answer_bytes_max.all = plan.responses;
@@ -96,6 +104,8 @@ impl From<NodeConfig> for NodeOptions {
             replaced_clusters: Vec::new(),
             is_replica: false,
             serves_as_learner: false,
+            index_bytes_max: usize::MAX,
+            has_default_retention: false,
         }
     }
 }

@@ -3,7 +3,8 @@
 //! Invariants:
 //! - No limit shrinks when the memory grows.
 //! - A budget that fills under ordinary load stops growing at [`BASE_BYTES`].
-//! - The budgets leave at least 3/16 of the memory for the key index and the leases.
+//! - The budgets for requests leave at least 3/16 of the memory. They are rarely exhausted together,
+//!   so the index may take more.
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
@@ -26,6 +27,8 @@ const REQUEST_BYTES_MAX: usize = 32 * MIB;
 #[non_exhaustive]
 pub struct MemoryPlan {
     memory: usize,
+    /// Keys, revisions and leases.
+    pub index: usize,
     pub cache: usize,
     pub write_buffer: usize,
     /// Pending proposals. Waiting calls to user functions get half as much again.
@@ -56,6 +59,7 @@ impl MemoryPlan {
     pub fn new(memory_bytes: Option<u64>) -> MemoryPlan {
         let Some(memory_bytes) = memory_bytes else {
             return MemoryPlan {
+                index: usize::MAX,
                 streams: BASE_BYTES,
                 response_bytes_max: usize::MAX,
                 ..MemoryPlan::new(Some(BASE_BYTES as u64))
@@ -70,6 +74,7 @@ impl MemoryPlan {
         let request = (memory / 64 / MIB * MIB).clamp(PROPOSAL_BYTES_BASE, REQUEST_BYTES_MAX);
         MemoryPlan {
             memory,
+            index: (memory - 128 * MIB) / 2,
             cache: base / 32,
             write_buffer: base / 32,
             proposals: base / 32,

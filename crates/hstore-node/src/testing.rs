@@ -108,6 +108,7 @@ pub(crate) fn open_store(disk: Arc<MemoryDisk>) -> Arc<Store> {
         recent_bytes_max: 16 << 20,
         block_bytes: 1000,
         segment_bytes: 125_000,
+        index_bytes_max: usize::MAX,
         cluster_id: ClusterId(1),
         engines: Arc::new(MemorySource::new()),
         disk,

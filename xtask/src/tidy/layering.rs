@@ -13,7 +13,7 @@ use crate::metadata::Metadata;
 /// The direct dependencies allowed for each crate. Transitive ones are allowed too.
 const LAYERS: &[(&str, &[&str])] = &[
     ("hstore-core", &[]),
-    ("hstore-storage", &["hstore-core"]),
+    ("hstore-storage", &["hstore-core", "hstore-malloc"]),
     ("hstore-wasm", &["hstore-core"]),
     ("hstore-node", &["hstore-storage", "hstore-wasm"]),
     ("hstore-sim", &["hstore-node", "hstore-workload"]),

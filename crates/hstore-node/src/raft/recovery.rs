@@ -105,6 +105,7 @@ impl<'a> Recovery<'a> {
                 recent_bytes_max: config.recent_bytes_max,
                 block_bytes: config.block_bytes,
                 segment_bytes: config.data_segment_bytes,
+                index_bytes_max: config.index_bytes_max,
                 cluster_id: identity.cluster,
                 engines: env.engine.clone(),
                 disk: env.disk.clone(),

@@ -9,6 +9,7 @@ use hstore_core::id::Revision;
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::record::{Meta, Position};
 
+use super::footprint::ALLOCATION_BYTES;
 use super::segmented::{SEGMENT_RECORDS, SegmentedHistory};
 
 /// A compact `Meta` for the common case: no lease, and a version that fits in 32 bits.
@@ -87,6 +88,16 @@ impl History {
             History::Slim(records) => records.len(),
             History::Full(records) => records.len(),
             History::Segmented(segmented) => segmented.len(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn heap_bytes(&self) -> usize {
+        match self {
+            History::One(_) => 0,
+            History::Slim(records) => ALLOCATION_BYTES + records.capacity() * size_of::<SlimMeta>(),
+            History::Full(records) => ALLOCATION_BYTES + records.capacity() * size_of::<Meta>(),
+            History::Segmented(segmented) => segmented.heap_bytes(),
         }
     }
 

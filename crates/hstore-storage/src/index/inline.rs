@@ -6,6 +6,9 @@
 //!   key;
 //! - `lease`, unless it is 0.
 //!
+//! A tombstone has no lease. Its lease flag selects 35 bits for `mod_revision` and 26 for `sub`, so
+//! that a large delete adds only one word to each key.
+//!
 //! If a field is too large for this layout, the flags are followed by one word for each field.
 //!
 //! Invariant: every `Meta` is encoded without loss.
@@ -30,6 +33,7 @@ const HAS_LEASE: u64 = 4;
 
 const SUB_SHIFT: u32 = 3;
 const MOD_REVISION_SHIFT: u32 = 16;
+const BULK_REVISION_SHIFT: u32 = 29;
 const VERSION_BITS: u32 = 24;
 
 /// Encodes a history, newest record first.
@@ -55,11 +59,19 @@ impl Encoder {
     pub(super) fn push(&mut self, meta: &Meta) -> bool {
         let (revision, created) = (meta.mod_revision.0 as u64, meta.create_revision.0 as u64);
         let (sub, version) = (u64::from(meta.sub) << SUB_SHIFT, meta.version as u64);
+        let is_tombstone = (version, created, meta.lease) == (0, 0, 0);
+        if is_tombstone
+            && revision >> (64 - BULK_REVISION_SHIFT) == 0
+            && sub >> BULK_REVISION_SHIFT == 0
+        {
+            self.put(revision << BULK_REVISION_SHIFT | sub | DELETES | HAS_LEASE);
+            return self.len <= HISTORY_BYTES_MAX;
+        }
         let kind = if revision >> (64 - MOD_REVISION_SHIFT) != 0 || sub >> MOD_REVISION_SHIFT != 0 {
             WIDE
         } else if (version, created) == (1, revision) {
             CREATES
-        } else if (version, created) == (0, 0) {
+        } else if is_tombstone {
             DELETES
         } else if version >> VERSION_BITS == 0 && created >> (64 - VERSION_BITS) == 0 {
             UPDATES
@@ -125,6 +137,13 @@ impl Iterator for Decoder<'_> {
         );
         let (sub, revision, created, version) = match first & KIND_MASK {
             CREATES => (low, revision, revision, 1),
+            DELETES if first & HAS_LEASE != 0 => {
+                return Some(Meta {
+                    mod_revision: Revision((first >> BULK_REVISION_SHIFT) as i64),
+                    sub: (first % (1 << BULK_REVISION_SHIFT)) as u32 >> SUB_SHIFT,
+                    ..Meta::default()
+                });
+            }
             DELETES => (low, revision, 0, 0),
             UPDATES => {
                 let word = self.take()?;

@@ -7,12 +7,15 @@
 //! - `histories` has one element for each bit of `spilled`, in key order.
 
 use std::borrow::Cow;
+use std::convert::Infallible;
 use std::ops::Range;
 
 use hstore_core::id::Revision;
 use hstore_core::record::{Meta, Position};
 
 use super::changes::RecentChanges;
+use super::count_visit;
+use super::footprint::{ALLOCATION_BYTES, Footprint};
 use super::history::History;
 use super::inline::{Decoder, Encoder};
 use super::packed::{PackedKeys, Slot};
@@ -23,6 +26,8 @@ pub(super) struct Leaf {
     live: u64,
     spilled: u64,
     histories: Vec<History>,
+    /// The sum of the heap sizes of `histories`.
+    history_bytes: usize,
     changes: RecentChanges,
     /// No record is newer than this revision.
     written: Revision,
@@ -42,6 +47,24 @@ impl Leaf {
         self.changes.newest()
     }
 
+    #[inline]
+    pub(super) fn footprint(&self) -> Footprint {
+        let packed = size_of::<Leaf>() + self.keys.heap_bytes() + 2 * ALLOCATION_BYTES;
+        Footprint {
+            bytes: packed + self.histories.capacity() * size_of::<History>() + self.history_bytes,
+            live_bytes: packed * self.live_keys() as usize / self.keys.len().max(1),
+        }
+    }
+
+    /// Shortens `range` by the keys at its ends that are known to be deleted at revision `at`.
+    pub(super) fn trim(&self, range: Range<usize>, at: Revision) -> Range<usize> {
+        if self.changed() > at {
+            return range;
+        }
+        let live = self.live & below(range.end) & !below(range.start);
+        live.trailing_zeros() as usize..(u64::BITS - live.leading_zeros()) as usize
+    }
+
     pub(super) fn written(&self) -> Revision {
         self.written
     }
@@ -53,6 +76,10 @@ impl Leaf {
     )]
     #[inline(always)]
     pub(super) fn get(&self, index: usize, at: Revision) -> Option<Meta> {
+        if !self.is_live(index) && self.changed() <= at {
+            return None;
+        }
+        count_visit();
         let newest = match self.spill_index(index) {
             Some(spill) => self.histories[spill].newest(at),
             None => Decoder(self.keys.payload(index)).find(|meta| meta.mod_revision <= at),
@@ -77,6 +104,20 @@ impl Leaf {
         }
     }
 
+    pub(super) fn into_entries(mut self) -> Vec<(Vec<u8>, History)> {
+        let mut spilled = std::mem::take(&mut self.histories).into_iter();
+        let mut entries = Vec::with_capacity(self.keys.len());
+        let Ok(()) = self.keys.try_for_each(0..self.keys.len(), |index, key| {
+            let history = self.spill_index(index).and_then(|_| spilled.next());
+            entries.push((
+                key.to_vec(),
+                history.unwrap_or_else(|| self.history(index).into_owned()),
+            ));
+            Ok::<(), Infallible>(())
+        });
+        entries
+    }
+
     /// Appends a record to the history of `key`. `meta` computes it from the key's live record.
     /// Returns the new and the previous record.
     pub(super) fn push(
@@ -85,6 +126,7 @@ impl Leaf {
         meta: impl FnOnce(Option<Meta>) -> Meta,
     ) -> (Meta, Option<Meta>) {
         self.keys.prefetch();
+        count_visit();
         let slot = self.keys.search(key);
         let spill = self.spill_index(slot.index);
         let previous = match spill {
@@ -96,7 +138,7 @@ impl Leaf {
         debug_assert!(previous.is_none_or(|previous| previous.position() < meta.position()));
         match spill {
             _ if !slot.is_occupied => self.insert(slot, key, Encoder::new(&meta).bytes()),
-            Some(spill) => self.histories[spill].push(&meta),
+            Some(spill) => self.push_spilled(spill, &meta),
             None => self.push_inline(slot.index, &meta),
         }
         self.written = self.written.max(meta.mod_revision);
@@ -130,7 +172,7 @@ impl Leaf {
             .get(index, tombstone.mod_revision)
             .expect("the key is live");
         match self.spill_index(index) {
-            Some(spill) => self.histories[spill].push(tombstone),
+            Some(spill) => self.push_spilled(spill, tombstone),
             None => self.push_inline(index, tombstone),
         }
         self.written = tombstone.mod_revision;
@@ -139,8 +181,14 @@ impl Leaf {
         previous
     }
 
+    /// Inserts a key that has no records, but is counted, at its vacant `slot`.
+    pub(super) fn insert_live(&mut self, slot: Slot, key: &[u8]) {
+        self.insert(slot, key, &[]);
+        self.live |= 1 << slot.index;
+    }
+
     /// Inserts a key that is not live at its vacant `slot`.
-    pub(super) fn insert(&mut self, slot: Slot, key: &[u8], payload: &[u8]) {
+    fn insert(&mut self, slot: Slot, key: &[u8], payload: &[u8]) {
         self.keys.insert(slot, key, payload);
         let lower = below(slot.index);
         for bits in [&mut self.live, &mut self.spilled] {
@@ -197,7 +245,12 @@ impl Leaf {
         if dead == 0 {
             return 0;
         }
-        if history.drop_records(dead, on_drop) {
+        let before = history.heap_bytes();
+        let is_empty = history.drop_records(dead, on_drop);
+        if spill.is_some() {
+            self.history_bytes = self.history_bytes - before + history.heap_bytes();
+        }
+        if is_empty {
             self.remove(index);
         } else if let Some(encoder) = encode(history) {
             self.keys.set_payload(index, encoder.bytes());
@@ -209,15 +262,18 @@ impl Leaf {
     /// Removes and returns the keys from `index` on.
     pub(super) fn split_off(&mut self, index: usize) -> Leaf {
         self.changes.forget(self.changed());
+        let histories = self.histories.split_off(self.spilled_before(index));
         let right = Leaf {
             keys: self.keys.split_off(index),
             live: self.live >> index,
             spilled: self.spilled >> index,
-            histories: self.histories.split_off(self.spilled_before(index)),
+            history_bytes: histories.iter().map(History::heap_bytes).sum(),
+            histories,
             changes: self.changes,
             written: self.written,
         };
         self.histories.shrink_to_fit();
+        self.history_bytes -= right.history_bytes;
         self.live &= below(index);
         self.spilled &= below(index);
         right
@@ -231,6 +287,7 @@ impl Leaf {
         self.changes.forget(right.changed());
         self.written = self.written.max(right.written);
         self.histories.extend(right.histories);
+        self.history_bytes += right.history_bytes;
     }
 
     /// Moves the contents to a leaf without spare capacity, and keeps the buffer for reuse.
@@ -240,6 +297,7 @@ impl Leaf {
             live: std::mem::take(&mut self.live),
             spilled: std::mem::take(&mut self.spilled),
             histories: std::mem::take(&mut self.histories),
+            history_bytes: std::mem::take(&mut self.history_bytes),
             changes: std::mem::take(&mut self.changes),
             written: std::mem::take(&mut self.written),
         }
@@ -256,14 +314,23 @@ impl Leaf {
         }
     }
 
+    #[inline]
+    fn push_spilled(&mut self, spill: usize, meta: &Meta) {
+        let history = &mut self.histories[spill];
+        self.history_bytes -= history.heap_bytes();
+        history.push(meta);
+        self.history_bytes += history.heap_bytes();
+    }
+
     fn spill(&mut self, index: usize, history: History) {
+        self.history_bytes += history.heap_bytes();
         self.histories.insert(self.spilled_before(index), history);
         self.spilled |= 1 << index;
     }
 
     fn drop_spilled(&mut self, index: usize) {
         if let Some(spill) = self.spill_index(index) {
-            self.histories.remove(spill);
+            self.history_bytes -= self.histories.remove(spill).heap_bytes();
             self.spilled &= !(1 << index);
             if self.histories.len() <= self.histories.capacity() / 4 {
                 self.histories.shrink_to_fit();

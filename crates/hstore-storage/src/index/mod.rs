@@ -12,6 +12,7 @@
 mod builder;
 mod changes;
 mod delete;
+mod footprint;
 mod history;
 mod inline;
 mod leaf;
@@ -31,6 +32,7 @@ use hstore_core::id::Revision;
 use hstore_core::record::{Meta, Position};
 
 pub(crate) use builder::IndexBuilder;
+pub(crate) use footprint::Footprint;
 use history::History;
 use lease_keys::LeaseKeys;
 pub(crate) use sweep::Sweep;
@@ -42,11 +44,17 @@ pub(crate) struct Index {
     tree: Tree,
     records: u64,
     lease_keys: LeaseKeys,
+    /// No key is longer.
+    pub(crate) key_bytes_max: usize,
 }
 
 impl Index {
     pub(crate) fn records(&self) -> u64 {
         self.records
+    }
+
+    pub(crate) fn footprint(&self) -> Footprint {
+        self.tree.footprint() + self.lease_keys.footprint()
     }
 
     /// Returns the number of keys whose newest record is not a tombstone.
@@ -66,6 +74,7 @@ impl Index {
             .update(key, |leaf| (newest, previous) = leaf.push(key, meta));
         self.lease_keys.update(key, previous.as_ref(), &newest);
         self.records += 1;
+        self.key_bytes_max = self.key_bytes_max.max(key.len());
         (newest, previous.map(|previous| previous.position()))
     }
 
@@ -80,9 +89,19 @@ impl Index {
         leaf.get(index, at)
     }
 
-    /// Returns the live keys attached to `lease`, in key order.
-    pub(crate) fn attached(&self, lease: i64) -> Vec<Bytes> {
-        self.lease_keys.keys(lease)
+    /// Returns up to `limit` live keys of `lease` that are not less than `from`, in key order.
+    pub(crate) fn attached(&self, lease: i64, from: &[u8], limit: usize) -> Vec<Bytes> {
+        self.lease_keys.keys(lease, from, limit)
+    }
+
+    /// Returns a number that changes whenever the keys of `lease` do.
+    pub(crate) fn attached_version(&self, lease: i64) -> u64 {
+        self.lease_keys.version(lease)
+    }
+
+    /// Counts the live keys of `lease` that start with `prefix`, without visiting them.
+    pub(crate) fn count_attached(&self, lease: i64, prefix: &[u8]) -> u64 {
+        self.lease_keys.count(lease, prefix)
     }
 
     pub(crate) fn contains(&self, key: &[u8], position: Position) -> bool {
@@ -136,6 +155,18 @@ impl Index {
         let history = self.find(key);
         history.map_or_else(Vec::new, |history| history.since(after, at, limit))
     }
+}
+
+/// Lets tests count the records and leaves that an operation visits.
+#[inline]
+fn count_visit() {
+    #[cfg(test)]
+    VISITS.set(VISITS.get() + 1);
+}
+
+#[cfg(test)]
+thread_local! {
+    pub(crate) static VISITS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
 #[cfg(test)]

@@ -56,9 +56,17 @@ impl PackedKeys {
         self.len
     }
 
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.data.capacity()
+    }
+
     /// Returns whether the list must be split before the next insert.
     pub(super) fn is_full(&self) -> bool {
         self.len == CAPACITY || (self.data.len() > SPLIT_BYTES && self.len > 1)
+    }
+
+    pub(super) fn has_room_for(&self, key: &[u8]) -> bool {
+        self.len == 0 || self.data.len() + key.len() <= SPLIT_BYTES
     }
 
     /// Returns whether the list is small enough to look for a neighbor to merge with.

@@ -60,6 +60,7 @@ impl Index {
             let Part::Keys(leaf, range) = part else {
                 return Ok(());
             };
+            let range = leaf.trim(range, at);
             records.reserve(range.len().min(visit_max - visited));
             leaf.keys().try_for_each(range, |index, key| {
                 if visited == visit_max || buffer.len() >= CHUNK_KEY_BYTES_MAX {

@@ -44,6 +44,12 @@ impl SegmentedHistory {
         self.segments.len().saturating_sub(1) * SEGMENT_RECORDS + last - self.skipped
     }
 
+    /// Assumes that all full segments are as large as the newest of them.
+    pub(super) fn heap_bytes(&self) -> usize {
+        let full = self.segments.len() - 1;
+        full * self.segments[full - 1].heap_bytes() + self.segments[full].heap_bytes()
+    }
+
     /// Returns the record at `index`, which must be in bounds. The oldest has index 0.
     pub(crate) fn at(&self, index: usize) -> Meta {
         let index = self.skipped + index;

@@ -4,6 +4,7 @@
 //! - Separators strictly increase, and all start with `prefix`.
 //! - `heads` has the eight bytes after `prefix` of each separator.
 
+use super::footprint::ALLOCATION_BYTES;
 use super::packed::common_prefix_len;
 
 #[derive(Debug, Default)]
@@ -29,6 +30,11 @@ impl Separators {
         }
         let start = self.heads[..end].partition_point(|head| *head < wanted);
         start + self.keys[start..end].partition_point(|other| **other <= *key)
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        let keys = self.keys.iter().map(|key| ALLOCATION_BYTES + key.len());
+        keys.sum::<usize>() + self.keys.capacity() * size_of::<(Box<[u8]>, u64)>()
     }
 
     pub(super) fn get(&self, index: usize) -> Option<&[u8]> {

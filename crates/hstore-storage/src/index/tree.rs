@@ -11,6 +11,7 @@ use hstore_core::id::Revision;
 
 use super::leaf::Leaf;
 use super::separators::{self, Separators};
+use super::{Footprint, count_visit};
 
 /// Children at which a branch is split. Small in tests, so that trees have many levels.
 const CHILDREN_MAX: usize = if cfg!(test) { 8 } else { 64 };
@@ -22,6 +23,7 @@ pub(super) struct Tree {
     live_keys: u64,
     /// No key was created or deleted after this revision.
     changed: Revision,
+    footprint: Footprint,
 }
 
 #[derive(Debug)]
@@ -73,6 +75,7 @@ impl Tree {
             node,
             live_keys: 0,
             changed: Revision(0),
+            footprint: Footprint::default(),
         };
         tree.summarize();
         tree
@@ -80,6 +83,10 @@ impl Tree {
 
     pub(super) fn live_keys(&self) -> u64 {
         self.live_keys
+    }
+
+    pub(super) fn footprint(&self) -> Footprint {
+        self.footprint
     }
 
     /// Returns the leaf that holds `key`, and the key's index in it.
@@ -136,6 +143,7 @@ impl Tree {
     ) -> Result<(), E> {
         match &self.node {
             Node::Leaf(leaf) => {
+                count_visit();
                 let keys = leaf.keys();
                 let first = start.map_or(0, |start| keys.search(start).index);
                 let last = end.map_or(keys.len(), |end| keys.search(end).index);
@@ -175,21 +183,34 @@ impl Tree {
         }
     }
 
+    /// Takes the tree apart. Each leaf is freed when the iterator passes it.
+    pub(super) fn into_leaves(self) -> Box<dyn Iterator<Item = Leaf>> {
+        match self.node {
+            Node::Leaf(leaf) => Box::new(std::iter::once(*leaf)),
+            Node::Branch(branch) => {
+                Box::new(branch.children.into_iter().flat_map(Tree::into_leaves))
+            }
+        }
+    }
+
     fn update_subtree(&mut self, key: &[u8], update: impl FnOnce(&mut Leaf)) {
         match &mut self.node {
             Node::Leaf(leaf) => {
                 update(leaf);
                 (self.live_keys, self.changed) = (leaf.live_keys(), leaf.changed());
+                self.footprint = leaf.footprint();
             }
             Node::Branch(branch) => {
                 let index = branch.separators.rank(key);
                 let child = &mut branch.children[index];
                 self.live_keys -= child.live_keys;
+                let others = self.footprint - child.footprint;
                 child.update_subtree(key, update);
+                self.footprint = others + child.footprint;
                 self.live_keys += child.live_keys;
                 self.changed = self.changed.max(child.changed);
-                if child.is_full() || child.is_sparse() {
-                    branch.rebalance(index);
+                if (child.is_full() || child.is_sparse()) && branch.rebalance(index) {
+                    self.footprint = branch.footprint();
                 }
             }
         }
@@ -209,6 +230,7 @@ impl Tree {
             branch.children[last].append_subtree(separator, leaf);
             branch.split_if_full(last);
         }
+        self.footprint = branch.footprint();
     }
 
     #[inline]
@@ -272,8 +294,12 @@ impl Tree {
         self.summarize();
     }
 
-    /// Recomputes `live_keys` and `changed`.
+    /// Recomputes the totals.
     fn summarize(&mut self) {
+        self.footprint = match &self.node {
+            Node::Leaf(leaf) => leaf.footprint(),
+            Node::Branch(branch) => branch.footprint(),
+        };
         (self.live_keys, self.changed) = match &self.node {
             Node::Leaf(leaf) => (leaf.live_keys(), leaf.changed()),
             Node::Branch(branch) => {
@@ -316,14 +342,26 @@ impl Tree {
 }
 
 impl Branch {
+    fn footprint(&self) -> Footprint {
+        let bytes = self.separators.heap_bytes() + self.children.capacity() * size_of::<Tree>();
+        let own = Footprint {
+            bytes,
+            live_bytes: 0,
+        };
+        self.children
+            .iter()
+            .fold(own, |sum, child| sum + child.footprint)
+    }
+
     /// Inserts `child`, whose lower bound is `separator`, after child `index`.
     fn insert_after(&mut self, index: usize, separator: Box<[u8]>, child: Tree) {
         self.separators.insert(index, separator);
         self.children.insert(index + 1, child);
     }
 
-    /// Merges child `index` with a sibling if it is sparse, and splits it if it is full.
-    fn rebalance(&mut self, mut index: usize) {
+    /// Merges child `index` with a sibling if it is sparse, and splits it if it is full. Returns
+    /// whether it did either.
+    fn rebalance(&mut self, mut index: usize) -> bool {
         let child = &self.children[index];
         let fits = |sibling: Option<&Tree>| {
             child.is_sparse() && sibling.is_some_and(|sibling| child.fits_with(sibling))
@@ -334,8 +372,11 @@ impl Branch {
             let right = self.children.remove(index + 1);
             let separator = self.separators.edit(|keys| keys.remove(index));
             self.children[index].merge(separator, right);
+        } else if !child.is_full() {
+            return false;
         }
         self.split_if_full(index);
+        true
     }
 
     fn split_if_full(&mut self, index: usize) {

@@ -67,24 +67,38 @@ impl Outline {
 
     /// Visits the segment's records in order, and returns its blocks.
     pub(crate) fn visit(
-        mut self,
+        self,
         mut on_record: impl FnMut(&[u8], &Meta),
     ) -> Result<Vec<BlockInfo>, SnapshotError> {
+        let mut blocks = Vec::new();
+        let visited = self.try_visit(|key, meta, block| {
+            on_record(key, meta);
+            blocks.extend(block);
+            Ok(())
+        });
+        visited.map(|()| blocks)
+    }
+
+    /// Visits the segment's records in order, each with the block that it ends, if any.
+    pub(crate) fn try_visit<E: From<SnapshotError>>(
+        mut self,
+        mut on_record: impl FnMut(&[u8], &Meta, Option<BlockInfo>) -> Result<(), E>,
+    ) -> Result<(), E> {
         let invalid = || self.file.damaged(0, "invalid outline");
         let mut location = Location {
             segment: self.file.number,
             offset: MAGIC.len() as u32,
         };
-        let (mut blocks, mut info) = (Vec::new(), BlockInfo::default());
+        let mut info = BlockInfo::default();
         while let Ok(len) = self.frames.try_get_u32_le() {
             let bytes = self.frames.split_to(self.frames.len().min(len as usize));
             let block = Block::decode(&bytes).map_err(|_| invalid())?;
             for entry in block.entries() {
-                on_record(block.key(entry), &entry.meta);
+                let mut ended = None;
                 info.count(entry);
                 let mut summary = block.value(entry);
                 if let Ok(bytes) = summary.try_get_u32_le() {
-                    blocks.push(BlockInfo {
+                    ended = Some(BlockInfo {
                         location,
                         bytes,
                         largest_share: summary.try_get_u16_le().map_err(|_| invalid())?,
@@ -93,8 +107,9 @@ impl Outline {
                     let frame = bytes.saturating_add(LENGTH_BYTES);
                     location.offset = location.offset.checked_add(frame).ok_or_else(invalid)?;
                 }
+                on_record(block.key(entry), &entry.meta, ended)?;
             }
         }
-        Ok(blocks)
+        Ok(())
     }
 }

@@ -11,28 +11,83 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use hstore_core::auth::Principal;
+use hstore_core::proposal::{Command, Proposal};
 
 use hstore_core::codec::Batch;
 use hstore_core::id::{LogId, LogIndex, Revision};
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::key::KeyRange;
-use hstore_core::machine::{Machine, View};
+use hstore_core::machine::{EXPIRED_LEASES_MAX, Machine, View};
 use hstore_core::record::{Meta, Position, Record};
 use hstore_core::reply::Outcome;
 use hstore_core::version::ClusterVersion;
 
-use super::{ApplyItem, NOT_POISONED, Store, StoreFault};
+use super::{ApplyItem, KeyCounts, LeaseEnd, NOT_POISONED, Store, StoreFault};
+use crate::segment::SegmentWriter;
 use crate::slab::Slab;
+use crate::write_buffer::RECORD_OVERHEAD_BYTES;
 
 impl Store {
     /// Applies a log entry and returns one outcome per proposal. Must not be called concurrently.
     ///
     /// Accesses the disk only when a command reads a value that is not in memory.
     pub fn apply_entry(&self, id: LogId, item: ApplyItem) -> Result<Vec<Outcome>, StoreFault> {
+        self.apply_with(id, item, None)
+    }
+
+    /// Like [`Store::apply_entry`], for an entry that may delete any number of keys. Tombstones that
+    /// do not fit in the write buffer are written to disk while the entry is being applied.
+    #[doc(hidden)]
+    pub fn apply_broad_entry(
+        &self,
+        id: LogId,
+        item: ApplyItem,
+    ) -> Result<Vec<Outcome>, StoreFault> {
+        if self.tombstone_bytes_max(&item) <= self.setup.recent_bytes_max as u64 {
+            return self.apply_entry(id, item);
+        }
+        // The lock is held until the flush, so that no saved state lists part of the entry's blocks.
+        self.with_writer(|writer| {
+            let outcomes = self.apply_with(id, item, Some(writer))?;
+            self.flush_locked(writer).map(|_state| outcomes)
+        })
+    }
+
+    /// Returns the most memory that the entry's deletions of stored keys take in the write buffer.
+    fn tombstone_bytes_max(&self, item: &ApplyItem) -> u64 {
+        let ApplyItem::Batch(bytes) = item else {
+            return 0;
+        };
+        let Batch { time, proposals } = Batch::decode(bytes.clone()).unwrap_or_default();
+        let deleted = |command: &Command| KeyCounts::new(self, &Principal::Node, command).deleted;
+        let keys = proposals
+            .into_iter()
+            .flat_map(Proposal::decode)
+            .map(|proposal| {
+                if proposal.command != Command::ExpireLeases {
+                    return deleted(&proposal.command);
+                }
+                let machine = self.lock_machine();
+                let due = machine.leases_due(time).take(EXPIRED_LEASES_MAX);
+                due.map(|lease| self.read().index.count_attached(lease, &[]))
+                    .sum()
+            });
+        let keys: u64 = keys.sum();
+        let index = &self.read().index;
+        keys.min(index.live_keys()) * (RECORD_OVERHEAD_BYTES + index.key_bytes_max) as u64
+    }
+
+    fn apply_with(
+        &self,
+        id: LogId,
+        item: ApplyItem,
+        writer: Option<&mut SegmentWriter>,
+    ) -> Result<Vec<Outcome>, StoreFault> {
         self.check_healthy()?;
         let mut machine = self.lock_machine();
         self.check_order(id)?;
-        let result = self.apply_next(&mut machine, id, item);
+        let result = self.apply_next(&mut machine, id, item, writer);
         self.record_failure(result)
     }
 
@@ -85,6 +140,7 @@ impl Store {
         machine: &mut Machine,
         id: LogId,
         item: ApplyItem,
+        writer: Option<&mut SegmentWriter>,
     ) -> Result<Vec<Outcome>, StoreFault> {
         let mut outcomes = Vec::new();
         let mut membership = None;
@@ -99,8 +155,10 @@ impl Store {
                 let mut view = ApplyView {
                     store: self,
                     slab: &mut slab,
+                    writer,
                 };
                 outcomes = apply_batch(machine, &mut view, id.index, bytes)?;
+                self.check_healthy()?;
                 let loaded = machine.loaded_bytes(id.index);
                 if loaded > 0 {
                     self.loaded_bytes
@@ -166,6 +224,19 @@ fn apply_batch(
 pub(super) struct ApplyView<'s> {
     pub(super) store: &'s Store,
     pub(super) slab: &'s mut Slab,
+    /// If set, it receives the write buffer whenever that is full.
+    pub(super) writer: Option<&'s mut SegmentWriter>,
+}
+
+impl ApplyView<'_> {
+    /// Returns false if the store has failed. The rest of the entry need not be applied then.
+    fn make_room(&mut self) -> bool {
+        let store = self.store;
+        self.writer.as_mut().is_none_or(|writer| {
+            store.check_healthy().is_ok()
+                && (!store.needs_flush() || store.record_failure(store.spill(writer)).is_ok())
+        })
+    }
 }
 
 impl View for ApplyView<'_> {
@@ -206,6 +277,23 @@ impl View for ApplyView<'_> {
         self.store.attached_keys(lease)
     }
 
+    fn attached_from(&self, lease: i64, from: &[u8], limit: usize) -> Vec<Bytes> {
+        self.store.attached_from(lease, from, limit)
+    }
+
+    fn ends_lease(&self, lease: i64, revision: Revision, revoked_by: Option<&Principal>) {
+        if let Some(observer) = &*self.store.lease_observer.lock().expect(NOT_POISONED) {
+            observer(
+                self.store,
+                &LeaseEnd {
+                    lease,
+                    revision,
+                    revoked_by,
+                },
+            );
+        }
+    }
+
     fn value(&self, _key: &[u8], meta: &Meta) -> Result<Bytes, StoreFault> {
         let position = meta.position();
         self.store.value(position)?.ok_or_else(|| {
@@ -215,7 +303,9 @@ impl View for ApplyView<'_> {
 
     fn delete_range(&mut self, keys: &KeyRange, mut next: Position) -> Option<Position> {
         let mut from = Some(keys.start().clone());
-        while let Some(start) = from {
+        while let Some(start) = from
+            && self.make_room()
+        {
             let shared = &mut *self.store.write();
             from = shared
                 .index
@@ -230,6 +320,9 @@ impl View for ApplyView<'_> {
     }
 
     fn append(&mut self, key: Bytes, value: Bytes, meta: impl FnOnce(Option<Meta>) -> Meta) {
+        if !self.make_room() {
+            return;
+        }
         let (key, value) = self.slab.alloc(&key, &value);
         // Lock per record, so that an entry deleting a million keys does not stall readers.
         let mut shared = self.store.write();

@@ -54,6 +54,8 @@ pub(super) struct Compactor {
     passed: Revision,
     /// How often a rewrite has lacked disk space that no checkpoint would free.
     stalls: u64,
+    /// The memory that sweeps have freed, and that the allocator may still hold.
+    freed_bytes: usize,
 }
 
 impl Store {
@@ -72,6 +74,10 @@ impl Store {
             return Ok((Progress::Idle, now()));
         }
         let started_at = now();
+        if compactor.sweep.is_none() && compactor.freed_bytes > self.setup.spare_bytes() / 2 {
+            compactor.freed_bytes = 0;
+            hstore_malloc::release_free_pages();
+        }
         Ok(match self.record_failure(self.step(&mut compactor))? {
             Step::Idle => (Progress::Idle, started_at),
             Step::Worked => (Progress::More, started_at),
@@ -83,6 +89,9 @@ impl Store {
     /// outrun the sweep that finds the garbage, or the store grows during a backup, so that
     /// compaction should run without pauses.
     pub fn is_compaction_behind(&self) -> bool {
+        if self.is_sweep_overdue() {
+            return true;
+        }
         let shared = self.read();
         let total = &shared.directory.total;
         let peak = shared.live_bytes_before_sweep.max(total.retained_bytes());
@@ -126,6 +135,8 @@ impl Store {
 
     /// Makes the writer of `bytes` pay for compaction that is behind, so that it cannot outrun it.
     pub(super) fn assist_compaction(&self, bytes: usize) -> Result<(), StoreFault> {
+        // A replay can add keys far faster than the clients did.
+        while self.is_sweep_overdue() && self.maintain()? == Progress::More {}
         for _ in 0..ASSIST_STEPS * bytes.div_ceil(flush::STEP_BYTES) {
             if !self.is_compaction_behind() || self.maintain()? == Progress::Idle {
                 break;
@@ -173,7 +184,10 @@ impl Store {
             return Step::Idle;
         };
         let on_drop = &mut |position| directory.mark_dead(position);
-        if shared.index.sweep(sweep, SWEEP_KEYS, on_drop) {
+        let before = shared.index.footprint().bytes;
+        shared.is_sweeping = !shared.index.sweep(sweep, SWEEP_KEYS, on_drop);
+        compactor.freed_bytes += before.saturating_sub(shared.index.footprint().bytes);
+        if !shared.is_sweeping {
             compactor.sweep = None;
             if shared.swept == shared.compacted {
                 shared.sweep_lag_bytes = None;

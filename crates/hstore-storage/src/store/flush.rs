@@ -11,6 +11,7 @@
 //! - A record leaves the write buffer under the same lock that adds its block to the directory.
 
 use bytes::Bytes;
+use hstore_core::id::Revision;
 use hstore_core::record::{Position, Record};
 
 use super::metadata::{COUNTS_KEY, SEGMENTS_KEY, STATE_KEY, encode_segments};
@@ -90,6 +91,15 @@ impl Store {
             *shared.sweep_lag_bytes.get_or_insert(0) += buffered as u64;
         }
         Ok(capture)
+    }
+
+    /// Moves the write buffer to segments in the middle of an entry. The engine does not list the new
+    /// blocks until the next flush, so a crash discards them.
+    pub(super) fn spill(&self, writer: &mut SegmentWriter) -> Result<(), StoreFault> {
+        self.drain_engine(writer)?;
+        // Makes that flush go to the segments too.
+        self.write().engine_written_bytes = self.segments.segment_bytes;
+        self.flush_to_segments(&self.active_engine()?, end_of(Revision(i64::MAX)), writer)
     }
 
     /// Like `flush_locked`, but leaves every block in a sealed segment.

@@ -72,6 +72,7 @@ impl Store {
             Ok(shared)
         };
         let select = |block: &Block, taken: Option<Position>| {
+            let _index = self.hold_index()?;
             let index = &read()?.index;
             let kept = block.entries().iter().map(|entry| {
                 let position = entry.meta.position();

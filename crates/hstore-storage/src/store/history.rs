@@ -63,6 +63,12 @@ struct ChunkBuilder<'k> {
     newest: Revision,
     /// The first revision that did not fit.
     resume_at: Option<Revision>,
+    /// The size of the included tombstones of `newest`.
+    tombstone_bytes: usize,
+    /// The chunk ends before a revision that has more.
+    tombstone_bytes_max: usize,
+    /// Whether the chunk may end within a revision.
+    splits: bool,
 }
 
 impl<'k> ChunkBuilder<'k> {
@@ -74,6 +80,9 @@ impl<'k> ChunkBuilder<'k> {
             bytes_max,
             newest: Revision(0),
             resume_at: None,
+            tombstone_bytes: 0,
+            tombstone_bytes_max: usize::MAX,
+            splits: false,
         }
     }
 
@@ -83,14 +92,26 @@ impl<'k> ChunkBuilder<'k> {
             return false;
         }
         let full = self.bytes > 0 && self.bytes >= self.bytes_max;
-        if full && meta.mod_revision > self.newest {
+        if full && (self.splits || meta.mod_revision > self.newest) {
             self.resume_at = Some(meta.mod_revision);
             return false;
         }
         self.bytes += RECORD_OVERHEAD_BYTES + key.len() + value_len;
-        self.newest = meta.mod_revision;
-        self.keys
-            .is_none_or(|keys| keys.iter().any(|range| range.contains(key)))
+        if std::mem::replace(&mut self.newest, meta.mod_revision) != self.newest {
+            self.tombstone_bytes = 0;
+        }
+        let is_wanted = self
+            .keys
+            .is_none_or(|keys| keys.iter().any(|range| range.contains(key)));
+        if is_wanted && meta.is_tombstone() {
+            self.tombstone_bytes += RECORD_OVERHEAD_BYTES + key.len();
+        }
+        if self.tombstone_bytes > self.tombstone_bytes_max {
+            self.records.retain(|it| it.meta.mod_revision < self.newest);
+            self.resume_at = Some(self.newest);
+            return false;
+        }
+        is_wanted
     }
 
     fn push(&mut self, record: Record) {
@@ -114,7 +135,22 @@ impl Store {
     /// Buffered records are returned even if they are compacted, so that a compaction right after a
     /// write does not cancel an up-to-date watcher.
     pub fn tail(&self, from: Revision, bytes_max: usize) -> Option<HistoryChunk> {
-        let mut builder = ChunkBuilder::new(None, bytes_max);
+        self.bounded_tail(from, bytes_max, usize::MAX)
+    }
+
+    /// Like [`Store::tail`], but ends before a revision whose tombstones exceed a size. If that is
+    /// `from`, the caller must read it with [`Store::revision_part`].
+    #[doc(hidden)]
+    pub fn bounded_tail(
+        &self,
+        from: Revision,
+        bytes_max: usize,
+        tombstone_bytes_max: usize,
+    ) -> Option<HistoryChunk> {
+        let mut builder = ChunkBuilder {
+            tombstone_bytes_max,
+            ..ChunkBuilder::new(None, bytes_max)
+        };
         let revision = self.revision();
         let until = end_of(revision);
         let mut after = position_before(from);
@@ -150,46 +186,93 @@ impl Store {
         from: Revision,
         bytes_max: usize,
     ) -> Result<HistoryRead, StoreFault> {
+        self.bounded_changes(keys, from, bytes_max, usize::MAX)
+    }
+
+    /// Like [`Store::changes_from`], with the bound of [`Store::bounded_tail`].
+    #[doc(hidden)]
+    pub fn bounded_changes(
+        &self,
+        keys: &[KeyRange],
+        from: Revision,
+        bytes_max: usize,
+        tombstone_bytes_max: usize,
+    ) -> Result<HistoryRead, StoreFault> {
         self.read_with_retry(from, |revision| {
-            let mut builder = ChunkBuilder::new(Some(keys), bytes_max);
-            let until = end_of(revision);
-            let mut cursor = position_before(from);
-            let mut slab = Slab::default();
-            while builder.resume_at.is_none() && cursor < until {
-                let raw = self.read_block(|shared| shared.directory.next_after(cursor))?;
-                if let Some(raw) = raw {
-                    let block = fetch::decode(&raw)?;
-                    for entry in block.entries() {
-                        let position = entry.meta.position();
-                        if position > cursor && position <= until {
-                            let (key, value) = (block.key(entry), block.value(entry));
-                            let meta = entry.meta;
-                            if builder.admit(key, &meta, value.len()) {
-                                let (key, value) = slab.alloc(key, value);
-                                builder.records.push(Record { key, value, meta });
-                            }
+            let builder = ChunkBuilder {
+                tombstone_bytes_max,
+                ..ChunkBuilder::new(Some(keys), bytes_max)
+            };
+            self.read_chunk(builder, position_before(from), revision)
+                .map(Some)
+        })
+    }
+
+    /// Returns about `bytes_max` of the records of an applied revision, starting at `from`. The same
+    /// arguments always give the same records.
+    #[doc(hidden)]
+    pub fn revision_part(
+        &self,
+        from: Position,
+        bytes_max: usize,
+    ) -> Result<HistoryRead, StoreFault> {
+        let revision = from.revision;
+        let after = from
+            .sub
+            .checked_sub(1)
+            .map_or(position_before(revision), |sub| Position { revision, sub });
+        self.read_with_retry(revision, |_current| {
+            let builder = ChunkBuilder {
+                splits: true,
+                ..ChunkBuilder::new(None, bytes_max)
+            };
+            self.read_chunk(builder, after, revision).map(Some)
+        })
+    }
+
+    /// Fills `builder` with the records after `cursor`, up to `revision`.
+    fn read_chunk(
+        &self,
+        mut builder: ChunkBuilder<'_>,
+        mut cursor: Position,
+        revision: Revision,
+    ) -> Result<HistoryChunk, StoreFault> {
+        let until = end_of(revision);
+        let mut slab = Slab::default();
+        while builder.resume_at.is_none() && cursor < until {
+            let raw = self.read_block(|shared| shared.directory.next_after(cursor))?;
+            if let Some(raw) = raw {
+                let block = fetch::decode(&raw)?;
+                for entry in block.entries() {
+                    let position = entry.meta.position();
+                    if position > cursor && position <= until {
+                        let (key, value) = (block.key(entry), block.value(entry));
+                        let meta = entry.meta;
+                        if builder.admit(key, &meta, value.len()) {
+                            let (key, value) = slab.alloc(key, value);
+                            builder.records.push(Record { key, value, meta });
                         }
                     }
-                    cursor = cursor.max(block.last());
-                    continue;
                 }
-                let shared = self.read();
-                // A concurrent flush may have moved the next records into a block.
-                if shared.directory.next_after(cursor).is_some() {
-                    continue;
-                }
-                let (records, _more) = shared.write_buffer.copy(cursor, until, COPY_STEP_BYTES);
-                drop(shared);
-                match records.last() {
-                    Some(last) => cursor = last.meta.position(),
-                    None => break,
-                }
-                for record in records {
-                    builder.push(record);
-                }
+                cursor = cursor.max(block.last());
+                continue;
             }
-            Ok(Some(builder.finish(revision)))
-        })
+            let shared = self.read();
+            // A concurrent flush may have moved the next records into a block.
+            if shared.directory.next_after(cursor).is_some() {
+                continue;
+            }
+            let (records, _more) = shared.write_buffer.copy(cursor, until, COPY_STEP_BYTES);
+            drop(shared);
+            match records.last() {
+                Some(last) => cursor = last.meta.position(),
+                None => break,
+            }
+            for record in records {
+                builder.push(record);
+            }
+        }
+        Ok(builder.finish(revision))
     }
 
     /// Returns the changes to one key starting at revision `from`: about `bytes_max` bytes, but at
@@ -242,6 +325,7 @@ impl Store {
         revision: Revision,
         misses_left: &mut usize,
     ) -> Option<Option<Record>> {
+        let _index = self.try_hold_index()?;
         let Some(meta) = self.previous_meta(key, revision) else {
             return Some(None);
         };
@@ -259,7 +343,7 @@ impl Store {
     /// Returns the live record of `key` just before `revision`, or `None` if there was none or that
     /// point is compacted. May read from disk.
     pub fn previous(&self, key: &[u8], revision: Revision) -> Result<Option<Record>, StoreFault> {
-        self.check_healthy()?;
+        let _index = self.hold_index()?;
         let Some(meta) = self.previous_meta(key, revision) else {
             return Ok(None);
         };
@@ -284,7 +368,7 @@ impl Store {
         from: Revision,
         mut read: impl FnMut(Revision) -> Result<Option<HistoryChunk>, StoreFault>,
     ) -> Result<HistoryRead, StoreFault> {
-        self.check_healthy()?;
+        let _index = self.hold_index()?;
         for _attempt in 0..ATTEMPTS_MAX {
             let initial = self.bounds();
             if from < initial.compacted {

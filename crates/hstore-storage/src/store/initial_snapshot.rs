@@ -57,7 +57,10 @@ impl Summary {
     /// Like [`inspect`]. `progress` receives the bytes of each block.
     pub fn read(reader: SnapshotReader, progress: &dyn Fn(u64)) -> Result<Summary, StoreError> {
         let header = reader.header().clone();
-        let (mut parts, mut builder) = (PartReader::new(reader), CatalogBuilder::default());
+        let (mut parts, mut builder) = (
+            PartReader::new(reader),
+            CatalogBuilder::new(header.compacted, usize::MAX),
+        );
         let state = read_state(&mut parts)?;
         while let Some(bytes) = parts.next_block()? {
             progress(bytes.len() as u64);
@@ -65,7 +68,7 @@ impl Summary {
                 return Err(invalid_snapshot("records beyond its revision").into());
             }
         }
-        let index = builder.finish(header.compacted).index;
+        let index = builder.finish().index;
         Ok(Summary {
             keys: index.live_keys(),
             records: index.records(),

@@ -234,7 +234,7 @@ impl Store {
 
     /// Replaces the store's contents with a snapshot. The caller must not apply entries meanwhile.
     ///
-    /// Concurrent reads see either the old or the new state. Both are briefly in memory.
+    /// Concurrent reads see either the old or the new state. If the store is large, they wait.
     pub fn install_snapshot(&self, path: &Path) -> Result<SnapshotHeader, StoreError> {
         let _checkpointing = self.checkpointing.lock().expect(NOT_POISONED);
         self.check_healthy()?;
@@ -245,7 +245,13 @@ impl Store {
     fn replace_contents(&self, snapshot: UnpackedSnapshot) -> Result<SnapshotHeader, StoreFault> {
         let (mut compactor, mut writer) = (self.lock_compactor(), self.lock_writer());
         let header = snapshot.header().clone();
-        let loaded = open::build_engine(&self.setup, Some(snapshot), true)?;
+        let gate = self.free_large_index();
+        let loaded = open::build_engine(&self.setup, Some(snapshot), true);
+        let loaded = if gate.is_some() {
+            self.record_failure(loaded)
+        } else {
+            loaded
+        }?;
         let number = loaded.active.number;
         *compactor = Compactor::default();
         *writer = SegmentWriter::new(self.segments.clone(), flush::STEP_BYTES);
@@ -263,7 +269,7 @@ impl Store {
         };
         self.cache.clear();
         // Free the old index and engine without blocking readers.
-        drop(machine);
+        drop((machine, gate));
         drop((old, old_machine));
         open::remove_other_engines(self.setup.engines.as_ref(), number);
         Ok(header)

@@ -4,6 +4,7 @@
 //! Invariants:
 //! - The blocks of a segment are not read. Its outline and all other blocks are fully verified.
 //! - The loaded index contains no compacted records.
+//! - Loading takes the memory of the index and of one batch, however many dead records are stored.
 //! - Loaded data is not used until `finish` has checked it against the block counts and the state.
 
 use std::ops::ControlFlow;
@@ -32,14 +33,30 @@ pub(super) struct Catalog {
 }
 
 /// Builds a [`Catalog`] block by block.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct CatalogBuilder {
     directory: BlockDirectory,
     last: Option<Position>,
+    compacted: Revision,
+    /// The records that are not in `index` yet.
     records: RecordSorter,
+    batch_bytes_max: usize,
+    index: Index,
 }
 
 impl CatalogBuilder {
+    /// The index will omit the records that are dead at `compacted`.
+    pub(super) fn new(compacted: Revision, batch_bytes_max: usize) -> CatalogBuilder {
+        CatalogBuilder {
+            directory: BlockDirectory::default(),
+            last: None,
+            compacted,
+            records: RecordSorter::default(),
+            batch_bytes_max,
+            index: Index::default(),
+        }
+    }
+
     /// Verifies and adds the next block, which is not in a segment.
     pub(super) fn add(&mut self, bytes: &Bytes) -> Result<BlockInfo, StoreFault> {
         let block = Block::decode(bytes).map_err(|error| {
@@ -49,15 +66,17 @@ impl CatalogBuilder {
             self.add_record(block.key(entry), &entry.meta);
         }
         let info = BlockInfo::new(&block, bytes.len(), Location::in_engine());
-        self.add_blocks(None, &[info]).map(|()| info)
+        self.add_block(info).map(|()| info)
     }
 
     /// Adds the next segment from its outline.
     pub(super) fn add_segment(&mut self, segment: Segment) -> Result<(), StoreFault> {
-        let blocks = segment
-            .outline()?
-            .visit(|key, meta| self.add_record(key, meta))?;
-        self.add_blocks(Some(segment), &blocks)
+        let outline = segment.outline()?;
+        self.directory.insert(vec![segment], &[]);
+        outline.try_visit(|key, meta, block| {
+            self.add_record(key, meta);
+            block.map_or(Ok(()), |info| self.add_block(info))
+        })
     }
 
     fn add_record(&mut self, key: &[u8], meta: &Meta) {
@@ -66,29 +85,34 @@ impl CatalogBuilder {
         }
     }
 
-    fn add_blocks(
-        &mut self,
-        segment: Option<Segment>,
-        blocks: &[BlockInfo],
-    ) -> Result<(), StoreFault> {
-        for BlockInfo { first, last, .. } in blocks {
-            if self.last.replace(*last) >= Some(*first) {
-                return Err(StoreFault::damaged(format!("blocks overlap at {first:?}")));
-            }
+    fn add_block(&mut self, info: BlockInfo) -> Result<(), StoreFault> {
+        if self.last.replace(info.last) >= Some(info.first) {
+            return Err(StoreFault::damaged(format!(
+                "blocks overlap at {:?}",
+                info.first
+            )));
         }
-        self.directory.insert(Vec::from_iter(segment), blocks);
+        self.directory.insert(Vec::new(), &[info]);
+        if self.records.bytes() > self.batch_bytes_max {
+            self.index_batch(true);
+        }
         Ok(())
     }
 
-    /// Builds the index, without the records that are dead at `compacted`.
-    pub(super) fn finish(self, compacted: Revision) -> Catalog {
-        let (mut index, mut directory) = (IndexBuilder::new(compacted), self.directory);
-        self.records.finish(|key, meta| {
-            index.push(key, meta, &mut |position| directory.mark_dead(position));
-        });
+    /// Merges the sorted records into the index.
+    fn index_batch(&mut self, is_partial: bool) {
+        let mut builder =
+            IndexBuilder::new(self.compacted).merging(std::mem::take(&mut self.index), is_partial);
+        let on_drop = &mut |position| self.directory.mark_dead(position);
+        std::mem::take(&mut self.records).finish(|key, meta| builder.push(key, meta, on_drop));
+        self.index = builder.finish();
+    }
+
+    pub(super) fn finish(mut self) -> Catalog {
+        self.index_batch(false);
         Catalog {
-            index: index.finish(),
-            directory,
+            index: self.index,
+            directory: self.directory,
         }
     }
 }
@@ -119,11 +143,15 @@ pub(super) struct EngineContents {
 }
 
 impl EngineLoader<'_> {
-    pub(super) fn new(segments: &SegmentFiles, log: LogRange) -> EngineLoader<'_> {
+    pub(super) fn new(
+        segments: &SegmentFiles,
+        log: LogRange,
+        batch_bytes_max: usize,
+    ) -> EngineLoader<'_> {
         EngineLoader {
             segments,
             log,
-            builder: CatalogBuilder::default(),
+            builder: CatalogBuilder::new(Revision(0), batch_bytes_max),
             chunks: Vec::new(),
             state: None,
             expected: BlockCounts::default(),
@@ -154,7 +182,10 @@ impl EngineLoader<'_> {
         }
         if key == STATE_KEY {
             let chunks = std::mem::take(&mut self.chunks);
-            self.state = Some(AppliedState::decode_with(&value, chunks).map_err(reason)?);
+            let state = AppliedState::decode_with(&value, chunks).map_err(reason)?;
+            // The state sorts before the segment list and the blocks.
+            self.builder.compacted = state.machine.compacted();
+            self.state = Some(state);
             return self.check_log();
         }
         if key == COUNTS_KEY {
@@ -223,7 +254,7 @@ impl EngineLoader<'_> {
         // There is no state if the node stopped before completing its first flush.
         let state = self.state.unwrap_or_default();
         Ok(EngineContents {
-            catalog: self.builder.finish(state.machine.compacted()),
+            catalog: self.builder.finish(),
             state,
             leftover: self.leftover,
             records,

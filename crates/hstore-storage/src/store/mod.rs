@@ -28,6 +28,7 @@ mod block_directory;
 mod block_list;
 mod checkpoint;
 mod compaction;
+mod cost;
 mod error;
 mod extents;
 mod fetch;
@@ -35,8 +36,10 @@ mod flush;
 mod full_snapshot;
 mod hash;
 mod history;
+mod index_memory;
 mod initial_snapshot;
 mod install;
+mod leases;
 mod load;
 mod marker;
 mod metadata;
@@ -66,16 +69,13 @@ use std::sync::{
     Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
 };
 
-use bytes::Bytes;
-use hstore_core::auth::{Auth, AuthRefusal, Principal};
+use hstore_core::auth::Auth;
 use hstore_core::error::ErrorCode;
 use hstore_core::functions::Functions;
 use hstore_core::id::{LeaseTime, LogId, LogIndex, Revision};
-use hstore_core::key::KeyRange;
 use hstore_core::machine::{Machine, Notices};
 use hstore_core::membership::Membership;
 use hstore_core::options::Options;
-use hstore_core::outcome::LeaseState;
 use hstore_core::record::Position;
 use hstore_core::settings::Settings;
 use hstore_core::trust::TrustDocument;
@@ -96,11 +96,17 @@ pub use crate::deprecated::in_store::*;
 pub use crate::slab::detach;
 pub use checkpoint::resolve_manifest;
 pub use compaction::{DamagedSegment, RecordRange};
+#[doc(hidden)]
+pub use cost::KeyCounts;
 pub use error::{StoreError, StoreFault};
 pub use hash::{HashWalk, KeyHash};
 pub use history::{HistoryChunk, HistoryRead};
+#[doc(hidden)]
+pub use index_memory::IndexUsage;
 pub use initial_snapshot::{InitialSnapshotWriter, NewCluster, Summary, inspect, restore_snapshot};
 pub use install::{SnapshotReceiver, UnpackedSnapshot};
+#[doc(hidden)]
+pub use leases::LeaseEnd;
 pub use page::{Page, PageRequest};
 pub use read::{Attempt, HistoryRefusal, ResponseBudget, Unbounded};
 pub use record_reader::RecordReader;
@@ -150,12 +156,16 @@ pub struct Store {
     capture_hook: Option<Box<dyn Fn() + Send + Sync>>,
     /// See [`Store::with_watermark`].
     synced_index: Option<Box<dyn Fn() -> Option<LogIndex> + Send + Sync>>,
+    /// See [`Store::observe_lease_ends`].
+    lease_observer: Mutex<Option<leases::Observer>>,
     /// Held for an entire checkpoint or installation, so that manifests are written in order.
     checkpointing: Mutex<()>,
     /// Held for a compaction step.
     compactor: Mutex<Compactor>,
     /// Serializes engine writes and changes to the set of blocks. Held for an entire flush.
     writer: Mutex<SegmentWriter>,
+    /// Locked for writing while the store has no index; see `index_memory`.
+    index_gate: RwLock<()>,
     /// Held while applying an entry, and briefly while a flush captures the state.
     machine: Mutex<Machine>,
     /// Allocates the keys and values of new records. Held while applying an entry.
@@ -197,6 +207,7 @@ struct Shared {
     cluster_version: ClusterVersion,
     /// The compaction revision of the current or last index sweep.
     swept: Revision,
+    is_sweeping: bool,
     /// The size of the live records when that sweep began.
     live_bytes_before_sweep: u64,
     /// The bytes flushed since a sweep became due. `None` once the index is swept.
@@ -282,40 +293,6 @@ impl Store {
         self.cache.set_capacity(bytes);
     }
 
-    /// Returns a lease's state and, if `with_keys` is set, its keys. Blocks while an entry is being
-    /// applied.
-    pub fn lease(&self, lease: i64, with_keys: bool) -> Option<(LeaseState, Vec<Bytes>)> {
-        let result = self.lease_for(&Principal::Node, lease, with_keys);
-        result.expect("the node may read every key")
-    }
-
-    /// Like [`Store::lease`], but `principal` needs read permission for every returned key.
-    pub fn lease_for(
-        &self,
-        principal: &Principal,
-        lease: i64,
-        with_keys: bool,
-    ) -> Result<Option<(LeaseState, Vec<Bytes>)>, AuthRefusal> {
-        let machine = self.lock_machine();
-        let auth = Arc::clone(machine.auth());
-        auth.check_user(principal)?;
-        let Some(state) = machine.lease(lease) else {
-            return Ok(None);
-        };
-        let keys = if with_keys {
-            self.attached_keys(lease)
-        } else {
-            Vec::new()
-        };
-        // Checking many keys under the lock would stall `apply`.
-        drop(machine);
-        if !auth.is_unlimited(principal) {
-            let mut ranges = keys.iter().cloned().map(KeyRange::One);
-            ranges.try_for_each(|key| auth.check_read(principal, &key))?;
-        }
-        Ok(Some((state, keys)))
-    }
-
     /// Passes the state machine to `read`, which must be brief. Blocks while an entry is being
     /// applied.
     pub fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
@@ -327,48 +304,12 @@ impl Store {
         self.machine.try_lock().ok().map(|machine| read(&machine))
     }
 
-    /// Returns all lease IDs in ascending order. Blocks while an entry is being applied.
-    pub fn leases(&self) -> Vec<i64> {
-        self.with_machine(Machine::copy_state).leases()
-    }
-
-    /// Like [`Store::leases`], but `principal` needs read permission for the keys of all leases, as
-    /// in etcd.
-    pub fn leases_for(&self, principal: &Principal) -> Result<Vec<i64>, AuthRefusal> {
-        let (auth, state) =
-            self.with_machine(|machine| (Arc::clone(machine.auth()), machine.copy_state()));
-        auth.check_user(principal)?;
-        let leases = state.leases();
-        drop(state);
-        if !auth.is_unlimited(principal) {
-            let keys = leases.iter().flat_map(|lease| self.attached_keys(*lease));
-            keys.map(KeyRange::One)
-                .try_for_each(|key| auth.check_read(principal, &key))?;
-        }
-        Ok(leases)
-    }
-
-    /// Checks that `principal` may renew `lease`, which takes write permission for its keys.
-    pub fn check_renewal(
-        &self,
-        auth: &Auth,
-        principal: &Principal,
-        lease: i64,
-    ) -> Result<(), AuthRefusal> {
-        auth.check_user(principal)?;
-        if auth.is_unlimited(principal) {
-            return Ok(());
-        }
-        let mut keys = self.attached_keys(lease).into_iter().map(KeyRange::One);
-        keys.try_for_each(|key| auth.check_write(principal, &key))
-    }
-
     /// Returns the number of leases as of the last applied entry.
     pub fn lease_count(&self) -> u64 {
         self.read().lease_count
     }
 
-    /// Returns the memory of the smallest member in bytes, or 0 if it is unknown.
+    /// Returns the memory of the smallest voter in bytes, or 0 if it is unknown.
     #[doc(hidden)]
     pub fn least_memory(&self) -> u64 {
         self.read().least_memory

@@ -55,6 +55,7 @@ impl Store {
             let mut view = ApplyView {
                 store: self,
                 slab: &mut slab,
+                writer: None,
             };
             apply_proposals(&mut machine, &mut view, id.index, batch, last)
         };

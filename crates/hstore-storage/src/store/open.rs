@@ -18,7 +18,7 @@ use bytes::Bytes;
 use hstore_core::membership::Membership;
 use tracing::{info, warn};
 
-use hstore_core::id::{ClusterId, LogId, LogIndex};
+use hstore_core::id::{ClusterId, LogId, LogIndex, Revision};
 use hstore_core::injected_bugs::{self, Bug};
 
 use super::load::{Catalog, CatalogBuilder, EngineContents, EngineLoader};
@@ -166,7 +166,9 @@ impl Store {
             capture_hook: None,
             synced_index: None,
             failure: OnceLock::new(),
+            lease_observer: Mutex::new(None),
             checkpointing: Mutex::new(()),
+            index_gate: RwLock::new(()),
             compactor: Mutex::default(),
             writer: Mutex::new(SegmentWriter::new(segments.clone(), flush::STEP_BYTES)),
             segments,
@@ -211,6 +213,7 @@ impl Shared {
             swept: state.machine.compacted(),
             live_bytes_before_sweep: 0,
             sweep_lag_bytes: None,
+            is_sweeping: false,
             bytes_before_backup: Weak::new(),
             reclaimed: state.machine.compacted(),
             flushed: state.applied,
@@ -242,7 +245,7 @@ fn reuse(
         Err(reason) => return Ok(Err(reason)),
     };
     save_marker(setup, number, None)?;
-    let mut loader = EngineLoader::new(segments, log);
+    let mut loader = EngineLoader::new(segments, log, setup.spare_bytes());
     let active = match engines.open(number, &mut |key, value| loader.visit(key, value)) {
         Ok(engine) => ActiveEngine { number, engine },
         Err(fault) => {
@@ -365,7 +368,13 @@ pub(super) fn build_engine(
     snapshot: Option<UnpackedSnapshot>,
     is_reusable: bool,
 ) -> Result<LoadedEngine, StoreFault> {
-    let (mut builder, mut batch) = (CatalogBuilder::default(), WriteBatch::default());
+    let compacted = snapshot
+        .as_ref()
+        .map_or(Revision(0), |it| it.state.machine.compacted());
+    let (mut builder, mut batch) = (
+        CatalogBuilder::new(compacted, setup.spare_bytes()),
+        WriteBatch::default(),
+    );
     let mut state = AppliedState::default();
     if let Some(snapshot) = snapshot {
         let checkpoint = snapshot.checkpoint;
@@ -394,7 +403,7 @@ pub(super) fn build_engine(
     engines.switch(number)?;
     Ok(LoadedEngine {
         active: ActiveEngine { number, engine },
-        catalog: builder.finish(state.machine.compacted()),
+        catalog: builder.finish(),
         state,
         was_closed_cleanly: false,
     })

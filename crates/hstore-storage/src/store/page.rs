@@ -56,7 +56,7 @@ impl Store {
         &self,
         request: &PageRequest,
     ) -> Result<(Revision, Result<Page, Refusal>), StoreFault> {
-        self.check_healthy()?;
+        let _index = self.hold_index()?;
         let mut restarts = 0;
         loop {
             let (before, auth) = self.bounds_and_auth();
@@ -91,12 +91,13 @@ impl Store {
     /// Reads a page at revision `at`. Returns `None` if one of its records has been removed.
     fn page_at(&self, request: &PageRequest, at: Revision) -> Result<Option<Page>, StoreFault> {
         let mut metas: Vec<(Bytes, Meta)> = Vec::new();
-        let mut more = false;
+        let (mut more, mut key_bytes) = (false, 0);
         self.scan_metas(&request.keys, at, &mut |key, meta| {
-            more = metas.len() >= request.keys_max.max(1);
+            more = metas.len() >= request.keys_max.max(1) || key_bytes > request.bytes_max;
             if more {
                 return ControlFlow::Break(());
             }
+            key_bytes += key.len();
             metas.push((key.clone(), *meta));
             ControlFlow::Continue(())
         });

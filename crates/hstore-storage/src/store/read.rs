@@ -14,6 +14,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hstore_core::command::Txn;
+use hstore_core::reply::Outcome;
 
 use hstore_core::auth::{Auth, AuthRefusal, Principal};
 use hstore_core::id::Revision;
@@ -297,6 +299,10 @@ impl Store {
         budget: &dyn ResponseBudget,
     ) -> Result<ReadOutcome, ReadFault> {
         self.check_healthy().map_err(ReadFault::Store)?;
+        let _index = match mode {
+            IoMode::Blocking => self.hold_index().map_err(ReadFault::Store)?,
+            IoMode::NonBlocking => self.try_hold_index().ok_or(ReadFault::TooManyKeys)?,
+        };
         let view = ReadView::new(self, mode, budget);
         let mut restarts = 0;
         loop {
@@ -335,6 +341,40 @@ impl Store {
         }
     }
 
+    /// Runs a read-only transaction; see [`machine::read_txn`]. Returns `None` if the reply exceeds
+    /// `budget`.
+    #[doc(hidden)]
+    pub fn txn_within(
+        &self,
+        principal: &Principal,
+        txn: &Txn,
+        budget: &dyn ResponseBudget,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<Option<Outcome>, StoreFault> {
+        let _index = self.hold_index()?;
+        let (mut view, mut restarts) = (ReadView::new(self, IoMode::Blocking, budget), 0);
+        loop {
+            budget.clear();
+            let guard = (restarts >= RESTARTS_MAX).then(|| CompactionGuard::new(self));
+            let (initial, auth) = self.bounds_and_auth();
+            let revisions = (initial.compacted, initial.revision);
+            let result =
+                machine::read_txn(&mut view, (&auth, principal), revisions, txn, is_wanted);
+            let latest = self.bounds();
+            if latest.engine == initial.engine
+                && (guard.is_some() || latest.compacted == initial.compacted)
+            {
+                return match result {
+                    Ok(result) => Ok(Some(Outcome::new(initial.revision, result))),
+                    Err(ReadFault::OverBudget) => Ok(None),
+                    Err(ReadFault::Store(fault)) => Err(fault),
+                    Err(_) => Err(missing_record(initial.revision)),
+                };
+            }
+            restarts += 1;
+        }
+    }
+
     /// Returns up to `limit` records of `key` older than revision `before`, newest first, including
     /// tombstones. A value of 0 disables either bound.
     pub fn history(
@@ -359,7 +399,7 @@ impl Store {
         before: Revision,
         budget: &dyn ResponseBudget,
     ) -> Result<Result<(Revision, Vec<Record>), HistoryRefusal>, StoreFault> {
-        self.check_healthy()?;
+        let _index = self.hold_index()?;
         let limit = if limit == 0 { usize::MAX } else { limit };
         let before = if before <= Revision(0) {
             Revision(i64::MAX)

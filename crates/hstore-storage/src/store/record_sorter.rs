@@ -61,6 +61,10 @@ impl RecordSorter {
         }
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.packed.len()
+    }
+
     /// Visits all records in order.
     pub(super) fn finish(mut self, visit: impl FnMut(&[u8], &Meta)) {
         self.pack_batch();
@@ -71,6 +75,10 @@ impl RecordSorter {
     fn pack_batch(&mut self) {
         self.sort_batch();
         let start = self.packed.len();
+        // Doubling would count against a limit on the address space.
+        if self.packed.capacity() < start + self.batch.len() {
+            self.packed.reserve_exact(start / 8 + self.batch.len());
+        }
         let (records, mut key_bytes) = (self.items.len(), 0);
         let mut previous: &[u8] = &[];
         for item in self.items.drain(..) {

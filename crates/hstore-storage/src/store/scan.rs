@@ -32,7 +32,11 @@ impl Store {
     }
 
     pub(super) fn attached_keys(&self, lease: i64) -> Vec<Bytes> {
-        self.read().index.attached(lease)
+        self.attached_from(lease, &[], usize::MAX)
+    }
+
+    pub(super) fn attached_from(&self, lease: i64, from: &[u8], limit: usize) -> Vec<Bytes> {
+        self.read().index.attached(lease, from, limit)
     }
 
     /// Returns the number of live keys of `keys` at revision `at`.

@@ -30,6 +30,8 @@ pub struct StoreConfig {
     pub block_bytes: usize,
     /// The size at which a segment is sealed.
     pub segment_bytes: u64,
+    /// The budget for [`IndexUsage::bytes`](super::IndexUsage). A larger store still opens.
+    pub index_bytes_max: usize,
     pub cluster_id: ClusterId,
     pub engines: Arc<dyn EngineSource>,
     pub disk: Arc<dyn Disk>,
@@ -38,6 +40,11 @@ pub struct StoreConfig {
 }
 
 impl StoreConfig {
+    /// Returns the memory that may be used beside the index to sort, or to keep an old index.
+    pub(super) fn spare_bytes(&self) -> usize {
+        self.index_bytes_max / 3
+    }
+
     /// Returns the most block bytes that the engine holds: 1 MiB by default.
     pub(super) fn engine_bytes_max(&self) -> u64 {
         (self.segment_bytes / 32).max(4 * self.block_bytes as u64)
@@ -51,6 +58,7 @@ impl From<StoreSetup> for StoreConfig {
             recent_bytes_max: setup.options.recent_bytes_max,
             block_bytes: setup.options.block_bytes,
             segment_bytes: SEGMENT_BYTES,
+            index_bytes_max: usize::MAX,
             cluster_id: setup.cluster_id,
             engines: setup.engines,
             disk: setup.disk,

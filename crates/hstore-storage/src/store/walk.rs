@@ -150,6 +150,7 @@ impl Store {
         cursor: Position,
         until: Position,
     ) -> Result<Option<(WalkChunk, Position)>, StoreFault> {
+        let _index = self.hold_index()?;
         let step = loop {
             if cursor >= until {
                 break None;

@@ -147,7 +147,11 @@ impl Harness {
         );
         for lease in LEASES {
             let attached = live.iter().filter(|(_, meta)| meta.lease == lease);
-            assert!(attached.map(|(key, _)| key).eq(&self.index.attached(lease)));
+            assert!(
+                attached
+                    .map(|(key, _)| key)
+                    .eq(&self.index.attached(lease, &[], usize::MAX))
+            );
         }
         assert_eq!(self.index.live_keys(), live.len() as u64);
         let records: usize = self.model.values().map(Vec::len).sum();

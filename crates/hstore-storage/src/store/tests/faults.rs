@@ -15,7 +15,7 @@ use crate::store::{OpenOutcome, Progress, Store, StoreOptions};
 
 /// Runs `operation` with a power cut at each access, and then with an error at each change to the
 /// disk. `recover` runs after the first restart.
-fn interrupt<T, E: Debug>(
+pub(super) fn interrupt<T, E: Debug>(
     prepare: impl Fn() -> World,
     operation: impl Fn(&mut World) -> Result<T, E>,
     recover: impl Fn(&World),

@@ -91,7 +91,7 @@ pub(super) fn assert_history_matches(store: &Store, model: &Model) {
 
 #[test]
 fn chunk_never_splits_a_revision() {
-    let mut world = World::new();
+    let mut world = World::with(|options| options.recent_bytes_max = 1 << 20);
     for n in 0..200u8 {
         world.run([put(&[b'k', n], &[n; 30])]);
     }

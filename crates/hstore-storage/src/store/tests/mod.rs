@@ -10,6 +10,7 @@ mod extents;
 mod faults;
 mod hash;
 mod history;
+mod memory;
 mod model;
 #[cfg(feature = "os")]
 mod on_disk;
@@ -24,4 +25,5 @@ mod space;
 mod state_chunks;
 mod streams;
 mod trust;
+mod work;
 pub(super) mod world;

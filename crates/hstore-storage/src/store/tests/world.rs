@@ -251,7 +251,7 @@ impl World {
                 store.apply_cluster_version(*id, version).unwrap();
                 continue;
             }
-            let outcomes = store.apply_entry(*id, item.clone()).unwrap();
+            let outcomes = store.apply_broad_entry(*id, item.clone()).unwrap();
             assert_eq!(outcomes, self.outcomes[index], "replay is deterministic");
         }
     }
@@ -261,7 +261,7 @@ impl World {
         let id = log_id(1 + self.log.len() as u64 / 10, self.log.len() as u64);
         self.log.push((id, item.clone()));
         let expected = self.model.apply(id, &item);
-        let outcomes = self.store().apply_entry(id, item).unwrap();
+        let outcomes = self.store().apply_broad_entry(id, item).unwrap();
         assert_eq!(outcomes, expected);
         self.outcomes.push(expected.clone());
         expected
@@ -352,6 +352,8 @@ pub(super) fn setup(
         block_bytes: options.block_bytes,
         // Tests with small blocks fill several segments with little data.
         segment_bytes: (options.block_bytes as u64).clamp(256, 16 << 10).pow(2) / 8,
+        // Loading takes several batches, and an installation frees the old index.
+        index_bytes_max: options.recent_bytes_max,
         cluster_id: CLUSTER,
         engines,
         disk,
