@@ -16,9 +16,10 @@ use std::time::Duration;
 use futures::{Stream, StreamExt, TryStreamExt as _, stream};
 use hstore_core::codec::BatchSummary;
 use hstore_core::error::ErrorCode;
-use hstore_core::id::{LogId, LogIndex, Term};
+use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_storage::wal::{LogEntry, Recovered, WalError, WalReader};
+use openraft::EntryPayload;
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{oneshot, watch};
@@ -31,7 +32,7 @@ use super::log_damage::LogDamage;
 use super::log_writer::LogWriter;
 use super::snapshot::SnapshotFiles;
 use super::state_machine::AppliedState;
-use super::types::{Entry, RaftLogId, TypeConfig, Vote, core_log_id, raft_log_id};
+use super::types::{Entry, Payload, RaftLogId, TypeConfig, Vote, core_log_id, raft_log_id};
 use crate::env::Executors;
 use crate::runtime::Shutdown;
 use crate::sync::Mutex;
@@ -56,6 +57,8 @@ struct Extent {
     appended_bytes: u64,
     /// The value of `appended_bytes` at which a leader stops proposing.
     pause_at: Option<u64>,
+    /// The first and the last index of the entries that this process has proposed.
+    proposed: Option<(u64, u64)>,
 }
 
 /// A handle to the Raft log. Clones share the log.
@@ -72,7 +75,7 @@ pub(crate) struct Log {
     /// The reads that need the disk.
     reads: Arc<Mutex<Activity>>,
     /// Absent only in openraft's storage suite, which changes the log without a state machine.
-    machine: Option<Arc<(watch::Receiver<AppliedState>, SnapshotFiles)>>,
+    machine: Option<Arc<(watch::Receiver<AppliedState>, SnapshotFiles, NodeId)>>,
 }
 
 impl Log {
@@ -96,6 +99,7 @@ impl Log {
                 last: recovered.last,
                 appended_bytes: 0,
                 pause_at: None,
+                proposed: None,
             })),
             vote: Arc::new(Mutex::new(vote)),
             backlog: Arc::default(),
@@ -110,8 +114,9 @@ impl Log {
         mut self,
         applied: watch::Receiver<AppliedState>,
         snapshots: SnapshotFiles,
+        node: NodeId,
     ) -> Log {
-        self.machine = Some(Arc::new((applied, snapshots)));
+        self.machine = Some(Arc::new((applied, snapshots, node)));
         self
     }
 
@@ -120,6 +125,10 @@ impl Log {
             return Ok(());
         }
         Err(self.shutdown.fail(ErrorCode::Internal, violation))
+    }
+
+    fn is_own(&self, leader: NodeId) -> bool {
+        self.machine.as_ref().is_none_or(|it| it.2 == leader)
     }
 
     fn applied_index(&self) -> Option<LogIndex> {
@@ -207,12 +216,9 @@ impl Log {
     ///
     /// The range must be in the log. Entries needed for replication or apply are not purged, so a
     /// missing entry stops the node.
-    async fn read(&self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
-        let entries = self.try_read(start, end).await?;
-        entries.ok_or_else(|| {
-            let index = LogIndex(start);
-            self.writer.fail(&WalError::Purged { index })
-        })
+    pub(super) async fn read(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let (entries, index) = (self.try_read(start, end).await?, LogIndex(start));
+        self.decode(entries.ok_or_else(|| self.writer.fail(&WalError::Purged { index }))?)
     }
 
     /// Reads a non-empty prefix of `count` entries, or returns `None` if `start` is not in the log.
@@ -336,6 +342,18 @@ impl Log {
     }
 }
 
+/// Stands for an entry that the state machine must read from the log. No real payload is empty.
+fn placeholder(log_id: RaftLogId) -> Entry {
+    Entry {
+        log_id,
+        payload: EntryPayload::Normal(Payload::default()),
+    }
+}
+
+pub(super) fn is_placeholder(entry: &Entry) -> bool {
+    matches!(&entry.payload, EntryPayload::Normal(payload) if payload.bytes.is_empty())
+}
+
 fn half_open(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
@@ -361,11 +379,18 @@ impl RaftLogReader<TypeConfig> for Log {
         while next < end {
             let entries = self.read(next, end).await?;
             next += entries.len() as u64;
-            all.extend(self.decode(entries)?);
+            // openraft needs only the IDs and the memberships, but reads 64 entries at a time.
+            all.extend(entries.into_iter().map(|entry| match entry.payload {
+                EntryPayload::Normal(_) if self.machine.is_some() => placeholder(entry.log_id),
+                _ => entry,
+            }));
         }
         Ok(all)
     }
 
+    /// openraft collects this stream before it applies any of it, however long the backlog is. It
+    /// therefore has only this node's proposals, whose callers wait for them, and a placeholder for
+    /// the last entry. The state machine reads the others when it reaches them (ADR 0001).
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -375,16 +400,36 @@ impl RaftLogReader<TypeConfig> for Log {
     {
         let (start, end) = half_open(&range);
         let (start, end) = self.clamp(start, end);
-        let log = self.clone();
-        let chunks = stream::try_unfold((log, start), move |(log, next)| async move {
-            if next >= end {
-                return io::Result::Ok(None);
+        let proposed = self
+            .extent
+            .lock()
+            .proposed
+            .map_or(0..0, |(first, last)| first..last + 1);
+        let proposed = if self.machine.is_some() {
+            proposed
+        } else {
+            start..end
+        };
+        let collect = async {
+            let (mut own, mut next) = (Vec::new(), start.max(proposed.start));
+            while next < end.min(proposed.end) {
+                let entries = self.read(next, end.min(proposed.end)).await?;
+                next += entries.len() as u64;
+                own.extend(
+                    entries
+                        .into_iter()
+                        .filter(|it| self.is_own(core_log_id(&it.log_id).leader)),
+                );
             }
-            let entries = log.decode(log.read(next, end).await?)?;
-            let next = next + entries.len() as u64;
-            Ok(Some((stream::iter(entries).map(Ok), (log, next))))
-        });
-        chunks.try_flatten().boxed()
+            if own.last().map_or(start, |it| it.log_id.index + 1) < end {
+                own.push(placeholder(raft_log_id(LogId {
+                    index: LogIndex(end - 1),
+                    ..LogId::default()
+                })));
+            }
+            io::Result::Ok(stream::iter(own).map(Ok))
+        };
+        stream::iter([collect.await]).try_flatten()
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -454,11 +499,19 @@ impl RaftLogStorage<TypeConfig> for Log {
         if let Some(first) = first {
             self.backlog.record_append(first);
         }
+        let leader = self.vote.lock().map(|vote| NodeId(vote.leader_id.node_id));
+        let is_proposal = leader.is_some_and(|leader| self.is_own(leader));
         // Queue the entries before the extent exposes them to readers.
         self.writer.append(entries, callback);
         let mut extent = self.extent.lock();
         if let (None, Some(first)) = (extent.last, first) {
             extent.first = first;
+        }
+        if is_proposal && let (Some(first), Some(last)) = (first, last) {
+            extent.proposed = Some((
+                extent.proposed.map_or(first, |it| it.0.min(first)),
+                last.index.0,
+            ));
         }
         extent.last = last.or(extent.last);
         extent.appended_bytes += bytes as u64;

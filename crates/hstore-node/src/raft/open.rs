@@ -46,7 +46,11 @@ impl ConsensusBuilder<'_> {
         rpc: RpcClient,
     ) -> Result<Consensus, StartError> {
         let (log, machine) = self.wrap(storage)?;
-        let log = log.checked_against(machine.applied.subscribe(), machine.snapshots.clone());
+        let log = log.checked_against(
+            machine.applied.subscribe(),
+            machine.snapshots.clone(),
+            machine.node,
+        );
         let (applied, settings) = (machine.applied.subscribe(), machine.settings.subscribe());
         let trust = machine.trust.subscribe();
         let auth = machine.auth.subscribe();
@@ -142,7 +146,7 @@ impl ConsensusBuilder<'_> {
             hold: self.hold.clone(),
             fence: self.fence.clone(),
             executor: executors.lane("apply"),
-            log: log.writer().clone(),
+            log: log.clone(),
             start_term: log.term(),
             applied: watch::Sender::new(AppliedState {
                 last,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, vec};
 
-use futures::{Stream, StreamExt};
+use futures::{Stream, TryStreamExt};
 use hstore_core::auth::Auth;
 use hstore_core::codec::BatchSummary;
 use hstore_core::error::ErrorCode;
@@ -32,7 +32,7 @@ use super::apply_hold::ApplyHold;
 use super::codec::{self, Body};
 use super::fence::Fence;
 use super::lease_clock::LeaseClock;
-use super::log_writer::LogWriter;
+use super::log::{Log, is_placeholder};
 use super::reply_budget::ReplyBudget;
 use super::snapshot::{Builder, Meta, Snapshot, SnapshotData, SnapshotFiles};
 use super::types::{
@@ -86,7 +86,7 @@ pub(crate) struct StateMachine {
     pub(super) fence: Fence,
     /// Applies entries that may touch any number of keys.
     pub(super) executor: Executor,
-    pub(super) log: LogWriter,
+    pub(super) log: Log,
     /// Entries up to this term were proposed before this process started.
     pub(super) start_term: Term,
     pub(super) applied: watch::Sender<AppliedState>,
@@ -101,19 +101,44 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
+    /// Applies the entries before `end` that openraft has not passed; see `Log::entries_stream`.
+    async fn apply_from_log(&mut self, end: u64) -> io::Result<()> {
+        while self.next_index() < end && !self.hold.is_active() {
+            let entries = self.log.read(self.next_index(), end).await?;
+            self.apply_all(entries.into_iter().map(|entry| (entry, None)).collect())
+                .await?;
+        }
+        Ok(())
+    }
+
+    fn next_index(&self) -> u64 {
+        self.applied.borrow().last.map_or(0, |id| id.index.0 + 1)
+    }
+
+    async fn apply_all(&mut self, entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
+        let mut rest = entries.into_iter();
+        while rest.len() > 0 {
+            self.apply_chunk(&mut rest).await?;
+            if rest.len() > 0 {
+                // Let the callers take their outcomes.
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
     /// Applies at least one entry of `chunk`, and sends the responses.
     async fn apply_chunk(
         &mut self,
-        chunk: &mut vec::IntoIter<io::Result<EntryResponder<TypeConfig>>>,
+        chunk: &mut vec::IntoIter<EntryResponder<TypeConfig>>,
     ) -> io::Result<()> {
         let started_at = Instant::now();
         self.flush_if_full().await?;
-        let mut responses = Vec::with_capacity(chunk.len());
+        let mut responses = Vec::with_capacity(chunk.len().min(CHUNK_ENTRIES_MAX));
         let mut last = None;
         let mut own = true;
         let loaded_before = self.store.loaded_bytes();
-        for item in chunk {
-            let (entry, responder) = item?;
+        for (entry, responder) in chunk.take(CHUNK_ENTRIES_MAX) {
             let id = core_log_id(&entry.log_id);
             if self.hold.entry == Some(id.index) {
                 let is_given_up =
@@ -136,7 +161,7 @@ impl StateMachine {
                 }
                 responses.push((responder, outcomes));
             }
-            if loaded > CHUNK_LOADED_BYTES_MAX {
+            if loaded > CHUNK_LOADED_BYTES_MAX || self.store.needs_flush() {
                 break;
             }
         }
@@ -193,12 +218,12 @@ impl StateMachine {
         if summary.changes_auth {
             // Other nodes can commit an entry before it is durable here. `recovery` relies on
             // finding every applied authentication change in the local log.
-            self.log.durable().await?;
+            self.log.writer().durable().await?;
         }
         let applied = if summary.is_broad {
             let store = Arc::clone(&self.store);
             self.executor
-                .run(move || store.apply_entry(id, item))
+                .run(move || store.apply_broad_entry(id, item))
                 .await?
         } else {
             self.store.apply_entry(id, item)
@@ -323,21 +348,28 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok((last.map(raft_log_id), stored_membership(&membership)?))
     }
 
-    async fn apply<Strm>(&mut self, entries: Strm) -> io::Result<()>
+    async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut chunks = entries.ready_chunks(CHUNK_ENTRIES_MAX);
-        while let Some(chunk) = chunks.next().await {
-            let mut rest = chunk.into_iter();
-            self.apply_chunk(&mut rest).await?;
-            while rest.len() > 0 {
-                // Let the callers take their outcomes.
-                tokio::task::yield_now().await;
-                self.apply_chunk(&mut rest).await?;
+        let mut passed = Vec::new();
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let (index, next) = (entry.log_id.index, self.next_index() + passed.len() as u64);
+            let end = if is_placeholder(&entry) {
+                index + 1
+            } else {
+                index
+            };
+
+            if next < end {
+                self.apply_all(std::mem::take(&mut passed)).await?;
+                self.apply_from_log(end).await?;
+            }
+            if !is_placeholder(&entry) {
+                passed.push((entry, responder));
             }
         }
-        Ok(())
+        self.apply_all(passed).await
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
@@ -353,14 +385,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Builder {
             store: self.store.clone(),
             snapshots: self.snapshots.clone(),
-            log: self.log.clone(),
+            log: self.log.writer().clone(),
         }
     }
 
     async fn install_snapshot(&mut self, meta: &Meta, snapshot: SnapshotData) -> io::Result<()> {
         self.record_removed(&core_membership(&meta.last_membership));
         self.snapshots.install(snapshot).await?;
-        self.log.repeat_state();
+        self.log.writer().repeat_state();
         let (last, membership) = self.store.applied();
         if last.map(raft_log_id) != meta.last_log_id {
             let message = format!(

@@ -41,7 +41,7 @@ struct Gapless(StateMachine);
 impl Gapless {
     fn missing_before(&self, id: &RaftLogId) -> impl Iterator<Item = Entry> + use<> {
         let applied = self.0.applied.borrow().last;
-        let first = applied.map_or(id.index, |applied| applied.index.0 + 1);
+        let first = applied.map_or(0, |applied| applied.index.0 + 1);
         let leader = id.leader_id;
         (first..id.index).map(move |index| Entry::new_blank(RaftLogId::new(leader, index)))
     }
@@ -206,7 +206,11 @@ async fn deferred_entry_is_unacknowledged_until_a_store_flush_syncs_it() {
 #[tokio::test]
 async fn log_keeps_entries_that_are_applied_and_not_in_a_snapshot() {
     let (log, mut machine) = Builder::default().open(InlineExecutors);
-    let mut log = log.checked_against(machine.0.applied.subscribe(), machine.0.snapshots.clone());
+    let mut log = log.checked_against(
+        machine.0.applied.subscribe(),
+        machine.0.snapshots.clone(),
+        machine.0.node,
+    );
     let entry = || batch_entry(0, &encode_command(put("k", "v")));
     log.blocking_append([entry()]).await.expect("append entry");
     let entries = futures::stream::iter([Ok((entry(), None))]);
