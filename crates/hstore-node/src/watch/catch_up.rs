@@ -7,6 +7,7 @@ use hstore_storage::store::{HistoryRead, Store};
 
 use super::history::HistorySource;
 use super::hub::Hub;
+use super::large::LargeRevision;
 
 /// The amount of history scanned per disk read.
 const DISK_CHUNK_BYTES: usize = 1024 * 1024;
@@ -27,8 +28,11 @@ pub(super) async fn catch_up_step(hub: &Hub, history: &HistorySource) -> bool {
     let Some(mut batch) = hub.next_catch_up() else {
         return false;
     };
-    let from = batch.from;
-    if let Some(chunk) = history.store.tail(from, hub.limits().chunk_bytes) {
+    let (from, tombstones) = (batch.from, hub.limits().tombstone_bytes_max);
+    let buffered = history
+        .store
+        .bounded_tail(from, hub.limits().chunk_bytes, tombstones);
+    if let Some(chunk) = buffered.filter(|chunk| chunk.next > from) {
         hub.deliver(&batch, HistoryRead::Stretch(chunk));
         return true;
     }
@@ -39,9 +43,15 @@ pub(super) async fn catch_up_step(hub: &Hub, history: &HistorySource) -> bool {
     let keys = std::mem::take(&mut batch.keys);
     let read = move |store: &Store| match &keys[..] {
         [KeyRange::One(key), ..] => store.key_changes_from(key, from, DISK_CHUNK_BYTES),
-        keys => store.changes_from(keys, from, DISK_CHUNK_BYTES),
+        keys => store.bounded_changes(keys, from, DISK_CHUNK_BYTES, tombstones),
     };
     match history.fetch(read).await {
+        Some(HistoryRead::Stretch(chunk)) if chunk.next == from => {
+            match LargeRevision::read(history, from).await {
+                Some(large) => hub.deliver_large(&batch, &large),
+                None => hub.postpone(&batch),
+            }
+        }
         Some(history) => hub.deliver(&batch, history),
         None => hub.postpone(&batch),
     }

@@ -11,9 +11,10 @@ use hstore_core::injected_bugs::{self, Bug};
 use hstore_storage::store::{HistoryRead, Store};
 use tokio::sync::Notify;
 
+use super::large::LargeRevision;
 use super::limits::WatchLimits;
 use super::outbox::Outbox;
-use super::state::{CatchUpBatch, State, Stream};
+use super::state::{CatchUpBatch, State, Status, Stream};
 use super::types::{CancelReason, Delivery, WatchId, WatchRefusal, WatchRequest, WatcherKey};
 use crate::error::NodeError;
 use crate::status::WatchStatus;
@@ -247,6 +248,42 @@ impl Hub {
             HistoryRead::Compacted(compacted) => state.skip_compacted(compacted),
         }
         state.sweep(self.limits.slice_len, self.store.revision());
+    }
+
+    /// Like `publish`, for a large revision.
+    pub(super) fn publish_large(&self, large: Arc<LargeRevision>) {
+        let mut state = self.lock();
+        self.recheck_permissions(&mut state);
+        if state.cursor == large.revision {
+            state.cursor = large.revision.next();
+            state.sweeps.large = Some((large, WatcherKey::default()));
+        }
+    }
+
+    /// Like `deliver`, for a large revision.
+    pub(super) fn deliver_large(&self, batch: &CatchUpBatch, large: &Arc<LargeRevision>) {
+        let mut state = self.lock();
+        self.recheck_permissions(&mut state);
+        for &key in &batch.watchers {
+            if state.enqueue_large(key, large, Status::Behind) == Some(false) {
+                state.detach(key);
+                state.resume_after(key, large.revision, self.store.revision());
+            }
+        }
+        self.wake_tail.notify_one();
+    }
+
+    /// Resumes a watcher that has received a large revision.
+    pub(super) fn finish_large(&self, key: WatcherKey, large: Revision) {
+        self.lock().resume_after(key, large, self.store.revision());
+        self.wake_catch_up.notify_one();
+        self.wake_tail.notify_one();
+    }
+
+    /// Removes a watcher whose stream reports the cancellation itself.
+    pub(super) fn remove(&self, key: WatcherKey) {
+        self.lock().remove(key);
+        self.wake_tail.notify_one();
     }
 
     /// Returns the largest number of watchers of one event in the last chunk, and resets it.

@@ -16,6 +16,8 @@ pub(crate) struct WatchLimits {
     pub(crate) node_bytes_max: usize,
     /// The approximate amount of history read at a time.
     pub(crate) chunk_bytes: usize,
+    /// A revision whose tombstones exceed this size is delivered by `large`.
+    pub(crate) tombstone_bytes_max: usize,
     /// The number of watchers that a sweep visits before it yields.
     pub(crate) slice_len: usize,
 }
@@ -33,6 +35,7 @@ impl WatchLimits {
             node_bytes_max,
             // Reading more than can be queued would be wasted work.
             chunk_bytes: (256 * 1024).min(node_bytes_max),
+            tombstone_bytes_max: (node_bytes_max / 64).clamp(512, 4 * 1024 * 1024),
             slice_len: 512,
         }
     }

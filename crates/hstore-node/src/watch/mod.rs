@@ -14,8 +14,8 @@
 //! - Apply never waits for watches; the tail follows the store.
 //! - Between fan-outs, a live watcher has received every event below the tail's cursor. One that is
 //!   behind has received every event below its own revision.
-//! - All events of a revision are in one delivery, unless the previous values are large, and the
-//!   watch allows fragments or the node's budget runs low.
+//! - All events of a revision are in one delivery, unless they or their previous values are
+//!   large, and the watch allows fragments or the node's budget runs low.
 //! - Queued events are bounded per watcher, stream and node. A slow watcher only costs a later read
 //!   of its history.
 //! - A progress notification is queued after every event it covers.
@@ -26,6 +26,7 @@ mod history;
 mod hub;
 mod index;
 mod interval_tree;
+mod large;
 mod limits;
 mod outbox;
 mod prev_kv;

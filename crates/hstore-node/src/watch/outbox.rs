@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use hstore_core::record::Record;
 use tokio::sync::Notify;
 
+use super::large::LargeDelivery;
 use super::limits::WatchLimits;
 use super::sweep::slice;
 use super::types::{Delivery, Event, WatcherKey};
@@ -63,10 +64,12 @@ impl Drop for MemoryCharge {
     }
 }
 
-struct QueuedDelivery {
-    delivery: Delivery,
-    /// The watcher and size to account for, or `None` for a control message.
-    charge: Option<(WatcherKey, usize)>,
+enum Queued {
+    Control(Delivery),
+    /// The watcher and size to account for.
+    Events(Delivery, WatcherKey, usize),
+    /// A watcher has at most one.
+    Large(Box<LargeDelivery>),
 }
 
 /// The queued events of one watcher.
@@ -78,7 +81,7 @@ struct Usage {
 
 #[derive(Default)]
 struct State {
-    queue: VecDeque<QueuedDelivery>,
+    queue: VecDeque<Queued>,
     bytes: usize,
     usage: BTreeMap<WatcherKey, Usage>,
     blocked: BTreeSet<WatcherKey>,
@@ -106,6 +109,7 @@ pub(super) enum PopResult {
     Delivery(Delivery, Vec<WatcherKey>),
     /// The queue is empty, and these watchers may now fill it.
     Unblocked(Vec<WatcherKey>),
+    Large(Box<LargeDelivery>),
     Empty,
     Closed,
 }
@@ -130,11 +134,16 @@ impl Outbox {
     pub(super) fn push_control(&self, delivery: Delivery) {
         let mut state = self.state.lock();
         state.control_len += 1;
-        state.queue.push_back(QueuedDelivery {
-            delivery,
-            charge: None,
-        });
+        state.queue.push_back(Queued::Control(delivery));
         drop(state);
+        self.notify.notify_one();
+    }
+
+    pub(super) fn push_large(&self, delivery: LargeDelivery) {
+        self.state
+            .lock()
+            .queue
+            .push_back(Queued::Large(Box::new(delivery)));
         self.notify.notify_one();
     }
 
@@ -157,10 +166,9 @@ impl Outbox {
         let usage = state.usage.entry(watcher).or_default();
         usage.bytes += bytes;
         usage.batches += 1;
-        state.queue.push_back(QueuedDelivery {
-            delivery,
-            charge: Some((watcher, bytes)),
-        });
+        state
+            .queue
+            .push_back(Queued::Events(delivery, watcher, bytes));
         drop(state);
         self.notify.notify_one();
         true
@@ -171,23 +179,25 @@ impl Outbox {
         if state.is_closed {
             return PopResult::Closed;
         }
-        let Some(QueuedDelivery { delivery, charge }) = state.queue.pop_front() else {
+        let Some(queued) = state.queue.pop_front() else {
             if state.was_full && !state.blocked.is_empty() {
                 return PopResult::Unblocked(self.unblock_slice(&mut state));
             }
             state.queue.shrink_to(IDLE_QUEUE_LEN);
             return PopResult::Empty;
         };
-        let mut unblocked = Vec::new();
-        match charge {
-            None => state.control_len -= 1,
-            Some((watcher, bytes)) => {
+        match queued {
+            Queued::Control(delivery) => {
+                state.control_len -= 1;
+                PopResult::Delivery(delivery, Vec::new())
+            }
+            Queued::Events(delivery, watcher, bytes) => {
                 state.release(watcher, bytes);
                 self.node_bytes.fetch_sub(bytes, Ordering::Relaxed);
-                unblocked = self.unblock(&mut state, watcher);
+                PopResult::Delivery(delivery, self.unblock(&mut state, watcher))
             }
+            Queued::Large(large) => PopResult::Large(large),
         }
-        PopResult::Delivery(delivery, unblocked)
     }
 
     /// Unblocks and returns the watchers that have capacity after a delivery for `watcher` was

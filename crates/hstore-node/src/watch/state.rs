@@ -20,6 +20,7 @@ use hstore_core::record::Record;
 use hstore_storage::store::{HistoryChunk, detach};
 
 use super::index::WatcherIndex;
+use super::large::{LargeDelivery, LargeRevision};
 use super::limits::WatchLimits;
 use super::outbox::{Outbox, batch_bytes};
 use super::sweep::{FanOut, Sweeps};
@@ -189,6 +190,38 @@ impl State {
         if status == Some(Status::Blocked) {
             self.attach(key, revision);
         }
+    }
+
+    /// Resumes a blocked watcher that has received the revision `received`.
+    pub(super) fn resume_after(&mut self, key: WatcherKey, received: Revision, revision: Revision) {
+        if let Some(watcher) = self.watchers.get_mut(&key) {
+            watcher.from = received.next();
+        }
+        self.resume(key, revision);
+    }
+
+    /// Passes a large revision to a watcher's stream and blocks the watcher, or returns false if its
+    /// keys are unaffected. Returns `None` unless it has `status` and needs that revision.
+    pub(super) fn enqueue_large(
+        &mut self,
+        key: WatcherKey,
+        large: &Arc<LargeRevision>,
+        status: Status,
+    ) -> Option<bool> {
+        if self.sweeps.permissions.is_some() {
+            self.cancel_if_denied(key, large.revision);
+        }
+        let watcher = self
+            .watchers
+            .get_mut(&key)
+            .filter(|it| it.status == status && it.from <= large.revision)?;
+        let Some(delivery) = LargeDelivery::new(key, watcher.id, &watcher.request, large) else {
+            return Some(false);
+        };
+        watcher.is_idle = false;
+        self.streams.get(&key.stream)?.outbox.push_large(delivery);
+        self.detach(key);
+        Some(true)
     }
 
     /// Moves the cursor past compacted history. A sweep cancels the live watchers that needed it.

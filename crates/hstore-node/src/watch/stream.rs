@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use super::history::HistorySource;
 use super::hub::Hub;
+use super::large::LargeDelivery;
 use super::outbox::{MemoryCharge, Outbox, PopResult};
 use super::prev_kv::PrevKvLoader;
-use super::types::{Delivery, WatchId, WatchRequest};
+use super::types::{CancelReason, Delivery, WatchId, WatchRequest};
 use crate::error::NodeError;
 
 /// A stream that multiplexes watches. Dropping it cancels them.
@@ -17,6 +18,8 @@ pub struct WatchStream {
     outbox: Arc<Outbox>,
     /// The current delivery, if it needs previous values.
     loader: Option<PrevKvLoader>,
+    /// The current delivery, if it is a large revision.
+    large: Option<Box<LargeDelivery>>,
     /// Accounts for the memory of the loader's latest part.
     charge: MemoryCharge,
 }
@@ -39,6 +42,7 @@ impl WatchStream {
             charge: outbox.new_charge(),
             outbox,
             loader: None,
+            large: None,
         })
     }
 
@@ -64,10 +68,37 @@ impl WatchStream {
     ///
     /// Returns `usize::MAX` between two parts of a delivery, where no response may be interleaved.
     pub fn control_backlog(&self) -> usize {
-        if self.loader.as_ref().is_some_and(PrevKvLoader::has_started) {
+        if self.large.is_some() || self.loader.as_ref().is_some_and(PrevKvLoader::has_started) {
             return usize::MAX;
         }
         self.outbox.control_len()
+    }
+
+    /// Returns the next part of the large revision, or `None` once there is none. Cancel safe.
+    async fn next_large(&mut self) -> Result<Option<Delivery>, NodeError> {
+        while let Some(large) = &mut self.large {
+            if let Some(compacted) = large.load_more(&self.history).await? {
+                // This cannot be queued, because no other watch's response may follow a fragment.
+                let (id, reason) = (large.id, CancelReason::Compacted { compacted });
+                self.hub.remove(large.watcher);
+                self.large = None;
+                return Ok(Some(Delivery::Canceled {
+                    id,
+                    reason,
+                    revision: self.history.store.revision(),
+                }));
+            }
+            self.charge.set(large.bytes);
+            let part = large.take(self.hub.is_memory_low());
+            if large.is_done() {
+                self.hub.finish_large(large.watcher, large.source.revision);
+                self.large = None;
+            }
+            if part.is_some() {
+                return Ok(part);
+            }
+        }
+        Ok(None)
     }
 
     /// Waits for the next delivery. Fails when the node stops, or a previous value is damaged.
@@ -86,10 +117,14 @@ impl WatchStream {
                 loader.load_more(&self.history).await?;
                 continue;
             }
+            if let Some(delivery) = self.next_large().await? {
+                return Ok(delivery);
+            }
             // The caller has finished sending the previous part.
             self.charge.set(0);
             match self.outbox.pop() {
                 PopResult::Closed => return Err(NodeError::ShuttingDown),
+                PopResult::Large(large) => self.large = Some(large),
                 PopResult::Empty => self.outbox.notified().await,
                 PopResult::Unblocked(watchers) => {
                     self.hub.resume(&watchers);

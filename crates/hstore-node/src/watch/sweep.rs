@@ -7,9 +7,11 @@
 //! - Until a permission sweep ends, each watcher is checked before it receives events.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use hstore_core::id::Revision;
 
+use super::large::LargeRevision;
 use super::outbox::batch_bytes;
 use super::state::{Events, State, Status};
 use super::types::{CancelReason, Delivery, WatcherKey};
@@ -18,6 +20,7 @@ use super::types::{CancelReason, Delivery, WatcherKey};
 #[derive(Default)]
 pub(super) struct Sweeps {
     pub(super) fan_out: Option<FanOut>,
+    pub(super) large: Option<(Arc<LargeRevision>, WatcherKey)>,
     /// Cancels the live watchers that needed history below this revision.
     pub(super) compaction: Option<(Revision, WatcherKey)>,
     pub(super) permissions: Option<WatcherKey>,
@@ -47,7 +50,7 @@ pub(super) struct Tick {
 
 impl Sweeps {
     pub(super) fn is_publishing(&self) -> bool {
-        self.fan_out.is_some() || self.compaction.is_some()
+        self.fan_out.is_some() || self.large.is_some() || self.compaction.is_some()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -65,6 +68,7 @@ impl State {
         self.sweep_permissions(len, revision);
         self.sweep_compaction(len, revision);
         self.sweep_fan_out(len);
+        self.sweep_large(len);
         if !self.sweeps.is_publishing() {
             self.sweep_tick(len);
         }
@@ -111,6 +115,17 @@ impl State {
             }
         }
         self.sweeps.compaction = next.map(|next| (compacted, next));
+    }
+
+    fn sweep_large(&mut self, len: usize) {
+        let Some((large, next)) = self.sweeps.large.take() else {
+            return;
+        };
+        let (keys, next) = slice(self.watchers.range(next..).map(|(key, _)| *key), len);
+        for key in keys {
+            self.enqueue_large(key, &large, Status::Live);
+        }
+        self.sweeps.large = next.map(|next| (large, next));
     }
 
     fn sweep_fan_out(&mut self, mut len: usize) {

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::history::HistorySource;
 use super::hub::Hub;
+use super::large::LargeRevision;
 use crate::raft::AppliedState;
 
 /// The pause for each watcher of the most watched event in the last chunk.
@@ -103,7 +104,8 @@ async fn read_ahead(
         let Some(next) = next.filter(|next| *next <= revision) else {
             continue;
         };
-        let Some(more) = store.tail(next, bytes_left) else {
+        let Some(more) = store.bounded_tail(next, bytes_left, hub.limits().tombstone_bytes_max)
+        else {
             return;
         };
         bytes_left = bytes_left.saturating_sub(more.records.iter().map(size).sum());
@@ -122,14 +124,22 @@ pub(super) async fn tail_step(hub: &Hub, history: &HistorySource) -> bool {
     let Some(from) = hub.next_tail_revision() else {
         return has_swept;
     };
-    let bytes = hub.limits().chunk_bytes;
-    let read = move |store: &Store| store.changes_from(&[KeyRange::all()], from, bytes);
-    let result = match history.store.tail(from, bytes) {
+    let (bytes, tombstones) = (hub.limits().chunk_bytes, hub.limits().tombstone_bytes_max);
+    let read =
+        move |store: &Store| store.bounded_changes(&[KeyRange::all()], from, bytes, tombstones);
+    let buffered = history.store.bounded_tail(from, bytes, tombstones);
+    let result = match buffered.filter(|chunk| chunk.next > from) {
         Some(chunk) => Some(HistoryRead::Stretch(chunk)),
         None => history.fetch(read).await,
     };
-    if let Some(result) = result {
-        hub.publish(from, result);
+    match result {
+        Some(HistoryRead::Stretch(chunk)) if chunk.next == from => {
+            if let Some(large) = LargeRevision::read(history, from).await {
+                hub.publish_large(large);
+            }
+        }
+        Some(result) => hub.publish(from, result),
+        None => {}
     }
     true
 }

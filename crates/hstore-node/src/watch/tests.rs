@@ -2,6 +2,7 @@
 
 mod coalescing;
 mod history;
+mod large;
 mod limits;
 mod prev_kv;
 mod protocol;
