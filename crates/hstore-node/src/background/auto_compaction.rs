@@ -89,13 +89,15 @@ fn age_cutoff(now: LeaseTime, age: Duration) -> Option<LeaseTime> {
     now.0.checked_sub(age).map(LeaseTime)
 }
 
-async fn propose(shared: &Shared, revision: Revision) {
+/// Returns whether the history was compacted. If not, the caller retries on a later poll.
+pub(super) async fn propose(shared: &Shared, revision: Revision) -> bool {
     let command = Command::Compact(Compact { revision });
-    match shared.propose_internal(command).await {
-        Ok(_outcome) => tracing::debug!(%revision, "compacted old history"),
-        // This leader or the next one retries on a later poll.
-        Err(error) => tracing::debug!("automatic compaction failed: {error}"),
-    }
+    let result = shared
+        .propose_internal(command)
+        .await
+        .map(|outcome| outcome.result);
+    tracing::debug!(%revision, ?result, "proposed a compaction");
+    matches!(result, Ok(Ok(_)))
 }
 
 #[cfg(test)]

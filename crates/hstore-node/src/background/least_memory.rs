@@ -1,4 +1,4 @@
-//! Replicates the memory of the smallest member, which limits leases and large writes (ADR 0025).
+//! Replicates the memory of the smallest voter, which limits leases and large writes (ADR 0025).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +23,12 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             continue;
         }
         let current = store.least_memory();
-        let members = consensus.membership().members;
-        let sizes = members.iter().map(|(node, member)| {
+        let membership = consensus.membership();
+        let voters = membership
+            .members
+            .iter()
+            .filter(|(node, _)| membership.is_voter(**node));
+        let sizes = voters.map(|(node, member)| {
             let bytes = if *node == shared.identity.node {
                 shared.config.memory_bytes.unwrap_or(0)
             } else {

@@ -1,6 +1,6 @@
 //! Raises and clears the cluster-wide `NoSpace` alarm through the log. A member has the alarm while
-//! it exceeds its quota, or while it is a voter that is short of disk space and no majority has
-//! room (ADR 0033).
+//! it exceeds its quota or its index budget, or while it is a voter that is short of disk space and
+//! no majority has room (ADR 0033).
 //!
 //! Usage counts blocks, including compacted data that is not reclaimed yet, and the write buffer.
 //! While the alarm is active, compaction reclaims all garbage regardless of cost.
@@ -113,6 +113,10 @@ fn changes(shared: &Shared) -> Vec<AlarmChange> {
         // It may be late to compact, which must not stop the voters' writes.
         own_quota = Verdict::Clear;
     }
+    let is_strict = own_quota == Verdict::Raise && shared.has_strict_quota.load(Ordering::Relaxed);
+    if shared.is_index_full.load(Ordering::Relaxed) {
+        own_quota = Verdict::Raise;
+    }
     let leads = leader == Some(me);
     let space = |node| {
         if node == me {
@@ -154,8 +158,7 @@ fn changes(shared: &Shared) -> Vec<AlarmChange> {
             find_alarm(&notices.alarms, node),
         ) {
             (Verdict::Raise, None) => {
-                let automatic = quota != Some(Verdict::Raise)
-                    || !shared.has_strict_quota.load(Ordering::Relaxed);
+                let automatic = node != me || !is_strict;
                 // Raising comes first, so that no write passes between two alarms.
                 changes.insert(
                     0,
@@ -204,7 +207,7 @@ fn check_quota(shared: &Shared) -> Verdict {
 
 /// The action on an alarm. Of two causes, the greater verdict applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Verdict {
+pub(super) enum Verdict {
     Clear,
     Keep,
     Raise,
@@ -227,7 +230,7 @@ fn decide(space: PeerSpace, quota: Option<Verdict>, disks: Verdict) -> Verdict {
     }
 }
 
-fn quota_verdict(quota: Option<u64>, bytes: u64) -> Verdict {
+pub(super) fn quota_verdict(quota: Option<u64>, bytes: u64) -> Verdict {
     match quota {
         Some(quota) if bytes > quota => Verdict::Raise,
         Some(quota) if bytes >= quota / 10 * CLEAR_BELOW_TENTHS => Verdict::Keep,

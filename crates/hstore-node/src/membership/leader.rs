@@ -187,6 +187,7 @@ impl Members {
         node: NodeId,
         member: &Member,
     ) -> Result<(), OpError> {
+        self.check_memory(node)?;
         let old_ids = same_name_ids(membership, node, member);
         if !old_ids.is_empty() {
             tracing::info!(%node, before = ?old_ids, name = member.name, "replacing the node's old IDs");

@@ -58,6 +58,7 @@ impl Members {
 
     /// Checks that a learner is ready to vote, and still running.
     pub(super) async fn check_promotion(&self, node: NodeId) -> Result<(), OpError> {
+        self.check_memory(node)?;
         let error = NodeError::NotReady(node);
         if !self.is_ready(node) {
             return Err(self.retry_or_reject(error));

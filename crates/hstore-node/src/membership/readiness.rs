@@ -4,12 +4,15 @@
 //! Readiness, promotion, the permission to leave and the ranking of successors all depend on it. A
 //! count of entries would not do, because one entry can take minutes to arrive.
 
+use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::injected_bugs::ExtensionBug;
 use hstore_core::version::ClusterVersion;
 use tokio::time::Instant;
 
 use super::leader::Members;
+use crate::error::NodeError;
+use crate::memory_plan::MemoryPlan;
 use crate::peer::Report;
 
 /// The maximum lag of a member whose release does not report whether it has caught up.
@@ -25,6 +28,31 @@ impl Members {
     /// Records the result of a test. It expires, in case this process is paused.
     pub(crate) fn set_caught_up_until(&self, until: Option<Instant>) {
         *self.caught_up_until.lock() = until;
+    }
+
+    /// Refuses to give a vote to a member that is too small for the data, because it would shorten
+    /// the history or stop writes. One that is about as large as the others may replace them.
+    pub(super) fn check_memory(&self, node: NodeId) -> Result<(), NodeError> {
+        let store = self.consensus.store();
+        let memory = self.monitor.report(node).map_or(0, |it| it.memory_bytes);
+        if !(1..store.least_memory() / 10 * 9).contains(&memory)
+            || store.index_usage().bytes <= MemoryPlan::new(Some(memory)).index
+        {
+            return Ok(());
+        }
+        let name = self
+            .consensus
+            .membership()
+            .members
+            .remove(&node)
+            .map(|it| it.name)
+            .unwrap_or_default();
+        let reason = format!(
+            "{name} cannot vote, because its {} MiB of memory are too little for the cluster's keys; give it the {} MiB of the other voters",
+            memory >> 20,
+            store.least_memory() >> 20
+        );
+        Err(NodeError::refused(ErrorCode::InvalidConfig, reason))
     }
 
     /// Returns whether a peer responds to this leader, has caught up and supports the cluster version.

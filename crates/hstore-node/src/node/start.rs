@@ -179,6 +179,7 @@ async fn start(
         fast_failover: FastFailover::new(consensus.clone(), rpc.clone()),
         started: Instant::now(),
         stopping: AtomicBool::new(false),
+        is_index_full: AtomicBool::new(false),
         has_strict_quota: AtomicBool::new(false),
         failed_read_indexes: 0.into(),
         sessions: Arc::new(Semaphore::new(SESSIONS_MAX)),
@@ -281,6 +282,7 @@ async fn start(
         auto_compaction::run(state(), compactor.clone()),
     );
     tasks.spawn_critical("compaction", storage::compact(state(), compactor.clone()));
+    tasks.spawn_critical("index budget", background::index_budget::run(state()));
     tasks.spawn_critical("quota", quota::run(state(), flusher));
     tasks.spawn_critical("log maintenance", checkpoints::run(state()));
     tasks.spawn_critical("join pacing", join_pacing::run(state()));

@@ -14,11 +14,20 @@ impl Node {
     pub fn usage(&self) -> Vec<Usage> {
         let (shared, store) = (&self.shared, self.shared.store());
         let quota_bytes = shared.effective().quota_bytes.unwrap_or(0);
+        let index_max = shared.config.index_bytes_max;
         let mut all = store.try_with_machine(Machine::usage).unwrap_or_default();
         all.extend(shared.hub.usage());
         all.extend(shared.queue.usage());
         all.extend([
             capacity::QUOTA.usage(store.stats().used_bytes(), quota_bytes),
+            capacity::INDEX.usage(
+                store.index_usage().bytes,
+                if index_max == usize::MAX {
+                    0
+                } else {
+                    index_max
+                },
+            ),
             capacity::BACKUPS.usage(
                 BACKUPS_MAX - shared.backups.available_permits(),
                 BACKUPS_MAX,

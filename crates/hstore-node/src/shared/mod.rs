@@ -78,6 +78,8 @@ pub(crate) struct Shared {
     pub(crate) stopping: AtomicBool,
     /// See `NodeOptions::strict_quota_below_bytes`.
     pub(crate) has_strict_quota: AtomicBool,
+    /// See `background::index_budget`.
+    pub(crate) is_index_full: AtomicBool,
     pub(crate) failed_read_indexes: AtomicU64,
     /// Limits the number of incoming peer connections.
     pub(crate) sessions: Arc<Semaphore>,

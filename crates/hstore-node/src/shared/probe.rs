@@ -2,6 +2,8 @@
 //! copies of one data directory: the one at the recorded peer address is the original, and the
 //! other one stops.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
@@ -77,10 +79,11 @@ impl Shared {
         SpaceReport {
             is_short: self.repair.disk_space() == DiskSpace::Exhausted,
             is_full: self.consensus.disk().admission.refused().is_some(),
-            is_over_quota: self
-                .effective()
-                .quota_bytes
-                .is_some_and(|quota| data_bytes > quota),
+            is_over_quota: self.is_index_full.load(Ordering::Relaxed)
+                || self
+                    .effective()
+                    .quota_bytes
+                    .is_some_and(|quota| data_bytes > quota),
             data_bytes,
         }
     }
