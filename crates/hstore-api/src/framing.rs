@@ -66,3 +66,16 @@ pub(crate) fn ok_response(chunks: impl Iterator<Item = Bytes> + Send + 'static) 
     *response.headers_mut() = ok_headers();
     response
 }
+
+/// Returns `bytes`, which then keep `charge` until their last reference is dropped.
+pub(crate) fn holding<C: Send + 'static>(bytes: Bytes, charge: C) -> Bytes {
+    struct Owner<C>(Bytes, C);
+
+    impl<C> AsRef<[u8]> for Owner<C> {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+
+    Bytes::from_owner(Owner(bytes, charge))
+}

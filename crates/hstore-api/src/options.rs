@@ -26,6 +26,8 @@ pub struct ApiConfig {
     pub foreign_seeds: Arc<Mutex<Vec<String>>>,
     /// The HTTP/2 ping settings.
     pub keepalive: Keepalive,
+    /// How long an HTTP/1 connection may be idle. `None` selects the default.
+    pub http_idle_timeout: Option<Duration>,
     /// Whether the Snapshot RPC sends etcd's file format, unless the request asks for hstore's.
     pub sends_etcd_snapshots: bool,
     /// The cost of new bcrypt hashes, which etcd can verify. `None` selects Argon2id.

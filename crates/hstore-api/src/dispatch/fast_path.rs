@@ -34,7 +34,7 @@ use crate::pipeline::meter::call_metrics;
 use crate::pipeline::meter::call_metrics::MeteredBody;
 use crate::services::functions::handle_change;
 use crate::services::kv::KvService;
-use crate::services::kv::metered::keys_of;
+use crate::services::kv::metered::{has_write, keys_of};
 
 /// A decoded request that qualifies for the fast path.
 pub(crate) struct FastCall {
@@ -98,7 +98,7 @@ impl FastCall {
                 // The other requests have no lists.
                 let kind = method.descriptor().input();
                 bytes += decoded_bytes(&kind, &message, dispatcher.elements_max()).ok()?;
-                &|it| etcd(Op::RequestTxn(decoded(it)?))
+                &|it| etcd(Op::RequestTxn(decoded(it).filter(has_write)?))
             }
             "/hstore.v1.Functions/Change" => &|it| decoded(it).map(KvRequest::Change),
             _other => return None,
@@ -287,10 +287,10 @@ async fn handle(
             KvResponse::Put(kv.handle_put(call, request).await?)
         }
         KvRequest::Etcd(Op::RequestRange(request)) => {
-            KvResponse::Range(kv.handle_range(call, request, None).await?.0)
+            KvResponse::Range(kv.handle_range(call, request, None).await?)
         }
         KvRequest::Etcd(Op::RequestTxn(request)) => {
-            KvResponse::Txn(kv.handle_txn(call, request).await?)
+            KvResponse::Txn(kv.handle_txn(call, request, None).await?)
         }
     })
 }

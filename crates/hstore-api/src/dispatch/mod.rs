@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt as _;
 use hstore_core::capacity::Usage;
 use hstore_core::error::ErrorCode;
 use hstore_node::{Node, RequestTrace};
@@ -45,6 +46,7 @@ use crate::pipeline::meter::Client;
 use crate::pipeline::meter::call::CallUsage;
 use crate::pipeline::meter::call_metrics::CallMeter;
 use crate::pipeline::stream_guard::guard;
+use crate::services::chunked;
 use crate::services::context::ApiContext;
 use crate::services::kv::KvService;
 use crate::stats::StatsHistory;
@@ -91,6 +93,7 @@ impl Dispatcher {
         let body_bytes_max = message_bytes_max + BODY_OVERHEAD_BYTES;
         let pools = Pools::new(settings.memory_bytes, body_bytes_max + BODY_OVERHEAD_BYTES);
         let audit_log = AuditLog::new(options.audit_log.clone());
+        audit_log.record_lease_ends(&node);
         let connection = Connection {
             port: Port::Client,
             caller: Caller::default(),
@@ -110,11 +113,7 @@ impl Dispatcher {
             shared: Arc::new(Shared {
                 setting_descriptions: settings.descriptions.clone(),
                 idle_tokens: options.token_idle_timeout.map(IdleTokens::new),
-                kv: KvService {
-                    node,
-                    limits,
-                    memory_bytes: settings.memory_bytes,
-                },
+                kv: KvService { node, limits },
                 services: Services::new(context, &options, stats_history, audit_log),
                 options,
                 pools,
@@ -456,6 +455,7 @@ impl Dispatcher {
             gzip::decompress(request, self.budget(), self.message_bytes_max(), |source| {
                 self.buffer_stream(source)
             });
+        let permit = admit::response::attach_permit(self.node(), method, &mut request);
         request.extensions_mut().insert(method);
         request.extensions_mut().insert(Arc::clone(&messages));
         request
@@ -474,7 +474,12 @@ impl Dispatcher {
                 (exit.is_none() && !is_streaming).then(|| Arc::clone(&request_slot)),
             )
         });
-        let mut response = self.shared.services.call(method, request);
+        let mut response: ServiceFuture = Box::pin(
+            self.shared
+                .services
+                .call(method, request)
+                .map_ok(chunked::attach_body),
+        );
         if let Some((lost, headers)) = guarded {
             let auditor = Arc::clone(self.auditor());
             let on_error = Box::new(move |error: &Status| {
@@ -496,6 +501,9 @@ impl Dispatcher {
             usage.finish(&mut response);
             // The state of the call lasts until its response has been sent.
             response.extensions_mut().insert(charge);
+            if let Some(permit) = permit.filter(|permit| !permit.is_empty()) {
+                response.extensions_mut().insert(permit);
+            }
             Ok(response)
         }))
     }

@@ -11,7 +11,6 @@ use crate::errors::with_code;
 use crate::pipeline::audit::PendingCall;
 use crate::pipeline::call::ServiceFuture;
 use crate::pipeline::meter::call_metrics::{CallMeter, MeteredBody};
-use crate::services::kv::chunked_range;
 
 /// Resolves to a service's response, with a stable error code on every error.
 pub(crate) struct ResponseFuture {
@@ -41,7 +40,7 @@ impl Future for ResponseFuture {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let response = std::task::ready!(self.inner.as_mut().poll(context));
-        let response = response.map(with_code).map(chunked_range::attach_body);
+        let response = response.map(with_code);
         Poll::Ready(response.map(|response| match self.call.take() {
             Some((call, audit)) => {
                 audit.finish(response.headers());

@@ -100,7 +100,6 @@ impl Services {
         let kv = EtcdKvServer::new(MeteredKv(KvService {
             node: node(),
             limits,
-            memory_bytes: context.settings.memory_bytes,
         }));
         let history = KvServer::new(HistoryService {
             node: node(),

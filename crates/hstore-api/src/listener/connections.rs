@@ -13,6 +13,8 @@ use std::error::Error;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -32,6 +34,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::handshake::{Established, Handshaker, describe};
+use super::head_timeout::HeadTimeout;
 use super::incoming::{Connection, Listen, incoming};
 use super::send_budget::{BudgetedBody, SendBudget};
 use super::service::Service;
@@ -42,9 +45,9 @@ use crate::request_body::RequestBody;
 use crate::web::Upgrade;
 use crate::web::cors::Cors;
 
-/// Time limit for the next HTTP/1 request headers, measured from the end of the previous response.
-/// It doubles as the idle timeout.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// A client or a load balancer must close an idle HTTP/1 connection first, or a request can race
+/// with the close. The longest limit in common use is 4,000 s.
+const IDLE_TIMEOUT: Duration = Duration::from_hours(2);
 
 /// How long HTTP/1 input is drained after the last response.
 const LINGER: Duration = Duration::from_secs(2);
@@ -56,6 +59,7 @@ pub(super) struct Server {
     /// The node that takes the connections of the peer protocol, on its peer port.
     pub(super) peers: Option<Node>,
     pub(super) keepalive: Keepalive,
+    pub(super) idle_timeout: Option<Duration>,
     pub(super) cors: Arc<[String]>,
     pub(super) budget: Arc<SendBudget>,
     pub(super) shutdown: CancellationToken,
@@ -191,6 +195,8 @@ impl Server {
             slot,
             budget,
             upgrade: Arc::default(),
+            has_partial_head: Arc::default(),
+            idle_timeout: self.idle_timeout.unwrap_or(IDLE_TIMEOUT),
         };
         tokio::select! {
             biased;
@@ -209,6 +215,8 @@ struct Http1Service {
     budget: Arc<SendBudget>,
     /// Set by the response that switches the connection to WebSocket.
     upgrade: Arc<OnceLock<Upgrade>>,
+    has_partial_head: Arc<AtomicBool>,
+    idle_timeout: Duration,
 }
 
 impl hyper::service::Service<Request<Incoming>> for Http1Service {
@@ -218,6 +226,7 @@ impl hyper::service::Service<Request<Incoming>> for Http1Service {
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let in_flight = self.slot.begin_request();
+        self.has_partial_head.store(false, Relaxed);
         let response = self.service.handle(request.map(RequestBody::Http1));
         let (budget, upgrade) = (Arc::clone(&self.budget), Arc::clone(&self.upgrade));
         async move {
@@ -239,11 +248,18 @@ where
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
+        .header_read_timeout(service.idle_timeout)
         .max_buf_size(HEAD_BYTES_MAX)
         .half_close(false)
         .keep_alive(true);
-    let mut serving = builder.serve_connection(TokioIo::new(&mut stream), service);
+    let (reader, writer) = tokio::io::split(&mut stream);
+    let reader = HeadTimeout::new(
+        reader,
+        Arc::clone(&service.slot),
+        Arc::clone(&service.has_partial_head),
+    );
+    let mut serving =
+        builder.serve_connection(TokioIo::new(tokio::io::join(reader, writer)), service);
     let ended = tokio::select! {
         // A finished connection needs no shutdown.
         biased;
@@ -282,15 +298,48 @@ mod tests {
     use crate::testing::*;
     use crate::web::ClientPort;
 
-    #[tokio::test(start_paused = true)]
-    async fn rejected_client_can_finish_sending_and_read_response() {
+    async fn service() -> Http1Service {
         let (api, _lifecycle) = api_context_with(|_config| {}).await;
-        let service = Http1Service {
+        Http1Service {
             service: Service::Node(ClientPort::new(api, ApiConfig::default(), Arc::default())),
             slot: Arc::new(ConnectionSlots::new().register()),
             budget: SendBudget::new(0),
             upgrade: Arc::default(),
-        };
+            has_partial_head: Arc::default(),
+            idle_timeout: IDLE_TIMEOUT,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_connection_outlasts_partial_headers() {
+        let request = "GET /version HTTP/1.1\r\nhost: localhost\r\n\r\n";
+        for (rest, seconds) in [("", 100), ("GET /vers", 70)] {
+            let service = Http1Service {
+                idle_timeout: Duration::from_secs(100),
+                ..service().await
+            };
+            let ((server, mut client), start) = (duplex(4096), tokio::time::Instant::now());
+            let requests = async move {
+                client.write_all(request.as_bytes()).await.unwrap();
+                tokio::time::sleep(Duration::from_secs(40)).await;
+                client.write_all(rest.as_bytes()).await.unwrap();
+                client.read_to_end(&mut Vec::new()).await.unwrap();
+                start.elapsed().as_secs()
+            };
+            assert_eq!(
+                tokio::join!(
+                    serve_http1(server, service, CancellationToken::new()),
+                    requests
+                )
+                .1,
+                seconds
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rejected_client_can_finish_sending_and_read_response() {
+        let service = service().await;
         let (server, mut client) = duplex(4096);
         let serving = serve_http1(server, service, CancellationToken::new());
         let request = async move {

@@ -9,6 +9,7 @@
 
 mod connections;
 mod handshake;
+mod head_timeout;
 mod http2;
 mod incoming;
 mod send_budget;
@@ -181,6 +182,7 @@ impl Api {
             service,
             peers: None,
             keepalive: self.options.keepalive,
+            idle_timeout: self.options.http_idle_timeout,
             cors: Arc::clone(&self.options.cors),
             budget: Arc::clone(&self.budget),
             shutdown,

@@ -15,6 +15,7 @@ use hstore_core::capacity::{self, Usage};
 use http_body::{Frame, SizeHint};
 use tonic::Status;
 
+use crate::framing::holding;
 use crate::pipeline::meter::call_metrics::MeteredBody;
 
 /// HTTP/1 chunks up to this size are not counted. It matches the default HTTP/2 flow-control
@@ -86,22 +87,7 @@ impl BudgetedBody {
             let message = "too much response data is buffered for slow clients";
             return Err(Status::resource_exhausted(message));
         };
-        Ok(Bytes::from_owner(BudgetedChunk {
-            bytes,
-            _permit: permit,
-        }))
-    }
-}
-
-/// Holds a permit until the last reference to the bytes is dropped.
-struct BudgetedChunk {
-    bytes: Bytes,
-    _permit: SendPermit,
-}
-
-impl AsRef<[u8]> for BudgetedChunk {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
+        Ok(holding(bytes, permit))
     }
 }
 

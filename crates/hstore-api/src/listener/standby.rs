@@ -90,6 +90,7 @@ impl StandbyApi {
             }),
             peers: None,
             keepalive: Keepalive::default(),
+            idle_timeout: None,
             cors: Arc::clone(&self.0.cors),
             budget: SendBudget::new(SEND_BYTES_MAX),
             shutdown,

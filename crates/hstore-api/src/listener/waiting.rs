@@ -107,6 +107,7 @@ impl WaitingApi {
             service: Service::Waiting(self.port.for_listener(is_for_clients, shutdown.clone())),
             peers: None,
             keepalive: Keepalive::default(),
+            idle_timeout: None,
             cors: Arc::clone(&self.cors),
             budget: Arc::clone(&self.budget),
             shutdown,

@@ -23,6 +23,7 @@ pub(crate) struct Method {
     pub(crate) served_by: ServedBy,
     pub(crate) shape: Shape,
     pub(crate) cost: Cost,
+    pub(crate) memory: Memory,
     pub(crate) audit: Audit,
 }
 
@@ -111,6 +112,22 @@ pub(crate) enum Cost {
     Watch,
     /// Each watch of the stream has a meter of its own.
     PerWatch,
+}
+
+/// The budget that covers a response until it has been sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Memory {
+    /// That of requests, because the size does not depend on the stored data.
+    Small,
+    /// That of responses, for which the call waits. The response is encoded as it is sent.
+    Streamed,
+    /// Like `Streamed`, but the response is encoded whole, and so counts several times.
+    Copied,
+    /// That of write results. They cannot wait, because the write has already been applied.
+    Applied,
+    /// That of streams. A message is produced only when the client can accept it, and then counts
+    /// as an event, a response or blocked data.
+    Paced,
 }
 
 /// What the audit log records, besides the keys that any method writes under `audit-prefixes`.

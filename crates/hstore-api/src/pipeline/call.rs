@@ -162,7 +162,7 @@ pub(crate) fn connection<T>(request: &Request<T>) -> Result<&Arc<Connection>, St
     attached(request)
 }
 
-fn attached<T, E: Send + Sync + 'static>(request: &Request<T>) -> Result<&E, Status> {
+pub(super) fn attached<T, E: Send + Sync + 'static>(request: &Request<T>) -> Result<&E, Status> {
     let found = request.extensions().get();
     found.ok_or_else(|| status::failure(ErrorCode::Internal, "the request has no caller"))
 }
@@ -179,6 +179,7 @@ pub(crate) fn direct<T>(node: &Node, message: T) -> Request<T> {
     };
     let mut request = Request::new(message);
     request.extensions_mut().insert(Arc::new(connection));
+    request.extensions_mut().insert(node.response_permit());
     request
         .extensions_mut()
         .insert(Method::find("/etcdserverpb.KV/Txn").unwrap());

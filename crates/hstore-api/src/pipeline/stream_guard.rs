@@ -19,6 +19,10 @@ use crate::memory::Charge;
 /// Receives the error with which a response stream ends.
 pub(crate) type OnError = Box<dyn Fn(&Status) + Send>;
 
+/// A response extension for a body that tonic does not encode.
+#[derive(Clone)]
+pub(crate) struct Unbuffered;
+
 /// Makes `response` fail with the result of `lost`. `buffer` grows to its largest message, because
 /// tonic keeps that allocation.
 pub(crate) fn guard(
@@ -37,6 +41,11 @@ pub(crate) fn guard(
         if response.headers().contains_key(Status::GRPC_STATUS) {
             return Ok(response);
         }
+        let buffer = response
+            .extensions()
+            .get::<Unbuffered>()
+            .is_none()
+            .then_some(buffer);
         Ok(response.map(|body| {
             Body::new(GuardedBody {
                 body: Some(body),
@@ -52,7 +61,7 @@ struct GuardedBody {
     /// `None` after the trailers.
     body: Option<Body>,
     lost: BoxFuture<'static, Status>,
-    buffer: Charge,
+    buffer: Option<Charge>,
     on_error: OnError,
 }
 
@@ -75,7 +84,11 @@ impl http_body::Body for GuardedBody {
                 return Poll::Ready(None);
             };
             match frame?.into_data() {
-                Ok(data) => match this.buffer.grow_to(data.len()) {
+                Ok(data) => match this
+                    .buffer
+                    .as_ref()
+                    .map_or(Ok(()), |it| it.grow_to(data.len()))
+                {
                     Ok(()) => return Poll::Ready(Some(Ok(Frame::data(data)))),
                     Err(error) => error_trailers(&error.into()),
                 },

@@ -41,6 +41,7 @@ use super::render;
 use crate::deadline::deadlines;
 use crate::errors::{invalid_request, node_error};
 use crate::options::ApiConfig;
+use crate::pipeline::admit::response::{permit, within};
 use crate::pipeline::authorize::auth_error;
 use crate::pipeline::call::{CallContext, RpcResult, connection};
 use crate::pipeline::identify::login::{Attempt, LOGIN_TIMEOUT, Logins, PASSWORD_BYTES_MAX};
@@ -238,6 +239,7 @@ implement!(
             request: Request<AuthUserGetRequest>,
         ) -> RpcResult<AuthUserGetResponse> {
             let call = CallContext::new(&request, &self.node)?;
+            let permit = permit(&request)?;
             let name = request.into_inner().name;
             let (header, state) = self.read_state(&call).await?;
             let own = matches!(&call.principal, Principal::User(Identity { name: own, .. }) if **own == *name);
@@ -249,10 +251,11 @@ implement!(
             let user = state
                 .user(&name)
                 .ok_or_else(|| auth_error(AuthRefusal::UserNotFound))?;
-            Ok(Response::new(AuthUserGetResponse {
+            within(&permit, || AuthUserGetResponse {
                 header: Some(header),
                 roles: user.roles().map(str::to_owned).collect(),
-            }))
+            })
+            .await
         }
 
         async fn user_list(
@@ -262,10 +265,11 @@ implement!(
             let call = CallContext::new(&request, &self.node)?;
             let (header, state) = self.read_state(&call).await?;
             state.check_root(&call.principal).map_err(auth_error)?;
-            Ok(Response::new(AuthUserListResponse {
+            within(&*permit(&request)?, || AuthUserListResponse {
                 header: Some(header),
                 users: state.users().map(str::to_owned).collect(),
-            }))
+            })
+            .await
         }
 
         async fn user_delete(
@@ -355,6 +359,7 @@ implement!(
             request: Request<AuthRoleGetRequest>,
         ) -> RpcResult<AuthRoleGetResponse> {
             let call = CallContext::new(&request, &self.node)?;
+            let permit = permit(&request)?;
             let name = request.into_inner().role;
             let (header, state) = self.read_state(&call).await?;
             let allowed = match state.check_root(&call.principal) {
@@ -367,16 +372,19 @@ implement!(
             let role = state
                 .role(&name)
                 .ok_or_else(|| auth_error(AuthRefusal::RoleNotFound))?;
-            let perm = if name == ROOT_ROLE {
-                vec![root_permission()]
-            } else {
-                let permissions = role.permissions().iter().cloned();
-                permissions.map(permission::to_wire).collect()
+            let perm = || {
+                if name == ROOT_ROLE {
+                    vec![root_permission()]
+                } else {
+                    let permissions = role.permissions().iter().cloned();
+                    permissions.map(permission::to_wire).collect()
+                }
             };
-            Ok(Response::new(AuthRoleGetResponse {
+            within(&permit, || AuthRoleGetResponse {
                 header: Some(header),
-                perm,
-            }))
+                perm: perm(),
+            })
+            .await
         }
 
         async fn role_list(
@@ -386,10 +394,11 @@ implement!(
             let call = CallContext::new(&request, &self.node)?;
             let (header, state) = self.read_state(&call).await?;
             state.check_root(&call.principal).map_err(auth_error)?;
-            Ok(Response::new(AuthRoleListResponse {
+            within(&*permit(&request)?, || AuthRoleListResponse {
                 header: Some(header),
                 roles: state.roles().map(str::to_owned).collect(),
-            }))
+            })
+            .await
         }
 
         async fn role_delete(

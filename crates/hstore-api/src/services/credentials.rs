@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hstore_core::auth::{CredentialsCommand, PasswordDigest, ROOT_USER, TokenKey};
+use hstore_core::auth::{Auth, CredentialsCommand, PasswordDigest, ROOT_USER, TokenKey};
 use hstore_core::error::ErrorCode;
 use hstore_core::version::ClusterVersion;
 use hstore_proto::hstore::v1::credentials_server::Credentials;
@@ -20,6 +20,7 @@ use tonic::{Request, Response, Status};
 
 use super::trust::TrustService;
 use crate::errors::{node_error, with_remedy};
+use crate::pipeline::admit::response::{permit, within};
 use crate::pipeline::audit::{AuditLog, name_credential};
 use crate::pipeline::authorize::require_root;
 use crate::pipeline::call::{CallContext, RpcResult};
@@ -90,29 +91,7 @@ implement!(
         ) -> RpcResult<ListCredentialsResponse> {
             self.authorize(&request).await?;
             self.require_own_ca()?;
-            let (auth, mut response) = (self.trust.node.auth(), ListCredentialsResponse::default());
-            for (name, user) in auth
-                .users()
-                .filter_map(|name| Some((name, auth.user(name)?)))
-            {
-                let valid = user
-                    .credentials()
-                    .iter()
-                    .filter(|listed| listed.expires >= now_s());
-                response
-                    .credentials
-                    .extend(valid.map(|listed| CredentialInfo {
-                        serial: listed.id,
-                        user: name.to_owned(),
-                        issued_s: listed.issued as i64,
-                        expires_s: listed.expires as i64,
-                        has_password: listed.password.is_some(),
-                    }));
-                if user.accepts_unlisted() && name != ROOT_USER {
-                    response.users_with_unlisted.push(name.to_owned());
-                }
-            }
-            Ok(Response::new(response))
+            within(&*permit(&request)?, || list(&self.trust.node.auth())).await
         }
 
         async fn revoke_credentials(
@@ -174,3 +153,29 @@ implement!(
         }
     }
 );
+
+fn list(auth: &Auth) -> ListCredentialsResponse {
+    let mut response = ListCredentialsResponse::default();
+    for (name, user) in auth
+        .users()
+        .filter_map(|name| Some((name, auth.user(name)?)))
+    {
+        let valid = user
+            .credentials()
+            .iter()
+            .filter(|listed| listed.expires >= now_s());
+        response
+            .credentials
+            .extend(valid.map(|listed| CredentialInfo {
+                serial: listed.id,
+                user: name.to_owned(),
+                issued_s: listed.issued as i64,
+                expires_s: listed.expires as i64,
+                has_password: listed.password.is_some(),
+            }));
+        if user.accepts_unlisted() && name != ROOT_USER {
+            response.users_with_unlisted.push(name.to_owned());
+        }
+    }
+    response
+}

@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status};
 use super::lock::{acquire, claim_error, claim_lease, request_reservation};
 use super::render;
 use crate::errors::{invalid_request, node_error};
+use crate::pipeline::admit::response::{permit, within};
 use crate::pipeline::call::{CallContext, RpcResult, leader_lost, until_error};
 use crate::pipeline::meter::call::CallUsage;
 use crate::pipeline::write::claim_writer;
@@ -117,6 +118,7 @@ implement!(
         async fn leader(&self, request: Request<LeaderRequest>) -> RpcResult<LeaderResponse> {
             CallUsage::of(&request, &request.get_ref().name);
             let call = CallContext::new(&request, &self.node)?;
+            let permit = permit(&request)?;
             let name = request.into_inner().name;
             self.check_name(&name)?;
             let elected = self
@@ -124,10 +126,13 @@ implement!(
                 .elected(&call.principal, &name, call.deadline)
                 .await;
             match elected.map_err(|error| election_error(&error))? {
-                (header, Some(record)) => Ok(Response::new(LeaderResponse {
-                    header: Some(render::header(header)),
-                    kv: Some(response::key_value(record)),
-                })),
+                (header, Some(record)) => {
+                    within(&permit, || LeaderResponse {
+                        header: Some(render::header(header)),
+                        kv: Some(response::key_value(record.clone())),
+                    })
+                    .await
+                }
                 (_header, None) => {
                     let detail = "the election has no candidates";
                     Err(status::failure(ErrorCode::NobodyElected, detail))

@@ -1,5 +1,7 @@
 //! hstore's Kv service, which adds per-key history to etcd's KV API.
 
+use std::mem;
+
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_core::limits::Limits;
@@ -9,9 +11,11 @@ use hstore_node::{Consistency, Node};
 use hstore_proto::convert::response;
 use hstore_proto::hstore::v1::kv_server::Kv;
 use hstore_proto::hstore::v1::{HistoryRequest, HistoryResponse};
-use tonic::{Request, Response};
+use tonic::Request;
 
+use super::chunked;
 use crate::errors::{invalid_request, node_error};
+use crate::pipeline::admit::response::permit;
 use crate::pipeline::call::{CallContext, RpcResult};
 use crate::pipeline::meter::call::CallUsage;
 
@@ -30,6 +34,7 @@ implement!(
         async fn history(&self, request: Request<HistoryRequest>) -> RpcResult<HistoryResponse> {
             CallUsage::of(&request, &request.get_ref().key);
             let call = CallContext::new(&request, &self.node)?;
+            let permit = permit(&request)?;
             let request = request.into_inner();
             validate::range(
                 &Range::new(KeyRange::One(request.key.clone())),
@@ -43,24 +48,31 @@ implement!(
             // Read one extra record to detect whether another page follows.
             let (header, mut records) = self
                 .node
-                .history(
+                .history_within(
                     &call.principal,
-                    request.key,
-                    limit + 1,
-                    Revision(request.before_revision.max(0)),
+                    (
+                        request.key,
+                        limit + 1,
+                        Revision(request.before_revision.max(0)),
+                    ),
                     Consistency::Linearizable,
                     call.deadline,
+                    &permit,
                 )
                 .await
                 .map_err(node_error)?;
             let more = records.len() as u64 > limit;
             records.truncate(limit as usize);
-            Ok(Response::new(HistoryResponse {
+            let response = HistoryResponse {
                 revision: header.revision.0,
                 compacted_revision: self.node.status().store.compacted.0,
                 records: records.into_iter().map(response::history_record).collect(),
                 more,
-            }))
+            };
+            chunked::respond(response, |head, tail| {
+                tail.more = mem::take(&mut head.more);
+                mem::take(&mut head.records)
+            })
         }
     }
 );

@@ -22,10 +22,12 @@ use sha2::{Digest as _, Sha256};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::chunked;
 use super::render;
 use crate::deadline::TIMEOUT_DEFAULT;
 use crate::errors::{invalid_request, node_error};
 use crate::memory::{Charge, FAST_CALL_BYTES, Purpose};
+use crate::pipeline::admit::response::permit;
 use crate::pipeline::call::{
     CallContext, Credentials, RpcResult, connection, leader_lost, until_error,
 };
@@ -143,10 +145,11 @@ implement!(
             request: Request<LeaseTimeToLiveRequest>,
         ) -> RpcResult<LeaseTimeToLiveResponse> {
             let call = CallContext::new(&request, &self.node)?;
+            let permit = permit(&request)?;
             let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
             let (header, info) = self
                 .node
-                .lease(&call.principal, id, keys, call.deadline)
+                .lease_within(&call.principal, id, call.deadline, keys.then_some(&permit))
                 .await
                 .map_err(node_error)?;
             let response = LeaseTimeToLiveResponse {
@@ -155,7 +158,7 @@ implement!(
                 ttl: TTL_NOT_FOUND,
                 ..LeaseTimeToLiveResponse::default()
             };
-            Ok(Response::new(match info {
+            let response = match info {
                 None => response,
                 Some(lease) => LeaseTimeToLiveResponse {
                     ttl: lease.remaining.as_secs() as i64,
@@ -163,7 +166,8 @@ implement!(
                     keys: lease.keys,
                     ..response
                 },
-            }))
+            };
+            chunked::respond(response, |head, _tail| std::mem::take(&mut head.keys))
         }
 
         async fn lease_leases(
@@ -171,7 +175,10 @@ implement!(
             request: Request<LeaseLeasesRequest>,
         ) -> RpcResult<LeaseLeasesResponse> {
             let call = CallContext::new(&request, &self.node)?;
-            let result = self.node.leases(&call.principal, call.deadline).await;
+            let result = self
+                .node
+                .leases_within(&call.principal, call.deadline, &permit(&request)?)
+                .await;
             let (header, leases) = result.map_err(node_error)?;
             let leases = leases.into_iter().map(|id| LeaseStatus { id });
             Ok(Response::new(LeaseLeasesResponse {

@@ -17,6 +17,7 @@ mod service_macro;
 pub(crate) mod auth;
 pub(crate) mod backup;
 pub(crate) mod catch_up;
+pub(crate) mod chunked;
 pub(crate) mod cluster;
 pub(crate) mod context;
 pub(crate) mod credentials;

@@ -17,6 +17,7 @@ use super::lifecycle::Lifecycle;
 use super::render;
 use crate::errors::node_error;
 use crate::host_probe::HostProbe;
+use crate::pipeline::admit::response::{permit, within};
 use crate::pipeline::call::{CallContext, RpcResult};
 use crate::stats::{self, DAY_METADATA, StatsHistory};
 
@@ -101,18 +102,19 @@ implement!(
         }
 
         async fn logs(&self, request: Request<LogsRequest>) -> RpcResult<LogsResponse> {
-            Ok(Response::new(recent_logs(request.into_inner())))
+            within(&*permit(&request)?, || recent_logs(*request.get_ref())).await
         }
 
         async fn past(&self, request: Request<PastRequest>) -> RpcResult<PastResponse> {
             let (history, node) = (&self.stats_history, self.node.status().node.0);
-            Ok(Response::new(
+            within(&*permit(&request)?, || {
                 if request.metadata().contains_key(DAY_METADATA) {
                     history.day.to_response(node)
                 } else {
                     history.to_response(node)
-                },
-            ))
+                }
+            })
+            .await
         }
     }
 );

@@ -1,5 +1,6 @@
 //! Lease renewals and lookups.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
@@ -8,11 +9,13 @@ use hstore_core::outcome::LeaseReply;
 use hstore_core::proposal::Command;
 use hstore_core::reply::{Outcome, Reply};
 use hstore_core::version::ClusterVersion;
-use hstore_storage::store::Store;
+use hstore_storage::store::{LeaseEnd, Store};
 use tokio::time::Instant;
 
 use super::Node;
 use crate::error::NodeError;
+use crate::read::response_budget::ResponsePermit;
+use crate::status::Recovered;
 use crate::status::{Consistency, Header, Lease};
 
 impl Node {
@@ -70,15 +73,46 @@ impl Node {
         with_keys: bool,
         deadline: Instant,
     ) -> Result<(Header, Option<Lease>), NodeError> {
-        let principal = principal.clone();
+        let permit = with_keys.then(|| self.waiting_permit(deadline, None));
+        self.lease_within(principal, lease, deadline, permit.as_ref())
+            .await
+    }
+
+    /// Like [`Node::lease`], with the keys if there is a permit for them.
+    #[doc(hidden)]
+    pub async fn lease_within(
+        &self,
+        principal: &Principal,
+        lease: i64,
+        deadline: Instant,
+        permit: Option<&Arc<ResponsePermit>>,
+    ) -> Result<(Header, Option<Lease>), NodeError> {
+        let (shared, caller) = (&self.shared, principal.clone());
         let read = move |store: &Store| {
             // This comes first: once a lease is closed, its state includes all its renewals.
             let leader = |state: &Machine| state.is_lease_open(lease).then(|| state.lease_leader());
-            let open_under = store.with_machine(leader);
-            let found = store.lease_for(&principal, lease, with_keys);
-            (store.revision(), found, open_under)
+            Ok((
+                store.with_machine(leader),
+                store.lease_for(&caller, lease, false),
+            ))
         };
-        let (revision, found, open_under) = self.read_leases(deadline, read).await?;
+        shared
+            .read_barrier(Consistency::Linearizable, deadline)
+            .await?;
+        let (open_under, mut found) = shared.read_short(deadline, read).await?;
+        if let Some(permit) = permit {
+            let read = shared.read_within(
+                principal,
+                permit,
+                deadline,
+                move |store, principal, budget| store.lease_within(principal, lease, budget),
+            );
+            found = read
+                .await
+                .map_err(|error| permit.explain(error, "read the lease without its keys"))?;
+        }
+        shared.check_alive()?;
+        let revision = shared.store().revision();
         let header = self.shared.header(revision);
         let Some((state, keys)) = found? else {
             return Ok((header, None));
@@ -107,17 +141,29 @@ impl Node {
         principal: &Principal,
         deadline: Instant,
     ) -> Result<(Header, Vec<i64>), NodeError> {
-        let principal = principal.clone();
-        let read = move |store: &Store| (store.revision(), store.leases_for(&principal));
+        self.leases_within(principal, deadline, &self.waiting_permit(deadline, None))
+            .await
+    }
+
+    /// Like [`Node::leases`], but the caller holds the permit.
+    #[doc(hidden)]
+    pub async fn leases_within(
+        &self,
+        principal: &Principal,
+        deadline: Instant,
+        permit: &Arc<ResponsePermit>,
+    ) -> Result<(Header, Vec<i64>), NodeError> {
         let shared = &self.shared;
         shared
             .read_barrier(Consistency::Linearizable, deadline)
             .await?;
-        let (revision, leases) = shared
-            .read_long(deadline, move |store| Ok(read(store)))
-            .await?;
-        shared.check_alive()?;
-        Ok((self.shared.header(revision), leases?))
+        let read = shared.read_within(principal, permit, deadline, |store, principal, budget| {
+            Ok(store.leases_within(principal, budget))
+        });
+        let leases = read
+            .await
+            .map_err(|error| permit.explain(error, "ask a node with more memory"))??;
+        Ok((shared.header(shared.store().revision()), leases))
     }
 
     /// Returns the number of leases in this node's applied state.
@@ -127,18 +173,22 @@ impl Node {
             .await
     }
 
-    /// Runs a linearizable read of the lease table on the read pool.
-    async fn read_leases<T: Send + 'static>(
+    /// Sets the function that is called for each lease that ends while this node leads. It is not
+    /// called again when the log is replayed.
+    #[doc(hidden)]
+    pub fn observe_lease_ends(
         &self,
-        deadline: Instant,
-        read: impl FnOnce(&Store) -> T + Send + 'static,
-    ) -> Result<T, NodeError> {
-        let shared = &self.shared;
-        shared
-            .read_barrier(Consistency::Linearizable, deadline)
-            .await?;
-        let found = shared.read_short(deadline, |store| Ok(read(store))).await?;
-        shared.check_alive()?;
-        Ok(found)
+        observer: impl Fn(&Store, &LeaseEnd<'_>) + Send + Sync + 'static,
+    ) {
+        let (state, recovered, node) = (
+            self.leader_state(),
+            self.shared.recovered.subscribe(),
+            self.shared.identity.node,
+        );
+        self.shared.store().observe_lease_ends(move |store, end| {
+            if state.borrow().leader == Some(node) && *recovered.borrow() == Recovered::Everything {
+                observer(store, end);
+            }
+        });
     }
 }

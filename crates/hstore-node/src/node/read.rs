@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hstore_core::auth::{Auth, Principal};
-use hstore_core::error::ErrorCode;
+use hstore_core::command::Txn;
 use hstore_core::id::Revision;
 use hstore_core::outcome::Refusal;
 use hstore_core::range::{Range, RangeResult};
 use hstore_core::record::Record;
+use hstore_core::reply::{Outcome, Reply};
 use hstore_storage::store::{HistoryRefusal, Page, PageRequest, Store};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -89,29 +90,81 @@ impl Node {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<(Header, Vec<Record>), NodeError> {
+        let permit = self.waiting_permit(deadline, None);
+        self.history_within(
+            principal,
+            (key, limit, before),
+            consistency,
+            deadline,
+            &permit,
+        )
+        .await
+    }
+
+    /// Like [`Node::history`], but the caller holds the permit.
+    #[doc(hidden)]
+    pub async fn history_within(
+        &self,
+        principal: &Principal,
+        (key, limit, before): (Bytes, u64, Revision),
+        consistency: Consistency,
+        deadline: Instant,
+        permit: &Arc<ResponsePermit>,
+    ) -> Result<(Header, Vec<Record>), NodeError> {
         self.shared.read_barrier(consistency, deadline).await?;
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        let (client, principal) = (ClientId::of(principal), principal.clone());
-        let permit = self.waiting_permit(deadline, None);
-        let budget = Arc::clone(&permit);
-        let read = move |store: &Store| {
-            Ok(
-                match store.history_within(&principal, &key, limit, before, &*budget)? {
-                    Ok(history) => Some(Ok(history)),
-                    Err(HistoryRefusal::Denied(refusal)) => Some(Err(NodeError::Denied(refusal))),
-                    Err(HistoryRefusal::NoRoom) => None,
-                },
-            )
-        };
-        let attempt = |deadline| self.shared.read_long(deadline, read.clone());
-        let history = match client.scope(attempt(deadline)).await? {
-            Some(history) => history,
-            None => (client.scope(Box::pin(permit.retry(attempt))).await)
-                .map_err(|error| permit.exceeded_limit().map_or(error, history_too_large))?,
-        };
-        self.shared.check_alive()?;
-        let (revision, records) = history?;
+        let read = self.shared.read_within(
+            principal,
+            permit,
+            deadline,
+            move |store, principal, budget| {
+                Ok(
+                    match store.history_within(principal, &key, limit, before, budget)? {
+                        Ok(history) => Some(Ok(history)),
+                        Err(HistoryRefusal::Denied(refusal)) => {
+                            Some(Err(NodeError::Denied(refusal)))
+                        }
+                        Err(HistoryRefusal::NoRoom) => None,
+                    },
+                )
+            },
+        );
+        let (revision, records) = read
+            .await
+            .map_err(|error| permit.explain(error, "read fewer versions with a limit"))??;
         Ok((self.shared.header(revision), records))
+    }
+
+    /// Runs a [read-only](Txn::is_read_only) transaction as a linearizable read.
+    #[doc(hidden)]
+    pub async fn read_txn(
+        &self,
+        principal: &Principal,
+        txn: Txn,
+        deadline: Instant,
+        permit: &Arc<ResponsePermit>,
+    ) -> Result<(Header, Outcome), NodeError> {
+        self.shared
+            .read_barrier(Consistency::Linearizable, deadline)
+            .await?;
+        // The read stops when this future is dropped.
+        let caller = Arc::new(());
+        let (txn, waiting) = (Arc::new(txn), Arc::downgrade(&caller));
+        let read = self.shared.read_within(
+            principal,
+            permit,
+            deadline,
+            move |store, principal, budget| {
+                store.txn_within(principal, &txn, budget, &|| waiting.strong_count() > 0)
+            },
+        );
+        let outcome = match read.await {
+            Err(_) if permit.exceeded_limit().is_some() => {
+                Outcome::new(self.shared.store().revision(), Ok(Reply::TooLarge))
+            }
+            result => result?,
+        };
+        Ok((self.header(outcome.revision), outcome))
     }
 
     /// Returns the users, roles and permissions that this node has applied.
@@ -134,10 +187,4 @@ impl Node {
     pub fn caught_up(&self, deadline: Instant) -> impl Future<Output = Result<(), NodeError>> {
         self.shared.caught_up(deadline)
     }
-}
-
-fn history_too_large(bytes_max: usize) -> NodeError {
-    let reason =
-        format!("the response exceeds {bytes_max} bytes; read fewer versions with a limit");
-    NodeError::refused(ErrorCode::RequestTooLarge, reason)
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use hstore_core::capacity::{Limit, Usage};
+use hstore_core::error::ErrorCode;
 use hstore_storage::store::ResponseBudget;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
@@ -153,6 +154,32 @@ impl ResponsePermit {
     pub fn exceeded_limit(&self) -> Option<usize> {
         let is_too_large = self.is_too_large.load(Ordering::Relaxed);
         is_too_large.then_some(self.pool.bytes_max.one)
+    }
+
+    /// Replaces the error of a read that has exceeded the per-response limit.
+    pub(crate) fn explain(&self, error: NodeError, remedy: &str) -> NodeError {
+        self.exceeded_limit().map_or(error, |bytes_max| {
+            NodeError::refused(
+                ErrorCode::RequestTooLarge,
+                format!("the response exceeds {bytes_max} bytes; {remedy}"),
+            )
+        })
+    }
+
+    /// Returns whether nothing is charged.
+    #[doc(hidden)]
+    pub fn is_empty(&self) -> bool {
+        self.used.load(Ordering::Relaxed) == 0
+    }
+
+    /// Calls `build`, which returns `None` if its result does not fit, until there is memory.
+    #[doc(hidden)]
+    pub async fn build<T>(&self, build: impl Fn() -> Option<T>) -> Result<T, NodeError> {
+        if let Some(built) = build() {
+            return Ok(built);
+        }
+        self.retry(|_deadline| std::future::ready(Ok(build())))
+            .await
     }
 
     /// Waits for memory and repeats a read that did not fit. `read` takes its deadline, and returns

@@ -168,6 +168,33 @@ impl Shared {
         ready.unwrap_or_else(|| Err(NodeError::refused(ErrorCode::NoQuorum, reason.to_owned())))
     }
 
+    /// Runs a read that returns `None` if its result does not fit in `permit`, and then waits for
+    /// memory.
+    pub(crate) async fn read_within<T: Send + 'static>(
+        &self,
+        principal: &Principal,
+        permit: &Arc<ResponsePermit>,
+        deadline: Instant,
+        read: impl Fn(&Store, &Principal, &ResponsePermit) -> Result<Option<T>, StoreFault>
+        + Clone
+        + Send
+        + Sync
+        + 'static,
+    ) -> Result<T, NodeError> {
+        let (client, principal, budget) = (
+            ClientId::of(principal),
+            principal.clone(),
+            Arc::clone(permit),
+        );
+        let read = move |store: &Store| read(store, &principal, &budget);
+        let attempt = move |deadline| self.read_long(deadline, read.clone());
+        let result = match client.scope(attempt(deadline)).await? {
+            Some(result) => result,
+            None => client.scope(Box::pin(permit.retry(attempt))).await?,
+        };
+        self.check_alive().map(|()| result)
+    }
+
     /// Runs a short blocking read on the read pool.
     pub(crate) async fn read_short<T: Send + 'static>(
         &self,

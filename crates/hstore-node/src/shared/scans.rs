@@ -7,9 +7,9 @@
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
-use hstore_core::command::{Compare, Operation, Txn};
+use hstore_core::command::Compare;
+use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
-use hstore_core::key::KeyRange;
 use hstore_core::machine::{RECORD_BYTES, SCANNED_BYTES_MAX};
 use hstore_core::outcome::Refusal as ReadRefusal;
 use hstore_core::prepared::{PreparedTxn, Verified};
@@ -17,18 +17,19 @@ use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::Range;
 use hstore_core::reply::{Outcome, Refusal, Reply};
 use hstore_core::version::ClusterVersion;
-use hstore_storage::store::{PageRequest, ResponseBudget as _, Store};
+use hstore_storage::store::{KeyCounts, PageRequest, ResponseBudget as _, Store};
 use tokio::time::Instant;
 
 use super::Shared;
 use crate::error::NodeError;
+use crate::memory_plan::MEMORY_BYTES_MIN;
 use crate::status::Consistency;
 
 /// The number of keys that a transaction compares or reads in the state machine.
 const INLINE_KEYS_MAX: u64 = 1024;
 
-/// A compared value counts as this many keys, because it may be large or on disk.
-const VALUE_KEYS: u64 = 16;
+/// Earlier releases hold all tombstones of a delete in memory, and need this much for each.
+const UNSTREAMED_DELETE_BYTES: u64 = 1024;
 
 /// A comparison returns to the queue of the read pool after each page.
 pub(super) const PAGE_KEYS: usize = 1024;
@@ -36,53 +37,6 @@ pub(super) const PAGE_BYTES: usize = 1024 * 1024;
 
 /// The size of the keys that the preparation may add to a proposal.
 const ADDED_BYTES_MAX: usize = 256 * 1024;
-
-/// The number of keys in the ranges of a command, in all branches.
-#[derive(Default)]
-struct KeyCounts {
-    compared: u64,
-    read: u64,
-    deleted: u64,
-}
-
-impl KeyCounts {
-    fn add(&mut self, store: &Store, txn: &Txn) {
-        for compare in &txn.compare {
-            let weight = if compare.needs_value() { VALUE_KEYS } else { 1 };
-            self.compared += weight * count(store, &compare.keys, Revision(0));
-        }
-        for operation in txn.then.iter().chain(&txn.otherwise) {
-            match operation {
-                Operation::Delete(delete) => {
-                    self.deleted += count(store, &delete.keys, Revision(0));
-                }
-                // Counting at an old revision is slow, and the exact number no longer matters.
-                Operation::Range(range) if self.read <= INLINE_KEYS_MAX => {
-                    self.read += count(store, &range.keys, range.revision);
-                }
-                Operation::Txn(nested) => self.add(store, nested),
-                Operation::Put(_) | Operation::Range(_) => {}
-            }
-        }
-    }
-}
-
-/// Estimates the size of a range from the index. A single key is covered by the request's size.
-fn count(store: &Store, keys: &KeyRange, revision: Revision) -> u64 {
-    if keys.is_one() {
-        return 0;
-    }
-    let range = Range {
-        revision,
-        count_only: true,
-        ..Range::new(keys.clone())
-    };
-    match store.try_range(&range) {
-        Ok(Some(read)) => read.result.map_or(0, |result| result.count),
-        // The range is too large to count quickly. A fault recurs in the next step.
-        Ok(None) | Err(_) => INLINE_KEYS_MAX + 1,
-    }
-}
 
 impl Shared {
     /// Replaces a transaction that scans many keys with a prepared one. Returns the number of keys
@@ -93,21 +47,20 @@ impl Shared {
         deadline: Instant,
     ) -> Result<Result<u64, Refusal>, NodeError> {
         let store = self.store();
-        if let Command::Delete(delete) = proposal.command.without_options() {
-            return Ok(Ok(count(store, &delete.keys, Revision(0))));
-        }
-        let Command::Txn(txn) = &mut proposal.command else {
-            return Ok(Ok(0));
-        };
-        let mut keys = KeyCounts::default();
-        keys.add(store, txn);
-        if keys.compared.max(keys.read) <= INLINE_KEYS_MAX
-            || store.cluster_version() < ClusterVersion::PREPARED_TXN
+        let keys = KeyCounts::new(store, &proposal.principal, &proposal.command);
+        if keys.deleted > MEMORY_BYTES_MIN / UNSTREAMED_DELETE_BYTES
+            && !matches!(proposal.command, Command::RevokeLease { .. })
         {
-            return Ok(Ok(keys.compared + keys.read + keys.deleted));
+            self.check_large_delete(keys.deleted.min(store.stats().keys))?;
         }
+        let defers_ranges = keys.read > INLINE_KEYS_MAX || keys.reads_history;
+        let is_prepared = (defers_ranges || keys.compared > INLINE_KEYS_MAX)
+            && store.cluster_version() >= ClusterVersion::PREPARED_TXN;
+        let (Command::Txn(txn), true) = (&mut proposal.command, is_prepared) else {
+            return Ok(Ok(keys.total()));
+        };
         let mut prepared = PreparedTxn::new(std::mem::take(txn), store.revision());
-        prepared.defers_ranges = keys.read > INLINE_KEYS_MAX;
+        prepared.defers_ranges = defers_ranges;
         let mut verifier = Verifier {
             shared: self,
             principal: &proposal.principal,
@@ -126,7 +79,32 @@ impl Shared {
         prepared.revision = verifier.revision;
         let visited = INLINE_KEYS_MAX * (prepared.verified.len() as u64 + 1);
         proposal.command = Command::PreparedTxn(Box::new(prepared));
-        Ok(Ok(visited + keys.deleted))
+        // A range between two writes cannot be deferred.
+        let read = if keys.writes > 1 { keys.read } else { 0 };
+        Ok(Ok(visited + read + keys.deleted + keys.lookups))
+    }
+
+    /// Refuses a delete that would exhaust the memory of a member of an earlier release.
+    fn check_large_delete(&self, keys: u64) -> Result<(), NodeError> {
+        for (node, member) in self.consensus.membership().members {
+            let older = self
+                .monitor
+                .report(node)
+                .filter(|it| it.is_caught_up.is_none());
+            let memory = older.and_then(|it| {
+                Some(it.memory_bytes)
+                    .filter(|bytes| *bytes > 0)
+                    .or(self.config.memory_bytes)
+            });
+            if memory.is_some_and(|bytes| keys > bytes / UNSTREAMED_DELETE_BYTES) {
+                let reason = format!(
+                    "too many keys for one delete: delete smaller ranges, or upgrade {}",
+                    member.name
+                );
+                return Err(NodeError::refused(ErrorCode::RequestTooLarge, reason));
+            }
+        }
+        Ok(())
     }
 
     /// Reads the deferred ranges of an applied transaction. If that fails, drops the reply: an error

@@ -9,6 +9,7 @@ use hstore_core::id::LogIndex;
 use hstore_core::proposal::{Command, Proposal};
 use hstore_core::reply::{Outcome, Refusal, Reply};
 use hstore_core::version::ClusterVersion;
+use hstore_storage::store::KeyCounts;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Shared, injected_bugs};
@@ -56,6 +57,8 @@ impl Shared {
                     return Ok((self.header(revision), Outcome::new(revision, Err(refusal))));
                 }
             }
+        } else if matches!(proposal.principal, Principal::User(_)) {
+            keys = KeyCounts::new(self.store(), &proposal.principal, &proposal.command).total();
         }
         let loads_records = proposal.command.loads_records();
         let (mut bytes, share, idempotent) = {
@@ -118,7 +121,7 @@ impl Shared {
         }
         let remedy = match store.least_memory() >> 20 {
             0 => "upgrade and start every member".to_owned(),
-            mib => format!("give more memory to the member that has {mib} MiB"),
+            mib => format!("give more memory to the voter that has {mib} MiB"),
         };
         let mib = plan.request_bytes_max >> 20;
         let reason = format!("the cluster accepts writes of at most {mib} MiB; {remedy}");

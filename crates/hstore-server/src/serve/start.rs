@@ -417,6 +417,7 @@ fn node_options(config: NodeConfig, settings: &Settings, memory_bytes: Option<u6
     config.snapshot_log_bytes_min = settings.snapshot_log_bytes;
     config.quota_bytes = settings.quota_bytes;
     config.keep_history = settings.keep_history;
+    config.has_default_retention = settings.has_default_retention;
     config.watch_progress_interval = settings.watch_progress_interval;
     config.follows_requests = settings.otlp_endpoint.is_some();
     config

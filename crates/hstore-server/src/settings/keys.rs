@@ -127,6 +127,9 @@ key("max-concurrent-streams", Kind::Count, "N").help("Maximum number of calls on
     key("keepalive-timeout", Kind::Text, "TIME")
         .default_value("10s")
         .help("Time after which a client that does not respond to a ping is disconnected"),
+    key("http-idle-timeout", Kind::Text, "TIME")
+        .default_value("2h")
+        .help("Time after which an idle HTTP/1 connection is closed; keep it above that of clients and load balancers"),
     key("watch-progress-interval", Kind::Text, "TIME")
         .default_value("10m")
         .help("Interval between progress notifications to idle watches that request them"),

@@ -75,6 +75,8 @@ pub(crate) struct Settings {
     pub(crate) quota_bytes: Option<u64>,
     /// The `auto-compaction` setting.
     pub(crate) keep_history: KeepHistory,
+    pub(crate) has_default_retention: bool,
+    pub(crate) http_idle_timeout: Duration,
     pub(crate) otlp_endpoint: Option<String>,
     /// The trace sampling ratio in parts per million.
     pub(crate) trace_ratio: u32,
@@ -150,6 +152,10 @@ impl Settings {
             }),
             quota_bytes: parser.value("quota-bytes", quota),
             keep_history: parser.value("auto-compaction", dynamic_settings::history),
+            has_default_retention: layer
+                .get("auto-compaction")
+                .is_none_or(|entry| entry.origin == Origin::Default),
+            http_idle_timeout: parser.duration("http-idle-timeout", (100, DAY_MS)),
             otlp_endpoint: parser.optional("otlp-endpoint", collector),
             trace_ratio: parser.value("trace-ratio", ratio),
             ready_with_leader: parser.value("ready-with-leader", switch),

@@ -135,6 +135,8 @@ struct BodySender {
     /// Whether the body is a stream on a connection that watches.
     is_watcher: bool,
     is_grpc: bool,
+    /// Whether the response budget already covers the body.
+    is_charged: bool,
     /// Covers the current chunk once it is blocked. It stays in memory until all of it is sent.
     permit: Option<SendPermit>,
     /// Extended whenever `progress_bytes` reaches [`PROGRESS_BYTES_MIN`].
@@ -148,6 +150,7 @@ impl BodySender {
             responder,
             is_watcher: !body.is_buffered() && client.slot.is_watching(),
             is_grpc: !body.is_plain_http(),
+            is_charged: body.permit().is_some(),
             client,
             permit: None,
             deadline: None,
@@ -191,7 +194,7 @@ impl BodySender {
             if let Poll::Ready(sent) = self.responder.poll_send(context, data, end_stream) {
                 return Poll::Ready(sent);
             }
-            if self.permit.is_none() {
+            if self.permit.is_none() && !self.is_charged {
                 self.permit = self.client.budget.try_reserve(chunk_bytes);
                 if self.permit.is_none() {
                     self.abort(

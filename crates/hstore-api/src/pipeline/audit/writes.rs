@@ -8,14 +8,16 @@ use hstore_core::command::{Operation, Txn};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
+use hstore_core::options::Options;
 use hstore_core::proposal::Command;
 use hstore_core::reply::Reply;
+use hstore_node::Node;
 use hstore_runtime::dynamic_settings::options::{AUDIT_PREFIXES, OFF};
 use serde_json::{Map, Value, json};
 
 use super::fields::text;
 use super::files::Kind;
-use super::{Auditor, OK};
+use super::{AuditLog, Auditor, OK};
 use crate::methods::Method;
 
 /// Further writes of one transaction are only counted.
@@ -103,36 +105,80 @@ impl PendingWrite {
             return;
         };
         let options = Arc::clone(self.auditor.settings.borrow().options());
-        let prefixes = options
-            .get(AUDIT_PREFIXES.name)
-            .filter(|prefixes| *prefixes != OFF);
-        let prefixes = prefixes
-            .into_iter()
-            .flat_map(|prefixes| prefixes.split(','));
-        let prefixes: Vec<&[u8]> = prefixes
-            .map(|prefix| prefix.trim_end_matches('*').as_bytes())
-            .collect();
+        let prefixes = audited_prefixes(&options);
         let mut found = Vec::new();
         writes.collect(&prefixes, reply, &mut found);
         if found.is_empty() {
             return;
         }
-        let mut details = Map::new();
-        details.extend(revision.map(|revision| ("revision".to_owned(), revision.0.into())));
-        if found.len() > WRITES_MAX {
-            details.insert("more_writes".into(), (found.len() - WRITES_MAX).into());
-        }
-        details.insert(
-            "writes".into(),
-            found
-                .into_iter()
-                .take(WRITES_MAX)
-                .map(Writes::to_json)
-                .collect(),
-        );
+        let details = details(revision, found.len(), found.into_iter());
         self.auditor
             .record(Kind::Writes, &self.principal, self.action, result, details);
     }
+}
+
+impl AuditLog {
+    /// Makes `node` record the keys that expired and revoked leases delete while it leads.
+    pub(crate) fn record_lease_ends(self: &Arc<AuditLog>, node: &Node) {
+        let log = Arc::downgrade(self);
+        node.observe_lease_ends(move |store, end| {
+            let (options, mut count, mut found) = (store.options(), 0, Vec::new());
+            for prefix in audited_prefixes(&options) {
+                let (all, first) =
+                    store.lease_keys_under(end.lease, prefix, WRITES_MAX - found.len());
+                count += all;
+                found.extend(first.into_iter().map(KeyRange::One).map(Writes::Delete));
+            }
+            if count > 0
+                && let Some(log) = log.upgrade()
+            {
+                let mut details = details(Some(end.revision), count, found.iter());
+                details.insert("lease".into(), end.lease.to_string().into());
+                let action = end
+                    .revoked_by
+                    .map_or("Lease/Expire", |_| "Lease/LeaseRevoke");
+                log.record(
+                    Kind::Writes,
+                    (end.revoked_by.unwrap_or(&Principal::Nobody), None),
+                    action,
+                    OK,
+                    details,
+                );
+            }
+        });
+    }
+}
+
+/// Returns the prefixes in order, without those that another one covers.
+fn audited_prefixes(options: &Options) -> Vec<&[u8]> {
+    let setting = options
+        .get(AUDIT_PREFIXES.name)
+        .filter(|prefixes| *prefixes != OFF);
+    let prefixes = setting.into_iter().flat_map(|prefixes| prefixes.split(','));
+    let mut prefixes: Vec<_> = prefixes
+        .map(|prefix| prefix.trim_end_matches('*').as_bytes())
+        .collect();
+    prefixes.sort_unstable();
+    prefixes.dedup_by(|later, earlier| later.starts_with(earlier));
+    prefixes
+}
+
+/// Describes `count` writes, of which `writes` yields at least the first [`WRITES_MAX`].
+fn details<'a>(
+    revision: Option<Revision>,
+    count: usize,
+    writes: impl Iterator<Item = &'a Writes>,
+) -> Map<String, Value> {
+    let mut details = Map::new();
+    details.extend(revision.map(|revision| ("revision".to_owned(), revision.0.into())));
+    if count > WRITES_MAX {
+        details.insert("more_writes".into(), (count - WRITES_MAX).into());
+    }
+    details.insert(
+        "writes".into(),
+        writes.take(WRITES_MAX).map(Writes::to_json).collect(),
+    );
+    details
 }
 
 impl Drop for PendingWrite {

@@ -149,6 +149,14 @@ fn operations(txn: &TxnRequest) -> impl Iterator<Item = &Op> {
     both.filter_map(|op| op.request.as_ref())
 }
 
+pub(crate) fn has_write(txn: &TxnRequest) -> bool {
+    operations(txn).any(|op| match op {
+        Op::RequestDeleteRange(_) | Op::RequestPut(_) => true,
+        Op::RequestRange(_) => false,
+        Op::RequestTxn(nested) => has_write(nested),
+    })
+}
+
 fn collect_compared(txn: &TxnRequest, ranges: &mut Vec<KeyRange>) {
     let compared = txn.compare.iter().filter(|it| !it.range_end.is_empty());
     let compared = compared.take(COUNTED_RANGES_MAX - ranges.len());

@@ -1,14 +1,12 @@
 //! etcd's KV service.
 
-pub(crate) mod chunked_range;
 pub(crate) mod metered;
 pub(crate) mod range_stream;
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use hstore_core::command::Txn;
 use hstore_core::error::ErrorCode;
-use hstore_core::key::KeyRange;
 use hstore_core::limits::Limits;
 use hstore_core::proposal::Command;
 use hstore_core::reply::Reply;
@@ -23,26 +21,18 @@ use hstore_proto::etcdserverpb::{
 use hstore_proto::status;
 use tonic::{Request, Response, Status};
 
+use super::chunked;
 use super::render;
 use crate::errors::node_error;
 use crate::pipeline::admit::learner;
+use crate::pipeline::admit::response::permit;
 use crate::pipeline::call::{CallContext, RpcResult};
-use crate::pipeline::write::propose_within;
-
-/// How much longer than other calls a list waits for memory if its client has set no deadline. By
-/// then, stalled responses have been aborted.
-const LIST_WAIT: Duration = Duration::from_mins(1);
-
-/// A request extension of a caller that will copy a list. It converts the size of a key or value to
-/// its charge, because a response that waited for more memory later could deadlock.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ListCost(pub(crate) fn(usize) -> usize);
+use crate::pipeline::write::{propose, result_of};
 
 #[derive(Clone, Debug)]
 pub(crate) struct KvService {
     pub(crate) node: Node,
     pub(crate) limits: Limits,
-    pub(crate) memory_bytes: Option<u64>,
 }
 
 impl KvService {
@@ -51,19 +41,35 @@ impl KvService {
         call: CallContext,
         command: Command,
     ) -> Result<(ResponseHeader, Reply), Status> {
-        let (header, result) = propose_within(&self.node, self.memory_bytes, call, command).await?;
+        let (header, result) = propose(&self.node, call, command).await?;
         let reply = result.map_err(|refusal| status::refused(&refusal))?;
         Ok((render::header(header), reply))
     }
 
-    /// Reads a range. For a multi-key range, also returns the permit that accounts for the
-    /// response's memory.
+    async fn read_txn(
+        &self,
+        call: CallContext,
+        txn: Txn,
+        permit: Arc<ResponsePermit>,
+    ) -> Result<(ResponseHeader, Reply), Status> {
+        let read = self
+            .node
+            .read_txn(&call.principal, txn, call.deadline, &permit)
+            .await;
+        let (header, result) = result_of(read.map_err(node_error)?)?;
+        Ok((
+            render::header(header),
+            result.map_err(|refusal| status::refused(&refusal))?,
+        ))
+    }
+
+    /// Reads a range. Only a read of one key may omit `permit`.
     pub(crate) async fn handle_range(
         &self,
         call: CallContext,
         request: RangeRequest,
-        cost: Option<ListCost>,
-    ) -> Result<(RangeResponse, Option<Arc<ResponsePermit>>), Status> {
+        permit: Option<Arc<ResponsePermit>>,
+    ) -> Result<RangeResponse, Status> {
         let consistency = if request.serializable {
             Consistency::Serializable
         } else {
@@ -73,12 +79,7 @@ impl KvService {
         let range = request::range(request, &self.limits)
             .map_err(|error| status::refused_request(&error))?;
         // A single value needs no permit, because the request size limit bounds it.
-        let is_single_key = matches!(range.keys, KeyRange::One(_));
-        let permit = (!is_single_key).then(|| {
-            let extension = call.client_deadline.map_or(LIST_WAIT, |_| Duration::ZERO);
-            self.node
-                .waiting_permit(call.deadline + extension, cost.map(|cost| cost.0))
-        });
+        let permit = permit.filter(|_| !range.keys.is_one());
         let held = permit.clone();
         let (header, result) = self
             .node
@@ -89,7 +90,7 @@ impl KvService {
                 exceeded_limit.map_or_else(|| node_error(error), response_too_large)
             })?;
         let result = result.map_err(|refusal| status::refused_command(&refusal))?;
-        Ok((response::range(render::header(header), result), permit))
+        Ok(response::range(render::header(header), result))
     }
 
     pub(crate) async fn handle_put(
@@ -114,14 +115,19 @@ impl KvService {
         response::for_delete(header, reply).map_err(wrong_reply)
     }
 
+    /// With a `permit`, a transaction that only reads is served like a range, without the log.
     pub(crate) async fn handle_txn(
         &self,
         call: CallContext,
         request: TxnRequest,
+        permit: Option<Arc<ResponsePermit>>,
     ) -> Result<TxnResponse, Status> {
         let txn =
             request::txn(request, &self.limits).map_err(|error| status::refused_request(&error))?;
-        let (header, reply) = self.propose(call, Command::Txn(txn)).await?;
+        let (header, reply) = match permit.filter(|_| txn.is_read_only()) {
+            Some(permit) => Box::pin(self.read_txn(call, txn, permit)).await?,
+            None => self.propose(call, Command::Txn(txn)).await?,
+        };
         response::for_txn(header, reply).map_err(wrong_reply)
     }
 }
@@ -133,13 +139,11 @@ implement!(
 
         async fn range(&self, request: Request<RangeRequest>) -> RpcResult<RangeResponse> {
             let call = CallContext::new(&request, &self.node)?;
-            let cost = request.extensions().get().copied();
-            let (response, permit) = self.handle_range(call, request.into_inner(), cost).await?;
-            let mut response = chunked_range::respond(response)?;
-            if let Some(permit) = permit {
-                response.extensions_mut().insert(permit);
-            }
-            Ok(response)
+            let permit = Some(permit(&request)?);
+            chunked::range(
+                self.handle_range(call, request.into_inner(), permit)
+                    .await?,
+            )
         }
 
         async fn range_stream(
@@ -166,7 +170,8 @@ implement!(
 
         async fn txn(&self, request: Request<TxnRequest>) -> RpcResult<TxnResponse> {
             let call = CallContext::new(&request, &self.node)?;
-            let response = self.handle_txn(call, request.into_inner()).await?;
+            let permit = Some(permit(&request)?);
+            let response = self.handle_txn(call, request.into_inner(), permit).await?;
             Ok(Response::new(response))
         }
 

@@ -10,6 +10,7 @@
 //!   without an order, which etcd accepts: that range is one chunk, within the limits of Range.
 //! - All chunks are read at the revision of the first.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -20,25 +21,35 @@ use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_core::limits::Limits;
 use hstore_core::range::{Filter, Range, Sort, SortTarget};
-use hstore_node::{Consistency, Header, Node};
+use hstore_node::{Consistency, Header, Node, ResponsePermit};
 use hstore_proto::convert::{request, response};
 use hstore_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use hstore_proto::status;
+use hstore_storage::store::ResponseBudget as _;
 use hstore_storage::store::{Page, PageRequest};
+use http_body::Frame;
+use http_body_util::StreamBody;
 use prost::Message as _;
 use tokio::time::Instant;
+use tonic::body::Body;
 use tonic::codegen::BoxStream;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 use crate::deadline::TIMEOUT_DEFAULT;
 use crate::errors::node_error;
+use crate::framing::{self, ok_trailers};
 use crate::memory::{Charge, Purpose};
 use crate::pipeline::call::{CallContext, RpcResult, connection};
+use crate::pipeline::stream_guard::error_trailers;
+use crate::services::chunked;
 use crate::services::render;
 
 /// The target chunk size. It is small because every stream buffers one chunk, and larger chunks are
 /// barely faster.
 const CHUNK_BYTES: usize = 256 * 1024;
+
+/// A larger first chunk is read again when the client can accept it.
+const KEPT_BYTES_MAX: usize = 64 * 1024;
 
 /// The key limit for the first chunk, when record sizes are still unknown.
 const KEYS_INITIAL: usize = 10;
@@ -83,21 +94,38 @@ pub(crate) async fn start(
         consistency,
         range,
     };
-    let first = reader.next().await?;
-    let rest = stream::try_unfold((!first.is_last).then_some(reader), |reader| async {
+    let (unread, first) = (reader.clone(), reader.next().await?);
+    // The first chunk waits for the client's flow-control window, without a time limit.
+    let bytes = first.response.encoded_len();
+    let (first, reader) = if bytes <= KEPT_BYTES_MAX && charge.grow(bytes).is_ok() {
+        (
+            Some(Ok(frame(first.response, charge))),
+            (!first.is_last).then_some(reader),
+        )
+    } else {
+        (None, Some(unread))
+    };
+    let rest = stream::try_unfold(reader, |reader| async {
         let Some(mut reader) = reader else {
-            return Ok::<_, Status>(None);
+            return Ok(None);
         };
-        let Chunk { response, is_last } = reader.next().await?;
-        Ok(Some((wrap(response), (!is_last).then_some(reader))))
+        let (Chunk { response, is_last }, permit) = reader.next_within_budget().await?;
+        Ok(Some((
+            frame(response, permit),
+            (!is_last).then_some(reader),
+        )))
     });
-    // The first chunk waits for the client's flow-control window.
-    charge.grow(first.response.encoded_len() + size_of_val(&first.response.kvs[..]))?;
-    let first = stream::once(async move {
-        drop(charge);
-        Ok(wrap(first.response))
+    // The first trailers end the response.
+    let frames = stream::iter(first)
+        .chain(rest)
+        .chain(stream::iter([Ok(Frame::trailers(ok_trailers()))]));
+    let frames = frames.map(|frame| {
+        Ok::<_, Status>(frame.unwrap_or_else(|status| Frame::trailers(error_trailers(&status))))
     });
-    Ok(Response::new(first.chain(rest).boxed()))
+    Ok(chunked::with_body(
+        stream::empty().boxed(),
+        Body::new(StreamBody::new(frames)),
+    ))
 }
 
 /// Rejects custom sort orders and revision filters. Only a plain scan in key order is streamed.
@@ -119,10 +147,14 @@ fn unsupported(message: &'static str) -> Status {
     status::with_text(ErrorCode::Unsupported, message)
 }
 
-fn wrap(response: RangeResponse) -> RangeStreamResponse {
-    RangeStreamResponse {
-        range_response: Some(response),
-    }
+/// Encodes a chunk, and holds `charge` until it has been sent.
+fn frame(response: RangeResponse, charge: impl Send + 'static) -> Frame<Bytes> {
+    Frame::data(framing::holding(
+        framing::framed(&RangeStreamResponse {
+            range_response: Some(response),
+        }),
+        charge,
+    ))
 }
 
 struct Chunk {
@@ -131,6 +163,7 @@ struct Chunk {
 }
 
 /// Reads a range chunk by chunk for one stream.
+#[derive(Clone)]
 struct RangeReader {
     node: Node,
     principal: Principal,
@@ -151,6 +184,24 @@ struct RangeReader {
 }
 
 impl RangeReader {
+    /// Reads a chunk. If the response budget has no room for it, waits and reads it again.
+    async fn next_within_budget(&mut self) -> Result<(Chunk, Arc<ResponsePermit>), Status> {
+        let (unread, permit) = (self.clone(), self.node.waiting_permit(self.deadline, None));
+        let chunk = self.next().await?;
+        // Encoding copies it.
+        let bytes = chunk.response.encoded_len() + CHUNK_BYTES;
+        if permit.take(bytes) {
+            return Ok((chunk, permit));
+        }
+        drop(chunk);
+        *self = unread;
+        permit
+            .build(|| permit.take(bytes).then_some(()))
+            .await
+            .map_err(node_error)?;
+        Ok((self.next().await?, permit))
+    }
+
     async fn next(&mut self) -> Result<Chunk, Status> {
         let is_sorted = self.range.sort.target != SortTarget::Key;
         if is_sorted || self.range.count_only || matches!(self.range.keys, KeyRange::One(_)) {

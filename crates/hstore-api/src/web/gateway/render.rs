@@ -1,13 +1,12 @@
 //! Renders unary, streaming and error responses in the format of etcd's gateway.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream;
 use hstore_core::error::ErrorCode;
 use hstore_core::machine::RECORD_BYTES;
-use hstore_node::{Node, ResponsePermit};
+use hstore_node::Node;
 use hstore_proto::{metadata, status};
 use hstore_storage::store::ResponseBudget as _;
 use http_body_util::{Full, StreamBody};
@@ -22,9 +21,10 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::json;
+use crate::framing::holding;
 use crate::methods::decoded_bytes;
+use crate::pipeline::admit::response::ListCost;
 use crate::pipeline::meter::call_metrics::MeteredBody;
-use crate::services::kv::ListCost;
 use crate::web::local_call::MessageReader;
 use crate::web::problem::{Problem, set_retry_after};
 use crate::web::response::{JSON, json_response, ok_response};
@@ -61,23 +61,8 @@ pub(super) async fn unary(
         }
     }
     let text = write(kind, message, "", "").await?;
-    let text = Bytes::from_owner(ChargedText {
-        text,
-        _permit: permit,
-    });
-    Ok(ok_response(JSON, text))
-}
-
-/// Holds the permit until the text has been sent. The body is dropped as soon as it is queued.
-struct ChargedText {
-    text: Bytes,
-    _permit: Option<Arc<ResponsePermit>>,
-}
-
-impl AsRef<[u8]> for ChargedText {
-    fn as_ref(&self) -> &[u8] {
-        &self.text
-    }
+    // The body is dropped as soon as it is queued.
+    Ok(ok_response(JSON, holding(text, permit)))
 }
 
 /// Renders a streaming response with one message per line. `turn` is held until it ends.

@@ -106,8 +106,6 @@ async fn stalled_connections_are_closed_while_others_are_served() {
         String::new(),
         "GET /livez HT".to_owned(),
         format!("GET /livez HTTP/1.1\r\n{HOST}x: y"),
-        // Idle between two requests.
-        format!("GET /livez HTTP/1.1\r\n{HOST}\r\n"),
         "PRI * HTTP/2.0\r\n\r\nSM".to_owned(),
         // An incomplete HTTP/2 header block, which only CONTINUATION frames may follow.
         "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\u{4}\0\0\0\0\0\0\0\u{1}\u{1}\u{1}\0\0\0\u{1}\u{4}"

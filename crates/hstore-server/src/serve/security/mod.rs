@@ -70,6 +70,7 @@ pub(super) fn api_config(settings: &Settings, data: &Path) -> ApiConfig {
     ApiConfig {
         is_plaintext_only: settings.urls.is_client_plain(),
         keepalive: settings.keepalive,
+        http_idle_timeout: Some(settings.http_idle_timeout),
         sends_etcd_snapshots: settings.sends_etcd_snapshots,
         bcrypt_cost: settings.uses_bcrypt.then_some(cost),
         token_lifetime: Some(settings.token_lifetime),

@@ -2,8 +2,6 @@
 //!
 //! Invariant: services write keys only through this module, so the audit log sees every write.
 
-pub(crate) mod delete_limit;
-
 use futures::FutureExt as _;
 use hstore_core::auth::CredentialsCommand;
 use hstore_core::change::{Change, ChangeFailure, Changed};
@@ -28,32 +26,24 @@ use crate::errors::node_error;
 /// command was applied, even for a deduplicated retry.
 ///
 /// Fails with `AnswerUntold` if the command was applied but its result is too large to return.
-pub(crate) fn propose(
+pub(crate) async fn propose(
     node: &Node,
-    call: CallContext,
-    command: Command,
-) -> impl Future<Output = Result<(Header, Result<Reply, Refusal>), Status>> {
-    propose_within(node, None, call, command)
-}
-
-/// Like [`propose`], but refuses to delete more keys than `memory_bytes` allows.
-pub(crate) async fn propose_within(
-    node: &Node,
-    memory_bytes: Option<u64>,
     call: CallContext,
     command: Command,
 ) -> Result<(Header, Result<Reply, Refusal>), Status> {
-    if !delete_limit::ranges(&command).is_empty() {
-        // Boxed, or this rare path would enlarge the future of every request.
-        Box::pin(delete_limit::check(node, memory_bytes, &call, &command)).await?;
-    }
     let mut proposal = Proposal::new(call.principal, command).with_request(call.request_id);
     if let Some(options) = call.options {
         let applied = Box::pin(options.apply(node, proposal, call.deadline));
         proposal = applied.await.map_err(proposal_failed)?;
     }
     let submitted = submit(node, call.auditor, proposal, call.deadline).await;
-    let (header, outcome) = submitted.map_err(proposal_failed)?;
+    result_of(submitted.map_err(proposal_failed)?)
+}
+
+/// Converts an outcome to the result of [`propose`].
+pub(crate) fn result_of(
+    (header, outcome): (Header, Outcome),
+) -> Result<(Header, Result<Reply, Refusal>), Status> {
     if matches!(outcome.result, Ok(Reply::TooLarge)) {
         let detail = format!(
             "the request was applied at revision {}; its result exceeds {} MiB, a node's memory \

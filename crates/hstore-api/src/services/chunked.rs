@@ -1,4 +1,4 @@
-//! Encodes a Range response in chunks, as the client consumes them. This avoids a second copy in
+//! Encodes a long list in chunks, as the client consumes them. This avoids a second copy in
 //! memory, and avoids blocking the thread while the whole message is encoded.
 //!
 //! The concatenated chunks are identical to the encoding of the whole message. A protobuf message
@@ -6,24 +6,24 @@
 
 use std::hint::black_box;
 use std::mem;
+use std::sync::{Arc, Mutex};
 use std::vec::IntoIter;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use hstore_proto::etcdserverpb::RangeResponse;
+use hstore_proto::hstore::v1::HistoryRecord;
 use hstore_proto::mvccpb::KeyValue;
-use prost::Message as _;
+use prost::Message;
 use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Response, Status};
 
 use crate::framing;
+use crate::pipeline::stream_guard::Unbuffered;
 
 /// A chunk ends once its records reach this size. It is small enough to stay in the CPU cache until
 /// it is copied to the connection's buffer.
 const CHUNK_BYTES: usize = 64 * 1024;
-
-/// The field number of `RangeResponse::kvs`.
-const KVS_FIELD: u32 = 2;
 
 /// An upper bound on a record's encoded size without its key and value, and on that of the suffix.
 const OVERHEAD_BYTES_MAX: usize = 64;
@@ -33,71 +33,111 @@ const CACHE_LINE_BYTES: usize = 64;
 /// The number of cache lines of a value that are loaded early. The CPU prefetches the rest.
 const PREFETCH_LINES: usize = 6;
 
-/// Wraps `message` for tonic, which can only encode a message in one piece. A message with several
-/// records therefore travels in an extension, and [`attach_body`] replaces the empty one that tonic
-/// gets.
-pub(crate) fn respond(message: RangeResponse) -> Result<Response<RangeResponse>, Status> {
+/// An element of the list in a response.
+pub(crate) trait Element: Send + 'static {
+    /// Returns its key and its value.
+    fn contents(&self) -> [&[u8]; 2];
+
+    /// Encodes it as a field of the response.
+    fn encode_field(&self, out: &mut Vec<u8>);
+}
+
+impl Element for KeyValue {
+    fn contents(&self) -> [&[u8]; 2] {
+        [&self.key, &self.value]
+    }
+
+    fn encode_field(&self, out: &mut Vec<u8>) {
+        prost::encoding::message::encode(2, self, out);
+    }
+}
+
+impl Element for HistoryRecord {
+    fn contents(&self) -> [&[u8]; 2] {
+        [&[], &self.value]
+    }
+
+    fn encode_field(&self, out: &mut Vec<u8>) {
+        prost::encoding::message::encode(3, self, out);
+    }
+}
+
+/// A key of a lease.
+impl Element for Bytes {
+    fn contents(&self) -> [&[u8]; 2] {
+        [self, &[]]
+    }
+
+    fn encode_field(&self, out: &mut Vec<u8>) {
+        prost::encoding::bytes::encode(5, self, out);
+    }
+}
+
+pub(crate) fn range(message: RangeResponse) -> Result<Response<RangeResponse>, Status> {
     if message.kvs.len() <= 1 {
         return Ok(Response::new(message));
     }
+    respond(message, |head, tail| {
+        (tail.more, tail.count) = (mem::take(&mut head.more), mem::take(&mut head.count));
+        mem::take(&mut head.kvs)
+    })
+}
+
+/// Wraps `message` for tonic, which can only encode a message in one piece. It therefore travels in
+/// an extension, and [`attach_body`] replaces the empty one that tonic gets.
+///
+/// `split` removes the list from the message, and moves the fields after it to an empty one.
+pub(crate) fn respond<M: Message + Default, T: Element>(
+    mut message: M,
+    split: impl FnOnce(&mut M, &mut M) -> Vec<T>,
+) -> Result<Response<M>, Status> {
     let bytes = message.encoded_len();
     let Ok(bytes) = u32::try_from(bytes) else {
         let detail = format!("the response of {bytes} bytes exceeds the gRPC message size limit");
         return Err(Status::resource_exhausted(detail));
     };
-    let mut prefix = BytesMut::new();
+    let (mut prefix, mut tail) = (BytesMut::new(), M::default());
+    let records = split(&mut message, &mut tail).into_iter();
     framing::encode_prefix(bytes, &mut prefix);
-    let chunks = RangeChunks::new(prefix, message);
-    let mut response = Response::new(RangeResponse::default());
-    response.extensions_mut().insert(chunks);
-    Ok(response)
+    message.encode_raw(&mut prefix);
+    let body = framing::ok_response(Chunks {
+        prefix,
+        records,
+        suffix: Some(tail.encode_to_vec()),
+    })
+    .into_body();
+    Ok(with_body(M::default(), body))
+}
+
+/// Returns a response for which `body` is sent instead of `unused`.
+pub(crate) fn with_body<M>(unused: M, body: Body) -> Response<M> {
+    let mut response = Response::new(unused);
+    response.extensions_mut().insert(Arc::new(Mutex::new(body)));
+    response
 }
 
 /// Makes the chunks that [`respond`] set aside, if any, the body of `response`.
 pub(crate) fn attach_body(mut response: http::Response<Body>) -> http::Response<Body> {
-    if let Some(chunks) = response.extensions_mut().remove::<RangeChunks>() {
-        *response.body_mut() = framing::ok_response(chunks).into_body();
+    let body = response
+        .extensions_mut()
+        .remove::<Arc<Mutex<Body>>>()
+        .and_then(Arc::into_inner);
+    if let Some(Ok(body)) = body.map(Mutex::into_inner) {
+        *response.body_mut() = body;
+        response.extensions_mut().insert(Unbuffered);
     }
     response
 }
 
-/// An iterator over the encoded chunks of a `RangeResponse`.
-#[derive(Clone)]
-struct RangeChunks {
+struct Chunks<T> {
     /// The bytes that precede the records. Empty after the first chunk.
     prefix: BytesMut,
-    records: IntoIter<KeyValue>,
-    /// The fields that follow the records. `None` after the last chunk.
-    suffix: Option<RangeResponse>,
+    records: IntoIter<T>,
+    /// The bytes that follow the records. `None` after the last chunk.
+    suffix: Option<Vec<u8>>,
 }
 
-impl RangeChunks {
-    /// Creates an iterator whose first chunk starts with `prefix`.
-    fn new(mut prefix: BytesMut, response: RangeResponse) -> RangeChunks {
-        let RangeResponse {
-            header,
-            kvs,
-            more,
-            count,
-        } = response;
-        let head = RangeResponse {
-            header,
-            ..RangeResponse::default()
-        };
-        encode(&head, &mut prefix);
-        RangeChunks {
-            prefix,
-            records: kvs.into_iter(),
-            suffix: Some(RangeResponse {
-                more,
-                count,
-                ..RangeResponse::default()
-            }),
-        }
-    }
-}
-
-impl Iterator for RangeChunks {
+impl<T: Element> Iterator for Chunks<T> {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
@@ -106,17 +146,18 @@ impl Iterator for RangeChunks {
         while bytes < CHUNK_BYTES
             && let Some(record) = self.records.as_slice().get(len)
         {
-            bytes += OVERHEAD_BYTES_MAX + record.key.len() + record.value.len();
+            let [key, value] = record.contents();
+            bytes += OVERHEAD_BYTES_MAX + key.len() + value.len();
             len += 1;
-            prefetch(&record.value);
+            prefetch(value);
         }
         let mut chunk = Vec::with_capacity(self.prefix.len() + bytes + OVERHEAD_BYTES_MAX);
         chunk.extend_from_slice(&mem::take(&mut self.prefix));
         for record in self.records.by_ref().take(len) {
-            prost::encoding::message::encode(KVS_FIELD, &record, &mut chunk);
+            record.encode_field(&mut chunk);
         }
         if self.records.as_slice().is_empty() {
-            encode(&suffix, &mut chunk);
+            chunk.extend(suffix);
         } else {
             self.suffix = Some(suffix);
         }
@@ -131,13 +172,11 @@ fn prefetch(value: &[u8]) {
     black_box(lines.fold(0, |all, byte| all ^ byte));
 }
 
-fn encode(part: &RangeResponse, chunk: &mut impl BufMut) {
-    part.encode(chunk).expect("the buffer grows on demand");
-}
-
 #[cfg(test)]
 mod tests {
+    use futures::TryStreamExt as _;
     use hstore_proto::etcdserverpb::ResponseHeader;
+    use http_body_util::BodyExt as _;
 
     use super::*;
 
@@ -159,20 +198,30 @@ mod tests {
         }
     }
 
-    #[test]
-    fn chunks_are_bounded_and_concatenate_to_full_message() {
+    async fn chunks_of<M>(response: Response<M>) -> Vec<Bytes> {
+        let mut http = http::Response::new(Body::empty());
+        *http.extensions_mut() = response.into_parts().2;
+        attach_body(http)
+            .into_body()
+            .into_data_stream()
+            .try_collect()
+            .await
+            .unwrap()
+    }
+
+    #[tokio::test]
+    async fn chunks_are_bounded_and_concatenate_to_full_message() {
         for (values, count) in [
-            (vec![], 1),
-            (vec![0], 1),
-            (vec![CHUNK_BYTES], 1),
+            (vec![0, 0], 1),
+            (vec![0, CHUNK_BYTES], 1),
             (vec![CHUNK_BYTES, 0], 2),
             (vec![1, CHUNK_BYTES, 1, 1], 2),
             (vec![1000; 1000], 17),
         ] {
             let response = range_response(&values);
-            let mut whole = BytesMut::from(&b"head"[..]);
-            encode(&response, &mut whole);
-            let chunks = RangeChunks::new(BytesMut::from(&b"head"[..]), response);
+            let mut whole = BytesMut::new();
+            framing::encode(&response, &mut whole);
+            let chunks = chunks_of(range(response).unwrap()).await;
             let (mut joined, mut chunk_count) = (BytesMut::new(), 0);
             for chunk in chunks {
                 assert!(chunk.len() < 2 * CHUNK_BYTES);
