@@ -53,6 +53,13 @@ fn every_method_that_writes_a_key_records_it() {
     recorded("Lock/Lock", "put");
     post("lock/unlock", json!({ "key": lock["key"] }));
     recorded("Lock/Unlock", "delete");
+    let attach = |lease| post("kv/put", json!({ "key": "cy9kYg==", "lease": lease }));
+    attach(0xdb);
+    post("kv/put", json!({ "key": "dA==", "lease": 0xdb }));
+    post("lease/revoke", json!({ "ID": 0xdb }));
+    recorded("Lease/LeaseRevoke", "delete");
+    node.cli("set s/db v --ttl 2").ok();
+    recorded("Lease/Expire", "delete");
 }
 
 #[test]

@@ -48,6 +48,7 @@ mod etcdctl;
 mod faults;
 mod formation;
 mod forwarding;
+mod full_node;
 mod function_examples;
 mod harness;
 mod health;

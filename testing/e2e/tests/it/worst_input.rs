@@ -39,18 +39,22 @@ const CONCURRENCY: usize = 8;
 const FINAL: [&str; 4] = ["stop", "kill", "restart", "disable"];
 
 pub(crate) fn start_capped(world: &World) -> Node {
+    launch_capped(world, "n1", "start")
+}
+
+pub(crate) fn launch_capped(world: &World, name: &str, args: &str) -> Node {
     let mut command = world.command("prlimit", format!("--data={MEMORY_BYTES} --core=0"));
     command.arg(server_binary());
     world
         .launch_with(
-            "n1",
+            name,
             command,
-            format!("start --memory-bytes {MEMORY_BYTES}"),
+            format!("{args} --memory-bytes {MEMORY_BYTES}"),
         )
         .ready()
 }
 
-fn is_final(path: &str) -> bool {
+pub(crate) fn is_final(path: &str) -> bool {
     FINAL.iter().any(|end| path.to_lowercase().ends_with(end))
 }
 
@@ -147,7 +151,7 @@ fn expensive(message: &MessageDescriptor, parents: &[&str]) -> Vec<Vec<u8>> {
     inputs
 }
 
-fn methods() -> Vec<(String, MethodDescriptor)> {
+pub(crate) fn methods() -> Vec<(String, MethodDescriptor)> {
     let pool = DescriptorPool::decode(hstore_proto::DESCRIPTORS).unwrap();
     let methods: Vec<_> = pool
         .services()
