@@ -69,7 +69,7 @@ async fn catch_up(
     let addresses = vec![cluster.addresses[leader].clone()];
     Servers {
         addresses,
-        tls: None,
+        ..cluster.servers()
     }
     .load(dataset)
     .await?;

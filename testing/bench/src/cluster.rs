@@ -113,6 +113,7 @@ impl Cluster {
     /// Returns the target of the load generator.
     pub(super) fn servers(&self) -> Servers {
         Servers {
+            token: None,
             addresses: self.addresses.clone(),
             tls: self.fleet.tls().cloned(),
         }

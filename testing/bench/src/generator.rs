@@ -130,11 +130,14 @@ impl Progress {
 pub(super) struct Servers {
     pub(super) addresses: Vec<String>,
     pub(super) tls: Option<Tls>,
+    /// The login that every request carries.
+    pub(super) token: Option<String>,
 }
 
 impl Servers {
     pub(super) async fn connect(&self, address: &str) -> Result<Connection> {
-        Connection::with_tls(address, self.tls.as_ref()).await
+        let connection = Connection::with_tls(address, self.tls.as_ref()).await?;
+        Ok(connection.with_token(self.token.clone()))
     }
 
     /// Returns one address per connection, cycling through the nodes.

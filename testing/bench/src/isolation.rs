@@ -11,10 +11,13 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use clap::ValueEnum;
 use futures::future::try_join_all;
-use hstore_proto::etcdserverpb::Compare;
+use hstore_harness::http;
 use hstore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use hstore_proto::etcdserverpb::request_op::Request;
+use hstore_proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
+use serde_json::{Value, json};
 
-use crate::etcd::{self, in_time, kv_client};
+use crate::etcd::{self, TXN, in_time, kv_client};
 use crate::generator::{Load, LoadResult, Pace, Servers, on_own_thread};
 use crate::markdown::LiveTable;
 use crate::operation::{Dataset, Operation};
@@ -30,6 +33,8 @@ const HEAVY_DATASET: Dataset = Dataset {
     first_key: DATASET.keys,
     ..DATASET
 };
+
+const LEASE: i64 = 7;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Flood {
@@ -47,6 +52,10 @@ enum Flood {
     History,
     /// 256 clients that list 1,000 keys
     Lists,
+    /// transactions of 4,096 range deletes over 200,000 deleted keys
+    Tombstones,
+    /// a user's transactions of 128 puts on a lease with 200,000 keys
+    Lease,
 }
 
 #[derive(clap::Args)]
@@ -78,13 +87,14 @@ pub(crate) async fn measure(runner: &Runner, options: &Options) -> Result<String
 async fn measure_flood(runner: &Runner, system: System, flood: Flood) -> Result<String> {
     let cluster = runner.start(system, 3).await?;
     let (servers, duration) = (cluster.load(DATASET).await?, runner.duration);
+    let servers = flood.prepare(servers).await?;
     let failed = |error: anyhow::Error| {
         eprintln!("{system} with {flood:?}: {error:#}");
         "failed".to_owned()
     };
     let alone = flood.run(&servers, duration / 2).await;
     let alone = alone.map_or_else(failed, format_rate);
-    if !matches!(flood, Flood::History) {
+    if !matches!(flood, Flood::History | Flood::Tombstones | Flood::Lease) {
         // Otherwise large values would fill etcd's quota.
         let address = &servers.addresses[0];
         etcd::compact(address, etcd::revision(address).await?).await?;
@@ -109,6 +119,21 @@ fn format_rate(rate: f64) -> String {
 }
 
 impl Flood {
+    async fn prepare(self, mut servers: Servers) -> Result<Servers> {
+        if matches!(self, Flood::Tombstones) {
+            fill_and_delete(&servers, &servers.addresses[0]).await?;
+        }
+        if matches!(self, Flood::Lease) {
+            let node = &servers.addresses[0];
+            post(node, "lease/grant", json!({ "ID": LEASE, "TTL": 3600 })).await?;
+            servers
+                .put_all(HEAVY_DATASET.keys, HEAVY_DATASET.value_bytes, leased_put)
+                .await?;
+            servers.token = Some(restrict(node).await?);
+        }
+        Ok(servers)
+    }
+
     /// Runs for about `duration`, and returns the rate.
     async fn run(self, servers: &Servers, duration: Duration) -> Result<f64> {
         let start = Instant::now();
@@ -123,9 +148,19 @@ impl Flood {
         };
         let delete = async |node: &str| fill_and_delete(servers, node).await;
         let replay = async |node: &str| watch::replay(node, DATASET.keys).await;
+        let send = async |txn: TxnRequest| servers.call(TXN, txn).await.map(|()| 1);
         let (all, end) = (&servers.addresses[..], start + duration);
         let operations = match self {
             Flood::None => 0,
+            Flood::Tombstones => {
+                repeat(&all[..1], end, async |_| send(nested_deletes()).await).await?
+            }
+            Flood::Lease => {
+                repeat(&all[..1], end, async |_| {
+                    send(etcd::txn(None, (0..128).map(leased_put))).await
+                })
+                .await?
+            }
             Flood::Comparisons => repeat(all, end, compare_all).await?,
             Flood::SmallWrites => closed_loop(Operation::Put, 2000, DATASET).await?,
             Flood::LargeWrites => closed_loop(Operation::Put, 128, large).await?,
@@ -175,4 +210,57 @@ async fn fill_and_delete(servers: &Servers, node: &str) -> Result<u64> {
     let deleted = response.get_ref().deleted as u64;
     ensure!(deleted == HEAVY_DATASET.keys, "keys were missing");
     Ok(deleted)
+}
+
+fn nested_deletes() -> TxnRequest {
+    let many = |request| TxnRequest {
+        success: vec![
+            RequestOp {
+                request: Some(request)
+            };
+            64
+        ],
+        ..TxnRequest::default()
+    };
+    many(Request::RequestTxn(many(Request::RequestDeleteRange(
+        etcd::delete(HEAVY_DATASET.range()),
+    ))))
+}
+
+fn leased_put(number: u64) -> PutRequest {
+    PutRequest {
+        lease: LEASE,
+        ..HEAVY_DATASET.put(number)
+    }
+}
+
+/// Enables authentication, and returns the token of a user who may use only the numbered keys.
+async fn restrict(node: &str) -> Result<String> {
+    let login = |name| json!({ "name": name, "password": name });
+    for name in ["root", "app"] {
+        let permission = json!({ "permType": "READWRITE", "key": "MA==", "range_end": "Og==" });
+        post(node, "auth/user/add", login(name)).await?;
+        post(node, "auth/role/add", json!({ "name": name })).await?;
+        post(
+            node,
+            "auth/role/grant",
+            json!({ "name": name, "perm": permission }),
+        )
+        .await?;
+        post(
+            node,
+            "auth/user/grant",
+            json!({ "user": name, "role": name }),
+        )
+        .await?;
+    }
+    post(node, "auth/enable", json!({})).await?;
+    let response = post(node, "auth/authenticate", login("app")).await?;
+    Ok(response["token"].as_str().context("no token")?.to_owned())
+}
+
+async fn post(node: &str, route: &str, body: Value) -> Result<Value> {
+    let response = http::fetch(node, &format!("POST /v3/{route}"), &[], &body.to_string()).await?;
+    ensure!(response.status() == 200, "{route}: {response:?}");
+    Ok(serde_json::from_slice(response.body().as_ref())?)
 }

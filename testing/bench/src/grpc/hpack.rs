@@ -28,6 +28,7 @@ const LITERAL_INDEXED: u8 = 0x40;
 pub(super) struct HeaderEncoder {
     authority: String,
     scheme: u8,
+    pub(super) token: Option<String>,
     /// The dynamic table, oldest entry first.
     table: Vec<Field>,
 }
@@ -37,6 +38,7 @@ pub(super) struct HeaderEncoder {
 enum Field {
     Authority,
     ContentType,
+    Token,
     Trailers,
     Path(&'static str),
 }
@@ -47,6 +49,7 @@ impl HeaderEncoder {
             authority: authority.to_owned(),
             scheme: if uses_tls { SCHEME_HTTPS } else { SCHEME_HTTP },
             table: Vec::new(),
+            token: None,
         }
     }
 
@@ -63,6 +66,9 @@ impl HeaderEncoder {
         ] {
             self.put(&mut block, field);
         }
+        if self.token.is_some() {
+            self.put(&mut block, Field::Token);
+        }
         block.freeze()
     }
 
@@ -77,6 +83,9 @@ impl HeaderEncoder {
         match field {
             Field::Authority => put_literal(block, NAME_AUTHORITY, "", &self.authority),
             Field::ContentType => put_literal(block, NAME_CONTENT_TYPE, "", "application/grpc"),
+            Field::Token => {
+                put_literal(block, 0, "token", self.token.as_deref().unwrap_or_default());
+            }
             Field::Trailers => put_literal(block, 0, "te", "trailers"),
             Field::Path(path) => put_literal(block, NAME_PATH, "", path),
         }
@@ -93,8 +102,10 @@ fn put_literal(block: &mut BytesMut, index: u8, name: &str, value: &str) {
 }
 
 fn put_string(block: &mut BytesMut, text: &str) {
-    assert!(text.len() < 127, "the length must fit in one byte");
-    block.put_u8(text.len() as u8);
+    block.put_u8(text.len().min(127) as u8);
+    if let Some(rest) = text.len().checked_sub(127) {
+        prost::encoding::encode_varint(rest as u64, block);
+    }
     block.put_slice(text.as_bytes());
 }
 

@@ -76,6 +76,11 @@ impl Connection {
         })
     }
 
+    pub(super) fn with_token(mut self, token: Option<String>) -> Connection {
+        self.headers.token = token;
+        self
+    }
+
     /// Starts an RPC with one message. If `last` is set, the message ends the request stream.
     pub(super) fn call(&mut self, path: &'static str, message: &[u8], last: bool) -> StreamId {
         let id = self.outgoing.open_stream(&self.headers.encode(path));

@@ -43,6 +43,7 @@ pub(super) async fn measure(runner: &Runner, options: &Options) -> Result<String
     let servers = Servers {
         addresses: nodes.iter().map(|it| it.client.to_string()).collect(),
         tls: None,
+        token: None,
     };
     let dataset = Dataset::new(KEYS, runner.dataset.value_bytes);
     let writes = |duration| Load::new(Operation::Put, Pace::Open(options.rate), dataset, duration);
