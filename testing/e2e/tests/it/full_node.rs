@@ -145,7 +145,7 @@ fn every_method_has_many_slow_callers_and_the_node_restarts() {
     }
     node.kill();
     let node = start_capped(&world);
-    node.cli_as("root", "auth disable --yes").ok();
+    node.cli_as("root", "auth disable").ok();
     assert_eq!(node.kv().count().unwrap(), 40 * 128);
 }
 
