@@ -86,7 +86,7 @@ async fn transfer_to_voter(shared: &Shared, membership: &Membership) {
 
 async fn transfer_if_poorly_connected(shared: &Shared, membership: &Membership) {
     if let [voters] = &membership.voters[..]
-        && (&shared.monitor.links() & voters).len() + 1 < voters.len()
+        && voters.iter().any(|voter| shared.monitor.is_cut_off(*voter))
         && let Ok(to) = shared.members.hand_over(Reason::Partition).await
     {
         tracing::warn!(%to, "partial partition: transferred leadership to a better connected voter");

@@ -19,6 +19,9 @@ use crate::sync::Mutex;
 /// leader are probed, so that traffic stays linear in the size of the cluster.
 pub(crate) const MESH_VOTERS_MAX: usize = 9;
 
+/// Lost packets can stall one connection for many round trips, while another one keeps working.
+const STALLED_ROUND_TRIPS: u32 = 30;
+
 /// The response to a probe.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Report {
@@ -111,6 +114,8 @@ struct Peer {
     inbound: Option<Streak>,
     /// The result of the latest probe if it succeeded, and when that probe was sent.
     report: Option<(Report, Instant)>,
+    /// Of the last two probes that succeeded.
+    round_trips: [Duration; 2],
     /// From the latest probe that succeeded.
     space: PeerSpace,
 }
@@ -174,6 +179,7 @@ impl Monitor {
                 outbound: None,
                 inbound: None,
                 report: None,
+                round_trips: [Duration::ZERO; 2],
                 space: PeerSpace::Unknown,
             });
         }
@@ -187,6 +193,7 @@ impl Monitor {
                     .space
                     .map_or(PeerSpace::Unreported, PeerSpace::Reported);
                 Streak::extend(&mut peer.outbound, self.timeout);
+                peer.round_trips = [peer.round_trips[1], sent.elapsed()];
             }
             peer.report = report.map(|report| (report, sent));
         }
@@ -247,6 +254,17 @@ impl Monitor {
             Some(peer) => peer.space,
             None => PeerSpace::Unknown,
         }
+    }
+
+    /// Returns whether a peer has not been linked for longer than lost packets would explain.
+    pub(crate) fn is_cut_off(&self, node: NodeId) -> bool {
+        self.peers.lock().get(&node).is_some_and(|peer| {
+            let patience = STALLED_ROUND_TRIPS * peer.round_trips[0].min(peer.round_trips[1]);
+            peer.link().is_none_or(|link| {
+                link.last.elapsed() >= self.timeout
+                    && link.last.max(link.first).elapsed() >= patience
+            })
+        })
     }
 
     /// Returns the linked peers.

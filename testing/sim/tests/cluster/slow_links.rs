@@ -59,3 +59,23 @@ fn slow_member_does_not_keep_the_leader_from_purging_its_log() {
         world.settle().await;
     });
 }
+
+#[test]
+fn stalled_connection_to_a_distant_voter_is_not_a_partition_until_it_lasts() {
+    run(3, async |world| {
+        let nodes = world.cluster(3).await;
+        let round_trip = Duration::from_millis(200);
+        world
+            .net
+            .set_link(&world.address(2), LinkSpec { round_trip, ..LINK });
+        sleep(Duration::from_secs(5)).await;
+        let term = nodes[0].status().standing.term;
+        world.net.cut(&world.address(0), &[&world.address(2)]);
+        sleep(Duration::from_secs(4)).await;
+        assert_eq!(nodes[0].status().standing.term, term);
+        wait_for("the connected voter leads", || {
+            nodes[0].status().standing.leader == Some(world.id(1))
+        })
+        .await;
+    });
+}
