@@ -12,7 +12,7 @@ use std::time::Duration;
 use hstore_core::id::Revision;
 use hstore_core::settings::SettingKey;
 use hstore_storage::store::IndexUsage;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::auto_compaction;
 use super::quota::{Verdict, quota_verdict};
@@ -26,6 +26,9 @@ const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Successive compactions drop a quarter, half and all of the remaining history.
 const DIVISORS: [i64; 3] = [4, 2, 1];
+
+/// How long the watchers of all members get to read a large delete, if memory allows.
+const DELETE_GRACE: Duration = Duration::from_mins(5);
 
 /// Runs until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>) {
@@ -83,6 +86,9 @@ struct Policy {
     /// A compaction keeps the keys that its own revision deleted. If only they fill the index, writes
     /// must continue, because removing them takes a later revision.
     held_by: Option<Revision>,
+    /// The live bytes at the last update, and when they last fell sharply.
+    live_bytes: usize,
+    deleted_at: Option<Instant>,
 }
 
 impl Policy {
@@ -94,8 +100,18 @@ impl Policy {
             ..
         } = *usage;
         let level = level(usage.bytes, max);
+        if std::mem::replace(&mut self.live_bytes, usage.live_bytes)
+            .saturating_sub(usage.live_bytes)
+            > max / 8
+        {
+            self.deleted_at = Some(Instant::now());
+        }
         if level == Verdict::Clear {
-            *self = Policy::default();
+            *self = Policy {
+                live_bytes: self.live_bytes,
+                deleted_at: self.deleted_at,
+                ..Policy::default()
+            };
             return None;
         }
         if usage.is_sweeping || may_compact && compacted < self.target {
@@ -104,6 +120,15 @@ impl Policy {
             return (!usage.is_sweeping).then_some(self.target);
         }
         self.held_by.take_if(|held_by| *held_by < compacted);
+        let excess_max = max / 8 * if self.held_by.is_some() { 3 } else { 1 };
+        if !self.is_full
+            && usage.bytes.saturating_sub(max) < excess_max
+            && self
+                .deleted_at
+                .is_some_and(|at| at.elapsed() < DELETE_GRACE)
+        {
+            return None;
+        }
         if self.held_by.is_some() {
             return (compacted < revision).then(|| compacted.next());
         }
@@ -200,7 +225,9 @@ mod tests {
                 (101, 101, 0, 80, 0, true),
                 (120, 1, 0, 81, 0, true),
                 (120, 1, 81, 81, 0, false),
-                (120, 1, 81, 85, 82, false),
+                // Watchers get time to read the delete.
+                (120, 1, 81, 83, 0, false),
+                (140, 21, 81, 85, 82, false),
                 (120, 1, 82, 85, 0, true),
             ],
         );
