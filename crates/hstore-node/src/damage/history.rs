@@ -5,6 +5,7 @@ use std::time::Duration;
 use hstore_core::id::{Incarnation, NodeId};
 
 use super::{Cause, NoReplacement};
+use crate::raft::Tenure;
 
 /// The default limit. A disk that loses data more often is failing.
 pub(crate) const REPLACEMENTS_PER_DAY: u32 = 3;
@@ -42,6 +43,9 @@ pub(crate) struct History {
     /// The former IDs whose files may be deleted. If this file is lost, all of them are kept.
     #[prost(uint64, repeated, tag = "8")]
     pub(crate) redundant_ids: Vec<u64>,
+    /// The recent leaders, as far as `incarnation` knows them.
+    #[prost(message, repeated, tag = "9")]
+    pub(crate) lineage: Vec<Tenure>,
 }
 
 /// A node's change to a new member ID.

@@ -30,7 +30,7 @@ use crate::lease::{self, Renewer};
 use crate::membership::leader::Members;
 use crate::peer::{Directory, Monitor, RpcClient};
 use crate::propose::{Proposer, QueueLimits};
-use crate::raft::{ApplyHold, ConsensusBuilder, FastFailover, Fence, Storage, recover};
+use crate::raft::{ApplyHold, ConsensusBuilder, FastFailover, Fence, Lineage, Storage, recover};
 use crate::read::linearizable;
 use crate::read::response_budget::ResponsePool;
 use crate::repair::replacement::{self, Progress};
@@ -129,6 +129,8 @@ async fn start(
     }
     let rpc = RpcClient::new(directory.clone(), tasks.clone());
     let flusher = env.lanes.lane("flush");
+    let process = tasks.random("process");
+    let lineage = Lineage::new(&history.lineage, process);
     let builder = ConsensusBuilder {
         config: &config,
         env: &env,
@@ -136,6 +138,7 @@ async fn start(
         flusher: flusher.clone(),
         shutdown: shutdown.clone(),
         fence,
+        lineage: lineage.clone(),
         hold: Arc::new(ApplyHold::before(history.failed_entry.map(LogIndex))),
     };
     let consensus = Box::pin(tasks.seeded("consensus", builder.open(storage, rpc.clone()))).await?;
@@ -172,7 +175,7 @@ async fn start(
     let shared = Arc::new(Shared {
         members: Members::new(&consensus, &rpc, &monitor, &tasks),
         monitor,
-        process: tasks.random("process"),
+        process,
         recovered,
         is_behind: watch::Sender::new(false),
         slow_links: Mutex::default(),
@@ -296,6 +299,7 @@ async fn start(
     tasks.spawn_critical("preferred leader", preferred_leader::run(state()));
     tasks.spawn_critical("catch-up", background::catch_up::run(state()));
     tasks.spawn_critical("slow links", slow_links::run(state()));
+    tasks.spawn_critical("lineage", repair::save_lineage(state(), lineage));
     Ok(shared)
 }
 

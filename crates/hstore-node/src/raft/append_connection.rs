@@ -15,6 +15,7 @@ use hstore_core::injected_bugs::ExtensionBug;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::mpsc;
 
+use super::lineage::Tenure;
 use super::types::{RpcError, TypeConfig, network_error};
 use super::wire::{self, AppendResponse, AppendWire};
 use crate::env::{Duplex, FRAME_BYTES_MAX};
@@ -26,6 +27,8 @@ pub(super) struct AppendConnection {
     rpc: RpcClient,
     follower: NodeId,
     window: Window,
+    /// Sent with the first append.
+    lineage: Vec<Tenure>,
     /// `None` until the first response.
     accepts_fragments: Option<bool>,
     /// The frames of each append that has not been started.
@@ -44,12 +47,18 @@ pub(super) enum Event {
 }
 
 impl AppendConnection {
-    pub(super) fn new(duplex: Duplex, rpc: RpcClient, follower: NodeId) -> AppendConnection {
+    pub(super) fn new(
+        duplex: Duplex,
+        rpc: RpcClient,
+        follower: NodeId,
+        lineage: Vec<Tenure>,
+    ) -> AppendConnection {
         AppendConnection {
             duplex,
             rpc,
             follower,
             window: Window::new(),
+            lineage,
             accepts_fragments: None,
             queued: VecDeque::new(),
             current: VecDeque::new(),
@@ -123,6 +132,10 @@ impl AppendConnection {
                 .try_send_whole(total_bytes(self.queued.front()?));
             self.is_fragmented = !is_small && self.accepts_fragments?;
             self.current = self.queued.pop_front()?.into();
+            if !self.lineage.is_empty() {
+                self.current[0] =
+                    wire::add_lineage(&self.current[0], std::mem::take(&mut self.lineage));
+            }
             if self.is_fragmented {
                 return Some(wire::encode_announcement(self.current.make_contiguous()));
             }
@@ -155,8 +168,10 @@ pub(super) struct AppendReader {
 }
 
 impl AppendReader {
-    /// Reads the next append and whether it is a notice.
-    pub(super) async fn next(&mut self) -> Option<(AppendEntriesRequest<TypeConfig>, bool)> {
+    /// Reads the next append, whether it is a notice, and any lineage.
+    pub(super) async fn next(
+        &mut self,
+    ) -> Option<(AppendEntriesRequest<TypeConfig>, bool, Vec<Tenure>)> {
         let mut header: AppendWire = read_frame(&mut self.rx).await?;
         let mut payloads = Vec::new();
         if header.fragmented.is_empty() {
@@ -168,12 +183,12 @@ impl AppendReader {
             payloads = Box::pin(self.reassemble(&header.fragmented)).await?;
             header = decode(&payloads.remove(0))?;
         }
-        let is_notice = header.is_notice;
+        let (is_notice, lineage) = (header.is_notice, std::mem::take(&mut header.lineage));
         let request = wire::decode_append(header, payloads);
         if request.is_none() {
             tracing::warn!("closing peer connection: malformed append");
         }
-        request.map(|request| (request, is_notice))
+        request.map(|request| (request, is_notice, lineage))
     }
 
     /// Reads one frame for each of the announced lengths.
@@ -233,7 +248,7 @@ mod tests {
         let directory = Directory::new(first_node(), transport, Shutdown::default());
         let rpc = RpcClient::new(directory, Tasks::new(Shutdown::default(), 1, None));
         let (near, mut far) = Duplex::pair();
-        let mut connection = AppendConnection::new(near, rpc, NodeId(2));
+        let mut connection = AppendConnection::new(near, rpc, NodeId(2), Vec::new());
         connection.send(&large_request(), false);
         assert!(far.rx.is_empty());
         let response_of_0_3_0 = Bytes::from_static(&[1, 8, 1]);

@@ -3,12 +3,14 @@
 use std::sync::{Arc, OnceLock};
 
 use hstore_core::id::LogId;
+use hstore_core::injected_bugs::ExtensionBug;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::AppendEntriesRequest;
 use tokio_util::sync::CancellationToken;
 
 use super::consensus::Consensus;
-use super::types::{RaftLogId, TypeConfig, Vote, core_log_id};
+use super::lineage::Tenure;
+use super::types::{RaftLogId, TypeConfig, Vote, core_log_id, raft_log_id};
 use crate::damage::Cause;
 
 /// Clones share the state. The first cause wins.
@@ -66,13 +68,35 @@ impl Consensus {
             return;
         };
 
-        // A deposed leader may lack it.
-        if ids.any(|id| !can_share_log(core_log_id(id), committed))
-            && vote >= self.vote()
-            && Some(vote) >= self.contact.lock().newest
-        {
+        if ids.any(|id| !can_share_log(core_log_id(id), committed)) && self.is_newest(vote) {
             self.fence.raise(Cause::LeaderLacksEntry(committed.index));
         }
+    }
+
+    /// Fences this node unless its leader's lineage continues its own, and otherwise adopts that.
+    pub(super) fn check_leader_lineage(&self, vote: Vote, theirs: &[Tenure]) {
+        if theirs.is_empty()
+            || !self.is_newest(vote)
+            || ExtensionBug::HistoryNotCompared.is_enabled()
+        {
+            return;
+        }
+        let (lineage, last) = (&self.log.lineage, self.log.bounds().1.map(raft_log_id));
+        if let Some(id) = last.and_then(|last| lineage.find_reused(last, theirs)) {
+            self.fence
+                .raise(Cause::OtherHistory(core_log_id(&id).index));
+        }
+        for tenure in theirs {
+            self.check_leader_ids(vote, tenure.log_ids().iter());
+        }
+        if !self.is_fenced() {
+            lineage.add(theirs);
+        }
+    }
+
+    /// Returns false for a deposed leader, which may lack committed entries.
+    fn is_newest(&self, vote: Vote) -> bool {
+        vote >= self.vote() && Some(vote) >= self.contact.lock().newest
     }
 }
 

@@ -106,15 +106,16 @@ impl Consensus {
         let requests = futures::stream::unfold(state, |(mut rx, this, notice_tx)| async move {
             let append = rx.next().await;
             match &append {
-                Some((notice, true)) => {
+                Some((notice, true, _)) => {
                     if let Some((first, last)) = notice.entries.first().zip(notice.entries.last()) {
                         let entries = core_log_id(&first.log_id)..=core_log_id(&last.log_id);
                         this.log.writer().defer_sync(entries);
                     }
                 }
-                Some((_, false)) | None => this.sync_deferred(),
+                Some((_, false, _)) | None => this.sync_deferred(),
             }
-            let (request, is_notice) = append?;
+            let (request, is_notice, lineage) = append?;
+            this.check_leader_lineage(request.vote, &lineage);
             this.check_leader_log(&request);
             let admission = &this.disk.admission;
             if admission.is_limited() && !request.entries.is_empty() {

@@ -28,6 +28,7 @@ use tokio::time::sleep;
 use super::archive::Backlog;
 use super::codec;
 use super::disk_health::Activity;
+use super::lineage::Lineage;
 use super::log_damage::LogDamage;
 use super::log_writer::LogWriter;
 use super::snapshot::SnapshotFiles;
@@ -72,6 +73,7 @@ pub(crate) struct Log {
     vote: Arc<Mutex<Option<Vote>>>,
     backlog: Arc<Backlog>,
     pub(super) damage: Arc<LogDamage>,
+    pub(super) lineage: Lineage,
     /// The reads that need the disk.
     reads: Arc<Mutex<Activity>>,
     /// Absent only in openraft's storage suite, which changes the log without a state machine.
@@ -85,6 +87,7 @@ impl Log {
         executors: Arc<dyn Executors>,
         shutdown: Shutdown,
         recovered: &Recovered,
+        lineage: Lineage,
     ) -> Result<Log, codec::CodecError> {
         let vote = recovered.vote.as_deref();
         let vote = vote.map(codec::decode_vote).transpose()?;
@@ -104,6 +107,7 @@ impl Log {
             vote: Arc::new(Mutex::new(vote)),
             backlog: Arc::default(),
             damage: Arc::default(),
+            lineage,
             reads: Arc::default(),
             machine: None,
         })
@@ -501,6 +505,13 @@ impl RaftLogStorage<TypeConfig> for Log {
         }
         let leader = self.vote.lock().map(|vote| NodeId(vote.leader_id.node_id));
         let is_proposal = leader.is_some_and(|leader| self.is_own(leader));
+        if is_proposal
+            && let Some((previous, first)) = self.bounds().1.zip(entries.first())
+            && (previous.term, previous.leader) != (first.id.term, first.id.leader)
+        {
+            self.lineage
+                .begin(raft_log_id(previous), raft_log_id(first.id));
+        }
         // Queue the entries before the extent exposes them to readers.
         self.writer.append(entries, callback);
         let mut extent = self.extent.lock();

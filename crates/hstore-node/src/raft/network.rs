@@ -38,6 +38,7 @@ use tokio::time::{Instant, timeout_at};
 use super::append_connection::{AppendConnection, Event};
 use super::followers::Followers;
 use super::inflight_appends::{Ack, InflightAppends};
+use super::lineage::Lineage;
 use super::pacer::{Pace, Pacer};
 use super::snapshot::{Snapshot, SnapshotData, SnapshotFiles, send_snapshot};
 use super::types::{RpcError, TypeConfig, Vote, network_error, unreachable};
@@ -69,6 +70,7 @@ pub(crate) struct Network {
     /// The membership, available once openraft has started.
     pub(super) server: Arc<OnceLock<WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>>>,
     pub(super) followers: Followers,
+    pub(super) lineage: Lineage,
 }
 
 impl Network {
@@ -197,7 +199,7 @@ impl Client {
         })
     }
 
-    async fn connect(&mut self) -> Result<AppendConnection, RpcError> {
+    async fn connect(&mut self, vote: Vote) -> Result<AppendConnection, RpcError> {
         let ttl = self.network.append_timeout;
         let directory = self.network.rpc.directory();
         let connecting = directory.connect(self.target, Class::Append);
@@ -206,6 +208,7 @@ impl Client {
                 duplex,
                 self.network.rpc.clone(),
                 self.target,
+                self.network.lineage.chain(vote.leader_id),
             )),
             Ok(Err(error)) => Err(unreachable(&error)),
             Err(_elapsed) => {
@@ -423,7 +426,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let pacer = Pacer::new(self.target, self.network.followers.clone(), first);
             let mut connection = match idle {
                 Some(connection) => connection,
-                None => self.connect().await?,
+                None => self.connect(empty.vote).await?,
             };
             if needs_probe && let Err(rejection) = self.probe(&mut connection, &empty).await? {
                 return Ok(futures::stream::iter([Ok(Err(rejection))]).boxed());
@@ -476,8 +479,13 @@ impl RaftNetworkV2<TypeConfig> for Client {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let (files, ttl) = (&self.network.snapshots, option.soft_ttl());
-        let sending = send_snapshot(&self.network.rpc, files, self.target, vote, snapshot, ttl);
+        let sending = send_snapshot(
+            &self.network,
+            self.target,
+            vote,
+            snapshot,
+            option.soft_ttl(),
+        );
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),

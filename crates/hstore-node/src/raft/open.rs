@@ -12,6 +12,7 @@ use super::consensus::Consensus;
 use super::fence::Fence;
 use super::followers::Followers;
 use super::lease_clock::LeaseClock;
+use super::lineage::Lineage;
 use super::log::Log;
 use super::log_writer::LogWriter;
 use super::network::Network;
@@ -35,6 +36,7 @@ pub(crate) struct ConsensusBuilder<'a> {
     pub(crate) flusher: Executor,
     pub(crate) shutdown: Shutdown,
     pub(crate) fence: Fence,
+    pub(crate) lineage: Lineage,
     pub(crate) hold: Arc<ApplyHold>,
 }
 
@@ -67,6 +69,7 @@ impl ConsensusBuilder<'_> {
             progress: Arc::default(),
             server: Arc::default(),
             followers: Followers::default(),
+            lineage: self.lineage.clone(),
         };
         let node = self.identity.node;
         let config = Arc::new(raft_config(&self.identity.cluster_name, timing)?);
@@ -126,8 +129,15 @@ impl ConsensusBuilder<'_> {
         let (hook_writer, synced_writer) = (writer.clone(), writer.clone());
         let store = store.with_capture_hook(move || hook_writer.sync_deferred());
         let store = Arc::new(store.with_watermark(move || synced_writer.synced()));
-        let log = Log::new(reader, writer, executors.clone(), shutdown(), &recovered)
-            .map_err(|error| codec_error(&error))?;
+        let log = Log::new(
+            reader,
+            writer,
+            executors.clone(),
+            shutdown(),
+            &recovered,
+            self.lineage.clone(),
+        )
+        .map_err(|error| codec_error(&error))?;
         let (disk, dir) = (storage.setup.disk, storage.setup.snapshots);
         let (last, membership) = store.applied();
         let (time, next_expiry) = store.lease_clock();

@@ -78,6 +78,7 @@ pub(crate) fn recover(
     recovery.find_snapshot()?;
     let has_voted = history.describes(identity.incarnation);
     if !has_voted {
+        history.lineage.clear();
         let members = recovery.header().map(|it| it.membership.members.len());
         let has_joined = identity.node != NodeId(1);
         history.has_peers =

@@ -132,6 +132,7 @@ impl Builder {
             shutdown: Shutdown::default(),
             fence: super::Fence::default(),
             hold: Arc::default(),
+            lineage: super::Lineage::default(),
         };
         let mut history = crate::damage::History::default();
         let storage = super::recover(&config, &env, &first_node(), &mut history);

@@ -14,6 +14,7 @@ use openraft::raft::{
 use openraft::vote::RaftLeaderId;
 
 use super::codec::{VoteWire, decode_entry, encode_payload};
+use super::lineage::Tenure;
 use super::snapshot::Meta;
 use super::types::{LeaderId, RaftLogId, TypeConfig, Vote, core_membership, stored_membership};
 use crate::peer::{decode, encode};
@@ -27,7 +28,7 @@ const ENTRIES_MAX: usize = 4096;
 /// A follower's response to an append: its last matching entry, or the reason for rejection.
 pub(crate) type AppendResult = Result<Option<RaftLogId>, AppendError<TypeConfig>>;
 
-#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct LogIdWire {
     #[prost(uint64, tag = "1")]
     term: u64,
@@ -144,6 +145,9 @@ pub(crate) struct AppendWire {
     /// frames, which follow in fragments.
     #[prost(uint32, repeated, tag = "6")]
     pub(crate) fragmented: Vec<u32>,
+    /// Set in the first append on a connection. Absent before release 0.4.0.
+    #[prost(message, repeated, tag = "7")]
+    pub(crate) lineage: Vec<Tenure>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -192,7 +196,7 @@ pub(crate) fn encode_append(
         commit: request.leader_commit.as_ref().map(encode_log_id),
         entries,
         is_notice,
-        fragmented: Vec::new(),
+        ..AppendWire::default()
     });
     let mut frames = vec![header];
     frames.append(&mut separate);
@@ -206,6 +210,17 @@ pub(crate) fn encode_announcement(frames: &[Bytes]) -> Bytes {
         fragmented,
         ..AppendWire::default()
     })
+}
+
+/// Adds the leader's lineage to a header frame. Protobuf merges concatenated messages.
+pub(crate) fn add_lineage(header: &[u8], lineage: Vec<Tenure>) -> Bytes {
+    let fields = AppendWire {
+        lineage,
+        ..AppendWire::default()
+    };
+    [header, &prost::Message::encode_to_vec(&fields)]
+        .concat()
+        .into()
 }
 
 /// Decodes an append from its header and payload frames. Returns `None` if they are inconsistent.
@@ -356,6 +371,9 @@ pub(crate) struct SnapshotBegin {
     membership: Bytes,
     #[prost(uint64, tag = "4")]
     pub(crate) len: u64,
+    /// Absent before release 0.4.0.
+    #[prost(message, repeated, tag = "5")]
+    pub(crate) lineage: Vec<Tenure>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -371,12 +389,18 @@ pub(crate) struct SnapshotAck {
     pub(crate) error: String,
 }
 
-pub(crate) fn encode_snapshot_begin(vote: &Vote, meta: &Meta, len: u64) -> SnapshotBegin {
+pub(crate) fn encode_snapshot_begin(
+    vote: &Vote,
+    meta: &Meta,
+    len: u64,
+    lineage: Vec<Tenure>,
+) -> SnapshotBegin {
     SnapshotBegin {
         vote: Some(VoteWire::new(vote)),
         last: meta.last_log_id.as_ref().map(encode_log_id),
         membership: codec::encode_membership(&core_membership(&meta.last_membership)),
         len,
+        lineage,
     }
 }
 

@@ -1,6 +1,9 @@
 //! Gives the node's tasks the remedy for damage, and keeps the history on which it depends.
 
+use std::sync::Arc;
+
 use crate::damage::{Cause, Condition, History, NoReplacement, Remedy, decide, file};
+use crate::raft::Lineage;
 use crate::shared::Shared;
 
 impl Shared {
@@ -39,5 +42,15 @@ impl Shared {
             file::save(&*disk, &path, &latest);
         };
         let _stopping = self.identity_executor.run(save).await;
+    }
+}
+
+/// Saves the lineage whenever it changes. Runs until the node stops.
+pub(crate) async fn save_lineage(shared: Arc<Shared>, lineage: Lineage) {
+    let mut changes = lineage.subscribe();
+    changes.mark_changed();
+    while changes.changed().await.is_ok() {
+        let tenures = changes.borrow_and_update().values().copied().collect();
+        shared.update_history(|it| it.lineage = tenures).await;
     }
 }

@@ -32,6 +32,7 @@ use crate::shared::Shared;
 use crate::status::Recovered;
 
 pub(crate) use compare::respond_with_digest;
+pub(crate) use history::save_lineage;
 pub(crate) use make_room::make_room_to_start;
 pub(crate) use segments::{repair_segments, respond_with_records};
 pub(crate) use state::{DiskSpace, RepairState};

@@ -185,8 +185,16 @@ async fn roll_back(drill: &mut Drill<'_>) -> Checked {
     drill.fill(4_000, 1_000).await?;
     world.settle().await;
     let old_files = data_dir().join(format!("replaced-{}/wal", world.id(replica)));
-    if drill.rng.random() {
+
+    if drill.rng.random_ratio(2, 3) {
         drill.stop(replica).await;
+    }
+    if drill.rng.random() {
+        // The replica then gets a snapshot, and sees none of the entries that contradict its own.
+        world.configure(|config| {
+            config.snapshot_log_bytes_min = 1024;
+            config.log_keep_bytes_max = 1024;
+        });
     }
     for (host, copy) in copies.into_iter().enumerate() {
         world.kill_now(host);
@@ -197,8 +205,9 @@ async fn roll_back(drill: &mut Drill<'_>) -> Checked {
         world.start(host).await;
     }
     // The new log may be shorter or longer than the replica's.
-    let bytes = drill.pick(&[0, 100, 12_000]);
+    let bytes = drill.pick(&[0, 100, 12_000, 60_000]);
     drill.fill(bytes, 1_000).await?;
+    sleep(drill.pick(&[Duration::ZERO, FLUSH_TIME])).await;
     // The replica's successor has room only if the old files are deleted.
     let disk = world.disk(replica);
     disk.set_capacity(Some(u64::MAX));

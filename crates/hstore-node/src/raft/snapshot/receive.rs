@@ -116,6 +116,10 @@ impl SnapshotInbox {
         let Some((vote, meta)) = decode_snapshot_begin(&begin) else {
             return;
         };
+        consensus.check_leader_lineage(vote, &begin.lineage);
+        if consensus.is_fenced() {
+            return;
+        }
         let session = Session {
             meta,
             superseded: CancellationToken::new(),

@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use super::files::{SentSnapshot, Snapshot, SnapshotData, SnapshotFiles};
 use crate::env::{Class, Duplex, TransportError};
 use crate::peer::{RpcClient, Window, decode, encode};
+use crate::raft::network::Network;
 use crate::raft::types::{TypeConfig, Vote, network_error, unreachable};
 use crate::raft::wire::{SnapshotAck, SnapshotBegin, SnapshotChunk, encode_snapshot_begin};
 
@@ -31,13 +32,18 @@ type SendError = StreamingError<TypeConfig>;
 
 /// Sends a snapshot and waits until the peer installs or rejects it.
 pub(crate) async fn send_snapshot(
-    rpc: &RpcClient,
-    snapshots: &SnapshotFiles,
+    network: &Network,
     to: NodeId,
     vote: Vote,
     snapshot: Snapshot,
     ttl: Duration,
 ) -> Result<SnapshotResponse<TypeConfig>, SendError> {
+    let Network {
+        rpc,
+        snapshots,
+        lineage,
+        ..
+    } = network;
     let SnapshotData::File(path) = snapshot.snapshot else {
         return Err(network_error("cannot send a snapshot that has no file").into());
     };
@@ -60,7 +66,12 @@ pub(crate) async fn send_snapshot(
         snapshots,
         to,
         ttl,
-        begin: encode_snapshot_begin(&vote, &snapshot.meta, reader.len_bytes()),
+        begin: encode_snapshot_begin(
+            &vote,
+            &snapshot.meta,
+            reader.len_bytes(),
+            lineage.chain(vote.leader_id),
+        ),
         reader,
         chunks: VecDeque::new(),
         received: 0,
