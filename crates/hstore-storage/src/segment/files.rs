@@ -230,6 +230,34 @@ impl SegmentFiles {
         })
     }
 
+    /// Opens every segment of `snapshots` as if it had no outline. It never changes that directory.
+    pub(crate) fn open_unlisted(disk: &dyn Disk, snapshots: &Path) -> Vec<Segment> {
+        let open = |name: &String| {
+            let number = name
+                .strip_suffix(EXTENSION)?
+                .strip_suffix('.')?
+                .parse()
+                .ok()?;
+            let file = SegmentFile::open(snapshots, number, |path| disk.open(path, OpenMode::Read))
+                .ok()?;
+            let info = SegmentInfo {
+                number,
+                blocks_end: file.len().try_into().ok()?,
+                ..SegmentInfo::default()
+            };
+            Some(Segment {
+                file: Arc::new(file),
+                info,
+                is_active: true,
+            })
+        };
+        disk.list(&snapshots.join(DIR))
+            .unwrap_or_default()
+            .iter()
+            .filter_map(open)
+            .collect()
+    }
+
     pub(super) fn create(&self) -> Result<Arc<SegmentFile>, SnapshotError> {
         let dir = self.snapshots.join(DIR);
         let created = self.disk.create_dir_all(&dir);

@@ -104,7 +104,7 @@ impl Segment {
                 Err(error) if !error.is_damage() => return Err(error),
                 // If all blocks are valid, the file is another segment.
                 Err(_) if offset == self.info.blocks_end => {
-                    return Ok(if found.contains(&None) {
+                    return Ok(if self.is_active || found.contains(&None) {
                         found
                     } else {
                         vec![None]

@@ -112,7 +112,7 @@ pub use read::{Attempt, HistoryRefusal, ResponseBudget, Unbounded};
 pub use record_reader::RecordReader;
 pub use salvage::salvage_manifest;
 #[doc(hidden)]
-pub use salvage::salvage_segments;
+pub use salvage::{salvage_records_after, salvage_segments};
 pub use types::{
     ApplyItem, LogRange, OpenOutcome, Progress, ReadOutcome, RebuildReason, StoreOptions,
     StoreSetup, StoreStats,

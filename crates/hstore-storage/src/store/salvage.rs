@@ -12,12 +12,13 @@ use bytes::Bytes;
 use hstore_core::id::Revision;
 use hstore_core::record::{Position, Record};
 
+use super::StoreError;
 use super::checkpoint::{open_beside, read_manifest};
 use super::snapshot_parts::{self, Part};
 use super::types::BLOCK_BYTES;
 use crate::blocks::{BlockInfo, Packer};
 use crate::disk::Disk;
-use crate::segment::Segment;
+use crate::segment::{Segment, SegmentFiles};
 use crate::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
 
 /// Writes a full snapshot of `manifest` to `dir`. A record of an unreadable block keeps its key and
@@ -67,6 +68,42 @@ pub fn salvage_segments(
     }
     output.end_gap(header.revision);
     Ok((output.writer, output.gaps))
+}
+
+/// Visits the intact records after a revision in order, from all segments of the directory
+/// `snapshots`. Segments hold only committed records, even if no manifest lists them yet.
+#[doc(hidden)]
+pub fn salvage_records_after(
+    disk: &dyn Disk,
+    snapshots: &Path,
+    revision: Revision,
+    visit: &mut dyn FnMut(Record) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    let (segments, mut blocks) = (SegmentFiles::open_unlisted(disk, snapshots), Vec::new());
+    let mut last = Position {
+        revision,
+        sub: u32::MAX,
+    };
+    for segment in &segments {
+        let found = segment.find_blocks()?.into_iter().flatten();
+        blocks.extend(
+            found
+                .filter(|info| info.last > last)
+                .map(|info| (info, segment)),
+        );
+    }
+    blocks.sort_by_key(|(info, _segment)| info.first);
+    for (info, segment) in blocks {
+        let (_bytes, block) = segment.file.read_listed_block(&info)?;
+        for record in block.entries().iter().map(|entry| block.record(entry)) {
+            // A rewrite leaves two copies of a record.
+            if record.meta.position() > last {
+                last = record.meta.position();
+                visit(record)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 struct Output {

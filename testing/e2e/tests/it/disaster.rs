@@ -311,6 +311,31 @@ fn entries_after_a_lost_one_are_saved_and_dependent_writes_are_named() {
 }
 
 #[test]
+fn segments_restore_the_writes_of_a_lost_log_tail() {
+    let world = World::new();
+    let mut node = world.start("n1", "");
+    node.put("deleted", "1");
+    node.put("k", "MARKER");
+    node.cli("delete deleted").ok();
+    node.put("later", "2");
+    node.stop();
+    let wal = crate::faults::last_segment(&node.data);
+    let mut bytes = fs::read(&wal).unwrap();
+    let start = bytes.windows(6).position(|it| it == b"MARKER").unwrap();
+    bytes[start..].fill(0);
+    fs::write(wal, bytes).unwrap();
+    fs::remove_dir_all(node.data.join("store")).unwrap();
+
+    recover(&world, "n1").failed(1, "has lost data");
+    world
+        .server("recover --data data-n1 --yes --discard-damaged")
+        .stderr_has("restored from the segments: 3");
+    node.restart();
+    assert!(node.get("k") == "MARKER" && node.get("later") == "2");
+    assert_eq!(node.kv().count().unwrap(), 2);
+}
+
+#[test]
 fn segment_without_an_outline_keeps_its_intact_blocks_and_the_log_names_the_rest() {
     let world = World::new();
     let mut node = world.start("n1", "--snapshot-log-bytes 1MiB");

@@ -6,16 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::path::Path;
 
 use hstore_core::auth::Principal;
 use hstore_core::codec::Batch;
-use hstore_core::command::Delete;
+use hstore_core::command::{Delete, Put};
 use hstore_core::id::{LogId, LogIndex, Revision};
 use hstore_core::key::KeyRange;
 use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::Range;
 use hstore_core::record::{Meta, Record};
-use hstore_storage::store::{ApplyItem, Store, StoreFault};
+use hstore_storage::os::OsDisk;
+use hstore_storage::store::{ApplyItem, Store, StoreError, StoreFault, salvage_records_after};
 use hstore_term::output;
 use serde_json::{Value, json};
 
@@ -29,6 +31,10 @@ pub(super) struct Losses {
     /// The revisions that have lost records with unknown keys, in order.
     pub(super) revisions: Vec<RangeInclusive<Revision>>,
     pub(super) entries: Vec<LostEntries>,
+    /// Whether a file proves that the log had entries after its readable end.
+    pub(super) is_tail_lost: bool,
+    /// The number of writes of those entries that the segments have, and the last one's revision.
+    restored: Option<(u64, Revision)>,
     /// The keys whose last write may be missing, or may have depended on lost data.
     suspects: BTreeSet<Vec<u8>>,
 }
@@ -45,6 +51,14 @@ pub(super) struct LostEntries {
 impl Losses {
     pub(super) fn is_empty(&self) -> bool {
         self.values.is_empty() && self.is_exact()
+    }
+
+    /// Returns false if the only doubt is where the log ended.
+    pub(super) fn is_certain(&self) -> bool {
+        self.is_tail_lost
+            || !self.values.is_empty()
+            || !self.revisions.is_empty()
+            || self.entries.iter().any(|it| it.last.is_some())
     }
 
     /// Returns whether the keys and their revisions are known to be the original ones.
@@ -108,10 +122,55 @@ impl Losses {
         }
     }
 
+    /// Repeats the writes at the lost end of the log that had reached the segments in `snapshots`.
+    pub(super) fn restore_tail(
+        &mut self,
+        store: &Store,
+        snapshots: &Path,
+    ) -> Result<(), StoreError> {
+        // If later entries have written anything, the order of the two is unknown.
+        if self
+            .entries
+            .first()
+            .is_none_or(|lost| lost.after != store.revision())
+        {
+            return Ok(());
+        }
+        salvage_records_after(
+            &OsDisk,
+            snapshots,
+            store.revision(),
+            &mut |Record { key, value, meta }| {
+                let command = if meta.is_tombstone() {
+                    delete(&key)
+                } else {
+                    Command::Put(Put {
+                        key: key.clone(),
+                        value,
+                        lease: meta.lease,
+                        prev_kv: false,
+                        ignore_value: false,
+                        ignore_lease: false,
+                    })
+                };
+                // The grant of its lease may be lost.
+                let is_refused = apply(store, command)?.is_some();
+                self.set_suspect(&key, is_refused);
+                let count = self.restored.map_or(0, |(count, _)| count);
+                self.restored = Some((count + u64::from(!is_refused), meta.mod_revision));
+                Ok(())
+            },
+        )?;
+        Ok(self.keep_current(store)?)
+    }
+
     /// Deletes the keys whose values are lost, and lists all affected keys.
     pub(super) fn discard(&self, store: &Store) -> Result<(), StoreFault> {
         for key in self.values.keys() {
-            delete(store, key)?;
+            if let Some(refusal) = apply(store, delete(key))? {
+                let what = format!("cannot delete a lost key: {refusal}");
+                return Err(StoreFault::Damaged { what });
+            }
             output::eprint_line(format_args!("lost key: \"{}\"", key.escape_ascii()));
         }
         for key in &self.suspects {
@@ -158,6 +217,9 @@ impl Losses {
     /// Describes each loss, and the consequences of those whose keys are unknown.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut lines = self.describe();
+        if let Some((count, last)) = self.restored {
+            lines.push(format!("writes of those entries that were restored from the segments: {count}, up to revision {last}"));
+        }
         if !self.revisions.is_empty() || !self.entries.is_empty() {
             let text = "the keys of the lost writes are missing or have older values, and keys \
                         that they deleted may be back";
@@ -180,6 +242,7 @@ impl Losses {
         });
         json!({
             "keys": self.values.len(),
+            "restored_writes": self.restored.map_or(0, |(count, _)| count),
             "keys_to_check": self.suspects.len(),
             "revisions": revisions.collect::<Vec<_>>(),
             "entries": entries.collect::<Vec<_>>(),
@@ -192,23 +255,27 @@ fn current(store: &Store, key: &[u8]) -> Result<Option<Record>, StoreFault> {
     Ok(read.result.ok().and_then(|mut it| it.records.pop()))
 }
 
-fn delete(store: &Store, key: &[u8]) -> Result<(), StoreFault> {
+fn delete(key: &[u8]) -> Command {
     let keys = KeyRange::One(key.to_vec().into());
-    let command = Command::Delete(Delete {
+    Command::Delete(Delete {
         keys,
         prev_kv: false,
-    });
+    })
+}
+
+/// Applies a command as a further log entry. Returns the reason if it is refused.
+fn apply(store: &Store, command: Command) -> Result<Option<String>, StoreFault> {
     let batch = Batch {
         time: store.lease_clock().0,
         proposals: vec![Proposal::new(Principal::Node, command).encode()],
     };
     let last = store.stats().applied.unwrap_or_default();
     let index = LogIndex(last.index.0 + 1);
-    for outcome in store.apply_entry(LogId { index, ..last }, ApplyItem::Batch(batch.encode()))? {
-        if let Err(refusal) = outcome.result {
-            let what = format!("cannot delete a lost key: {refusal}");
-            return Err(StoreFault::Damaged { what });
-        }
+    let outcomes = store.apply_entry(LogId { index, ..last }, ApplyItem::Batch(batch.encode()))?;
+    if store.needs_flush() {
+        store.flush()?;
     }
-    Ok(())
+    Ok(outcomes
+        .into_iter()
+        .find_map(|it| Some(it.result.err()?.to_string())))
 }

@@ -98,7 +98,8 @@ fn replay_log(
         replay_run(replay, reader, start..run.end, losses)?;
     }
     let first = replay.next_index();
-    if first < sources.end || !sources.is_end_known {
+    losses.is_tail_lost = first < sources.end;
+    if losses.is_tail_lost || !sources.is_end_known {
         let last = sources.is_end_known.then(|| LogIndex(sources.end.0 - 1));
         let after = replay.store().revision();
         losses.entries.push(LostEntries { first, last, after });

@@ -68,7 +68,7 @@ impl Survivor {
         for damage in &sources.damage {
             output::eprint_line(format_args!("warning: {damage}"));
         }
-        let (replay, losses) = rebuilt?;
+        let (replay, mut losses) = rebuilt?;
         std::fs::remove_dir_all(&scratch).io_context(scratch.display())?;
         let (Some(last), membership) = replay.store().applied() else {
             let code = if sources.end.0 == 0 {
@@ -81,9 +81,19 @@ impl Survivor {
         };
         if !losses.is_empty() && !discards_damaged {
             let (data, lost) = (data.display(), losses.describe().join("; "));
-            return Err(command_error!(DataCorrupt, "{data} has lost data: {lost}")
-                .hint(format!("{DAMAGE_HINT}{DISCARD_HINT}")));
+            let has = if losses.is_certain() {
+                "has"
+            } else {
+                "may have"
+            };
+            return Err(
+                command_error!(DataCorrupt, "{data} {has} lost data: {lost}")
+                    .hint(format!("{DAMAGE_HINT}{DISCARD_HINT}")),
+            );
         }
+        losses
+            .restore_tail(replay.store(), &data.join("snapshots"))
+            .map_err(|it| damaged(data, &it.into()))?;
         losses
             .discard(replay.store())
             .map_err(|it| damaged(data, &it.into()))?;
