@@ -60,16 +60,29 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
+const NO_QUORUM_HELP: &str = "start the nodes that are down and check connectivity between the \
+                              peer ports; if a majority is lost for good, stop a survivor and run \
+                              `hstore-server recover --data DIR`";
+
 fn check_quorum(facts: &Facts, findings: &mut Vec<Finding>) {
+    let mut responding = facts
+        .nodes
+        .iter()
+        .filter(|it| it.probe == Probe::Responding);
+    let causes: String = responding
+        .clone()
+        .filter_map(|it| Some(format!("; {}: {}", it.name, it.status_error.as_ref()?)))
+        .collect();
     let Some(cluster) = &facts.cluster else {
         let tried: Vec<&str> = facts.nodes.iter().map(|node| &node.address[..]).collect();
-        let responds = facts
-            .nodes
-            .iter()
-            .any(|node| node.probe == Probe::Responding);
-        let missing = if responds { "has quorum" } else { "responds" };
-        let message = format!("no node {missing} at {}", tried.join(", "));
-        let help = "run `hstore-server list` to see local nodes, or pass --host";
+        let (missing, help) = match responding.next() {
+            Some(_) => ("has quorum", NO_QUORUM_HELP),
+            None => (
+                "responds",
+                "run `hstore-server list` to see local nodes, or pass --host",
+            ),
+        };
+        let message = format!("no node {missing} at {}{causes}", tried.join(", "));
         findings.push(Outage.finding(Code::NoQuorum, &[], message, help));
         return;
     };
@@ -81,26 +94,25 @@ fn check_quorum(facts: &Facts, findings: &mut Vec<Finding>) {
     let unhealthy: Vec<&str> = unhealthy.iter().map(String::as_str).collect();
     match nodes::health(cluster) {
         Health::NoQuorum { up, total } => {
-            let responding = facts
-                .nodes
-                .iter()
-                .filter(|it| it.probe == Probe::Responding);
-            let causes: String = responding
-                .filter_map(|it| Some(format!("; {}: {}", it.name, it.status_error.as_ref()?)))
-                .collect();
             let message = format!(
                 "{up} of {total} voters are responding and no leader has a majority: writes are \
                  unavailable{causes}"
             );
-            let help = "start the nodes that are down and check connectivity between the peer \
-                        ports; if a majority is lost for good, stop a survivor and run \
-                        `hstore-server recover --data DIR`";
-            findings.push(Outage.finding(Code::NoQuorum, &unhealthy, message, help));
+
+            findings.push(Outage.finding(Code::NoQuorum, &unhealthy, message, NO_QUORUM_HELP));
         }
         Health::Degraded { up, total } if up <= total / 2 + 1 => {
             let message = format!("{up} of {total} voters are ok: one more failure stops writes");
-            let help = "restart the nodes that are down, or replace them: hstore-server remove \
-                        NODE, then join";
+            let help = if responding
+                .filter(|it| unhealthy.contains(&&it.name[..]))
+                .count()
+                == unhealthy.len()
+            {
+                "these nodes are running; see their other findings, and stop no other voter"
+            } else {
+                "restart the nodes that are down, or replace them: hstore-server remove NODE, then \
+                 join"
+            };
             findings.push(Problem.finding(Code::QuorumRisk, &unhealthy, message, help));
         }
         // Other checks report the unhealthy nodes individually.
@@ -396,7 +408,8 @@ fn check_alarms(facts: &Facts, findings: &mut Vec<Finding>) {
                     "{name} is out of space, so the whole cluster rejects writes (alarm NOSPACE)"
                 ),
                 "hstore-cli delete PREFIX --prefix, then hstore-cli compact; or hstore-cli config \
-                 set quota-bytes 8GiB; or, if its disk is nearly full, free space there",
+                 set quota-bytes 8GiB; or, if its disk is nearly full, free space there; or, if \
+                 index_bytes is full, add memory or shorten auto-compaction",
             ),
             other => (
                 format!("{name} raised the alarm {other}"),
