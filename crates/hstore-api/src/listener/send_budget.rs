@@ -83,6 +83,9 @@ impl BudgetedBody {
         if bytes.len() <= SMALL_BYTES {
             return Ok(bytes);
         }
+        if let Some(permit) = self.body.permit() {
+            return Ok(holding(bytes, permit));
+        }
         let Some(permit) = self.budget.try_reserve(bytes.len()) else {
             let message = "too much response data is buffered for slow clients";
             return Err(Status::resource_exhausted(message));

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use super::problem::Problem;
-use super::service::{AUTHENTICATE, LocalService};
+use super::service::{AUTHENTICATE, HeldPermit, LocalService};
 use crate::dispatch::Dispatcher;
 
 /// How long a request with a password waits for the node to catch up after a crash.
@@ -54,6 +54,7 @@ pub(super) async fn resolve_credentials(
         calls: &[AUTHENTICATE.path],
         headers: HeaderMap::new(),
         has_called: Arc::default(),
+        held: HeldPermit::default(),
         peer,
     };
     let request = AuthenticateRequest {

@@ -1,9 +1,11 @@
 //! In-process gRPC calls, encoded as if they had arrived over the network.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use hstore_core::error::ErrorCode;
+use hstore_node::ResponsePermit;
 use hstore_proto::{metadata, status};
 use hstore_telemetry::otlp::{TRACEPARENT, TRACESTATE};
 use http_body_util::BodyExt as _;
@@ -115,6 +117,10 @@ impl MessageReader {
             buffer: BytesMut::new(),
             ended: false,
         }
+    }
+
+    pub(super) fn permit(&self) -> Option<Arc<ResponsePermit>> {
+        self.body.permit()
     }
 
     /// Returns the next message, or `None` if the stream ended successfully. Cancel safe.

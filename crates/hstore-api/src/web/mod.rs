@@ -415,7 +415,9 @@ impl WebState {
                 .await?;
         }
         let params = Params::parse(route.params, path_params, head.uri.query())?;
+        let held = service::HeldPermit::default();
         let service = LocalService {
+            held: held.clone(),
             dispatcher,
             calls: route.calls,
             has_called: Arc::default(),
@@ -424,7 +426,7 @@ impl WebState {
         };
         let (node, hub) = (self.node.clone(), Arc::clone(&self.hub));
         let ctx = RequestContext::new(node, hub, params, head.headers, service, body);
-        handler(ctx).await
+        Ok(held.attach(handler(ctx).await?, &self.node))
     }
 }
 

@@ -7,11 +7,15 @@
 
 use std::marker::PhantomData;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use hstore_core::error::ErrorCode;
+use hstore_node::{Node, ResponsePermit};
 use hstore_proto::etcdserverpb::watch_request::RequestUnion;
 use hstore_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, DeleteRangeRequest, DeleteRangeResponse,
@@ -28,8 +32,8 @@ use hstore_proto::hstore::v1::{
 };
 use http_body::Frame;
 use http_body_util::{Full, StreamBody};
-use hyper::HeaderMap;
 use hyper::http::uri::PathAndQuery;
+use hyper::{HeaderMap, Response};
 use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
@@ -37,7 +41,8 @@ use tonic::body::Body;
 use super::local_call::{self, LocalCall, MessageReader};
 use super::problem::Problem;
 use crate::dispatch::Dispatcher;
-use crate::framing::framed;
+use crate::framing::{framed, holding};
+use crate::pipeline::admit::response::{ListCost, SMALL_BYTES};
 use crate::pipeline::idempotency::RequestedOptions;
 use crate::pipeline::meter::Continuation;
 
@@ -90,6 +95,10 @@ pub(super) const TXN: Method<TxnRequest, TxnResponse> = Method::new("/etcdserver
 pub(super) const WATCH: Method<WatchRequest, WatchResponse> =
     Method::new("/etcdserverpb.Watch/Watch");
 
+/// A value is copied twice, and JSON may escape each byte with six. The bound keeps the largest
+/// values within the limit of one response.
+const JSON_COST: ListCost = ListCost(|bytes| bytes + (7 * bytes).min(10 << 20));
+
 /// Calls the local node on behalf of one HTTP request.
 #[derive(Clone, Debug)]
 pub(super) struct LocalService {
@@ -100,6 +109,49 @@ pub(super) struct LocalService {
     pub(super) headers: HeaderMap,
     pub(super) peer: Option<SocketAddr>,
     pub(super) has_called: Arc<AtomicBool>,
+    pub(super) held: HeldPermit,
+}
+
+/// The memory of the latest large result, until the chunk that is rendered from it takes it over.
+/// The next call releases it, because a request that waited while holding memory could deadlock.
+#[derive(Clone, Debug, Default)]
+pub(super) struct HeldPermit(Arc<Mutex<Option<Arc<ResponsePermit>>>>);
+
+impl HeldPermit {
+    fn lock(&self) -> MutexGuard<'_, Option<Arc<ResponsePermit>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Charges the chunks of a large response to the response budget instead of the send budget.
+    pub(super) fn attach(self, mut response: Response<Body>, node: &Node) -> Response<Body> {
+        if self.lock().is_none() {
+            return response;
+        }
+        response.extensions_mut().insert(node.response_permit());
+        response.map(|body| Body::new(ChargedBody { body, held: self }))
+    }
+}
+
+struct ChargedBody {
+    body: Body,
+    held: HeldPermit,
+}
+
+impl http_body::Body for ChargedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        frame.map_ok(|frame| frame.map_data(|bytes| holding(bytes, self.held.lock().take())))
+    }
+
+    fn size_hint(&self) -> http_body::SizeHint {
+        self.body.size_hint()
+    }
 }
 
 impl LocalService {
@@ -120,7 +172,9 @@ impl LocalService {
         options: Option<Arc<RequestedOptions>>,
     ) -> Result<A, Problem> {
         let responses = self.start(method, request, false, options).await?;
+        let permit = responses.messages.permit();
         let message = responses.messages.single().await?;
+        *self.held.lock() = permit.filter(|it| !it.is_empty() && message.len() > SMALL_BYTES);
         A::decode(message).map_err(|error| malformed(&error))
     }
 
@@ -173,6 +227,8 @@ impl LocalService {
         if let Some(options) = options {
             request.extensions_mut().insert(options);
         }
+        request.extensions_mut().insert(JSON_COST);
+        self.held.lock().take();
         let response = local_call::send(&self.dispatcher, request).await?;
         let (head, body) = response.into_parts();
         Ok(Responses {

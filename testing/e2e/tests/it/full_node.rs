@@ -1,7 +1,9 @@
 //! Nodes whose index fills its budget, under a real memory limit.
 
-use std::fs;
+use std::io::{self, Write as _};
+use std::net::TcpStream;
 use std::time::Duration;
+use std::{fs, thread};
 
 use bytes::Bytes;
 use futures::{TryStreamExt as _, future};
@@ -147,6 +149,29 @@ fn every_method_has_many_slow_callers_and_the_node_restarts() {
     let node = start_capped(&world);
     node.cli_as("root", "auth disable").ok();
     assert_eq!(node.kv().count().unwrap(), 40 * 128);
+}
+
+#[test]
+fn http_readers_of_a_large_value_wait_for_each_other() {
+    let world = World::new();
+    let node = start_capped(&world);
+    fill(&node, "rest/", 0, 40).unwrap();
+    for _ in 0..3 {
+        node.put("big", vec![b'v'; 1_000_000]);
+    }
+    let address = node.address();
+    for path in ["read/big", "v0/kv/key/big", "history/big"] {
+        let read = || {
+            let mut stream = TcpStream::connect(&address).unwrap();
+            write!(stream, "GET /{path} HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
+            thread::sleep(Duration::from_millis(500));
+            assert!(
+                io::copy(&mut stream, &mut io::sink()).unwrap() > 1_000_000,
+                "{path}"
+            );
+        };
+        thread::scope(|scope| (0..CALLERS).for_each(|_| drop(scope.spawn(read))));
+    }
 }
 
 #[test]

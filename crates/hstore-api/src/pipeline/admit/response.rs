@@ -21,7 +21,7 @@ const LIST_WAIT: Duration = Duration::from_mins(1);
 const COPY_FACTOR: usize = 3;
 
 /// The charge of its call covers a response of this size.
-const SMALL_BYTES: usize = 16 * 1024;
+pub(crate) const SMALL_BYTES: usize = 16 * 1024;
 
 /// A request extension of a caller that will copy a list. It converts the size of a key or value to
 /// its charge, because a response that waited for more memory later could deadlock.

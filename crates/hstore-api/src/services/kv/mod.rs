@@ -9,6 +9,7 @@ use hstore_core::command::Txn;
 use hstore_core::error::ErrorCode;
 use hstore_core::limits::Limits;
 use hstore_core::proposal::Command;
+use hstore_core::range::Range;
 use hstore_core::reply::Reply;
 use hstore_node::{Consistency, Node, ResponsePermit};
 use hstore_proto::convert::request;
@@ -19,13 +20,14 @@ use hstore_proto::etcdserverpb::{
     PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
 use hstore_proto::status;
+use hstore_storage::store::ResponseBudget as _;
 use tonic::{Request, Response, Status};
 
 use super::chunked;
 use super::render;
 use crate::errors::node_error;
 use crate::pipeline::admit::learner;
-use crate::pipeline::admit::response::permit;
+use crate::pipeline::admit::response::{SMALL_BYTES, permit};
 use crate::pipeline::call::{CallContext, RpcResult};
 use crate::pipeline::write::{propose, result_of};
 
@@ -78,8 +80,26 @@ impl KvService {
         };
         let range = request::range(request, &self.limits)
             .map_err(|error| status::refused_request(&error))?;
-        // A single value needs no permit, because the request size limit bounds it.
-        let permit = permit.filter(|_| !range.keys.is_one());
+        if let Some(permit) = permit.as_ref().filter(|_| range.keys.is_one()) {
+            let response = self
+                .read_range(&call, range.clone(), consistency, None)
+                .await?;
+            // The request size limit bounds a single value, so it is never too large.
+            let bytes = response.kvs.first().map_or(0, |pair| pair.value.len());
+            if bytes <= SMALL_BYTES || permit.take(bytes) || permit.exceeded_limit().is_some() {
+                return Ok(response);
+            }
+        }
+        self.read_range(&call, range, consistency, permit).await
+    }
+
+    async fn read_range(
+        &self,
+        call: &CallContext,
+        range: Range,
+        consistency: Consistency,
+        permit: Option<Arc<ResponsePermit>>,
+    ) -> Result<RangeResponse, Status> {
         let held = permit.clone();
         let (header, result) = self
             .node

@@ -62,7 +62,11 @@ pub(super) async fn unary(
     }
     let text = write(kind, message, "", "").await?;
     // The body is dropped as soon as it is queued.
-    Ok(ok_response(JSON, holding(text, permit)))
+    let mut response = ok_response(JSON, holding(text, permit.clone()));
+    if let Some(permit) = permit.filter(|it| !it.is_empty()) {
+        response.extensions_mut().insert(permit);
+    }
+    Ok(response)
 }
 
 /// Renders a streaming response with one message per line. `turn` is held until it ends.

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
+use hstore_core::error::ErrorCode;
 use hstore_proto::hstore::v1::{HistoryRecord, HistoryRequest, HistoryResponse};
 use hyper::body::Frame;
 use serde_json::{Value, json};
@@ -20,7 +21,7 @@ use crate::web::service::{HISTORY, LocalService};
 const RECORDS_DEFAULT: u64 = 100;
 
 /// Records in the first page, which is small because their size is not yet known.
-const PAGE_FIRST: u64 = 4;
+const PAGE_FIRST: u64 = 1;
 const PAGE_MAX: u64 = 256;
 
 /// Target limit on the total value size of a page.
@@ -42,22 +43,22 @@ pub(super) async fn history(ctx: RequestContext) -> HttpResult {
     let first = pager.next().await?;
     let revision = first.revision;
     let preamble = render_preamble(&ctx.key(), &first);
-    let state = Some((first, pager, Some(preamble)));
-    let chunks = stream::unfold(state, |state| async {
-        let (page, mut pager, preamble) = state?;
-        let is_last = !page.more || pager.remaining == 0;
-        let chunk = render_page(&page, preamble, is_last);
-        let chunk = Ok::<_, Status>(Frame::data(chunk));
-        if is_last {
-            return Some((vec![chunk], None));
+    let opening = Frame::data(render_page(&first, Some(preamble), pager.remaining == 0));
+    let rest = stream::try_unfold(pager, async |mut pager| {
+        if pager.remaining == 0 {
+            return Ok(None);
         }
-        match pager.next().await {
-            Ok(page) => Some((vec![chunk], Some((page, pager, None)))),
-            // Abort so that the client cannot mistake a partial response for a complete one.
-            Err(problem) => Some((vec![chunk, Err(Status::aborted(problem.detail))], None)),
-        }
+        // Abort so that the client cannot mistake a partial response for a complete one.
+        let page = pager
+            .next()
+            .await
+            .map_err(|problem| Status::aborted(problem.detail))?;
+        Ok(Some((
+            Frame::data(render_page(&page, None, pager.remaining == 0)),
+            pager,
+        )))
     });
-    let chunks = chunks.flat_map(stream::iter);
+    let chunks = stream::iter([Ok(opening)]).chain(rest);
     let mut response = stream_response(JSON, chunks);
     set_revision(response.headers_mut(), revision);
     Ok(response)
@@ -68,20 +69,33 @@ struct HistoryPager {
     key: Bytes,
     /// Fetch only records older than this revision. 0 starts at the newest.
     before: i64,
-    /// Records left until the request's limit.
+    /// Records left until the request's limit, or 0 after the last page.
     remaining: u64,
     page_size: u64,
 }
 
 impl HistoryPager {
     async fn next(&mut self) -> Result<HistoryResponse, Problem> {
-        let request = HistoryRequest {
-            key: self.key.clone(),
-            limit: self.page_size.min(self.remaining),
-            before_revision: self.before,
+        let page = loop {
+            let request = HistoryRequest {
+                key: self.key.clone(),
+                limit: self.page_size.min(self.remaining),
+                before_revision: self.before,
+            };
+            match self.service.call(&HISTORY, &request).await {
+                Err(problem)
+                    if problem.code == ErrorCode::RequestTooLarge && self.page_size > 1 =>
+                {
+                    self.page_size = 1;
+                }
+                page => break page?,
+            }
         };
-        let page = self.service.call(&HISTORY, &request).await?;
-        self.remaining = self.remaining.saturating_sub(page.records.len() as u64);
+        self.remaining = if page.more {
+            self.remaining.saturating_sub(page.records.len() as u64)
+        } else {
+            0
+        };
         if let Some(oldest) = page.records.last() {
             self.before = oldest.mod_revision;
         }
