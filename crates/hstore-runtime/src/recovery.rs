@@ -124,14 +124,22 @@ pub fn install(data: &Path) -> Result<(), CommandError> {
         None => read_identity(data)?,
     };
     let missing = || command_error!(DataCorrupt, "{} has no identity file", data.display());
-    let kept = kept_dir(data, identity.ok_or_else(missing)?.cluster);
+    let cluster = identity.ok_or_else(missing)?.cluster;
+    let kept = kept_dir(data, cluster);
     let install = || {
         OsDisk::new().create_dir_all(&kept)?;
         keep(data, &kept, REPLACEMENT)?;
         for name in ENTRIES {
             if fs::exists(ready.join(name))? {
-                keep(data, &kept, name)?;
-                fs::rename(ready.join(name), data.join(name))?;
+                let (new, place) = (ready.join(name), data.join(name));
+                match keep(data, &kept, name) {
+                    Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+                        fill_volume(&place, &new, cluster)?;
+                        keep_owner(data, &place);
+                        fs::rename(&new, new.with_extension("copied"))?;
+                    }
+                    kept => kept.and_then(|()| fs::rename(new, place))?,
+                }
                 sync(data)?;
                 sync(&ready)?;
             }
@@ -155,6 +163,37 @@ fn keep(data: &Path, kept: &Path, name: &str) -> io::Result<()> {
     }
     sync(kept)?;
     sync(data)
+}
+
+/// A mount point cannot be renamed, so its contents move to a subdirectory, and `new` is copied in.
+fn fill_volume(volume: &Path, new: &Path, cluster: ClusterId) -> io::Result<()> {
+    let (disk, kept) = (OsDisk::new(), volume.join(format!("replaced-by-{cluster}")));
+    if !fs::exists(&kept)? {
+        let partial = kept.with_extension("partial");
+        disk.create_dir_all(&partial)?;
+        for name in disk.list(volume)? {
+            if !name.starts_with("replaced-") && name != "lost+found" {
+                fs::rename(volume.join(&name), partial.join(&name))?;
+            }
+        }
+        sync(&partial)?;
+        fs::rename(partial, kept)?;
+        sync(volume)?;
+    }
+    copy_tree(new, volume)
+}
+
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    if from.is_dir() {
+        fs::create_dir_all(to)?;
+        for entry in fs::read_dir(from)? {
+            let name = entry?.file_name();
+            copy_tree(&from.join(&name), &to.join(&name))?;
+        }
+    } else {
+        fs::copy(from, to)?;
+    }
+    sync(to)
 }
 
 /// Fails if a committed recovery is unfinished. Removes the files of an uncommitted one.

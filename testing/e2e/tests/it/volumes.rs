@@ -202,7 +202,7 @@ fn volume_that_reports_no_size_is_not_full() {
 }
 
 #[test]
-fn member_replaces_itself_if_its_log_is_a_mount_point() {
+fn member_is_replaced_and_recovered_if_its_log_is_a_mount_point() {
     let world = World::new();
     let mut nodes = world.cluster(3, "");
     let (data, old_id) = (world.data("n3"), nodes[2].record().node_id);
@@ -219,4 +219,11 @@ fn member_replaces_itself_if_its_log_is_a_mount_point() {
             .exists()
     );
     assert_eq!(nodes[2].get("k"), "v");
+
+    replaced.process.kill();
+    for node in &mut nodes[..2] {
+        node.kill();
+    }
+    world.server("recover --data data-n3 --yes").ok();
+    assert_eq!(world.start("n3", "").get("k"), "v");
 }
