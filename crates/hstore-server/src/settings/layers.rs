@@ -243,7 +243,13 @@ impl Layer {
                     toml::Value::from(items).to_string()
                 }
             };
-            let comment = if timing.omits(key.name) { "# " } else { "" };
+            // An explicit retention would no longer yield to the index budget.
+            let is_adaptive = key.name == "auto-compaction" && entry.origin == Origin::Default;
+            let comment = if is_adaptive || timing.omits(key.name) {
+                "# "
+            } else {
+                ""
+            };
             let line = format!("{comment}{} = {value}", key.name);
             let written = if with_origin {
                 writeln!(text, "{line:<40} # {}", entry.origin)
