@@ -8,6 +8,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use hstore_api::{Api, ApiConfig};
 use hstore_core::id::{ClusterId, Incarnation, NodeId};
 use hstore_core::limits::Limits;
 use hstore_node::{Env, Identity, Node, NodeConfig, Stage, WallClock};
@@ -15,12 +16,13 @@ use hstore_proto::hstore::v1::add_member_progress::Step;
 use hstore_proto::hstore::v1::cluster_client::ClusterClient;
 use hstore_proto::hstore::v1::{AddMemberRequest, AllocateNodeRequest, Member};
 use hstore_server::listener::{
-    ApiContext, HostProbe, Lifecycle, PeerTransport, StartSettings, serve_clients, serve_peers,
+    ApiContext, HostProbe, Lifecycle, PeerTransport, StartSettings, serve_peers,
 };
 use hstore_sim::plan::Knobs;
 use hstore_sim::world::{DiskLatency, Startup, data_dir};
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
+use hstore_tls::Port;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::runtime::{Handle, RuntimeMetrics};
@@ -215,7 +217,13 @@ impl Host {
             ),
         };
         let closed = CancellationToken::new();
-        tokio::spawn(serve_clients(clients, context, CONNECTIONS_MAX, closed));
+        let config = ApiConfig {
+            http_idle_timeout: Some(Duration::from_secs(30)),
+            ..ApiConfig::default()
+        };
+        let api = Api::with_config(context, config, CONNECTIONS_MAX);
+        tokio::spawn(api.serve_clients(clients, Port::Client, closed));
+        tokio::spawn(api.run_background());
         self.state().node = Some(node.clone());
         if !self.is_member() {
             self.become_member(&node).await;

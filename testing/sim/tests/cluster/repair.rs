@@ -172,6 +172,47 @@ fn replacement_reaches_a_leader_that_joined_in_the_lost_entries() {
 }
 
 #[test]
+fn restored_voter_never_overwrites_the_later_writes_of_a_replica() {
+    // After a cold copy, the voter reuses log IDs. Large values make it send a snapshot.
+    for (is_cold, bytes) in [(false, 4000), (true, 4000), (true, 2)] {
+        run(7, async |world| {
+            snapshot_early(&world);
+            let mut voter = world.bootstrap().await;
+            world.make_replica(world.add_host());
+            world.join(1, &voter).await;
+            world.settle().await;
+            let copy = world.disk(0).copy();
+            if is_cold {
+                world.kill(0).await;
+                voter = world.start(0).await;
+                voter.caught_up(soon()).await.unwrap();
+            }
+            fill(&voter, 5, 1).await;
+            let revision = voter.status().store.revision;
+            sleep(Duration::from_secs(8)).await;
+            world.kill(1).await;
+            world.kill(0).await;
+            world.swap_disk(0, copy);
+            let voter = world.start(0).await;
+            voter.caught_up(soon()).await.unwrap();
+            fill(&voter, 100, bytes).await;
+            if bytes > 2 {
+                wait_for("the log is purged", || {
+                    voter.status().purged.is_some_and(|id| id.index.0 > 40)
+                })
+                .await;
+            }
+            let replica = world.start(1).await;
+            wait_for("the replica is fenced", || {
+                replica.pending_replacement().is_some()
+            })
+            .await;
+            assert_eq!(replica.status().store.revision, revision);
+        });
+    }
+}
+
+#[test]
 fn leader_rebuilds_a_damaged_or_missing_snapshot() {
     // The header, the contents, and the whole file.
     for percent in [Some(5), Some(75), None] {
