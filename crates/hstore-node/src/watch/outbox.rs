@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use super::large::LargeDelivery;
 use super::limits::WatchLimits;
 use super::sweep::slice;
-use super::types::{Delivery, Event, WatcherKey};
+use super::types::{Delivery, Event, WatchId, WatcherKey};
 use crate::sync::Mutex;
 
 /// The memory used by an event in addition to its key and value.
@@ -256,6 +256,16 @@ impl Outbox {
     /// Stops tracking a removed watcher. Its queued events are still delivered.
     pub(super) fn forget(&self, watcher: WatcherKey) {
         self.state.lock().blocked.remove(&watcher);
+    }
+
+    /// Drops the queued cancellation of a watch, if any, because the caller delivers another one.
+    pub(super) fn discard_cancellation(&self, watch: WatchId) {
+        let mut state = self.state.lock();
+        let is_cancellation = |it: &Queued| matches!(it, Queued::Control(Delivery::Canceled { id, .. }) if *id == watch);
+        if let Some(position) = state.queue.iter().position(is_cancellation) {
+            state.queue.remove(position);
+            state.control_len -= 1;
+        }
     }
 
     /// Returns the number of queued control messages.

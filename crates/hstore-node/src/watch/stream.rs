@@ -81,6 +81,7 @@ impl WatchStream {
                 // This cannot be queued, because no other watch's response may follow a fragment.
                 let (id, reason) = (large.id, CancelReason::Compacted { compacted });
                 self.hub.remove(large.watcher);
+                self.outbox.discard_cancellation(id);
                 self.large = None;
                 return Ok(Some(Delivery::Canceled {
                     id,

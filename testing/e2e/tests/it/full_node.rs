@@ -156,8 +156,9 @@ fn http_readers_of_a_large_value_wait_for_each_other() {
     let world = World::new();
     let node = start_capped(&world);
     fill(&node, "rest/", 0, 40).unwrap();
-    for _ in 0..3 {
-        node.put("big", vec![b'v'; 1_000_000]);
+    // JSON escapes these bytes, so a response does not fit in the socket's buffers.
+    for _ in 0..2 {
+        node.put("big", vec![1; 1_400_000]);
     }
     let address = node.address();
     for path in ["read/big", "v0/kv/key/big", "history/big"] {
@@ -170,7 +171,7 @@ fn http_readers_of_a_large_value_wait_for_each_other() {
                 "{path}"
             );
         };
-        thread::scope(|scope| (0..CALLERS).for_each(|_| drop(scope.spawn(read))));
+        thread::scope(|scope| (0..25).for_each(|_| drop(scope.spawn(read))));
     }
 }
 

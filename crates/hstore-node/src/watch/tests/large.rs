@@ -80,19 +80,24 @@ fn progress_follows_a_large_revision_and_filters_apply() {
 }
 
 #[test]
-fn compaction_during_a_large_revision_cancels_the_watch() {
-    let mut fixture = filled(1 << 20);
-    let mut stream = fixture.watch([WatchRequest {
-        fragment: true,
-        ..live(prefix("k"))
-    }]);
-    drain(&mut stream);
-    delete_and_put(&mut fixture);
-    stream.next().now_or_never().unwrap().unwrap();
-    fixture.apply([compact(DELETED_AT + 1)]);
-    fixture.expect(
-        &mut stream,
-        &["0 canceled Compacted { compacted: Revision(6003) }"],
-    );
-    assert_eq!(fixture.hub.stats().watches, 0);
+fn compaction_during_a_large_revision_cancels_the_watch_once() {
+    for is_canceled in [false, true] {
+        let mut fixture = filled(1 << 20);
+        let mut stream = fixture.watch([WatchRequest {
+            fragment: true,
+            ..live(prefix("k"))
+        }]);
+        drain(&mut stream);
+        delete_and_put(&mut fixture);
+        stream.next().now_or_never().unwrap().unwrap();
+        if is_canceled {
+            stream.cancel(0);
+        }
+        fixture.apply([compact(DELETED_AT + 1)]);
+        fixture.expect(
+            &mut stream,
+            &["0 canceled Compacted { compacted: Revision(6003) }"],
+        );
+        assert_eq!(fixture.hub.stats().watches, 0);
+    }
 }
