@@ -8,9 +8,9 @@ use std::process::Command;
 use hstore_client::Tls;
 use hstore_harness::clock::compile_library;
 
-use super::model::Model;
+use super::model::{Model, delete_op};
 use crate::etcd_mode::launch_member_with;
-use crate::harness::{Args, Kv, Process, Signal, World, files_under, server_binary, wait_for};
+use crate::harness::{Args, Kv, Process, Signal, World, server_binary, txn, until, wait_for};
 use crate::volumes::snapshot_file;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -170,19 +170,42 @@ impl Cluster {
 
     /// Waits until the first member's log is not the only trace of any write.
     pub(super) fn await_flush(&self) {
+        let mut flushes_before = self.finished_flushes();
+        // A flush that covers this entry has not finished before the count above.
+        let no_change = txn(vec![delete_op("absent".to_owned())]);
+        until("a write", || self.kv().txn(no_change.clone()).ok());
         let applied = self.kv().status().unwrap().raft_applied_index;
+        // A flush begins by raising the watermark.
         wait_for("the watermark covers the writes", || {
+            let flushes = self.finished_flushes();
             let bytes = fs::read(self.data().join("snapshots/watermark")).unwrap_or_default();
             let index = bytes.get(1..).and_then(<[u8]>::first_chunk);
-            index.is_some_and(|index| u64::from_le_bytes(*index) >= applied)
+            let is_covered = index.is_some_and(|index| u64::from_le_bytes(*index) >= applied);
+            if !is_covered {
+                flushes_before = flushes;
+            }
+            is_covered
         });
-        let modified = |path: PathBuf| path.metadata().and_then(|it| it.modified()).ok();
-        wait_for("sled has written its buffer", || {
-            let mut files = files_under(&self.data().join("store"));
-            files.retain(|path| path.ends_with("db"));
-            files.into_iter().filter_map(modified).max()
-                >= modified(self.data().join("snapshots/watermark"))
+        wait_for("that flush has finished", || {
+            self.finished_flushes() > flushes_before
         });
+    }
+
+    fn finished_flushes(&self) -> u64 {
+        let address = self.world.addresses("a").client;
+        let scheme = self
+            .tls
+            .as_ref()
+            .map_or("http", |_| "--cacert tls/ca.pem --cert tls/admin.pem https");
+        let mut curl = self.world.command(
+            "curl",
+            format!("-sS --noproxy * {scheme}://{address}/metrics"),
+        );
+        let text = self.world.run(&mut curl).ok();
+        let series = "etcd_disk_backend_commit_duration_seconds_count ";
+        text.lines()
+            .find_map(|line| line.strip_prefix(series)?.parse().ok())
+            .unwrap()
     }
 
     pub(super) fn has_all_voters(&self) -> bool {

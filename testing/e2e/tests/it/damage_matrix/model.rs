@@ -80,7 +80,7 @@ fn key(number: usize) -> String {
     format!("k{number:06}")
 }
 
-fn delete_op(key: String) -> RequestOp {
+pub(super) fn delete_op(key: String) -> RequestOp {
     let delete = DeleteRangeRequest {
         key: key.into(),
         ..DeleteRangeRequest::default()
