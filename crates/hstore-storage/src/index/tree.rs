@@ -59,7 +59,7 @@ pub(super) enum Skip {
 pub(super) enum Part<'t> {
     /// These keys of a leaf.
     Keys(&'t Leaf, Range<usize>),
-    /// A skipped subtree with this many live keys.
+    /// Skipped subtrees with this many live keys.
     Skipped(u64),
 }
 
@@ -124,15 +124,20 @@ impl Tree {
         skip: Skip,
         visit: &mut impl FnMut(Part<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let is_skipped = match skip {
-            Skip::Nothing => false,
-            Skip::Unchanged(at) => self.changed <= at,
-            Skip::Empty(at) => self.changed <= at && self.live_keys == 0,
-        };
-        if is_skipped && bounds.start.is_none() && bounds.end.is_none() {
+        let is_whole = bounds.start.is_none() && bounds.end.is_none();
+        if self.is_skipped(skip) && (is_whole || self.live_keys == 0) {
             return visit(Part::Skipped(self.live_keys));
         }
         self.walk_node(bounds, skip, visit)
+    }
+
+    #[inline]
+    fn is_skipped(&self, skip: Skip) -> bool {
+        match skip {
+            Skip::Nothing => false,
+            Skip::Unchanged(at) => self.changed <= at,
+            Skip::Empty(at) => self.changed <= at && self.live_keys == 0,
+        }
     }
 
     fn walk_node<E>(
@@ -152,13 +157,23 @@ impl Tree {
             Node::Branch(branch) => {
                 let first = start.map_or(0, |start| branch.separators.rank(start));
                 let last = end.map_or(branch.children.len() - 1, |end| branch.separators.rank(end));
-                (first..=last).try_for_each(|index| {
+                let mut skipped_keys = 0;
+                for index in first..=last {
+                    let child = &branch.children[index];
+                    if first < index && index < last && child.is_skipped(skip) {
+                        skipped_keys += child.live_keys;
+                        continue;
+                    }
+                    if skipped_keys > 0 {
+                        visit(Part::Skipped(std::mem::take(&mut skipped_keys)))?;
+                    }
                     let bounds = Bounds {
                         start: start.filter(|_| index == first),
                         end: end.filter(|_| index == last),
                     };
-                    branch.children[index].walk(bounds, skip, visit)
-                })
+                    child.walk(bounds, skip, visit)?;
+                }
+                Ok(())
             }
         }
     }
