@@ -136,6 +136,7 @@ fn all_steps() -> Vec<Step> {
         step("lints", "verify --no-tests"),
         step("api", "api-check"),
         step("counts", "bench count"),
+        step("clients", "clients"),
         step("dashboard", "page-check"),
         step("rest", "rest-check"),
         step("suites", "suites"),

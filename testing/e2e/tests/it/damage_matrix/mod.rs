@@ -21,6 +21,7 @@ use std::time::Duration;
 use self::case::{Case, Moment, Outcome};
 use self::cluster::{Cluster, Shape};
 use self::files::Damage;
+use crate::harness::{probe, require};
 
 const SHAPES: [Shape; 3] = [Shape::One, Shape::Three, Shape::EtcdFlags];
 
@@ -45,6 +46,7 @@ const SAMPLE: [&str; 13] = [
 
 #[test]
 fn sample() {
+    require!(probe("curl --version"));
     let count = run(&SHAPES[..2], SMALL_MB, &|name| SAMPLE.contains(&name));
     assert_eq!(count, SAMPLE.len());
 }
