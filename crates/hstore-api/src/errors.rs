@@ -74,6 +74,17 @@ pub(crate) fn not_enrolled() -> Status {
     with_remedy(ErrorCode::AuthFailed, text, detail)
 }
 
+/// After `overloaded`, clients would wait for this node instead of trying another.
+pub(crate) fn too_many_connections() -> Status {
+    let detail = "the node has too many client connections. Use another member, or run hstore-cli \
+                  doctor to see which limit to raise";
+    with_remedy(
+        ErrorCode::Unreachable,
+        "hstore: too many client connections",
+        detail,
+    )
+}
+
 /// Builds a status whose `detail` has its own remedy, where the standard one for `code` would
 /// mislead.
 pub(crate) fn with_remedy(code: ErrorCode, text: &'static str, detail: impl Display) -> Status {

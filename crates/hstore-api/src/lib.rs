@@ -2,7 +2,7 @@
 //!
 //! `listener` accepts connections, and `web` turns HTTP requests into gRPC calls. `dispatch` takes a
 //! call through the stages in `pipeline` to one of the `services`. Outside tests, the imports lead
-//! only from `listener` to `web`, `dispatch`, `services` and `pipeline`, in that order.
+//! only from `listener` to `modes`, `web`, `dispatch`, `services` and `pipeline`, in that order.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -22,6 +22,7 @@ mod host_probe;
 mod listener;
 mod memory;
 mod methods;
+mod modes;
 mod options;
 mod pipeline;
 mod request_body;
@@ -42,6 +43,7 @@ pub use listener::{
     Api, Listen, StandbyApi, ThreadedListener, WaitingApi, serve_clients, serve_peers,
     serve_waiting,
 };
+pub use modes::forward::Forwarder;
 #[doc(hidden)]
 pub use options::ApiConfig;
 pub use options::Keepalive;
@@ -51,4 +53,4 @@ pub use services::settings::StartSetting;
 pub use services::settings::StartSettings;
 pub use services::trust::TLS_MIGRATION;
 pub use services::trust::enable_authentication;
-pub use web::{Forwarder, HostGuard, Problem, check_origin};
+pub use web::{HostGuard, Problem, check_origin};

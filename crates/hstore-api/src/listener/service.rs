@@ -10,12 +10,13 @@ use hyper::Request;
 
 use crate::connection_limit::ConnectionSlot;
 use crate::memory::Account;
+use crate::modes::standby::StandbyPort;
+use crate::modes::surplus;
+use crate::modes::waiting::WaitingPort;
 use crate::pipeline::audit::AuditLog;
 use crate::request_body::RequestBody;
 use crate::web::cors::Cors;
-use crate::web::standby::StandbyPort;
-use crate::web::waiting::WaitingPort;
-use crate::web::{ClientPort, FastCall, PendingResponse, surplus};
+use crate::web::{ClientPort, FastCall, PendingResponse};
 
 #[derive(Clone)]
 pub(super) enum Service {

@@ -22,7 +22,7 @@ use super::send_budget::SendBudget;
 use super::service::Service;
 use crate::connection_limit::{Capacity, ConnectionSlots};
 use crate::dispatch::standby::StoppedNode;
-use crate::web::standby::StandbyPort;
+use crate::modes::standby::StandbyPort;
 use crate::{ApiConfig, Keepalive, Lifecycle, StartSettings};
 
 /// The limits of each listener, which has no memory budget.

@@ -16,8 +16,8 @@ use super::handshake::Handshaker;
 use super::send_budget::SendBudget;
 use super::service::Service;
 use crate::connection_limit::{Capacity, ConnectionSlots};
+use crate::modes::waiting::WaitingPort;
 use crate::pipeline::audit::AuditLog;
-use crate::web::waiting::WaitingPort;
 use crate::{ApiConfig, Forwarder, HostGuard, Keepalive, Lifecycle};
 
 /// The limit of a port that has no memory budget.

@@ -26,7 +26,7 @@ use crate::options::{ApiConfig, FORMING};
 /// Kept short because probes typically give up within a few seconds.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) const NO_REVOCATION_LIST: &str = "the revocation list for clients is unusable";
+pub(crate) const NO_REVOCATION_LIST: &str = "the revocation list for clients is unusable";
 
 /// The numbers of healthy and of unhealthy responses to `GET /health`.
 pub(super) static SUCCESSES: Counter = Counter::new();

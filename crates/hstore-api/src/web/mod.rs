@@ -20,32 +20,28 @@ mod cluster;
 pub(crate) mod cors;
 mod dashboard;
 mod etag;
-mod forward;
-mod gateway;
-mod health;
+pub(crate) mod gateway;
+pub(crate) mod health;
 mod local_call;
-mod metrics;
+pub(crate) mod metrics;
 mod node_routes;
 mod openapi;
 mod params;
 mod percent;
-mod problem;
+pub(crate) mod problem;
 mod query;
 mod redirect;
 mod request;
-mod response;
+pub(crate) mod response;
 mod rest;
 mod route;
 mod router;
-mod service;
+pub(crate) mod service;
 mod settings;
 mod sse;
-pub(crate) mod standby;
-pub(crate) mod surplus;
 #[cfg(test)]
 mod tests;
 mod version;
-pub(crate) mod waiting;
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -70,7 +66,6 @@ use tonic::body::Body;
 
 pub use self::browser_guard::{HostGuard, check_origin};
 use self::cluster::hub::Hub;
-pub use self::forward::Forwarder;
 use self::gateway::Gateway;
 pub(crate) use self::gateway::{MESSAGE_BYTES_MAX as WEBSOCKET_MESSAGE_BYTES_MAX, Upgrade};
 use self::params::{Params, PathParams};
@@ -84,7 +79,7 @@ use self::service::LocalService;
 use crate::dispatch::Dispatcher;
 pub(crate) use crate::dispatch::fast_path::FastCall;
 use crate::dispatch::response_future::ResponseFuture;
-use crate::errors::not_enrolled;
+use crate::errors::{not_enrolled, too_many_connections};
 use crate::framing::is_grpc;
 use crate::memory::{Account, CALL_BYTES, Charge, OverBudget, header_bytes};
 use crate::methods::AccessLevel;
@@ -121,7 +116,7 @@ const ANY_HOST: [&str; 4] = ["health", "livez", "readyz", "version"];
 /// The HTTP service on the client port. Clones share state.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientPort {
-    dispatcher: Dispatcher,
+    pub(crate) dispatcher: Dispatcher,
     web: Arc<WebState>,
     peer: Option<SocketAddr>,
 }
@@ -229,6 +224,11 @@ impl ClientPort {
     /// Handles a request on a listener that serves only metrics and health checks.
     pub(crate) fn handle_monitoring(&self, request: Request<RequestBody>) -> PendingResponse {
         self.handle_http(request, WebState::resolve_monitoring)
+    }
+
+    /// Fails a plain HTTP request beyond the connection limit, in the format of its route.
+    pub(crate) fn refuse_surplus(&self, request: Request<RequestBody>) -> PendingResponse {
+        self.handle_http(request, |_, _| Err(too_many_connections().into()))
     }
 
     fn handle_http(&self, mut request: Request<RequestBody>, resolve: Resolver) -> PendingResponse {
@@ -457,7 +457,7 @@ fn first_segment<B>(request: &Request<B>) -> &str {
     request.uri().path().split('/').nth(1).unwrap_or_default()
 }
 
-fn with_default_headers(mut response: Response<Body>) -> Response<Body> {
+pub(crate) fn with_default_headers(mut response: Response<Body>) -> Response<Body> {
     for (name, value) in HEADERS {
         response.headers_mut().entry(name).or_insert(value);
     }

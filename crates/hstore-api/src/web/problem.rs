@@ -17,7 +17,7 @@ use crate::errors::tls_required;
 pub(super) const PROBLEM_JSON: &str = "application/problem+json";
 
 /// The result of an HTTP handler.
-pub(super) type HttpResult = Result<Response<Body>, Problem>;
+pub(crate) type HttpResult = Result<Response<Body>, Problem>;
 
 /// An HTTP error response.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub struct Problem {
     pub(super) code: ErrorCode,
     title: &'static str,
     /// The cause and the suggested remedy.
-    pub(super) detail: String,
+    pub(crate) detail: String,
     /// The reason that a change function failed, or the subcode of a refusal.
     reason: Option<String>,
     status: StatusCode,
@@ -55,7 +55,7 @@ impl Problem {
     }
 
     /// Returns the problem for a plaintext request on a port that requires TLS.
-    pub(super) fn tls_required() -> Problem {
+    pub(crate) fn tls_required() -> Problem {
         Problem::from(tls_required()).status(StatusCode::BAD_REQUEST)
     }
 

@@ -12,7 +12,7 @@ use tonic::body::Body;
 
 pub(super) const JSON: &str = "application/json";
 
-pub(super) fn ok_response(content_type: &'static str, content: impl Into<Bytes>) -> Response<Body> {
+pub(crate) fn ok_response(content_type: &'static str, content: impl Into<Bytes>) -> Response<Body> {
     typed_response(content_type, Body::new(Full::new(content.into())))
 }
 
@@ -33,7 +33,7 @@ fn typed_response(content_type: &'static str, body: Body) -> Response<Body> {
     response
 }
 
-pub(super) fn json_response(value: &Value) -> Response<Body> {
+pub(crate) fn json_response(value: &Value) -> Response<Body> {
     ok_response(JSON, value.to_string())
 }
 

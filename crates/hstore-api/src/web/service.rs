@@ -48,8 +48,8 @@ use crate::pipeline::meter::Continuation;
 
 /// A gRPC method with request type `Q` and response type `A`.
 #[derive(Debug)]
-pub(super) struct Method<Q, A> {
-    pub(super) path: &'static str,
+pub(crate) struct Method<Q, A> {
+    pub(crate) path: &'static str,
     messages: PhantomData<fn(Q) -> A>,
 }
 
@@ -78,7 +78,7 @@ pub(super) const PAST: Method<PastRequest, PastResponse> = Method::new("/hstore.
 pub(super) const PROMOTE: Method<MemberPromoteRequest, MemberPromoteResponse> =
     Method::new("/etcdserverpb.Cluster/MemberPromote");
 pub(super) const PUT: Method<PutRequest, PutResponse> = Method::new("/etcdserverpb.KV/Put");
-pub(super) const RANGE: Method<RangeRequest, RangeResponse> = Method::new("/etcdserverpb.KV/Range");
+pub(crate) const RANGE: Method<RangeRequest, RangeResponse> = Method::new("/etcdserverpb.KV/Range");
 pub(super) const RANGE_STREAM: Method<RangeRequest, RangeStreamResponse> =
     Method::new("/etcdserverpb.KV/RangeStream");
 pub(super) const REMOVE_MEMBER: Method<RemoveMemberRequest, RemoveMemberResponse> =

@@ -40,7 +40,7 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 
-pub(super) use self::render::problem;
+pub(crate) use self::render::problem;
 use self::routes::TABLE;
 use self::splitter::Splitter;
 pub(super) use self::upgrade::is_websocket;
@@ -80,7 +80,7 @@ struct Call {
 }
 
 /// Returns the `/v3/` form of a path under one of the gateway's prefixes.
-pub(super) fn canonical_path(path: &str) -> Option<Cow<'_, str>> {
+pub(crate) fn canonical_path(path: &str) -> Option<Cow<'_, str>> {
     match path.strip_prefix("/v3beta/") {
         Some(rest) => Some(format!("/v3/{rest}").into()),
         None => path.starts_with("/v3/").then_some(path.into()),
@@ -88,7 +88,7 @@ pub(super) fn canonical_path(path: &str) -> Option<Cow<'_, str>> {
 }
 
 /// Returns the gRPC method behind a path of the gateway.
-pub(super) fn method_of(path: &str) -> Option<&'static str> {
+pub(crate) fn method_of(path: &str) -> Option<&'static str> {
     let path = canonical_path(path)?;
     TABLE
         .iter()

@@ -131,7 +131,7 @@ pub(super) fn error(status: &Status) -> Response<Body> {
 }
 
 /// Renders a failure that precedes the call, in the same shape but with the problem's HTTP status.
-pub(in crate::web) fn problem(problem: Problem) -> Response<Body> {
+pub(crate) fn problem(problem: Problem) -> Response<Body> {
     let (code, message) = (problem.code, format!("hstore: {}", problem.detail));
     let mut body = problem.json();
     (body["error"], body["message"]) = (json!(message), json!(message));

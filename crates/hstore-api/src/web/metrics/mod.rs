@@ -71,7 +71,7 @@ pub(super) fn metrics(
 }
 
 /// Returns the metrics of a member that takes over from etcd, and has no cluster yet.
-pub(super) fn without_node(security: &Security, takeover: Takeover) -> Response<Body> {
+pub(crate) fn without_node(security: &Security, takeover: Takeover) -> Response<Body> {
     finish(TextEncoder::new(), security, Some(takeover))
 }
 

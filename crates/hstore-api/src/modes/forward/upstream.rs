@@ -24,7 +24,7 @@ use tokio::sync::Mutex;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::web::waiting::PROBE;
+use crate::modes::waiting::PROBE;
 
 /// A method that needs no credentials, and that etcd does not log.
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";

@@ -18,10 +18,6 @@ use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 
 use super::forward::{Forwarder, Forwarding};
-use super::health::NO_REVOCATION_LIST;
-use super::problem::{HttpResult, Problem};
-use super::response::ok_response;
-use super::{HostGuard, PendingResponse, metrics, with_default_headers};
 use crate::errors::{not_serving_yet, tls_required};
 use crate::framing;
 use crate::framing::{framed, is_grpc};
@@ -31,6 +27,10 @@ use crate::pipeline::admit::check_revocation_list;
 use crate::pipeline::audit::AuditLog;
 use crate::request_body::RequestBody;
 use crate::services::lifecycle::{Lifecycle, probe_metadata};
+use crate::web::health::NO_REVOCATION_LIST;
+use crate::web::problem::{HttpResult, Problem};
+use crate::web::response::ok_response;
+use crate::web::{HostGuard, PendingResponse, metrics, with_default_headers};
 
 pub(super) const PROBE: &str = "/hstore.v1.Discovery/Probe";
 

@@ -11,13 +11,13 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::response::json_response;
 use super::waiting::{alive, is_liveness_probe};
-use super::{PendingResponse, Problem, gateway, with_default_headers};
 use crate::dispatch::standby::{Handler, StoppedNode};
 use crate::errors::tls_required;
 use crate::framing::{is_grpc, ok_response};
 use crate::request_body::RequestBody;
+use crate::web::response::json_response;
+use crate::web::{PendingResponse, Problem, gateway, with_default_headers};
 
 /// The request handler of a listener, or of one of its connections.
 #[derive(Clone)]

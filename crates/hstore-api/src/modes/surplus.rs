@@ -6,25 +6,23 @@ use std::future::ready;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
-use hstore_core::error::ErrorCode;
 use hstore_proto::etcdserverpb::RangeRequest;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{Request, Version};
 use prost::Message as _;
 use tokio::time::timeout;
-use tonic::Status;
 use tonic::body::Body;
 
-use super::service::RANGE;
-use super::{ClientPort, PendingResponse, Problem, with_default_headers};
 use crate::connection_limit::ConnectionSlot;
-use crate::errors::with_remedy;
+use crate::errors::too_many_connections;
 use crate::framing::is_grpc;
 use crate::memory::{CALL_BYTES, Charge, header_bytes};
 use crate::methods::{Class, Method};
 use crate::pipeline::admit::budget::{BODY_TIMEOUT, BodySource};
 use crate::pipeline::meter::call::is_health_check;
 use crate::request_body::RequestBody;
+use crate::web::service::RANGE;
+use crate::web::{ClientPort, PendingResponse, Problem, with_default_headers};
 
 /// The path prefixes of health checks and administration over HTTP.
 const SERVED: &[&str] = &[
@@ -51,9 +49,9 @@ pub(crate) fn is_served(path: &str) -> bool {
 pub(crate) fn refuse(request: &Request<RequestBody>, slot: &ConnectionSlot) -> PendingResponse {
     slot.record_refusal();
     let response = if is_rpc(request) {
-        refusal().into_http()
+        too_many_connections().into_http()
     } else {
-        with_default_headers(Problem::from(refusal()).response())
+        with_default_headers(Problem::from(too_many_connections()).response())
     };
     PendingResponse::Http(ready(response).boxed())
 }
@@ -67,7 +65,7 @@ impl ClientPort {
     ) -> PendingResponse {
         if !is_rpc(&request) {
             slot.record_refusal();
-            return self.handle_http(request, |_, _| Err(refusal().into()));
+            return self.refuse_surplus(request);
         }
         let bytes = CALL_BYTES + header_bytes(request.headers());
         let charge = Charge::new(self.dispatcher.budget(), bytes);
@@ -87,7 +85,7 @@ impl ClientPort {
             let read = RangeRequest::decode(frame.slice(frame.len().min(5)..));
             if !read.is_ok_and(|read| is_health_check(&read)) {
                 slot.record_refusal();
-                return refusal().into_http();
+                return too_many_connections().into_http();
             }
             let body = BodySource::Internal(Body::new(Full::new(frame)));
             let Ok(response) = dispatcher.handle(Request::from_parts(head, body)).await;
@@ -98,15 +96,4 @@ impl ClientPort {
 
 fn is_rpc(request: &Request<RequestBody>) -> bool {
     request.version() == Version::HTTP_2 && is_grpc(request.headers())
-}
-
-/// After `overloaded`, clients would wait for this node instead of trying another.
-fn refusal() -> Status {
-    let detail = "the node has too many client connections. Use another member, or run hstore-cli \
-                  doctor to see which limit to raise";
-    with_remedy(
-        ErrorCode::Unreachable,
-        "hstore: too many client connections",
-        detail,
-    )
 }

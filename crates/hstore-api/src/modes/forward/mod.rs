@@ -29,7 +29,6 @@ use tonic::body::Body;
 
 use self::members::{Link, Members};
 use self::upstream::{RESPONSE_BYTES_MAX, Windows};
-use super::gateway;
 use super::waiting::{WaitingPort, error_response};
 use crate::memory::{Account, Charge, Pools, Purpose, STREAM_BYTES, header_bytes};
 use crate::methods::{Audit, Cost, Method, Shape};
@@ -37,6 +36,7 @@ use crate::pipeline::audit::ForwardedCall;
 use crate::pipeline::identify::identity::has_token;
 use crate::pipeline::stream_guard::error_trailers;
 use crate::request_body::RequestBody;
+use crate::web::gateway;
 
 /// etcd ignores the client certificate of a call with this header, which its own gateway sets.
 const WITHOUT_CERTIFICATE: &str = "grpcgateway-accept";
