@@ -2,7 +2,7 @@
 //! manage local and remote nodes.
 //!
 //! This crate assembles `hstore-runtime` and `hstore-api` around a node. It must not contain store
-//! logic.
+//! logic. Imports lead only from `commands` to `args`, the daemon in `serve`, and `reach`.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -10,22 +10,16 @@
 )]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
 
-mod admin_credentials;
 mod args;
 mod commands;
-mod connect;
-mod context;
 mod deprecated;
-mod discover;
-mod etcd_mode;
-mod etcd_srv;
 pub mod listener;
 mod ports;
+mod reach;
 mod render;
 mod route;
 mod serve;
 mod settings;
-mod target;
 
 use std::process::ExitCode;
 
@@ -33,6 +27,7 @@ use hstore_core::error::ErrorCode;
 use hstore_term::{CommandError, Exit, command_error, output};
 
 use args::{Cli, CliCommand};
+use commands::etcd_mode;
 pub use deprecated::*;
 
 // Injected bugs may only be compiled into the simulator.

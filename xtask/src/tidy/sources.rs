@@ -1,4 +1,4 @@
-//! Per-file rules: module docs, file length, use of openraft, API layers and machine-specific paths.
+//! Per-file rules: module docs, file length, use of openraft, layers and machine-specific paths.
 //!
 //! The rules see only a file's name and contents, and never access the disk.
 
@@ -21,8 +21,23 @@ const CONSENSUS_DIR: &str = "crates/hstore-node/src/raft/";
 
 const API_DIR: &str = "crates/hstore-api/src/";
 
-/// The layers of the API. None may import an earlier one.
-const API_LAYERS: [&str; 5] = ["listener", "web", "dispatch", "services", "pipeline"];
+/// The layers in a directory. None may import an earlier one.
+const LAYERS: [(&str, &[&str]); 3] = [
+    (
+        API_DIR,
+        &[
+            "listener", "modes", "web", "dispatch", "services", "pipeline",
+        ],
+    ),
+    (
+        "crates/hstore-server/src/",
+        &["commands", "args", "serve", "reach"],
+    ),
+    (
+        "crates/hstore-server/src/reach/",
+        &["target", "discover", "connect", "context", "registry"],
+    ),
+];
 
 /// The calls of a node that write keys, which only `pipeline/write` may make.
 const KEY_WRITES: [&str; 7] = [
@@ -67,10 +82,10 @@ pub(super) fn check(name: &str, text: &str) -> Vec<Violation> {
             ));
         }
     }
-    let api_problem = name
-        .strip_prefix(API_DIR)
-        .and_then(|path| check_api(path, text));
-    violations.extend(api_problem.map(|message| Violation::new(name, message)));
+    let problems = LAYERS
+        .iter()
+        .filter_map(|(dir, layers)| check_layer(name, text, dir, layers));
+    violations.extend(problems.map(|message| Violation::new(name, message)));
     // The lockfile is generated, and the license is third-party text.
     if name != "Cargo.lock" && name != "LICENSE" {
         for (number, line) in text.lines().enumerate() {
@@ -86,18 +101,22 @@ pub(super) fn check(name: &str, text: &str) -> Vec<Violation> {
     violations
 }
 
-fn check_api(path: &str, text: &str) -> Option<String> {
-    let layer = API_LAYERS
-        .iter()
-        .position(|it| path.starts_with(it) && !path.contains("tests"))?;
+fn check_layer(path: &str, text: &str, dir: &str, layers: &[&str]) -> Option<String> {
+    let path = path.strip_prefix(dir).filter(|it| !it.contains("tests"))?;
+    let layer = layers.iter().position(|it| path.starts_with(it))?;
+    let parent = if dir.ends_with("src/") {
+        "crate"
+    } else {
+        "super"
+    };
     let code: String = text
         .split("\nmod tests {")
         .next()?
         .split_whitespace()
         .collect();
-    if let Some(earlier) = API_LAYERS[..layer]
+    if let Some(earlier) = layers[..layer]
         .iter()
-        .find(|it| code.contains(&format!("crate::{it}")))
+        .find(|it| code.contains(&format!("{parent}::{it}")))
     {
         return Some(format!(
             "imports the earlier layer {earlier}; move what both need to a later one"
@@ -106,7 +125,7 @@ fn check_api(path: &str, text: &str) -> Option<String> {
     let call = KEY_WRITES
         .iter()
         .find(|it| code.contains(&format!("node.{it}(")))?;
-    (!path.starts_with("pipeline/write"))
+    (dir == API_DIR && !path.starts_with("pipeline/write"))
         .then(|| format!("calls Node::{call}, which bypasses the audit log; use pipeline::write"))
 }
 
@@ -167,6 +186,8 @@ mod tests {
             ("use crate::dispatch::A;", "web/a.rs"),
             ("node\n.resign()", "pipeline/write/mod.rs"),
         ] {
+            let check_api =
+                |path, text| check_layer(&format!("{API_DIR}{path}"), text, API_DIR, LAYERS[0].1);
             assert!(check_api("services/a.rs", text).is_some(), "{text}");
             assert_eq!(check_api(allowed_in, text), None);
         }

@@ -12,13 +12,13 @@ mod launch;
 mod migrate;
 mod nodes;
 mod parse;
-mod recover;
+
 mod restore;
 pub(crate) mod security;
 
 use std::path::PathBuf;
 
-use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
+use clap::{ArgAction, Args, Parser, Subcommand};
 use hstore_runtime::data_dir::DataDirOptions;
 
 pub(crate) use self::config::{Config, ConfigCommand, ConfigGet, ConfigSources, ConfigTarget};
@@ -26,8 +26,11 @@ pub(crate) use self::import::ImportEtcd;
 pub(crate) use self::launch::{Join, Launch, Local};
 pub(crate) use self::migrate::Migrate;
 pub(crate) use self::nodes::{List, Logs, Remove, Restart, Status, Stop, Targets};
-pub(crate) use self::recover::{BUMP_DEFAULT, Recover};
 pub(crate) use self::restore::{BackupCommand, BackupSource, Restore};
+pub(crate) use crate::reach::connect::Certificates;
+pub(crate) use crate::reach::discover::ClusterSelector;
+pub(crate) use crate::render::Output;
+pub(crate) use crate::serve::recover::Recover;
 
 /// Run and manage the nodes of hstore, a distributed, linearizable key-value store.
 #[derive(Debug, Parser)]
@@ -86,20 +89,6 @@ pub(crate) struct Cli {
     pub(crate) command: CliCommand,
 }
 
-/// The certificates for managing a cluster that has no node on this machine.
-#[derive(Debug, Args)]
-pub(crate) struct Certificates {
-    /// Verify the cluster with these CA certificates (PEM) [env: HSTORE_CACERT].
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) cacert: Option<PathBuf>,
-    /// Authenticate with this client certificate (PEM) [env: HSTORE_CERT].
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) cert: Option<PathBuf>,
-    /// Private key of --cert (PEM) [env: HSTORE_KEY].
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) key: Option<PathBuf>,
-}
-
 const AFTER_HELP: &str = "\
 Start a three-node cluster on this machine, and open the shell:
   hstore-server local
@@ -115,24 +104,6 @@ On three machines, with TLS:
 
 Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 conflict, 5 no quorum or unreachable,
 6 permission, 7 timeout, 8 partial success, 130 interrupted.";
-
-/// The output format for results and errors.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Output {
-    /// One JSON object, or one per line for streaming output.
-    Json,
-    /// Human-readable text.
-    #[default]
-    #[value(aliases = ["raw", "simple"])]
-    Table,
-}
-
-impl Output {
-    /// Returns whether the output is JSON.
-    pub(crate) fn is_json(self) -> bool {
-        self == Output::Json
-    }
-}
 
 /// The subcommands of `hstore-server`.
 #[derive(Debug, Subcommand)]
@@ -180,7 +151,7 @@ pub(crate) enum CliCommand {
     #[command(after_help = restore::AFTER_HELP)]
     Restore(Restore),
     /// Turn a stopped survivor into a one-node cluster after a majority is lost for good.
-    #[command(after_help = recover::AFTER_HELP)]
+    #[command(after_help = crate::serve::recover::AFTER_HELP)]
     Recover(Recover),
     /// Check whether hstore can take over from etcd, or abort a takeover.
     #[command(after_help = migrate::AFTER_HELP)]
@@ -241,16 +212,6 @@ impl NewDataDir {
             cluster: self.cluster.clone(),
         }
     }
-}
-
-/// Selects a running cluster.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct ClusterSelector {
-    #[arg(from_global)]
-    pub(crate) host: Option<String>,
-    /// Cluster name or ID.
-    #[arg(long, value_name = "CLUSTER")]
-    pub(crate) cluster: Option<String>,
 }
 
 #[cfg(test)]

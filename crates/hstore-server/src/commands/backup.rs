@@ -14,7 +14,7 @@ use hstore_term::{CommandError, ErrorCode, Exit, IoContext as _, Table, command_
 use serde_json::{Value, json};
 
 use crate::args::{BackupCommand, BackupSource, Output};
-use crate::discover::find_cluster;
+use crate::reach::discover::find_cluster;
 
 pub(super) async fn run(command: BackupCommand, output: Output) -> Result<Exit, CommandError> {
     let (BackupCommand::List(source) | BackupCommand::Verify { source, .. }) = &command;

@@ -6,7 +6,7 @@ use hstore_term::{CommandError, Exit, output};
 use serde_json::{Value, json};
 
 use crate::args::{Output, Targets};
-use crate::target::{self, Scope, Target};
+use crate::reach::target::{self, Scope, Target};
 
 /// A short status such as `stopped`, which scripts read as `result`, and optional details.
 pub(super) type Outcome = (&'static str, Option<String>);

@@ -8,8 +8,8 @@ use hstore_term::{CommandError, Exit, Table, command_error, output};
 use serde_json::{Map, Value, json};
 
 use crate::args::{ClusterSelector, ConfigGet, ConfigTarget, Output};
-use crate::connect::connect;
-use crate::discover::{ClusterView, find_cluster};
+use crate::reach::connect::connect;
+use crate::reach::discover::{ClusterView, find_cluster};
 use crate::settings::Timing;
 
 /// Sets a setting to `value`, or resets it if there is none.

@@ -6,8 +6,8 @@ use hstore_term::phrase::count;
 use hstore_term::{CommandError, Exit, output};
 use serde_json::json;
 
-use crate::admin_credentials;
 use crate::args::{ImportEtcd, Output};
+use crate::reach::admin_credentials;
 
 pub(super) async fn run(import: &ImportEtcd, output: Output) -> Result<Exit, CommandError> {
     let cutover = match (import.once, import.until_idle) {

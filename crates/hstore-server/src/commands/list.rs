@@ -12,9 +12,10 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::args::{List, Output};
-use crate::connect::{connect, service_hosts};
+use crate::reach::connect::connect;
+use crate::reach::registry::{self, service_hosts};
+use crate::reach::{context, discover};
 use crate::render::members::{MemberRow, health_summary, table};
-use crate::{context, discover, target};
 
 /// Delay before `--watch` retries after a failure. It polls at twice this interval.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -70,7 +71,7 @@ async fn fetch_listing(list: &List, registry: &Registry) -> Result<Listing, Comm
     if list.host.is_none() {
         add_stopped(
             &mut rows,
-            &target::registered_nodes(registry),
+            &registry::registered_nodes(registry),
             list.cluster.as_deref(),
         );
     }
@@ -89,7 +90,7 @@ fn add_stopped(rows: &mut Vec<MemberRow>, known: &[RunningNode], cluster: Option
             }
             continue;
         }
-        let wanted = target::in_cluster(node, cluster);
+        let wanted = registry::in_cluster(node, cluster);
         // If a running cluster does not list the node, the node was removed.
         let removed = rows
             .iter()
@@ -112,7 +113,7 @@ fn add_stopped(rows: &mut Vec<MemberRow>, known: &[RunningNode], cluster: Option
 }
 
 fn describe_waiting(list: &List) -> Vec<String> {
-    let nodes = target::waiting(list.cluster.as_deref()).into_iter();
+    let nodes = registry::waiting(list.cluster.as_deref()).into_iter();
     let lines = nodes.map(|node| {
         let (pid, address, data) = (node.pid, node.client_address, output::path(&node.data));
         format!("the node in {data} (process {pid}) is waiting for its cluster at {address}")

@@ -21,8 +21,10 @@ use tokio::task::{block_in_place, spawn_blocking};
 
 use super::{batch, list, stop};
 use crate::args::{List, Local, Output};
+use crate::ports;
+use crate::reach::discover;
+use crate::reach::registry;
 use crate::serve::{self, Progress};
-use crate::{discover, ports, target};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -105,7 +107,7 @@ impl LocalCluster {
             }
         }
         nodes.sort();
-        let mut orphans = target::running(None);
+        let mut orphans = registry::running(None);
         orphans.retain(|node| {
             let is_inside = node
                 .data
@@ -216,7 +218,7 @@ impl LocalCluster {
             "\n  data       {}\n  dashboard  {scheme}://{host}/\n  try        set foo bar\n\n",
             output::path(&self.dir)
         );
-        let known = target::registered_nodes(&Registry::for_current_user());
+        let known = registry::registered_nodes(&Registry::for_current_user());
         text.extend(ports::default_port_note(hosts, &known).map(|note| note + "\n"));
         text + on_exit
     }
@@ -230,7 +232,7 @@ fn spawn(arguments: &[OsString]) -> Result<(), CommandError> {
 /// Returns the running nodes whose data directory is one of `dirs`.
 fn running_in(dirs: &[PathBuf]) -> Vec<RunningNode> {
     let is_listed = |data: &Path| dirs.iter().any(|dir| data_dir::same_dir(dir, data));
-    let mut running = target::running(None);
+    let mut running = registry::running(None);
     running.retain(|node| is_listed(&node.data));
     running
 }

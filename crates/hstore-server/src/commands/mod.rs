@@ -5,15 +5,18 @@ mod batch;
 mod cluster_config;
 mod completion;
 mod config;
+mod context;
 #[cfg(feature = "demo")]
 mod demo;
+pub(crate) mod etcd_mode;
+mod etcd_srv;
 mod import_etcd;
 mod list;
 mod local;
 mod logs;
 mod man;
 mod migrate;
-mod recover;
+
 mod remove;
 mod restart;
 mod restore;
@@ -26,8 +29,7 @@ mod stop;
 use hstore_term::{CommandError, Exit};
 
 use crate::args::{Cli, CliCommand};
-use crate::context;
-pub(crate) use recover::{force_new_cluster, record_forced};
+use crate::serve::recover;
 
 pub(crate) async fn run(cli: Cli) -> Result<Exit, CommandError> {
     let unused = Box::pin(context::init(&cli)).await?;

@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::args::{Output, Remove};
-use crate::discover::{self, ClusterView};
+use crate::reach::discover::{self, ClusterView};
 use crate::render::members::health_summary;
 
 pub(super) async fn run(remove: &Remove, output: Output) -> Result<Exit, CommandError> {

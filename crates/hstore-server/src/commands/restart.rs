@@ -17,10 +17,11 @@ use tokio::time::{Instant, sleep};
 use super::batch::{self, Outcome};
 use super::stop::is_in_standby;
 use crate::args::{Output, Restart, Targets};
-use crate::connect::{connect, connect_with_deadline, is_no_response};
-use crate::discover::{self, is_row_of};
+use crate::reach::connect::{connect, connect_with_deadline, is_no_response};
+use crate::reach::discover::{self, is_row_of};
+use crate::reach::registry;
+use crate::reach::target::{self, Scope, Target};
 use crate::serve::{self, Progress};
-use crate::target::{self, Scope, Target};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -49,7 +50,7 @@ async fn restart_all(args: &Targets, output: Output) -> Result<Exit, CommandErro
     let cluster = args.cluster.as_deref();
     let stopped = target::stopped(cluster).await?.into_iter();
     let mut groups = vec![stopped.map(Target::Stopped).collect::<Vec<_>>()];
-    for node in target::running(cluster) {
+    for node in registry::running(cluster) {
         if is_in_standby(&node.client_address).await {
             groups[0].push(Target::Running(node));
         } else {
@@ -89,7 +90,7 @@ async fn restart_all(args: &Targets, output: Output) -> Result<Exit, CommandErro
 /// Waits until the other local members of a node's cluster have a leader and keep up with it. A
 /// cluster without a majority has nothing to wait for.
 async fn wait_for_others(node: &RunningNode, deadline: Instant) -> Result<(), CommandError> {
-    let mut others = target::running(Some(&node.cluster_id));
+    let mut others = registry::running(Some(&node.cluster_id));
     others.retain(|other| other.node_id != node.node_id);
     loop {
         let view = discover::via_hosts(&node.client_address).await?.description;

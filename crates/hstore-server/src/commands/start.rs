@@ -9,10 +9,10 @@ use hstore_term::{CommandError, Exit, command_error};
 use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
 
 use crate::args::{Join, Launch, Output};
-use crate::discover;
+use crate::reach::discover;
+use crate::reach::target::{self, StoppedNode, Target};
 use crate::serve::{self, JoinOptions, Progress, ServeOptions, ServeOutcome};
 use crate::settings::{KEYS, Origin, Sources};
-use crate::target::{self, StoppedNode, Target};
 
 /// `host` is the listen address, or the name of a local node to start as it last ran.
 pub(super) async fn start(

@@ -12,9 +12,10 @@ use serde_json::{Value, json};
 
 use super::batch;
 use crate::args::{Output, Status};
-use crate::connect::{connect, service_hosts};
-use crate::target::{self, Scope, Target};
-use crate::{context, discover};
+use crate::reach::connect::connect;
+use crate::reach::registry::{self, service_hosts};
+use crate::reach::target::{self, Scope, Target};
+use crate::reach::{context, discover};
 
 /// The status of one node in both formats.
 struct Report {
@@ -48,7 +49,7 @@ pub(super) async fn run(status: &Status, output: Output) -> Result<Exit, Command
                 .collect(),
         }
     } else {
-        let running = target::running(cluster).into_iter();
+        let running = registry::running(cluster).into_iter();
         running
             .map(|node| node.client_address)
             .chain(service_hosts(cluster))

@@ -16,9 +16,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::batch::{self, Outcome};
 use super::restart::start_hint;
 use crate::args::{Output, Stop, Targets};
-use crate::connect::{connect, connect_with_deadline};
-use crate::context;
-use crate::target::{self, Scope, Target};
+use crate::reach::connect::{connect, connect_with_deadline};
+use crate::reach::context;
+use crate::reach::registry;
+use crate::reach::target::{Scope, Target};
 
 const ALREADY_STOPPED: Outcome = ("is stopped already", None);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -37,9 +38,9 @@ pub(super) async fn run(stop: &Stop, output: Output) -> Result<Exit, CommandErro
     };
     let mut targets = Vec::new();
     if stop.all {
-        let mut running = target::running(stop.targets.cluster.as_deref());
+        let mut running = registry::running(stop.targets.cluster.as_deref());
         if !stop.standby {
-            running.extend(target::waiting(stop.targets.cluster.as_deref()));
+            running.extend(registry::waiting(stop.targets.cluster.as_deref()));
         }
         if running.is_empty() {
             output::eprint_line("no node is running on this machine");
@@ -216,7 +217,7 @@ async fn kill_one(target: &Target, deadline: Instant) -> Result<Outcome, Command
 /// A node that waits for its cluster is no member, so a lookup reports its directory as stopped.
 fn or_waiting(target: &Target) -> Target {
     let is_same = |node: &RunningNode| matches!(target, Target::Stopped(it) if same_dir(&it.data, &node.data));
-    let waiting = target::waiting(None).into_iter().find(is_same);
+    let waiting = registry::waiting(None).into_iter().find(is_same);
     waiting.map_or_else(|| target.clone(), Target::Running)
 }
 

@@ -7,6 +7,7 @@
 //! - `formation` elects a founder, if the node has etcd's command line and no cluster.
 //! - `admission` gives the node its identity, and makes it a member.
 //! - `run` serves the started node until it stops.
+//! - `recover` turns a survivor's directory into a new cluster, also for `--force-new-cluster`.
 //! - `security` provides the TLS configuration of these phases, and `start` orders them.
 //!
 //! Invariants:
@@ -22,6 +23,7 @@ mod formation;
 mod options;
 mod plan;
 mod progress;
+pub(crate) mod recover;
 mod run;
 mod security;
 mod start;

@@ -6,8 +6,8 @@ use hstore_core::error::ErrorCode;
 use hstore_term::{CommandError, Exit, command_error, output};
 use serde::{Deserialize, Serialize};
 
-use crate::args::Output;
 use crate::render::Banner;
+use crate::render::Output;
 
 /// A message to the parent process, sent as one line of JSON.
 #[derive(Debug, Serialize, Deserialize)]

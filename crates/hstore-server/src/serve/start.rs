@@ -36,8 +36,8 @@ use super::run::listeners::Listeners;
 use super::run::server::{RunningServer, register_resumed};
 use super::run::split::SplitDetector;
 use super::run::supervisor::Supervisor;
-use crate::commands;
 use crate::ports::{self, Ports};
+use crate::serve::recover;
 use crate::settings::{KEYS, Layer, Settings, Timing};
 
 /// Maximum number of generated names to try when concurrently starting nodes pick the same one.
@@ -208,7 +208,7 @@ async fn apply_force(
         bind(&plan, &preflight, registry)?;
     }
     let data = StartPlan::for_etcd(&options.sources)?.location.data;
-    commands::force_new_cluster(&data, is_forced).await
+    recover::force_new_cluster(&data, is_forced).await
 }
 
 fn bind(
@@ -228,7 +228,7 @@ fn bind(
 
 /// Returns the other local nodes, running or stopped.
 fn other_local_nodes(registry: &Registry, data: &Path) -> Vec<RunningNode> {
-    let mut others = crate::target::registered_nodes(registry);
+    let mut others = crate::reach::registry::registered_nodes(registry);
     others.retain(|node| !data_dir::same_dir(&node.data, data));
     others
 }

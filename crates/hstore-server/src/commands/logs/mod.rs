@@ -17,9 +17,9 @@ use tokio::time::sleep;
 
 use self::file::Tail;
 use crate::args::{Logs, Output};
-use crate::connect::connect;
-use crate::discover::is_auth_error;
-use crate::target::{self, Scope, Target};
+use crate::reach::connect::connect;
+use crate::reach::discover::is_auth_error;
+use crate::reach::target::{self, Scope, Target};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -7,8 +7,8 @@ use hstore_term::{CommandError, command_error};
 use hstore_tls::Port;
 
 use super::local::LocalMember;
-use crate::admin_credentials;
 use crate::args::Certificates;
+use crate::reach::admin_credentials;
 
 #[derive(Default)]
 pub(super) struct Dialer {

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::dial::Dialer;
 use super::report::Report;
 use crate::args::Migrate;
-use crate::etcd_mode;
+use crate::commands::etcd_mode;
 use crate::serve::{EtcdData, check_etcd_start};
 use crate::settings::Settings;
 

@@ -16,8 +16,8 @@ use hstore_term::{CommandError, ErrorCode, IoContext as _, command_error, output
 use serde_json::json;
 
 use super::report::Report;
-use crate::admin_credentials::env_var;
 use crate::commands::restore_etcd::{file_error, progress_printer};
+use crate::reach::admin_credentials::env_var;
 use crate::serve::EtcdData;
 
 /// The pause of a takeover, divided by the time that the rehearsal takes to verify, convert and

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{format_serial, relative_time};
 use crate::args::security::CertificateCommand;
 use crate::args::{ClusterSelector, Output};
-use crate::discover::find_cluster;
+use crate::reach::discover::find_cluster;
 
 const PASSWORD_REMAINS: &str = "warning: a password of the user's own still works, as does one \
     that hstore 0.1.0 generated. Replace it with hstore-cli user password, or delete the user";

@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 use super::{format_serial, relative_time};
 use crate::args::Output;
 use crate::args::security::Credentials;
-use crate::discover::find_cluster;
+use crate::reach::discover::find_cluster;
 
 const PASSWORD_FILE: &str = "password";
 

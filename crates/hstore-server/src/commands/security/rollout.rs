@@ -14,8 +14,8 @@ use hstore_term::{CommandError, command_error};
 use tokio::time::{Instant, sleep};
 
 use crate::args::ClusterSelector;
-use crate::connect::connect;
-use crate::discover::find_cluster;
+use crate::reach::connect::connect;
+use crate::reach::discover::find_cluster;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::relative_time;
 use crate::args::security::TokenCommand;
 use crate::args::{ClusterSelector, Output};
-use crate::discover::find_cluster;
+use crate::reach::discover::find_cluster;
 
 pub(crate) async fn run(command: TokenCommand, output: Output) -> Result<Exit, CommandError> {
     match command {

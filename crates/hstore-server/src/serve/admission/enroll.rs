@@ -18,8 +18,8 @@ use hstore_term::{CommandError, command_error};
 use hstore_tls::{JoinToken, Port, Security, Trust};
 use tokio::time::timeout;
 
-use crate::connect::resolve_host;
-use crate::discover::ClusterView;
+use crate::reach::connect::resolve_host;
+use crate::reach::discover::ClusterView;
 use crate::serve::security::certificates::use_provisionally;
 use crate::serve::security::{security_error, trust_error};
 

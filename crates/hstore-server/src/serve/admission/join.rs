@@ -18,8 +18,8 @@ use hstore_tls::{Port, Security};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::enroll::{connect_peer, describe_peer};
-use crate::connect::connect;
-use crate::discover::{self, ClusterView};
+use crate::reach::connect::connect;
+use crate::reach::discover::{self, ClusterView};
 use crate::serve::progress::Progress;
 
 /// How long a join may go without progress. It may have to wait, since nodes join one at a time.

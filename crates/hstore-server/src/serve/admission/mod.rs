@@ -35,8 +35,8 @@ use super::run::control::ShutdownHandle;
 use super::run::supervisor::Supervisor;
 use super::security;
 use super::security::certificates::Certificates;
-use crate::discover::ClusterView;
 use crate::ports::Ports;
+use crate::reach::discover::ClusterView;
 use crate::settings::{Endpoint, Settings};
 
 pub(super) struct Admission<'a> {

@@ -20,7 +20,7 @@ use hstore_term::{CommandError, command_error};
 use super::directory::Directory;
 use super::plan::describe_cluster;
 use super::start::start_error;
-use crate::discover::ClusterView;
+use crate::reach::discover::ClusterView;
 
 /// The observations that determine how a node starts.
 #[derive(Clone, Copy, Debug)]

@@ -21,14 +21,14 @@ use super::member::Member;
 use super::probes::{self, Probes};
 use super::report::{self, Obstacle};
 use super::state::{Peer, Source, State};
-use crate::commands;
-use crate::discover::ClusterView;
 use crate::ports::Purpose;
+use crate::reach::discover::ClusterView;
 use crate::serve::admission::Admission;
 use crate::serve::admission::enroll::describe_peer;
 use crate::serve::admission::rounds::Rounds;
 use crate::serve::admission::waiting::WaitingListeners;
 use crate::serve::directory::Directory;
+use crate::serve::recover;
 
 /// How long a member listens for members that list it before it helps to found a cluster. They need
 /// not be in its own list, and may run etcd, which dials its peers ten times a second.
@@ -71,7 +71,7 @@ impl Formation<'_> {
             .etcd
             .as_ref()
             .expect("only etcd's command line forms a cluster");
-        commands::record_forced(node.data, start.forces_new_cluster)?;
+        recover::record_forced(node.data, start.forces_new_cluster)?;
         let member = block_in_place(|| Member::open(node.data, directory, &record.name, start))?;
         if let Some(address) = member.etcd_address() {
             node.ports.peer.advertised = address;

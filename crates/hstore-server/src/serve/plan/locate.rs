@@ -13,7 +13,7 @@ use hstore_tls::Port;
 use tokio::time::{Instant, sleep};
 
 use super::{describe_cluster, lan};
-use crate::discover::{self, ClusterView};
+use crate::reach::discover::{self, ClusterView};
 use crate::route::is_loopback;
 use crate::serve::admission::enroll::{self, NodeCredentials};
 use crate::serve::admission::join;

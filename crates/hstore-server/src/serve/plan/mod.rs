@@ -35,7 +35,7 @@ use super::options::JoinOptions;
 use super::progress::Progress;
 use super::security;
 use super::security::certificates;
-use crate::discover::{self, ClusterView};
+use crate::reach::discover::{self, ClusterView};
 use crate::settings::{Layer, Settings, Sources};
 
 /// The recorded settings that a plain `start` reuses. The name, addresses and role identify the

@@ -11,7 +11,7 @@ use hstore_core::error::ErrorCode;
 use hstore_term::{CommandError, command_error};
 use hstore_tls::JoinToken;
 
-use crate::admin_credentials;
+use crate::reach::admin_credentials;
 use crate::render::Banner;
 use crate::serve::directory::Directory;
 use crate::serve::progress::{Progress, wait_until_ready};

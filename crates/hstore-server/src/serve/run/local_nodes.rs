@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::background;
-use crate::target::registered_nodes;
+use crate::reach::registry::registered_nodes;
 
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 

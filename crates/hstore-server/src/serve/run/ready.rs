@@ -20,8 +20,8 @@ use hstore_tls::{JoinToken, Port};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::server::RunningServer;
-use crate::connect::connect;
 use crate::ports::default_port_note;
+use crate::reach::connect::connect;
 use crate::render::{Banner, StartKind};
 use crate::serve::admission::enroll::connect_peer;
 use crate::serve::admission::founding;

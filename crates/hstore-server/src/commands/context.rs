@@ -6,42 +6,17 @@
 //!   there are no local nodes and nothing else selects one.
 //! - Otherwise it only provides missing credentials for addresses that it lists.
 
-use std::sync::OnceLock;
-
 use hstore_cli::SavedContext;
 use hstore_client::{Address, local_tls_for};
 use hstore_runtime::data_dir;
 use hstore_term::{CommandError, ErrorCode, output};
 
-use crate::admin_credentials::{self, env_var};
 use crate::args::security::{CertificateCommand, TlsCommand, TokenCommand};
 use crate::args::{Cli, CliCommand, ConfigCommand, Restart, Stop};
-use crate::connect::{self, registries};
-use crate::{discover, target};
-
-/// Set if a context selects the cluster. `None` stands for `--context local`.
-static SELECTED: OnceLock<Option<SavedContext>> = OnceLock::new();
-
-/// Returns the hosts of the context that selects the cluster.
-pub(crate) fn hosts() -> Option<&'static str> {
-    Some(&SELECTED.get()?.as_ref()?.hosts)
-}
-
-/// Returns the text that selects the same context at the end of a suggested command.
-pub(crate) fn flag() -> String {
-    let context = SELECTED.get().and_then(Option::as_ref);
-    context.map_or_else(String::new, |context| {
-        format!(" --context {}", context.name)
-    })
-}
-
-/// Returns the hosts to query without `-h`: those of the context, or else `HSTORE_HOST`.
-pub(crate) fn default_hosts() -> Option<String> {
-    let variable = || env_var("HSTORE_HOST").filter(|host| !host.trim().is_empty());
-    SELECTED
-        .get()
-        .map_or_else(variable, |_| hosts().map(str::to_owned))
-}
+use crate::reach::admin_credentials::{self, env_var};
+use crate::reach::context::{SELECTED, default_hosts};
+use crate::reach::registry::{self, registries};
+use crate::reach::{connect, discover};
 
 /// Sets the default hosts and the credentials. Returns the name of a current context that is unused.
 pub(crate) async fn init(cli: &Cli) -> Result<Option<String>, CommandError> {
@@ -128,7 +103,7 @@ fn only_reads(command: &CliCommand) -> bool {
 fn selects_nothing(cli: &Cli) -> bool {
     let cwd = std::env::current_dir().unwrap_or_default();
     let has_nodes = |registry| {
-        !(target::registered_nodes(&registry).is_empty()
+        !(registry::registered_nodes(&registry).is_empty()
             && data_dir::stopped_members(&cwd, &registry).is_empty())
     };
     let is_name = |node: &String| node != "localhost" && !node.contains([':', '.', '/']);

@@ -7,7 +7,7 @@ use clap::Args;
 /// More revisions than a cluster issues in a week at 1,500 writes per second.
 pub(crate) const BUMP_DEFAULT: u64 = 1_000_000_000;
 
-pub(super) const AFTER_HELP: &str = "\
+pub(crate) const AFTER_HELP: &str = "\
 Use it only when a majority of the voters is lost for good. Stop all survivors, compare
 them with --dry-run, and recover the one with the highest term and then the highest index:
   hstore-server recover --data DIR --dry-run

@@ -9,10 +9,11 @@ use hstore_etcd_flags::{Error, Invocation, Options, Setting, Start, Translation}
 use hstore_telemetry::logging;
 use hstore_term::{CommandError, Exit, command_error, output};
 
+use super::etcd_srv;
 use crate::args::{Cli, CliCommand};
 use crate::serve::{self, EtcdStart, Listed};
 use crate::settings::{KEYS, Layer, Origin, Settings, Sources};
-use crate::{commands, etcd_srv, ports};
+use crate::{commands, ports};
 
 /// Returns whether a command line, including the program name, is etcd's.
 pub(crate) fn is_requested(arguments: &[OsString]) -> bool {

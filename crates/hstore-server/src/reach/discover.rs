@@ -16,10 +16,19 @@ use hstore_proto::hstore::v1::{ClusterDescription, Member, MemberStatus, Role};
 use hstore_term::text::split_list;
 use hstore_term::{CommandError, command_error};
 
-use crate::args::ClusterSelector;
-use crate::connect::{connect, connect_candidate, registries, resolve_host};
-use crate::context;
-use crate::target::{in_cluster, other_cluster};
+use super::connect::{connect, connect_candidate, resolve_host};
+use super::context;
+use super::registry::{in_cluster, registries};
+
+/// Selects a running cluster.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct ClusterSelector {
+    #[arg(from_global)]
+    pub(crate) host: Option<String>,
+    /// Cluster name or ID.
+    #[arg(long, value_name = "CLUSTER")]
+    pub(crate) cluster: Option<String>,
+}
 
 /// A cluster with at least one responding node.
 #[derive(Clone, Debug)]
@@ -400,4 +409,12 @@ pub(crate) async fn find_cluster(
         }
     }
     select_one(clusters, selector.cluster.as_deref(), &seeds)
+}
+
+pub(crate) fn other_cluster(host: &str, cluster: &str) -> CommandError {
+    command_error!(
+        NodeNotFound,
+        "{host} is not a known node of cluster {cluster}"
+    )
+    .hint("select a node of that cluster with -h, or omit --cluster")
 }

@@ -6,15 +6,29 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use hstore_cli::SavedContext;
-use hstore_client::local::Registry;
+
 use hstore_client::{AdminClient, AdminError, CLIENT_PORT, NO_RESPONSE_HINT, Tls, local_tls_for};
 use hstore_discovery::{Candidate, ResolveError};
 use hstore_term::text::split_list;
 use hstore_term::{CommandError, command_error};
 use tokio::time::{Instant, timeout_at};
 
-use crate::admin_credentials::auth_request;
-use crate::args::Certificates;
+use super::admin_credentials::auth_request;
+use super::registry::registries;
+
+/// The certificates for managing a cluster that has no node on this machine.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Certificates {
+    /// Verify the cluster with these CA certificates (PEM) [env: HSTORE_CACERT].
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) cacert: Option<PathBuf>,
+    /// Authenticate with this client certificate (PEM) [env: HSTORE_CERT].
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) cert: Option<PathBuf>,
+    /// Private key of --cert (PEM) [env: HSTORE_KEY].
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) key: Option<PathBuf>,
+}
 
 static CLI_CERTIFICATES: OnceLock<Tls> = OnceLock::new();
 
@@ -59,22 +73,6 @@ fn tls_error(error: hstore_client::TlsError) -> CommandError {
         Some(hint) => converted.hint(hint),
         None => converted,
     }
-}
-
-/// Returns the current user's registry and, for root, that of the systemd service.
-pub(crate) fn registries() -> impl Iterator<Item = Registry> {
-    let is_default = std::env::var_os("HSTORE_RUNTIME_DIR").is_none();
-    let service = Registry::for_system_service().filter(|_| is_default);
-    [Registry::for_current_user()].into_iter().chain(service)
-}
-
-/// Returns the address of the systemd service's node, if it runs in `cluster`. Commands must treat it
-/// as a remote node, because the service's user writes its record.
-pub(crate) fn service_hosts(cluster: Option<&str>) -> impl Iterator<Item = String> {
-    let nodes = registries().skip(1).flat_map(|registry| registry.running());
-    nodes
-        .filter(move |node| crate::target::in_cluster(node, cluster))
-        .map(|node| node.client_address)
 }
 
 /// Connects to the first responding address of `HOST` or `HOST:PORT`.

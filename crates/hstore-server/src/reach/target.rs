@@ -16,8 +16,10 @@ use hstore_term::text::split_list;
 use hstore_term::{CommandError, ErrorCode, IoContext as _, command_error, output};
 use tokio::time::timeout;
 
-use crate::connect::{resolve_host, service_hosts};
-use crate::{context, discover};
+use super::connect::resolve_host;
+use super::context;
+use super::discover::{self, other_cluster};
+use super::registry::{in_cluster, registered_nodes, service_hosts};
 
 /// Limits the search for a member with the name of a stopped node, which is only a precaution.
 const NAMESAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -296,11 +298,6 @@ async fn find_member(
     }
 }
 
-/// Returns whether `node` is in the cluster with this name or ID. `None` matches any cluster.
-pub(crate) fn in_cluster(node: &RunningNode, cluster: Option<&str>) -> bool {
-    cluster.is_none_or(|wanted| node.cluster_name == wanted || node.cluster_id == wanted)
-}
-
 fn holds_cluster(data: &Path, cluster: Option<&str>) -> bool {
     let identity = data_dir::read_identity(data).ok().flatten();
     cluster
@@ -349,24 +346,6 @@ pub(crate) async fn stopped(cluster: Option<&str>) -> Result<Vec<StoppedNode>, C
     Ok(nodes)
 }
 
-/// Returns the running local nodes of `cluster`, or of all clusters.
-pub(crate) fn running(cluster: Option<&str>) -> Vec<RunningNode> {
-    let mut running = Registry::for_current_user().running();
-    running.retain(|node| in_cluster(node, cluster));
-    running
-}
-
-/// Returns the local nodes that wait for their cluster to form, unregistering those that exited.
-pub(crate) fn waiting(cluster: Option<&str>) -> Vec<RunningNode> {
-    let registry = Registry::for_current_user().waiting();
-    let mut nodes = registry.known();
-    for exited in nodes.extract_if(.., |node| !node.is_alive()) {
-        let _only_a_hint = registry.withdraw(&exited);
-    }
-    nodes.retain(|node| in_cluster(node, cluster));
-    nodes
-}
-
 fn by_data_dir(dir: &Path, known: &[RunningNode]) -> Result<Target, CommandError> {
     if let Some(node) = known
         .iter()
@@ -385,36 +364,6 @@ fn by_data_dir(dir: &Path, known: &[RunningNode]) -> Result<Target, CommandError
             "{} is not an hstore data directory",
             data.display()
         )),
-    }
-}
-
-/// Returns the registered local nodes, unregistering stopped ones whose data directory is gone,
-/// was emptied or now belongs to another node.
-pub(crate) fn registered_nodes(registry: &Registry) -> Vec<RunningNode> {
-    let mut known = registry.known();
-    let all = known.clone();
-    known.retain(|node| {
-        let exists = node.is_alive() || (node.data.exists() && !is_replaced(node, &all));
-        if !exists && let Err(error) = registry.withdraw(node) {
-            tracing::debug!(%error, node = node.name, "failed to remove stale registry entry");
-        }
-        exists
-    });
-    known
-}
-
-fn is_replaced(node: &RunningNode, all: &[RunningNode]) -> bool {
-    match data_dir::read_identity(&node.data) {
-        Ok(Some(identity)) => {
-            // After self-repair, the directory has a new ID before its node has registered that.
-            let is_successor = |other: &RunningNode| {
-                other != node
-                    && (&other.cluster_id, other.node_id) == (&node.cluster_id, identity.node.0)
-            };
-            identity.cluster.to_string() != node.cluster_id || all.iter().any(is_successor)
-        }
-        Ok(None) => !StartRecord::MIRRORED.exists(&node.data),
-        Err(_damaged) => false,
     }
 }
 
@@ -449,14 +398,6 @@ fn ambiguous(selector: &str, nodes: &[&RunningNode]) -> CommandError {
         clusters.join(", ")
     )
     .hint(format!("select one with --cluster {}", nodes[0].cluster_id))
-}
-
-pub(crate) fn other_cluster(host: &str, cluster: &str) -> CommandError {
-    command_error!(
-        NodeNotFound,
-        "{host} is not a known node of cluster {cluster}"
-    )
-    .hint("select a node of that cluster with -h, or omit --cluster")
 }
 
 fn unknown(selector: &str, names: &BTreeSet<String>, scope: Scope) -> CommandError {

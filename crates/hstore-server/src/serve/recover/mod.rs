@@ -9,6 +9,7 @@
 mod assessment;
 mod identity;
 mod losses;
+mod options;
 mod rebuild;
 mod sources;
 mod survivor;
@@ -35,8 +36,10 @@ use tokio::task::block_in_place;
 
 use self::assessment::Assessment;
 use self::identity::member_identity;
+use self::options::BUMP_DEFAULT;
+pub(crate) use self::options::{AFTER_HELP, Recover};
 use self::survivor::Survivor;
-use crate::args::{BUMP_DEFAULT, Output, Recover};
+use crate::render::Output;
 
 /// Exists from the first start with `--force-new-cluster` until a start without it.
 const FORCED: &str = "FORCED";
@@ -44,7 +47,7 @@ const FORCED: &str = "FORCED";
 /// A process that was just killed holds the lock until the kernel has freed its memory.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(args: &Recover, output: Output) -> Result<Exit, CommandError> {
+pub(crate) async fn run(args: &Recover, output: Output) -> Result<Exit, CommandError> {
     let data = &std::path::absolute(&args.data).io_context(args.data.display())?;
     // Locking would create a mistyped directory.
     member_identity(data)?;
