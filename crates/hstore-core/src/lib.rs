@@ -33,6 +33,8 @@ pub mod renewals;
 pub mod reply;
 pub mod settings;
 pub mod testing;
+#[doc(hidden)]
+pub mod topology;
 pub mod trust;
 pub mod user_limit;
 pub mod validate;

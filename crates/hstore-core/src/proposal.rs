@@ -10,6 +10,7 @@ use crate::options::ChangeOptions;
 use crate::prepared::PreparedTxn;
 use crate::renewals::{LeaderId, LogRenewals};
 use crate::settings::ChangeSettings;
+use crate::topology::Topology;
 use crate::trust::ReplaceTrust;
 use crate::version::ClusterVersion;
 use crate::write_options::WithOptions;
@@ -145,6 +146,9 @@ commands! {
     /// Records the memory of the smallest voter, which limits leases and writes. Replies like
     /// [`Command::LogRenewals`]. Only the leader proposes this.
     SetLeastMemory(u64) since 4,
+    /// Records URLs or predecessors. Replies like [`Command::LogRenewals`].
+    #[doc(hidden)]
+    ChangeTopology(Box<Topology>) since 5,
 }
 
 impl Command {

@@ -35,9 +35,13 @@ impl ClusterVersion {
     /// Lets the limits of the state machine grow with the members' memory (ADR 0025).
     pub const LIMITS: ClusterVersion = ClusterVersion(4);
 
+    /// Replicates all URLs of each member, and the clusters that this one has replaced (ADR 0036).
+    #[doc(hidden)]
+    pub const TOPOLOGY: ClusterVersion = ClusterVersion(5);
+
     /// The highest version that this build supports. From version 2 on, every member stops at a
     /// committed command that it does not know.
-    pub const SUPPORTED: ClusterVersion = ClusterVersion(4);
+    pub const SUPPORTED: ClusterVersion = ClusterVersion(5);
 }
 
 impl fmt::Display for ClusterVersion {

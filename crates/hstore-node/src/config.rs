@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hstore_core::id::ClusterId;
 use hstore_core::settings::QUOTA_BYTES_MIN;
+use hstore_core::topology::Urls;
 use hstore_storage::store::{SEGMENT_BYTES, StoreOptions};
 
 use crate::memory_plan::{MEMORY_BYTES_MIN, MemoryPlan};
@@ -55,6 +56,9 @@ pub struct NodeOptions {
     /// Whether nobody chose `keep_history`, so that it yields to `index_bytes_max`.
     #[doc(hidden)]
     pub has_default_retention: bool,
+    /// All advertised URLs, if the operator has listed them.
+    #[doc(hidden)]
+    pub urls: Urls,
 }
 
 impl NodeOptions {
@@ -106,6 +110,7 @@ impl From<NodeConfig> for NodeOptions {
             serves_as_learner: false,
             index_bytes_max: usize::MAX,
             has_default_retention: false,
+            urls: Urls::default(),
         }
     }
 }

@@ -153,6 +153,7 @@ impl From<&Command> for wire::Command {
                 wire::Command::EvaluatedCall(Box::new(call.as_ref().into()))
             }
             Command::SetLeastMemory(bytes) => wire::Command::SetLeastMemory(*bytes),
+            Command::ChangeTopology(change) => wire::Command::ChangeTopology(change.clone()),
             Command::LogRenewals(command) => wire::Command::LogRenewals(command.into()),
             Command::PreparedTxn(prepared) => {
                 wire::Command::PreparedTxn(Box::new(prepared.as_ref().into()))
@@ -216,6 +217,7 @@ impl TryFrom<wire::Command> for Command {
                 Command::EvaluatedCall(Box::new((*call).try_into()?))
             }
             wire::Command::SetLeastMemory(bytes) => Command::SetLeastMemory(bytes),
+            wire::Command::ChangeTopology(change) => Command::ChangeTopology(change),
             wire::Command::LogRenewals(command) => Command::LogRenewals(command.try_into()?),
             wire::Command::PreparedTxn(prepared) => {
                 Command::PreparedTxn(Box::new((*prepared).try_into()?))

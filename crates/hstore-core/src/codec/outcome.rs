@@ -60,6 +60,7 @@ impl Outcome {
                 if matches!(
                     command()?,
                     Command::SetLeastMemory(_)
+                        | Command::ChangeTopology(_)
                         | Command::LogRenewals(_)
                         | Command::TakeOverLeases(_)
                 ) =>

@@ -197,6 +197,9 @@ impl Machine {
             }
             Command::ReleaseNode { node } => {
                 self.notices_version += 1;
+                if self.nodes.reserved.contains_key(&node) {
+                    Arc::make_mut(&mut self.topology).assigned.remove(&node.0);
+                }
                 self.nodes.release(node).map(Reply::Node)
             }
             Command::RenewLease { lease } => {
@@ -227,6 +230,11 @@ impl Machine {
             }
             Command::EvaluatedCall(call) => {
                 self.execute_call(view, *call, None)?.map(Reply::Change)
+            }
+            Command::ChangeTopology(change) => {
+                self.notices_version += 1;
+                Arc::make_mut(&mut self.topology).apply(*change);
+                Ok(Reply::Renewals)
             }
             Command::SetLeastMemory(bytes) => {
                 self.leases.least_memory = bytes;

@@ -28,6 +28,7 @@ use crate::options::Options;
 use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
 use crate::settings::Settings;
+use crate::topology::Topology;
 use crate::trust::TrustDocument;
 use crate::version::ClusterVersion;
 
@@ -105,6 +106,7 @@ pub struct Machine {
     idempotency: IdempotencyKeys,
     settings: Arc<Settings>,
     trust: TrustDocument,
+    topology: Arc<Topology>,
     functions: Arc<Functions>,
     chain_write: Option<ChainWrite>,
     entry_work: EntryWork,
@@ -142,6 +144,7 @@ impl Default for Machine {
             idempotency: IdempotencyKeys::default(),
             settings: Arc::default(),
             trust: TrustDocument::default(),
+            topology: Arc::default(),
             functions: Arc::default(),
             chain_write: None,
             entry_work: EntryWork::default(),
@@ -192,6 +195,12 @@ impl Machine {
         &self.trust
     }
 
+    /// Returns the members' URLs and the cluster's predecessors.
+    #[doc(hidden)]
+    pub fn topology(&self) -> &Arc<Topology> {
+        &self.topology
+    }
+
     /// Returns the cluster version.
     pub fn cluster_version(&self) -> ClusterVersion {
         self.cluster_version
@@ -207,6 +216,9 @@ impl Machine {
         if self.cluster_version >= ClusterVersion::MEMBERSHIP {
             let reserved = &mut self.nodes.reserved;
             reserved.retain(|node, _| !membership.members.contains_key(node));
+            let exists =
+                |node| membership.members.contains_key(&node) || reserved.contains_key(&node);
+            Arc::make_mut(&mut self.topology).retain_members(exists);
             self.notices_version += 1;
         }
     }

@@ -41,6 +41,7 @@ impl Machine {
             ..NodeIds::default()
         };
         self.alarms = Alarms::default();
+        self.topology = Arc::default();
         // Terms start again. The first takeover extends the leases that were open in the backup.
         self.leases.leader = LeaderId::default();
         self.settings = Arc::new(self.settings.cluster_wide());
@@ -78,10 +79,13 @@ impl Machine {
     #[must_use]
     pub fn into_recovered_cluster(self, bump: u64) -> Option<Machine> {
         let (auth, trust) = (self.auth.clone(), self.trust.clone());
+        let mut topology = Arc::clone(&self.topology);
+        Arc::make_mut(&mut topology).retain_members(|_all| false);
         let machine = self.into_new_cluster(bump, true)?;
         Some(Machine {
             auth,
             trust,
+            topology,
             ..machine
         })
     }

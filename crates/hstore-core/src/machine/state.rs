@@ -24,6 +24,7 @@ use crate::id::{Incarnation, LeaseTime, LogIndex, NodeId, Revision};
 use crate::injected_bugs::{self, Bug};
 use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
+use crate::topology::Topology;
 use crate::version::ClusterVersion;
 
 /// Upper bound on the encoded state, including sessions, cached outcomes, leases, node IDs, users,
@@ -146,6 +147,8 @@ pub(super) fn copy(machine: &Machine) -> StateCopy {
             renewals_logged_through: machine.leases.logged_through.0,
             chunks: Vec::new(),
             least_memory: machine.leases.least_memory,
+            topology: Some(Topology::clone(&machine.topology))
+                .filter(|it| *it != Topology::default()),
         },
     }
 }
@@ -252,6 +255,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
             writes: write.writes,
             revision: Revision(write.revision),
         }),
+        topology: Arc::new(state.topology.unwrap_or_default()),
         entry_work: EntryWork::default(),
         cluster_version,
         notices_version: 0,

@@ -20,3 +20,4 @@ pub(crate) mod recovery;
 mod renewal_log;
 pub(crate) mod slow_links;
 pub(crate) mod storage;
+pub(crate) mod topology;

@@ -195,6 +195,9 @@ impl Reconciler {
     }
 
     fn update_directory(&self, state: &LeaderState) {
+        self.shared
+            .directory
+            .set_topology(self.shared.store().topology());
         if !state.membership.members.is_empty() {
             self.shared.directory.set_membership(&state.membership);
             let members = &state.membership.members;

@@ -287,8 +287,14 @@ impl Members {
         member: &Member,
     ) -> Result<(), OpError> {
         let others = membership.members.iter().filter(|(id, _)| **id != node);
+        // A member that changes its name does not replace the one that has it.
+        let is_renamed = membership
+            .members
+            .get(&node)
+            .is_some_and(|known| !has_same_name(known, member));
         for (&holder, other) in others {
             let is_predecessor = has_same_name(other, member)
+                && !is_renamed
                 && other.incarnation != member.incarnation
                 && !self.consensus.is_responsive(holder);
             if is_predecessor && self.consensus.is_newly_elected() {
@@ -386,6 +392,7 @@ impl Members {
         }
         let updates = match self.check_name(&membership, node, &member) {
             Ok(()) => BTreeMap::from([(node, member)]),
+            Err(taken) if !has_same_name(known, &member) => return Err(taken),
             Err(taken) => self.batch_renames(&membership, node, member).ok_or(taken)?,
         };
         commit(self.consensus.update_members(&membership, updates)).await

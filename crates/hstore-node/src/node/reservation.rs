@@ -1,6 +1,7 @@
 //! Reserves IDs for members that have not joined, and lists them with those that have.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use hstore_core::auth::Principal;
 use hstore_core::command::ReserveNode;
@@ -11,10 +12,12 @@ use hstore_core::membership::Membership;
 use hstore_core::peer_url::{host_port, is_url};
 use hstore_core::proposal::Command;
 use hstore_core::reply::Reply;
+use hstore_core::topology::{Topology, Urls};
 use hstore_core::version::ClusterVersion;
 use tokio::time::Instant;
 
 use super::Node;
+use crate::background::topology::unpublished;
 use crate::error::NodeError;
 use crate::membership::op::{LeaderOp, NewMember};
 use crate::status::Allocation;
@@ -55,6 +58,54 @@ impl Node {
             membership,
             reserved,
         }
+    }
+
+    /// Returns the members' URLs and the cluster's predecessors, including this node's own.
+    #[doc(hidden)]
+    pub fn topology(&self) -> Arc<Topology> {
+        let change = unpublished(&self.shared);
+        let mut topology = self.shared.store().topology();
+        if let Some(change) = change {
+            Arc::make_mut(&mut topology).apply(change);
+        }
+        topology
+    }
+
+    /// Catches up, and checks that `node`, or else a new member, may have all of `urls`.
+    #[doc(hidden)]
+    pub async fn check_peer_urls(
+        &self,
+        node: Option<NodeId>,
+        urls: &[String],
+        deadline: Instant,
+    ) -> Result<(), NodeError> {
+        self.shared
+            .wait_for_cluster_version(ClusterVersion::TOPOLOGY, deadline)
+            .await?;
+        urls.iter().try_for_each(|url| self.check_unused(node, url))
+    }
+
+    /// Records the peer URLs of a member, which must include its address.
+    #[doc(hidden)]
+    pub async fn assign_peer_urls(
+        &self,
+        principal: &Principal,
+        node: NodeId,
+        peer: Vec<String>,
+        deadline: Instant,
+    ) -> Result<(), NodeError> {
+        let mut change = Box::<Topology>::default();
+        change.assigned.insert(
+            node.0,
+            Urls {
+                peer,
+                ..Urls::default()
+            },
+        );
+        let command = Command::ChangeTopology(change);
+        Box::pin(self.shared.execute(principal, command, deadline))
+            .await
+            .map(drop)
     }
 
     /// Reserves a node ID for a member that will start at `peer_address`. The responding voters
@@ -130,8 +181,15 @@ impl Node {
         deadline: Instant,
     ) -> Result<(), NodeError> {
         self.catch_up_for(address, deadline).await?;
-        for (holder, taken) in self.roster().peer_addresses() {
-            if Some(holder) != node && host_port(taken) == host_port(address) {
+        self.check_unused(node, address)
+    }
+
+    fn check_unused(&self, node: Option<NodeId>, address: &str) -> Result<(), NodeError> {
+        let topology = self.topology();
+        for (holder, first) in self.roster().peer_addresses() {
+            let taken = topology.peer_urls(holder, first);
+            if Some(holder) != node && taken.iter().any(|url| host_port(url) == host_port(address))
+            {
                 return Err(NodeError::AddressTaken(holder));
             }
         }

@@ -234,6 +234,8 @@ async fn start(
     shared
         .directory
         .set_membership(&shared.consensus.membership());
+    shared.directory.set_topology(shared.store().topology());
+    check_new_name(&shared)?;
     let recorded = shared.recorded_address(identity.node);
     if recorded.as_deref().map(host_port) != Some(shared.config.peer_address.as_str()) {
         // Check before this process can campaign or serve requests as that member.
@@ -300,7 +302,27 @@ async fn start(
     tasks.spawn_critical("catch-up", background::catch_up::run(state()));
     tasks.spawn_critical("slow links", slow_links::run(state()));
     tasks.spawn_critical("lineage", repair::save_lineage(state(), lineage));
+    tasks.spawn_critical("topology", background::topology::publish(state()));
     Ok(shared)
+}
+
+/// Refuses to take the name of another member, which suggests that the directories were mixed up.
+fn check_new_name(shared: &Shared) -> Result<(), StartError> {
+    let (name, mut members) = (&shared.config.name, shared.consensus.membership().members);
+    if let Some(own) = members.remove(&shared.identity.node)
+        && own.startup_name() != name
+        && members
+            .values()
+            .any(|other| other.name == *name || other.startup_name() == name)
+    {
+        shared.shutdown.trigger(StopReason::Requested);
+        return Err(StartError::Config(format!(
+            "the directory belongs to member {}, and another member is named {name}; correct the \
+             name or the directory",
+            own.startup_name()
+        )));
+    }
+    Ok(())
 }
 
 fn validate_config(config: &NodeConfig) -> Result<(), StartError> {

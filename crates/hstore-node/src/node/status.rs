@@ -102,6 +102,12 @@ impl Node {
         self.shared.identity.cluster
     }
 
+    /// Returns this node's ID.
+    #[doc(hidden)]
+    pub fn id(&self) -> NodeId {
+        self.shared.identity.node
+    }
+
     /// Returns a response header for `revision`.
     pub fn header(&self, revision: Revision) -> Header {
         self.shared.header(revision)

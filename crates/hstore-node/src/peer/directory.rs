@@ -17,6 +17,7 @@ use hstore_core::id::{ClusterId, LogIndex, NodeId};
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::membership::{Member, Membership};
 use hstore_core::peer_url::{host_port, is_url, uses_tls, with_scheme};
+use hstore_core::topology::Topology;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -31,6 +32,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between parallel connection attempts. An attempt whose packets were dropped can
 /// hang for seconds after the link is back.
 pub(super) const REDIAL: Duration = Duration::from_millis(700);
+
+/// How long one address of a member may take before the next is dialed too (RFC 8305).
+const HEAD_START: Duration = Duration::from_millis(250);
 
 /// The maximum number of dials in `is_down`. An exiting process closes its connections and its
 /// listener in any order.
@@ -52,6 +56,9 @@ struct State {
     hints: BTreeMap<NodeId, Hint>,
     /// The clusters that this one has replaced.
     fenced_clusters: Vec<ClusterId>,
+    topology: Arc<Topology>,
+    /// The address at which each member with several last accepted a connection.
+    working: BTreeMap<NodeId, String>,
 }
 
 /// Another address at which a member may be listening.
@@ -87,12 +94,31 @@ impl State {
         let Some(hint) = self.hints.get_mut(&peer.node) else {
             return;
         };
-        if !is_connected {
+        if !is_connected && [&hint.address, &hint.recorded].contains(&&peer.address) {
             // A wrong hint must not hide a member that is at its recorded address.
             hint.is_preferred = peer.address != hint.address;
         } else if peer.address == hint.recorded && is_url(&peer.address) {
             self.hints.remove(&peer.node);
         }
+    }
+
+    /// Returns all addresses of a member, in the order in which to dial them.
+    fn addresses_of(&self, node: NodeId) -> Vec<String> {
+        let mut addresses = Vec::from_iter(self.address_of(node).cloned());
+        if let Some(Member { peer_address, .. }) = self.members.get(&node) {
+            let urls = self.topology.peer_urls(node, peer_address);
+            let others = urls
+                .iter()
+                .map(|url| host_port(url))
+                .filter(|it| *it != host_port(peer_address));
+            // All peer listeners of a member have the same scheme.
+            addresses.extend(others.map(|other| match uses_tls(peer_address) {
+                Some(uses_tls) => with_scheme(other, uses_tls),
+                None => other.to_owned(),
+            }));
+        }
+        addresses.sort_by_key(|address| self.working.get(&node) != Some(address));
+        addresses
     }
 
     fn address_of(&self, node: NodeId) -> Option<&String> {
@@ -157,6 +183,9 @@ impl Directory {
             state
                 .hints
                 .retain(|node, _| newest.members.contains_key(node));
+            state
+                .working
+                .retain(|node, _| newest.members.contains_key(node));
             self.generation.send_modify(|count| *count += 1);
         }
     }
@@ -194,6 +223,10 @@ impl Directory {
         self.state.lock().fenced_clusters.push(cluster);
     }
 
+    pub(crate) fn set_topology(&self, topology: Arc<Topology>) {
+        self.state.lock().topology = topology;
+    }
+
     /// Records the applied membership.
     pub(crate) fn set_applied(&self, applied: Arc<Membership>) {
         self.state.lock().applied = applied;
@@ -212,16 +245,40 @@ impl Directory {
 
     /// Connects to a peer. Stops this node if the peer reports that this node was removed.
     pub(crate) async fn connect(&self, to: NodeId, class: Class) -> Result<Duplex, TransportError> {
-        let (address, membership) = {
-            let state = self.state.lock();
-            let address = state.address_of(to).cloned();
-            (address, self.membership_index(&state.applied))
+        let addresses = self.state.lock().addresses_of(to);
+        if let [only] = &addresses[..] {
+            return self.connect_at(to, only.clone(), class).await;
+        }
+        let dial = |address: String| async move {
+            let connection = self.connect_at(to, address.clone(), class).await?;
+            self.state.lock().working.insert(to, address);
+            Ok(connection)
         };
-        let Some(address) = address else {
-            return Err(TransportError::Unreachable {
-                reason: format!("the address of node {to} is unknown"),
-            });
-        };
+        let (mut waiting, mut running) = (addresses.into_iter(), FuturesUnordered::new());
+        let mut failure = None;
+        loop {
+            running.extend(waiting.next().map(dial));
+            match timeout(HEAD_START, running.next()).await {
+                Ok(Some(Ok(connection))) => return Ok(connection),
+                // The member counts as down only if nothing listens at any of its addresses.
+                Ok(Some(Err(TransportError::NobodyListens { .. }))) if failure.is_some() => {}
+                Ok(Some(Err(error))) => failure = Some(error),
+                Ok(None) => break,
+                Err(_still_dialing) => {}
+            }
+        }
+        Err(failure.unwrap_or_else(|| TransportError::Unreachable {
+            reason: format!("the address of node {to} is unknown"),
+        }))
+    }
+
+    async fn connect_at(
+        &self,
+        to: NodeId,
+        address: String,
+        class: Class,
+    ) -> Result<Duplex, TransportError> {
+        let membership = self.membership_index(&self.state.lock().applied);
         let hello = Hello {
             cluster: self.local.cluster,
             from: self.local.node,
@@ -284,7 +341,10 @@ impl Directory {
     pub(crate) fn admit(&self, hello: &Hello) -> Result<(), AcceptError> {
         let local = &self.local;
         if hello.cluster != local.cluster {
-            if self.state.lock().fenced_clusters.contains(&hello.cluster) {
+            let state = self.state.lock();
+            if state.fenced_clusters.contains(&hello.cluster)
+                || state.topology.has_replaced(hello.cluster)
+            {
                 return Err(AcceptError::Removed(hello.from));
             }
             return Err(AcceptError::OtherCluster {

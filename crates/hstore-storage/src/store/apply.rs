@@ -185,6 +185,7 @@ impl Store {
         if shared.notices_version != machine.notices_version() {
             shared.notices = Arc::new(machine.notices());
             shared.trust = machine.trust().clone();
+            shared.topology = Arc::clone(machine.topology());
             shared.functions = Arc::clone(machine.functions());
             shared.notices_version = machine.notices_version();
         }

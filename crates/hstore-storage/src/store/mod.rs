@@ -78,6 +78,7 @@ use hstore_core::membership::Membership;
 use hstore_core::options::Options;
 use hstore_core::record::Position;
 use hstore_core::settings::Settings;
+use hstore_core::topology::Topology;
 use hstore_core::trust::TrustDocument;
 use hstore_core::version::ClusterVersion;
 
@@ -194,6 +195,7 @@ struct Shared {
     auth: Arc<Auth>,
     settings: Arc<Settings>,
     trust: TrustDocument,
+    topology: Arc<Topology>,
     functions: Arc<Functions>,
     state_hash: u64,
     recent_hashes: recent_hashes::RecentHashes,
@@ -286,6 +288,12 @@ impl Store {
     /// Returns the current trust document.
     pub fn trust(&self) -> TrustDocument {
         self.read().trust.clone()
+    }
+
+    /// Returns the members' URLs and the cluster's predecessors.
+    #[doc(hidden)]
+    pub fn topology(&self) -> Arc<Topology> {
+        Arc::clone(&self.read().topology)
     }
 
     /// Resizes the cache, evicting immediately if it shrinks.

@@ -205,6 +205,7 @@ impl Shared {
             auth: Arc::clone(state.machine.auth()),
             settings: Arc::clone(state.machine.settings()),
             trust: state.machine.trust().clone(),
+            topology: Arc::clone(state.machine.topology()),
             functions: Arc::clone(state.machine.functions()),
             notices: Arc::new(state.machine.notices()),
             notices_version: state.machine.notices_version(),

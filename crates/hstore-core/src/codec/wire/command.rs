@@ -11,6 +11,7 @@ use crate::codec::registry::{ChangeOptionsMessage, FunctionMessage};
 use crate::codec::renewals::{LeaderIdMessage, LogRenewalsMessage};
 use crate::codec::trust::TrustMessage;
 use crate::codec::write_options::WriteOptionsMessage;
+use crate::topology::Topology;
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Proposal {
@@ -18,7 +19,7 @@ pub(crate) struct Proposal {
     pub(crate) request: Option<RequestId>,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 33, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 70"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 33, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 70, 71"
     )]
     pub(crate) command: Option<Command>,
     /// Absent for an anonymous client.
@@ -94,6 +95,8 @@ pub(crate) enum Command {
     PreparedTxn(Box<PreparedTxnMessage>),
     #[prost(message, tag = "70")]
     SetLeastMemory(u64),
+    #[prost(message, tag = "71")]
+    ChangeTopology(Box<Topology>),
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -5,6 +5,7 @@ use prost::Message;
 
 use super::{Alarm, Auth, Settings};
 use crate::codec::{FunctionsMessage, LeaderIdMessage, TrustMessage};
+use crate::topology::Topology;
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct State {
@@ -59,6 +60,9 @@ pub(crate) struct State {
     /// 0 if no leader has set it.
     #[prost(uint64, tag = "47")]
     pub(crate) least_memory: u64,
+    /// Absent if it is empty.
+    #[prost(message, optional, tag = "48")]
+    pub(crate) topology: Option<Topology>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
