@@ -1,5 +1,6 @@
 // Questions before something happens, the form to sign in, and what came of it.
 
+import { cluster } from "./cluster.js";
 import { $, h, put } from "./dom.js";
 import { plain } from "./text.js";
 
@@ -55,13 +56,18 @@ function shown(...content) {
 export async function confirmed({ title, text, yes, danger, typed }) {
   const go = h("button", { value: "yes", class: danger ? "danger" : "primary" }, yes);
   const rows = [h("h2", { id: "dialog-title" }, plain(title)), h("p", {}, text)];
+  const { id, name } = cluster.state?.cluster ?? {};
+  if (id) rows.push(h("p", { class: "quiet" }, "Cluster ", plain(name), ` (${id})`));
   if (typed) {
     go.disabled = true;
     const input = h("input", { type: "text", autocomplete: "off", spellcheck: "false", oninput: () => (go.disabled = input.value !== typed) });
     rows.push(h("label", {}, `Type ${typed} to confirm`, input));
   }
   rows.push(h("div", { class: "row end" }, cancel(), go));
-  return (await shown(...rows)) === "yes";
+  if ((await shown(...rows)) !== "yes") return false;
+  if (!id || id === cluster.state?.cluster.id) return true;
+  notice("Nothing was done, because another cluster now responds at this address.", true);
+  return false;
 }
 
 /** Shows content until the user closes the dialog. */

@@ -108,7 +108,7 @@ const ACTIONS = [
 
 function undo(row) {
   if (row.id !== cluster.state.via) return "";
-  return ` It serves this dashboard, so start it from another member's, or with hstore-server restart -h ${row.client_address}.`;
+  return ` It serves this dashboard, so start it from another member's, or with hstore-server restart -h ${row.client_address} ${row.name} --cluster ${cluster.state.cluster.id}.`;
 }
 
 const STOPS = ["stop", "restart", "standby", "kill"];

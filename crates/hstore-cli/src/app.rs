@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
+use hstore_client::Cause;
 use hstore_client::{Client, ErrorCode, TIMEOUT};
 use hstore_term::Exit;
 use hstore_term::output::{eprint_line, eprint_styled, eprint_text};
@@ -41,10 +42,19 @@ impl App {
             && names::has_unknown(&target.settings.hosts).await
             && let Ok(cluster) = hosts::client(&default, &registry).await
         {
-            names::replace_members(&mut target.settings.hosts, &log_in(cluster)).await;
+            let found =
+                names::replace_members(&mut target.settings.hosts, &log_in(cluster)).await?;
+            target.cluster = target.cluster.or(found);
             client = hosts::client(&target, &registry).await?;
         }
-        Ok((self.apply_timeout(log_in(client)), target.context))
+        let client = self.apply_timeout(log_in(client)).with_causes();
+        if let Some(member) = &target.member {
+            names::locate(&client, member).await?;
+        }
+        if let Some(cluster) = target.cluster {
+            client.bind(cluster);
+        }
+        Ok((client, target.context))
     }
 
     pub(crate) async fn run_once(&self, command: &Command) -> Result<(), Failure> {
@@ -58,7 +68,9 @@ impl App {
         } else {
             (Client::connect(&["127.0.0.1"])?, None)
         };
-        let result = run_one(&self.context(client, &self.global, true), command).await;
+        let mut context = self.context(&client, &self.global, true);
+        context.connection = target::with_environment(&self.global).connection_words();
+        let result = run_one(&context, command).await;
         result.map_err(|failure| match saved {
             // The user may have forgotten that a context is selected.
             Some(name) if failure.code() == ErrorCode::Unreachable => Failure::with_code(
@@ -88,8 +100,12 @@ impl App {
         } else if line.context.is_some() || line.cluster.is_some() {
             app.connect().await?.0
         } else if !line.host.is_empty() {
-            names::replace_members(&mut app.global.host, client).await;
-            app.connect().await?.0
+            let cluster = names::replace_members(&mut app.global.host, client).await?;
+            let client = app.connect().await?.0;
+            if let Some(cluster) = cluster {
+                client.bind(cluster);
+            }
+            client
         } else if line.settings().has_tls_files() {
             app.global.host = client.addresses().iter().map(ToString::to_string).collect();
             app.connect().await?.0
@@ -98,7 +114,7 @@ impl App {
         } else {
             client.clone()
         };
-        let mut context = app.context(app.apply_timeout(client), line, false);
+        let mut context = app.context(&app.apply_timeout(client), line, false);
         context.interactive &= !is_script;
         run_one(&context, command).await
     }
@@ -121,6 +137,7 @@ impl App {
                 cert: settings.cert,
                 key_file: settings.key,
                 cluster: cluster.clone(),
+                cluster_id: line.cluster_id.or(self.global.cluster_id),
                 context: context.clone(),
                 notes: Vec::new(),
                 is_embedded: self.global.is_embedded,
@@ -145,10 +162,11 @@ impl App {
         }
     }
 
-    fn context(&self, client: Client, line: &Global, stdin: bool) -> Context {
+    fn context(&self, client: &Client, line: &Global, stdin: bool) -> Context {
         let interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
         Context {
-            client,
+            client: client.with_causes(),
+            cluster_id: self.global.cluster_id,
             flags: line.settings(),
             connection: line.connection_words(),
             input: Input {
@@ -239,6 +257,12 @@ async fn run_one(context: &Context, command: &Command) -> Result<(), Failure> {
         context.to_mut().client = context.client.clone().with_timeout(TIMEOUT);
     }
     let context = &*context;
+    if context.cluster_id.is_some() && run::needs_cluster(command) {
+        context
+            .cluster()
+            .await
+            .map_err(|it| with_remedy(it, command))?;
+    }
     let data = if run::handles_interrupts(command) {
         run::command(context, command).await
     } else {
@@ -266,7 +290,7 @@ fn with_remedy(failure: Failure, command: &Command) -> Failure {
     };
     let message = match failure.code() {
         // A node that names itself as the cause refuses serializable reads too.
-        ErrorCode::NoQuorum if failure.to_string().contains("this node ") => return failure,
+        ErrorCode::NoQuorum if failure.has_cause(Cause::Specific) => return failure,
         ErrorCode::NoQuorum if is_linearizable_read => {
             "cannot read: no quorum. Wait if the node is still starting. Otherwise, start a \
              majority of the voters, or use --serializable for a possibly stale value. If they are \
@@ -278,7 +302,7 @@ fn with_remedy(failure: Failure, command: &Command) -> Failure {
         _ if failure.is_tls() => {
             let text = failure.to_string();
             let text = text.trim_end_matches('.');
-            let advice = if text.contains("does not use TLS") {
+            let advice = if failure.has_cause(Cause::Plaintext) {
                 "A node that is waiting to bootstrap has no certificate yet"
             } else {
                 "Certificates come from --cacert and --cert, or from --context"

@@ -2,8 +2,9 @@
 
 use std::ffi::OsString;
 
+use hstore_client::Cause;
+use hstore_client::Error;
 use hstore_client::ErrorCode;
-use hstore_core::auth::AuthRefusal;
 
 use crate::args::{Command, Lease, Snapshot};
 use crate::failure::Failure;
@@ -19,22 +20,24 @@ const NEEDS_LEN_MAX: usize = 400;
 
 /// Adds what a request needs to its failure, if that is a denial without a more specific cause.
 pub(crate) fn explain(failure: Failure, needs: impl FnOnce() -> Option<String>) -> Failure {
-    let (code, cause) = (
+    let (code, is_generic) = (
         ErrorCode::PermissionDenied,
-        AuthRefusal::PermissionDenied.to_string(),
+        !failure.has_cause(Cause::Specific),
     );
-    let message = failure.to_string();
-    let is_generic = message.contains(&cause) || message.contains("permission denied");
     match (failure.code() == code && is_generic).then(needs).flatten() {
         Some(needs) => {
             let needs = text::excerpt(&needs, NEEDS_LEN_MAX);
-            Failure::with_code(
-                code,
-                format!(
-                    "this needs {needs}. Ask a root user to grant it; `user show NAME` and `role show \
+            let message = format!(
+                "this needs {needs}. Ask a root user to grant it; `user show NAME` and `role show \
                  ROLE` list what you have"
-                ),
-            )
+            );
+            let cause = Cause::Specific;
+            Error::WithCause {
+                code,
+                cause,
+                message,
+            }
+            .into()
         }
         None => failure,
     }

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use hstore_client::Cause;
 use hstore_client::{Error, ErrorCode, TlsError};
 use hstore_storage::snapshot::SnapshotError;
 use hstore_storage::store::{StoreError, StoreFault};
@@ -143,9 +144,13 @@ impl Failure {
         }
     }
 
-    /// Returns whether TLS failed. A rejected certificate has the same code as a wrong password.
+    /// Returns whether TLS failed.
     pub(crate) fn is_tls(&self) -> bool {
-        hstore_doctor::is_tls_error(self.code(), &self.to_string())
+        matches!(self, Failure::Cluster(error) if error.is_tls())
+    }
+
+    pub(crate) fn has_cause(&self, cause: Cause) -> bool {
+        matches!(self, Failure::Cluster(error) if error.typed_cause() == Some(cause))
     }
 
     /// Returns whether the reader closed stdout, which is not treated as an error.

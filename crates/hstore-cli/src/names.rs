@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use hstore_client::local::RunningNode;
-use hstore_client::{CLIENT_PORT, Client, ErrorCode};
+use hstore_client::{CLIENT_PORT, Client, ErrorCode, MemberRef};
+use hstore_core::id::ClusterId;
 use hstore_term::text::split_list;
 
 use crate::failure::Failure;
@@ -37,17 +38,42 @@ pub(crate) fn replace_local(
     split_list(&hosts.join(",")).map(replace).collect()
 }
 
-/// Replaces the names of the members of `client`'s cluster, if it responds.
-pub(crate) async fn replace_members(hosts: &mut [String], client: &Client) {
+/// Replaces the names of the members of `client`'s cluster, if it responds. Returns that cluster
+/// if there was such a name.
+pub(crate) async fn replace_members(
+    hosts: &mut [String],
+    client: &Client,
+) -> Result<Option<ClusterId>, Failure> {
     if !hosts.iter().any(|host| may_be_name(host)) {
-        return;
+        return Ok(None);
     }
     let client = client.clone().with_timeout(DESCRIBE_TIMEOUT);
-    let rows = client.describe().await.unwrap_or_default().members;
-    for member in rows.into_iter().filter_map(|row| row.member) {
-        for host in hosts.iter_mut().filter(|host| **host == member.name) {
-            host.clone_from(&member.client_address);
+    let Ok(view) = client.describe().await else {
+        return Ok(None);
+    };
+    let (members, is_single, mut cluster) =
+        (client.members_of(&view).await, hosts.len() == 1, None);
+    for host in hosts {
+        if let Some(member) = members.iter().rfind(|member| member.name == *host) {
+            cluster = member.cluster;
+            // Several hosts are alternatives, so any member of the cluster may respond.
+            *host = if is_single {
+                locate(&client, member).await?
+            } else {
+                member.addresses[0].clone()
+            };
         }
+    }
+    Ok(cluster)
+}
+
+/// Returns the address of `member`. Fails if that leads to another node.
+pub(crate) async fn locate(client: &Client, member: &MemberRef) -> Result<String, Failure> {
+    let direct = client.only_member(member)?.with_timeout(DESCRIBE_TIMEOUT);
+    match direct.probe().await {
+        Ok(_identity) => Ok(direct.address().to_string()),
+        Err(error) if error.code() == ErrorCode::ClusterMismatch => Err(error.into()),
+        Err(_reported_by_the_command) => Ok(member.addresses[0].clone()),
     }
 }
 

@@ -5,8 +5,10 @@
 //! - `--context` overrides the environment, except for a user that the context does not set.
 //! - The default context does not apply to local or `http://` hosts, unless it lists them.
 
+use hstore_client::MemberRef;
 use hstore_client::local::{Registry, RunningNode};
 use hstore_client::{Address, ErrorCode};
+use hstore_core::id::ClusterId;
 
 use crate::args::Global;
 use crate::contexts::{LOCAL, Settings, Store};
@@ -21,6 +23,10 @@ pub(crate) struct Target {
     pub(crate) requires_tls: bool,
     /// The saved context that contributed to the settings.
     pub(crate) context: Option<String>,
+    /// The cluster that `--cluster` or a node name has selected.
+    pub(crate) cluster: Option<ClusterId>,
+    /// The local node whose name is the only host.
+    pub(crate) member: Option<MemberRef>,
 }
 
 pub(crate) fn resolve(global: &Global, registry: &Registry) -> Result<Target, Failure> {
@@ -44,12 +50,14 @@ pub(crate) fn resolve_among(
         .or_else(|| variable("HSTORE_CONTEXT"));
     let named = named.filter(|_| global.cluster.is_none());
     let is_local_cluster = global.cluster.is_some() && global.host.is_empty();
+    let mut named_node = None;
     if is_local_cluster {
         given.hosts = local
             .iter()
             .map(|node| node.client_address.clone())
             .collect();
     } else if named.as_deref().is_none_or(|name| name == LOCAL) {
+        named_node = local.iter().find(|node| given.hosts.contains(&node.name));
         given.hosts = names::replace_local(&given.hosts, local)?;
     }
     let hosts = Address::parse_list(&given.hosts.join(","))?;
@@ -74,7 +82,12 @@ pub(crate) fn resolve_among(
         (name, context) = (LOCAL.to_owned(), Settings::default());
     }
     let requires_tls = name != LOCAL && listed.iter().any(|host| host.uses_tls() == Some(true));
+    let selected = named_node.or(local.first().filter(|_| global.cluster.is_some()));
     Ok(Target {
+        cluster: selected.and_then(|node| MemberRef::local(node).cluster),
+        member: named_node
+            .filter(|_| hosts.len() == 1)
+            .map(MemberRef::local),
         settings: given.or(context),
         requires_tls,
         context: (name != LOCAL).then_some(name),
@@ -99,6 +112,23 @@ pub(crate) fn select_cluster(
         return Err(Failure::with_code(ErrorCode::SeveralClusters, message));
     }
     Ok(nodes)
+}
+
+/// Returns `global` with flags in place of the variables that have selected the cluster.
+pub(crate) fn with_environment(global: &Global) -> Global {
+    if global.context.is_some() || global.cluster.is_some() {
+        return global.clone();
+    }
+    let settings = global.settings().or(environment());
+    Global {
+        context: variable("HSTORE_CONTEXT"),
+        host: settings.hosts,
+        user: settings.user,
+        cacert: settings.cacert,
+        cert: settings.cert,
+        key_file: settings.key,
+        ..global.clone()
+    }
 }
 
 fn environment() -> Settings {

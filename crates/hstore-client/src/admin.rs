@@ -26,9 +26,9 @@ impl Client {
     /// Reserves an ID for a member that will start with `peer_address` (`host:port`). Until it
     /// starts, repeating the call returns the same member.
     pub async fn add_member(&self, peer_address: &str, learner: bool) -> Result<Member, Error> {
-        let url = self.peer_url(peer_address).await?;
+        let urls = self.peer_urls(peer_address).await?;
         let request = MemberAddRequest {
-            peer_ur_ls: vec![url.clone()],
+            peer_ur_ls: urls.clone(),
             is_learner: learner,
         };
         match rpc!(self, Kind::Read, MemberClient::member_add(request)) {
@@ -38,7 +38,7 @@ impl Client {
                 let existing = all.find(|member| {
                     member.name.is_empty()
                         && member.is_learner == learner
-                        && member.peer_ur_ls.contains(&url)
+                        && urls.iter().all(|url| member.peer_ur_ls.contains(url))
                 });
                 existing.ok_or(error)
             }
@@ -52,11 +52,11 @@ impl Client {
         Ok(rpc!(self, Kind::Write, MemberClient::member_remove(request))?.members)
     }
 
-    /// Changes a member's peer address.
+    /// Changes a member's peer address. Separate several with commas, also when adding a member.
     pub async fn update_member(&self, id: u64, peer_address: &str) -> Result<Vec<Member>, Error> {
         let request = MemberUpdateRequest {
             id,
-            peer_ur_ls: vec![self.peer_url(peer_address).await?],
+            peer_ur_ls: self.peer_urls(peer_address).await?,
         };
         Ok(rpc!(self, Kind::Read, MemberClient::member_update(request))?.members)
     }
@@ -99,6 +99,14 @@ impl Client {
     pub async fn hash(&self, at: Revision) -> Result<HashKvResponse, Error> {
         let request = HashKvRequest { revision: at.0 };
         rpc!(self, Kind::Read, MaintenanceClient::hash_kv(request))
+    }
+
+    async fn peer_urls(&self, addresses: &str) -> Result<Vec<String>, Error> {
+        let mut urls = Vec::new();
+        for address in addresses.split(',') {
+            urls.push(self.peer_url(address).await?);
+        }
+        Ok(urls)
     }
 
     /// Converts a peer address to the URL that etcd's API expects. The default scheme is that of

@@ -7,9 +7,11 @@ use std::borrow::Borrow;
 use std::error::Error as _;
 
 use hstore_core::error::ErrorCode;
+use hstore_proto::metadata;
 use hstore_proto::status::{self, Origin};
 use tonic::{Code, ConnectError, Status};
 
+use crate::Cause;
 use crate::error::Error;
 use crate::tls::Failure;
 
@@ -20,6 +22,7 @@ pub(crate) struct AttemptError {
     pub(crate) message: String,
     /// The reason that a change function failed.
     pub(crate) reason: Option<String>,
+    pub(crate) cause: Option<Cause>,
     /// Whether a write that failed this way may have been applied, or may be later.
     pub(crate) may_be_applied: bool,
     /// Whether the error came from a node rather than from the transport.
@@ -30,7 +33,10 @@ impl AttemptError {
     pub(crate) fn from_status(status: &Status) -> AttemptError {
         if let Some(reason) = connect_error(status) {
             return match Failure::find(status) {
-                Some(failure) => AttemptError::not_connected(failure.code, failure.to_string()),
+                Some(failure) => AttemptError {
+                    cause: Some(failure.kind),
+                    ..AttemptError::not_connected(failure.code, failure.to_string())
+                },
                 None => AttemptError::not_connected(ErrorCode::Unreachable, reason),
             };
         }
@@ -44,6 +50,10 @@ impl AttemptError {
                     None => failure.detail,
                 },
                 reason,
+                cause: status
+                    .metadata()
+                    .get(metadata::SPECIFIC)
+                    .map(|_| Cause::Specific),
                 may_be_applied: !failure.code.definitely_not_applied(),
                 from_node: true,
             },
@@ -54,6 +64,7 @@ impl AttemptError {
                     text => normalize_message(text),
                 },
                 reason: None,
+                cause: None,
                 // A node that does not implement the method cannot have executed it.
                 may_be_applied: status.code() != Code::Unimplemented,
                 from_node: false,
@@ -67,6 +78,7 @@ impl AttemptError {
             code,
             message,
             reason: None,
+            cause: None,
             may_be_applied: false,
             from_node: false,
         }
@@ -78,6 +90,7 @@ impl AttemptError {
             code: ErrorCode::Timeout,
             message: "request timed out".to_owned(),
             reason: None,
+            cause: None,
             may_be_applied: true,
             from_node: false,
         }

@@ -23,7 +23,7 @@ use crate::dial::Dial;
 use crate::error::Error;
 use crate::kv::{Expect, History, KeyValue, Read, Swap, WithRevision};
 use crate::pool::Pool;
-use crate::retry::{Kind, Shared, Timeouts};
+use crate::retry::{CallOptions, Kind, Shared};
 use crate::tls::Tls;
 use crate::txn::{self, Relation, Target};
 
@@ -42,8 +42,8 @@ macro_rules! rpc {
             let mut service = $service::new(channel).max_decoding_message_size(limit);
             service.$method(request).await
         };
-        let (shared, timeouts) = (&$client.shared, $client.timeouts());
-        let result = shared.call($kind, timeouts, $request, send).await;
+        let (shared, call_options) = (&$client.shared, $client.call_options());
+        let result = shared.call($kind, call_options, $request, send).await;
         result.map(|(response, _address)| response)
     }};
 }
@@ -53,7 +53,7 @@ pub(crate) use rpc;
 #[derive(Clone)]
 pub struct Client {
     pub(crate) shared: Arc<Shared>,
-    timeouts: Timeouts,
+    call_options: CallOptions,
 }
 
 impl Client {
@@ -99,9 +99,10 @@ impl Client {
     fn from_shared(shared: Shared) -> Client {
         Client {
             shared: Arc::new(shared),
-            timeouts: Timeouts {
+            call_options: CallOptions {
                 total: TIMEOUT,
                 unreachable: UNREACHABLE_TIMEOUT,
+                reports_causes: false,
             },
         }
     }
@@ -109,7 +110,7 @@ impl Client {
     /// Sets the timeout of each call, including its retries.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Client {
-        self.timeouts.total = timeout;
+        self.call_options.total = timeout;
         self
     }
 
@@ -117,8 +118,17 @@ impl Client {
     /// fast.
     #[must_use]
     pub fn wait_for_ready(mut self) -> Client {
-        self.timeouts.unreachable = Duration::MAX;
+        self.call_options.unreachable = Duration::MAX;
         self
+    }
+
+    /// Returns a clone whose calls may fail with [`Error::WithCause`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_causes(&self) -> Client {
+        let mut client = self.clone();
+        client.call_options.reports_causes = true;
+        client
     }
 
     /// Sets the credentials for this client and all its existing and future clones.
@@ -132,8 +142,8 @@ impl Client {
     #[must_use]
     pub fn only(&self, address: Address) -> Client {
         Client {
-            shared: Arc::new(self.shared.pinned_to(address)),
-            timeouts: self.timeouts,
+            shared: Arc::new(self.shared.pinned_to(vec![address])),
+            call_options: self.call_options,
         }
     }
 
@@ -144,7 +154,7 @@ impl Client {
         let shared = Shared::new(self.shared.pool().separate());
         Client {
             shared: Arc::new(shared),
-            timeouts: self.timeouts,
+            call_options: self.call_options,
         }
     }
 
@@ -169,8 +179,8 @@ impl Client {
         self.shared.pool().current().clone()
     }
 
-    pub(crate) fn timeouts(&self) -> Timeouts {
-        self.timeouts
+    pub(crate) fn call_options(&self) -> CallOptions {
+        self.call_options
     }
 
     /// Reads a key at the current or a past revision. The value is `None` if the key does not

@@ -42,7 +42,9 @@ impl Client {
                 Status::unavailable("the stream ended without a cluster description")
             })
         };
-        let call = self.shared.call(Kind::Read, self.timeouts(), request, send);
+        let call = self
+            .shared
+            .call(Kind::Read, self.call_options(), request, send);
         Ok(call.await?.0)
     }
 
@@ -74,7 +76,9 @@ impl Client {
                 .describe(without_deadline(request))
                 .await
         };
-        let call = self.shared.call(Kind::Read, self.timeouts(), request, send);
+        let call = self
+            .shared
+            .call(Kind::Read, self.call_options(), request, send);
         Ok(call.await?.0.map_err(stream_error))
     }
 
@@ -82,7 +86,7 @@ impl Client {
     pub async fn status(&self) -> Result<(NodeStatusResponse, Address), Error> {
         let send = |channel, request| async move { NodeClient::new(channel).status(request).await };
         self.shared
-            .call(Kind::Read, self.timeouts(), NodeStatusRequest {}, send)
+            .call(Kind::Read, self.call_options(), NodeStatusRequest {}, send)
             .await
     }
 

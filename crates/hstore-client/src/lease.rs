@@ -60,7 +60,7 @@ impl Client {
         // Safe to retry: a duplicate renewal is equivalent to a later one.
         let response = self
             .shared
-            .call(Kind::Read, self.timeouts(), request, renew);
+            .call(Kind::Read, self.call_options(), request, renew);
         let (response, _) = response.await?;
         Ok((response.ttl > 0).then(|| seconds(response.ttl)))
     }

@@ -21,6 +21,7 @@ mod lease;
 mod load;
 mod local_members;
 mod lock;
+mod member;
 mod node_admin;
 mod page;
 mod pool;
@@ -42,6 +43,8 @@ pub use client::{Client, TIMEOUT};
 pub use credentials::Credentials;
 pub use deprecated::*;
 pub use dial::{Connector, Dial, Wire};
+#[doc(hidden)]
+pub use error::Cause;
 pub use error::{AdminError, Error};
 pub use hstore_core::auth::{Access, Permission};
 pub use hstore_core::error::ErrorCode;
@@ -53,9 +56,11 @@ pub use kv::{Expect, History, HistoryEntry, KeyValue, Read, Swap, WithRevision};
 pub use lease::Lease;
 pub use local_members::local_tls_for;
 pub use lock::{Fence, HeldLock, Leadership, Observation, Session};
+#[doc(hidden)]
+pub use member::{MemberRef, dial_once};
 pub use node_admin::AdminClient;
 #[doc(hidden)]
-pub use node_admin::NO_RESPONSE_HINT;
+pub use node_admin::{NO_RESPONSE_HINT, UNKNOWN_CA_HINT};
 pub use page::{Page, Pages};
 pub use pem::TlsError;
 #[doc(hidden)]

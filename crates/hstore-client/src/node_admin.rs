@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::error::ErrorCode;
+use hstore_core::id::ClusterId;
 use hstore_proto::etcdserverpb::auth_client::AuthClient;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
 use hstore_proto::etcdserverpb::{AuthenticateRequest, PutRequest, RangeRequest};
@@ -32,7 +33,9 @@ use crate::address::Address;
 use crate::attempt_error::normalize_message;
 use crate::dial::Connector;
 use crate::error::AdminError;
+use crate::member::{MemberRef, client_urls, dial_once};
 use crate::tls::{Failure, Http2Dial, Tls};
+use crate::{Cause, Dial};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for inexpensive RPCs.
@@ -46,6 +49,10 @@ const PROBE_GRACE: Duration = Duration::from_millis(500);
 pub const NO_RESPONSE_HINT: &str = "check the address and the network; if the node hangs, run \
                                     hstore-server kill NODE on its host, and start it again";
 
+/// The hint of every error about a server certificate from an unknown CA.
+#[doc(hidden)]
+pub const UNKNOWN_CA_HINT: &str = "use the CA certificate of this cluster, and check the address";
+
 type Result<T, E = AdminError> = std::result::Result<T, E>;
 
 /// A connection to one node.
@@ -56,6 +63,8 @@ pub struct AdminClient {
     channel: Channel,
     token: Option<AsciiMetadataValue>,
     rpc_timeout: Duration,
+    member: MemberRef,
+    uses_tls: bool,
 }
 
 impl AdminClient {
@@ -73,9 +82,12 @@ impl AdminClient {
         time_limit: Duration,
     ) -> Result<AdminClient> {
         let endpoint = endpoint(address, time_limit)?;
+        let dial = dialer(host, tls)?;
         Ok(AdminClient {
             host: host.to_owned(),
-            channel: match connector(host, tls)? {
+            member: MemberRef::at(host),
+            uses_tls: dial.is_some(),
+            channel: match dial.map(Connector::new) {
                 Some(connector) => endpoint.connect_with_connector_lazy(connector),
                 None => endpoint.connect_lazy(),
             },
@@ -101,9 +113,27 @@ impl AdminClient {
         tls: Option<&Tls>,
         user: Option<AuthenticateRequest>,
     ) -> Result<Self> {
+        AdminClient::connect_member(&MemberRef::at(host), address, host, tls, user).await
+    }
+
+    /// Like [`AdminClient::connect_with`], but fails unless the node is `member`. If that has a node
+    /// ID, the client never reconnects.
+    #[doc(hidden)]
+    pub async fn connect_member(
+        member: &MemberRef,
+        address: SocketAddr,
+        host: &str,
+        tls: Option<&Tls>,
+        user: Option<AuthenticateRequest>,
+    ) -> Result<Self> {
         // The endpoint's own timeout must not fire first, because its error has no type to match.
         let endpoint = endpoint(address, 2 * CONNECT_TIMEOUT)?;
-        let connector = connector(host, tls)?;
+        let dial = dialer(host, tls)?;
+        let uses_tls = dial.is_some();
+        let connector = match member.node {
+            Some(_) => Some(dial_once(dial)),
+            None => dial.map(Connector::new),
+        };
         let connect = Box::pin(async move {
             match connector {
                 Some(connector) => endpoint.connect_with_connector(connector).await,
@@ -125,11 +155,32 @@ impl AdminClient {
             channel,
             token: None,
             rpc_timeout: RPC_TIMEOUT,
+            member: member.clone(),
+            uses_tls,
         };
         if let Some(user) = user {
             client.token = client.login(user).await?;
         }
+        let verifying = member.verify(&client.channel, client.token.clone());
+        client.within(RPC_TIMEOUT, verifying).await?;
         Ok(client)
+    }
+
+    /// Makes other clusters refuse this client's requests.
+    #[doc(hidden)]
+    pub fn bind(&mut self, cluster: ClusterId) {
+        self.member.cluster = Some(cluster);
+    }
+
+    /// Returns the members of `view`, which came from this node, in the same order.
+    #[doc(hidden)]
+    pub async fn members_of(&self, view: &v1::ClusterDescription) -> Vec<MemberRef> {
+        let urls = Box::pin(client_urls(
+            self.channel.clone(),
+            self.request(()),
+            self.uses_tls,
+        ));
+        MemberRef::all(view, &self.host, urls.await)
     }
 
     async fn login(&self, user: AuthenticateRequest) -> Result<Option<AsciiMetadataValue>> {
@@ -239,7 +290,7 @@ impl AdminClient {
     pub async fn kill(&self) -> Result<()> {
         let call = async {
             match self.node().kill(self.request(v1::KillRequest {})).await {
-                Err(status) if read(&status).origin != Origin::Way => Err(status),
+                Err(status) if !MemberRef::may_have_exited(&status) => Err(status),
                 _ => Ok(()),
             }
         };
@@ -320,6 +371,7 @@ impl AdminClient {
 
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
+        self.member.attach(request.metadata_mut());
         if let Some(mut token) = self.token.clone() {
             token.set_sensitive(true);
             request.metadata_mut().insert(metadata::TOKEN, token);
@@ -371,8 +423,8 @@ fn endpoint(address: SocketAddr, connect_timeout: Duration) -> Result<Endpoint> 
     Ok(endpoint.connect_timeout(connect_timeout).tcp_nodelay(true))
 }
 
-/// Returns the connector for `host`, or `None` for plaintext.
-fn connector(host: &str, tls: Option<&Tls>) -> Result<Option<Connector>> {
+/// Returns the dialer for `host`, or `None` for plaintext.
+fn dialer(host: &str, tls: Option<&Tls>) -> Result<Option<Arc<dyn Dial>>> {
     let tls = match tls {
         Some(tls) => tls.clone(),
         None if !host.starts_with("https://") => return Ok(None),
@@ -384,7 +436,7 @@ fn connector(host: &str, tls: Option<&Tls>) -> Result<Option<Connector>> {
     };
     let parsed = host.parse::<Address>();
     let tls = tls.or_server_name(parsed.as_ref().map_or(host, Address::server_name));
-    Ok(Some(Connector::new(Arc::new(Http2Dial::new(tls)))))
+    Ok(Some(Arc::new(Http2Dial::new(tls))))
 }
 
 /// Converts a transport error, which may be a TLS failure.
@@ -395,7 +447,10 @@ fn transport_error(host: &str, error: &(dyn Error + 'static)) -> AdminError {
         Some(failure) => AdminError {
             code: failure.code,
             message: format!("{host}: {}", failure.cause),
-            hint: Some(normalize_message(failure.remedy)),
+            hint: Some(match failure.kind {
+                Cause::UnknownCa => UNKNOWN_CA_HINT.to_owned(),
+                _ => normalize_message(failure.remedy),
+            }),
         },
         // h2 reads the start of an HTTP/1 status line as the length of a frame.
         None if reason == Some(h2::Reason::FRAME_SIZE_ERROR) => AdminError::unreachable(

@@ -14,6 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::address::Address;
 use crate::dial::{Connector, Dial};
 use crate::error::Error;
+use crate::member::{MemberRef, dial_once};
 use crate::tls::{Http2Dial, TCP_KEEP_ALIVE, Tls};
 
 /// Further addresses are ignored.
@@ -42,6 +43,10 @@ pub(crate) struct Pool {
     has_responded: bool,
     /// Whether discovered addresses are ignored.
     pinned: bool,
+    /// The only member that may get requests. Each channel then has a single connection.
+    pub(crate) member: Option<Arc<MemberRef>>,
+    /// The addresses whose channel is known to lead to `member`.
+    pub(crate) verified: BTreeMap<Address, Channel>,
 }
 
 impl Pool {
@@ -65,6 +70,8 @@ impl Pool {
             current: 0,
             has_responded: false,
             pinned: false,
+            member: None,
+            verified: BTreeMap::new(),
         })
     }
 
@@ -80,11 +87,11 @@ impl Pool {
         self
     }
 
-    /// Returns a pool that uses the same transport but only ever contains `address`.
-    pub(crate) fn pinned_to(&self, address: Address) -> Pool {
+    /// Returns a pool that uses the same transport but only ever contains `addresses`.
+    pub(crate) fn pinned_to(&self, addresses: Vec<Address>) -> Pool {
         Pool {
-            addresses: vec![address],
-            configured: 1,
+            configured: addresses.len(),
+            addresses,
             pinned: true,
             ..self.separate()
         }
@@ -96,6 +103,8 @@ impl Pool {
             addresses: self.addresses.clone(),
             channels: BTreeMap::new(),
             dial: self.dial.clone(),
+            member: None,
+            verified: BTreeMap::new(),
             current: 0,
             has_responded: false,
             ..*self
@@ -154,6 +163,16 @@ impl Pool {
         if let Some(channel) = self.channels.get(address) {
             return Ok(channel.clone());
         }
+        let channel = self.new_channel(address, false)?;
+        self.channels.insert(address.clone(), channel.clone());
+        Ok(channel)
+    }
+
+    pub(crate) fn new_channel(
+        &self,
+        address: &Address,
+        connects_once: bool,
+    ) -> Result<Channel, Error> {
         if self.dial.is_none() && address.uses_tls() == Some(true) {
             return Err(Error::InvalidAddress {
                 text: format!("https://{address}"),
@@ -171,12 +190,18 @@ impl Pool {
             .keep_alive_while_idle(true)
             .tcp_keepalive(Some(TCP_KEEP_ALIVE))
             .tcp_nodelay(true);
-        let channel = match &self.dial {
+        let dial = self.dial.clone();
+        Ok(match dial {
+            _ if connects_once => endpoint.connect_with_connector_lazy(dial_once(dial)),
             None => endpoint.connect_lazy(),
-            Some(dial) => endpoint.connect_with_connector_lazy(Connector::new(Arc::clone(dial))),
-        };
-        self.channels.insert(address.clone(), channel.clone());
-        Ok(channel)
+            Some(dial) => endpoint.connect_with_connector_lazy(Connector::new(dial)),
+        })
+    }
+
+    /// Like [`Pool::set_discovered`], but keeps the addresses that are known.
+    pub(crate) fn add_discovered(&mut self, mut members: Vec<Address>, via: &Address) {
+        members.extend_from_slice(&self.addresses[self.configured..]);
+        self.set_discovered(members, via);
     }
 
     /// Replaces the discovered addresses with the `members` reported by `via`.
@@ -256,7 +281,7 @@ mod tests {
     #[test]
     fn pinned_pool_ignores_discovery_and_failover() {
         let pool = Pool::new(list("a:1,b:1")).unwrap();
-        let mut pinned = pool.pinned_to(list("b:1")[0].clone());
+        let mut pinned = pool.pinned_to(vec![list("b:1")[0].clone()]);
         pinned.set_discovered(list("a:1,c:1"), &list("b:1")[0]);
         pinned.fail_over(&list("b:1")[0]);
         assert_eq!(

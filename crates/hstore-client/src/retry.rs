@@ -8,11 +8,13 @@
 //!   have reached the log, the result is `OutcomeUnknown`.
 
 mod diagnose;
+mod identity;
 mod select;
 mod state;
 mod token;
 
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -33,7 +35,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use self::state::RetryState;
-pub(crate) use self::state::{BACKOFF_MAX, BACKOFF_MIN, Kind, Timeouts};
+pub(crate) use self::state::{BACKOFF_MAX, BACKOFF_MIN, CallOptions, Kind};
 use crate::address::Address;
 use crate::attempt_error::AttemptError;
 use crate::credentials::{Credentials, TokenState};
@@ -130,8 +132,8 @@ impl Shared {
 
     /// Returns state pinned to one node. It inherits the user and the token, which is valid on
     /// every member.
-    pub(crate) fn pinned_to(&self, address: Address) -> Shared {
-        let mut pinned = Shared::new(self.pool().pinned_to(address));
+    pub(crate) fn pinned_to(&self, addresses: Vec<Address>) -> Shared {
+        let mut pinned = Shared::new(self.pool().pinned_to(addresses));
         pinned.set_user(self.user());
         locked(&pinned.auth).clone_from(&locked(&self.auth));
         pinned.cluster.clone_from(&self.cluster);
@@ -156,7 +158,7 @@ impl Shared {
     pub(crate) async fn call<Q, R, F, S>(
         self: &Arc<Self>,
         kind: Kind,
-        timeouts: Timeouts,
+        call_options: CallOptions,
         request: Q,
         send: S,
     ) -> Result<(R, Address), Error>
@@ -170,7 +172,7 @@ impl Shared {
             let response = send(channel, envelope.map(|()| request.clone()));
             Box::pin(async move { Ok(Box::new(response.await?.into_inner()) as AnyResponse) })
         };
-        let (response, address) = self.retry_boxed(kind, timeouts, &attempt).await?;
+        let (response, address) = self.retry_boxed(kind, call_options, &attempt).await?;
         let response = response.downcast().expect("every attempt returns an `R`");
         Ok((*response, address))
     }
@@ -180,19 +182,20 @@ impl Shared {
     fn retry_boxed<'a>(
         self: &'a Arc<Self>,
         kind: Kind,
-        timeouts: Timeouts,
+        call_options: CallOptions,
         attempt: &'a Attempt<'a>,
     ) -> BoxFuture<'a, Result<(AnyResponse, Address), Error>> {
-        Box::pin(self.retry(kind, timeouts, attempt))
+        Box::pin(self.retry(kind, call_options, attempt))
     }
 
     async fn retry(
         self: &Arc<Self>,
         kind: Kind,
-        timeouts: Timeouts,
+        call_options: CallOptions,
         attempt: &Attempt<'_>,
     ) -> Result<(AnyResponse, Address), Error> {
-        let mut retry = RetryState::new(kind, timeouts);
+        let mut retry = RetryState::new(kind, call_options);
+        let mut other_nodes = BTreeSet::new();
         let _permit = match kind {
             Kind::Read => None,
             Kind::Write => match timeout_at(retry.deadline, self.writes.acquire()).await {
@@ -200,18 +203,25 @@ impl Shared {
                 Err(_) => return Err(retry.deadline_error()),
             },
         };
-        let mut id = self.allocate_id(kind, timeouts, retry.deadline).await?;
+        let mut id = self.allocate_id(kind, call_options, retry.deadline).await?;
         loop {
             let address = self.select_node(&mut retry).await?;
-            let (channel, has_fallback) = {
+            let (mut channel, has_fallback) = {
                 let mut pool = self.pool();
                 (pool.channel(&address)?, pool.addresses().len() > 1)
             };
             let budget = retry.attempt_budget(has_fallback)?;
-            let auth = self.authenticate(&channel, budget).await;
+            let mut auth = self.authenticate(&channel, budget).await;
             let sent_token = auth.as_ref().ok().cloned().flatten();
+            let member = self.pool().member.clone();
+            if let (Some(member), Ok(_)) = (&member, &auth) {
+                match Box::pin(self.channel_to(member, &address, budget)).await? {
+                    Ok(verified) => channel = verified,
+                    Err(failure) => auth = Err(failure),
+                }
+            }
             let failure = match auth {
-                // Authentication failed, so the request itself was not sent.
+                // Authentication or the check of the member failed, so the request itself was not sent.
                 Err(failure) => AttemptError {
                     may_be_applied: false,
                     ..failure
@@ -225,6 +235,9 @@ impl Shared {
                         message.metadata_mut().insert(metadata::TOKEN, token);
                     }
                     self.attach_cluster_id(message.metadata_mut());
+                    if let Some(member) = &member {
+                        member.attach(message.metadata_mut());
+                    }
                     if let Some(id) = &id {
                         let id = request_id_header(&id.request);
                         message.metadata_mut().insert(metadata::REQUEST, id);
@@ -239,6 +252,15 @@ impl Shared {
                     }
                 }
             };
+            if member.is_some() {
+                self.pool().verified.remove(&address);
+                if failure.code == ErrorCode::ClusterMismatch
+                    && !other_nodes.insert(address.clone())
+                {
+                    // Every other address has had its turn.
+                    return Err(retry.permanent_error(failure));
+                }
+            }
             let failure = match kind {
                 Kind::Read => Box::pin(self.diagnose(&address, failure)).await,
                 // A write is preceded by the read that starts its session.
@@ -252,7 +274,7 @@ impl Shared {
                 }
                 retry.renewals += 1;
                 self.discard_session(id.take());
-                id = self.allocate_id(kind, timeouts, retry.deadline).await?;
+                id = self.allocate_id(kind, call_options, retry.deadline).await?;
                 continue;
             }
             if failure.needs_reauth() && self.user().is_some() && retry.reauths < REAUTHS_MAX {
@@ -262,7 +284,7 @@ impl Shared {
                 // new one.
                 if !retry.may_be_applied {
                     drop(id.take());
-                    id = self.allocate_id(kind, timeouts, retry.deadline).await?;
+                    id = self.allocate_id(kind, call_options, retry.deadline).await?;
                 }
                 continue;
             }
@@ -286,7 +308,7 @@ impl Shared {
     async fn allocate_id(
         self: &Arc<Self>,
         kind: Kind,
-        timeouts: Timeouts,
+        call_options: CallOptions,
         deadline: Instant,
     ) -> Result<Option<RequestIdGuard>, Error> {
         if kind == Kind::Read {
@@ -297,18 +319,18 @@ impl Shared {
         }
         let Ok(_guard) = timeout_at(deadline, self.session_lock.lock()).await else {
             return Err(Error::Timeout {
-                after_ms: timeouts.total.as_millis() as u64,
+                after_ms: call_options.total.as_millis() as u64,
                 last: "nothing was sent".to_owned(),
             });
         };
         if let Ok(id) = self.try_allocate_id().resolve() {
             return Ok(id);
         }
-        let timeouts = Timeouts {
+        let call_options = CallOptions {
             total: deadline.saturating_duration_since(Instant::now()),
-            ..timeouts
+            ..call_options
         };
-        let state = match self.applied_index(timeouts).await {
+        let state = match self.applied_index(call_options).await {
             Ok(applied) => {
                 let client = locked(&self.rng).random::<u64>();
                 SessionState::Active(Session::new(client, applied))
@@ -333,10 +355,10 @@ impl Shared {
     }
 
     /// Fetches the applied index at which a new session starts.
-    async fn applied_index(self: &Arc<Self>, timeouts: Timeouts) -> Result<LogIndex, Error> {
+    async fn applied_index(self: &Arc<Self>, call_options: CallOptions) -> Result<LogIndex, Error> {
         let send = |channel, request| async move { NodeClient::new(channel).status(request).await };
         let (status, _) = self
-            .call(Kind::Read, timeouts, NodeStatusRequest {}, send)
+            .call(Kind::Read, call_options, NodeStatusRequest {}, send)
             .await?;
         let log = status.log.ok_or(Error::malformed("missing log status"))?;
         Ok(LogIndex(log.applied_index))
@@ -381,14 +403,12 @@ impl Shared {
         if let Ok(Ok(Some(cluster))) = timeout(DISCOVERY_TIMEOUT, describe).await {
             let members = cluster.members.into_iter().filter_map(|row| row.member);
             let addresses = members.filter_map(|member| member.client_address.parse().ok());
-            self.pool().set_discovered(addresses.collect(), via);
-            let id = ClusterId(cluster.cluster_id);
-            if id != ClusterId(0) {
-                let id = id.to_string().parse();
-                let _first = self
-                    .cluster
-                    .get_or_init(|| id.expect("hex digits are a valid header value"));
-            }
+            let mut addresses: Vec<Address> = addresses.collect();
+            self.pool().add_discovered(addresses.clone(), via);
+            self.bind(ClusterId(cluster.cluster_id));
+            let urls = self.client_urls(via).await.into_values().flatten();
+            addresses.extend(urls.filter_map(|url| url.parse().ok()));
+            self.pool().set_discovered(addresses, via);
         }
     }
 

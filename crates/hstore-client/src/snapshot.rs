@@ -56,7 +56,7 @@ impl Client {
         // under the long snapshot timeout would only delay the error.
         let probe = self
             .shared
-            .call(Kind::Read, self.timeouts(), StatusRequest {}, send);
+            .call(Kind::Read, self.call_options(), StatusRequest {}, send);
         let (_status, address) = probe.await?;
         let channel = self.shared.pool().channel(&address)?;
         // The status call has already authenticated, if that is required.

@@ -20,7 +20,7 @@ impl Client {
     pub async fn probe_takeover(&self) -> Result<(ProbeResponse, Option<Bytes>), Error> {
         let call = self
             .shared
-            .call(Kind::Read, self.timeouts(), ProbeRequest {}, probe);
+            .call(Kind::Read, self.call_options(), ProbeRequest {}, probe);
         Ok(call.await?.0)
     }
 }

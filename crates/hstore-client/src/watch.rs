@@ -36,7 +36,7 @@ use crate::client::{Client, RESPONSE_BYTES_MAX, revision};
 use crate::cluster::without_deadline;
 use crate::error::Error;
 use crate::kv::KeyValue;
-use crate::retry::{BACKOFF_MAX, BACKOFF_MIN, Kind, Timeouts};
+use crate::retry::{BACKOFF_MAX, BACKOFF_MIN, CallOptions, Kind};
 
 /// How long a watch looks for its own cluster after finding another one. Only one address may have
 /// been reused, while the other nodes elect a leader.
@@ -136,11 +136,11 @@ impl WatchOptions {
     /// Builds the watch. It is registered with a node on the first call to [`Watch::ready`] or
     /// [`Watch::next`].
     pub fn begin(self) -> Watch {
-        let timeouts = self.client.timeouts();
+        let call_options = self.client.call_options();
         Watch {
             client: self.client,
             request: self.request,
-            timeouts,
+            call_options,
             cluster: None,
             stream: None,
             changes: Vec::new(),
@@ -154,7 +154,7 @@ pub struct Watch {
     client: Client,
     /// The create request. Its `start_revision` is always the next revision to deliver.
     request: WatchCreateRequest,
-    timeouts: Timeouts,
+    call_options: CallOptions,
     /// The cluster that first registered the watch.
     cluster: Option<ClusterId>,
     stream: Option<(Address, WatchStream)>,
@@ -169,9 +169,10 @@ impl Watch {
     /// client's timeouts.
     #[must_use]
     pub fn with_reconnect_timeout(mut self, timeout: Duration) -> Watch {
-        self.timeouts = Timeouts {
+        self.call_options = CallOptions {
             total: timeout,
             unreachable: timeout,
+            ..self.call_options
         };
         self
     }
@@ -287,7 +288,7 @@ impl Watch {
         let result = tokio::select! {
             // A registered watch takes precedence over the end of the grace period.
             biased;
-            result = shared.call(Kind::Read, self.timeouts, request, send) => Some(result),
+            result = shared.call(Kind::Read, self.call_options, request, send) => Some(result),
             () = async { mismatched.notified().await; sleep(MISMATCH_GRACE).await } => None,
         };
         let (opened, address) = match result {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use hstore_client::Error;
 use hstore_client::health::ClusterHealth;
 use hstore_client::v1::{
     ClusterDescription, DiskExamination, ExamineResponse, GetBackupStatusResponse,
@@ -32,7 +33,7 @@ pub struct Facts {
 pub(crate) struct Endpoint {
     pub(crate) address: String,
     /// The node's identity, or the reason why the TLS handshake failed.
-    pub(crate) identity: Result<ProbeResponse, String>,
+    pub(crate) identity: Result<ProbeResponse, Error>,
 }
 
 /// Disk measurements for a local directory.
@@ -99,7 +100,7 @@ pub(crate) enum Probe {
     /// The address is invalid or does not resolve.
     Unresolved(String),
     /// The TLS handshake failed.
-    TlsFailed(String),
+    TlsFailed(Error),
     /// The response did not come from a node of this cluster.
     UnknownService(String),
 }
@@ -217,6 +218,12 @@ impl Facts {
     /// Adds the measurements of a directory on this host.
     pub fn set_local_disk(&mut self, path: PathBuf, disk: DiskExamination) {
         self.local_disk = Some(DiskFacts { path, disk });
+    }
+
+    /// Returns the end of a suggested `hstore-server` command that binds it to this cluster.
+    pub(crate) fn cluster_flag(&self) -> String {
+        let flag = |it: &ClusterDescription| format!(" --cluster {:016x}", it.cluster_id);
+        self.cluster.as_ref().map(flag).unwrap_or_default()
     }
 
     /// Returns the most recent state of continuous backup, preferably the leader's.

@@ -103,6 +103,8 @@ codes! {
     TakeoverUnfinished = "takeover_unfinished", "A takeover from etcd is in progress.";
     LimitNear = "limit_near", "At least 80% of a limit is used.";
     LeaderPriority = "leader_priority", "`leader-priority` names a node that is not a member.";
+    SharedAddress = "shared_address", "Several members advertise the same client address.";
+    LoopbackAddress = "loopback_address", "Other hosts cannot use a member's client address.";
 }
 
 /// A diagnosed problem and its suggested fix.

@@ -5,6 +5,7 @@ use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::{OptionFuture, join, join_all, join3, try_join};
+use hstore_client::MemberRef;
 use hstore_client::local::RunningNode;
 use hstore_client::v1::{ClusterDescription, ExamineResponse, ProbeResponse};
 use hstore_client::{Address, Client, Error, ErrorCode, health};
@@ -28,7 +29,11 @@ const RTT_SAMPLES: usize = 5;
 /// Returns whether an error is due to the caller's credentials or TLS settings. Any other error
 /// comes from a faulty node, and becomes a finding.
 pub fn is_caller_error(error: &Error) -> bool {
-    validity_problem(&error.to_string()).is_none()
+    // The errors of a client that has not asked for causes have only a message.
+    let is_outdated = matches!(error, Error::Refused { message, .. }
+    if ["has expired", "is not valid yet"].iter().any(|it| message.contains(&format!("the server's certificate {it}"))));
+    !is_outdated
+        && validity_problem(error).is_none()
         && (error.code() == ErrorCode::TlsFailed
             || Exit::from_code(error.code()) == Exit::Permission)
 }
@@ -48,27 +53,28 @@ pub async fn gather(
     local_nodes: &[RunningNode],
 ) -> Facts {
     let now_s = now_us() / 1_000_000;
+    let client = &client.with_causes();
     let mut nodes: Vec<NodeFacts> = match &cluster {
         Some(cluster) => cluster.members.iter().map(NodeFacts::from_member).collect(),
         None => nodes_from_addresses(client, local_nodes),
     };
-    let cluster_id = cluster.as_ref().map(|it| format!("{:016x}", it.cluster_id));
-    for node in &mut nodes {
-        // Prefer the address that is known to work over the advertised one.
-        let is_connected = cluster.as_ref().is_some_and(|it| it.node_id == node.id);
-        if is_connected {
-            node.address = client.address().to_string();
-        }
-        node.process = process(local_nodes, node, cluster_id.as_deref());
-    }
-    let expected = cluster.as_ref().map(|it| it.cluster_id);
-    let probes = nodes.iter_mut().map(|node| async move {
-        if node.probe != Probe::Standby
-            && let Err(probe) = probe_node(client, node, expected).await
-        {
-            node.probe = probe;
-        }
-    });
+    let members = match &cluster {
+        Some(cluster) => client.members_of(cluster).await,
+        None => nodes.iter().map(|it| MemberRef::at(&it.address)).collect(),
+    };
+    let probes = nodes
+        .iter_mut()
+        .zip(members)
+        .map(|(node, mut member)| async move {
+            node.process = process(local_nodes, &member);
+            node.address = working_address(client, &member).await;
+            member.addresses = vec![node.address.clone()];
+            if node.probe != Probe::Standby
+                && let Err(probe) = probe_node(client, node, &member).await
+            {
+                node.probe = probe;
+            }
+        });
     let endpoints = given
         .into_iter()
         .map(|address| probe_endpoint(client, address));
@@ -99,6 +105,22 @@ pub async fn gather(
         }
     }
     facts
+}
+
+/// Returns an address at which the member responds, or else its first.
+async fn working_address(client: &Client, member: &MemberRef) -> String {
+    if member.addresses.len() > 1
+        && let Ok(direct) = client.only_member(member)
+        && direct
+            .clone()
+            .with_timeout(REQUEST_TIMEOUT)
+            .probe()
+            .await
+            .is_ok()
+    {
+        return direct.address().to_string();
+    }
+    member.addresses[0].clone()
 }
 
 /// Also returns the facts of a node that takes over from etcd, since no cluster lists it yet.
@@ -166,10 +188,15 @@ fn nodes_from_addresses(client: &Client, local_nodes: &[RunningNode]) -> Vec<Nod
 }
 
 /// Returns the state of the node's process, if the local registry has a record of it.
-fn process(local_nodes: &[RunningNode], node: &NodeFacts, cluster_id: Option<&str>) -> Process {
-    let record = local_nodes.iter().find(|record| {
-        record.client_address == node.address && cluster_id.is_none_or(|id| record.cluster_id == id)
-    });
+fn process(local_nodes: &[RunningNode], member: &MemberRef) -> Process {
+    let record = local_nodes
+        .iter()
+        .find(|record| match member.cluster.zip(member.node) {
+            Some((cluster, node)) => {
+                record.cluster_id == cluster.to_string() && record.node_id == node.0
+            }
+            None => record.client_address == member.addresses[0],
+        });
     let Some(record) = record else {
         return Process::NotLocal;
     };
@@ -192,12 +219,15 @@ fn state_letter(pid: u32) -> Option<char> {
 async fn probe_node(
     client: &Client,
     node: &mut NodeFacts,
-    cluster_id: Option<u64>,
+    member: &MemberRef,
 ) -> Result<(), Probe> {
     let address = node.address.parse::<Address>();
     let address = address.map_err(|error| Probe::Unresolved(error.to_string()))?;
     probe_tcp(&address).await?;
-    let direct = client.only(address.clone()).with_timeout(REQUEST_TIMEOUT);
+    let direct = client
+        .only_member(member)
+        .map_err(|error| classify(&error))?;
+    let direct = direct.with_timeout(REQUEST_TIMEOUT);
     // The status request to a node without a cluster would be retried until its timeout.
     let identity = async {
         match identify(client, &address).await {
@@ -216,9 +246,15 @@ async fn probe_node(
     };
     if let Ok((identity, takeover)) = identity {
         let (id, name) = (identity.cluster_id, identity.cluster_name);
-        if id != 0 && cluster_id.is_some_and(|expected| expected != id) {
+        if id != 0 && member.cluster.is_some_and(|expected| expected.0 != id) {
             let reason = format!("it belongs to the cluster {name} ({id:016x})");
             return Err(Probe::UnknownService(reason));
+        }
+        if identity.node_id != 0 && member.node.is_some_and(|it| it.0 != identity.node_id) {
+            return Err(Probe::UnknownService(format!(
+                "it is member {}",
+                identity.name
+            )));
         }
         (node.foreign_seeds, node.takeover) = (identity.foreign_seeds, takeover);
     }
@@ -342,7 +378,7 @@ fn classify(error: &Error) -> Probe {
         ErrorCode::Timeout => Probe::Unresponsive,
         ErrorCode::Unsupported => Probe::NotHstore(error.to_string()),
         ErrorCode::Unreachable | ErrorCode::ShuttingDown => Probe::Refused,
-        code if is_tls_error(code, &error.to_string()) => Probe::TlsFailed(error.to_string()),
+        _ if error.is_tls() => Probe::TlsFailed(error.clone()),
         _ => Probe::UnknownService(error.to_string()),
     }
 }

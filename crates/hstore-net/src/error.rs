@@ -52,6 +52,14 @@ pub enum Error {
         /// The node's error message.
         message: String,
     },
+    /// Takes the place of `Refused` for a client that asks for causes.
+    #[doc(hidden)]
+    #[error("{message}")]
+    WithCause {
+        code: ErrorCode,
+        cause: Cause,
+        message: String,
+    },
     /// A change function failed. Nothing was written.
     #[error("{message} ({reason})")]
     ChangeFailed {
@@ -84,6 +92,24 @@ pub enum Error {
     },
 }
 
+/// Distinguishes failures that share an error code.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// The node's message has a cause or a remedy other than the usual one for the code.
+    Specific,
+    /// The server's certificate is signed by an unknown CA.
+    UnknownCa,
+    /// The server's certificate has expired.
+    Expired,
+    /// The server's certificate is not valid yet.
+    NotYetValid,
+    /// The server does not use TLS.
+    Plaintext,
+    /// The TLS handshake failed for another reason.
+    Handshake,
+}
+
 impl From<TlsError> for Error {
     fn from(error: TlsError) -> Error {
         Error::Refused {
@@ -99,6 +125,22 @@ impl Error {
         Error::Nonsense { what: problem }
     }
 
+    /// Returns the cause, if the client asks for causes and this error has one.
+    #[doc(hidden)]
+    pub fn typed_cause(&self) -> Option<Cause> {
+        match self {
+            Error::WithCause { cause, .. } => Some(*cause),
+            _ => None,
+        }
+    }
+
+    /// Returns whether TLS failed. A rejected certificate has the same code as a wrong password.
+    #[doc(hidden)]
+    pub fn is_tls(&self) -> bool {
+        self.code() == ErrorCode::TlsFailed
+            || self.typed_cause().is_some_and(|it| it != Cause::Specific)
+    }
+
     /// Returns the stable error code.
     pub fn code(&self) -> ErrorCode {
         match self {
@@ -108,7 +150,9 @@ impl Error {
             Error::ElectionLost => ErrorCode::ElectionLost,
             Error::Compacted { .. } => ErrorCode::Compacted,
             Error::Unreachable { .. } => ErrorCode::Unreachable,
-            Error::Refused { code, .. } | Error::ChangeFailed { code, .. } => *code,
+            Error::Refused { code, .. }
+            | Error::WithCause { code, .. }
+            | Error::ChangeFailed { code, .. } => *code,
             Error::Timeout { .. } => ErrorCode::Timeout,
             Error::OutcomeUnknown { .. } => ErrorCode::OutcomeUnknown,
             Error::Nonsense { .. } => ErrorCode::Internal,

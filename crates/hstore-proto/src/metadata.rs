@@ -21,6 +21,13 @@ pub const REQUEST: &str = "hstore-request";
 /// Request metadata: the expected cluster ID in hexadecimal. Other clusters reject the request.
 pub const CLUSTER: &str = "hstore-cluster";
 
+/// Request metadata: the expected node ID in decimal. Other members reject the request.
+pub const MEMBER: &str = "hstore-member";
+
+/// Error metadata: present if the usual explanation of the error code does not apply.
+#[doc(hidden)]
+pub const SPECIFIC: &str = "hstore-specific";
+
 /// Snapshot request metadata: `hstore` or `etcd`, which overrides the node's `snapshot-format`.
 pub const SNAPSHOT_FORMAT: &str = "hstore-snapshot-format";
 

@@ -252,6 +252,20 @@ pub fn failure_as(code: ErrorCode, grpc: Code, text: &'static str, cause: impl D
     status
 }
 
+/// Builds the status for a request that has reached a node other than the intended one.
+#[doc(hidden)]
+pub fn other_member(cause: impl Display) -> Status {
+    let detail = format!(
+        "{cause}, so nothing was done. If the member is running, use its own host, or make it \
+         advertise an address of its own."
+    );
+    with_detail(
+        ErrorCode::ClusterMismatch,
+        "hstore: the request is for another member",
+        &detail,
+    )
+}
+
 /// Builds the status for a request that failed validation.
 pub fn refused_request(error: &RequestError) -> Status {
     let text = match error {

@@ -154,6 +154,7 @@ impl Dispatcher {
         action: &str,
         target: Target<'_>,
     ) -> Result<(), Status> {
+        cluster_id::check_ids(headers, self.node().cluster_id(), self.node().id())?;
         admit::check_revocation_list(self.caller(), level)?;
         let verdict = check(self.node(), level, self.caller(), headers);
         let result = self.authorize(level, headers, verdict).await;
@@ -180,7 +181,7 @@ impl Dispatcher {
         let caller = self.caller();
         admit::check(self.port(), caller, self.options(), method)?;
         admit::learner::check(self.node(), method, headers)?;
-        cluster_id::check(headers, self.node().cluster_id())?;
+        cluster_id::check_ids(headers, self.node().cluster_id(), self.node().id())?;
         // A node with a hung disk reports no leader, but still forwards renewals.
         let is_forwarded = method.shape == Shape::Renewals && self.node().disk_problem().is_some();
         // The Watch service makes this check itself, after waiting out an election.

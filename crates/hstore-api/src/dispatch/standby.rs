@@ -139,9 +139,13 @@ impl StoppedNode {
 
     /// Returns the error for everything that has no [`Handler`].
     pub(crate) fn refusal(&self) -> Status {
-        let address = &self.last_status.member.client_address;
+        let NodeStatus {
+            member, cluster, ..
+        } = &self.last_status;
+        let (address, name) = (&member.client_address, &member.name);
         let detail = format!(
-            "the node is in standby. Use another member, or run `hstore-server restart -h {address}`"
+            "the node is in standby. Use another member, or run `hstore-server restart -h {address} \
+             {name} --cluster {cluster}`"
         );
         with_remedy(
             ErrorCode::ShuttingDown,
@@ -161,7 +165,7 @@ impl StoppedNode {
         let (headers, cluster) = (&head.headers, self.last_status.cluster);
         let method = Method::find(head.uri.path()).expect("every handler has a row");
         admit::check(Port::Client, caller, &ApiConfig::default(), method)?;
-        cluster_id::check(headers, cluster)?;
+        cluster_id::check_ids(headers, cluster, self.last_status.node)?;
         let message = read_message(body).await?;
         let authorized = self.authorize(method.access, caller, headers).await;
         if authorized.is_err() || matches!(method.audit, Audit::Change | Audit::Exit) {

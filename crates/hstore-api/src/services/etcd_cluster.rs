@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
-use hstore_core::peer_url::{host_port, is_url, with_scheme};
+use hstore_core::peer_url::{host_port, is_url, uses_tls, with_scheme};
+use hstore_core::topology::URLS_MAX;
+use hstore_core::validate;
+use hstore_core::version::ClusterVersion;
 use hstore_node::{Node, NodeError};
 use hstore_proto::etcdserverpb::cluster_server::Cluster;
 use hstore_proto::etcdserverpb::{
@@ -22,7 +25,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::peer_urls::PeerUrls;
 use super::{catch_up, render};
-use crate::errors::node_error;
+use crate::errors::{invalid_request, node_error};
 use crate::pipeline::authorize::require_root;
 use crate::pipeline::call::{CallContext, RpcResult};
 
@@ -52,8 +55,13 @@ impl EtcdClusterService {
     fn members(&self) -> Vec<Member> {
         let roster = self.node.roster();
         let (membership, client_tls) = (&roster.membership, self.security.uses_tls(Port::Client));
-        // A member that has only Unix sockets advertises a URL.
-        let client_url = |address: &str| {
+        let topology = self.node.topology();
+        let peer_urls = |node, address: &str| {
+            let scheme = uses_tls(&self.urls().url(address)) == Some(true);
+            let urls = topology.peer_urls(node, address);
+            urls.iter().map(|url| with_scheme(url, scheme)).collect()
+        };
+        let client_url = |address: &String| {
             if address.contains("://") {
                 address.to_owned()
             } else {
@@ -63,20 +71,51 @@ impl EtcdClusterService {
         let started = membership.members.iter().map(|(node, member)| Member {
             id: node.0,
             name: member.name.clone(),
-            peer_ur_ls: vec![self.urls().url(&member.peer_address)],
-            client_ur_ls: vec![client_url(&member.client_address)],
+            peer_ur_ls: peer_urls(*node, &member.peer_address),
+            client_ur_ls: topology
+                .client_urls(*node, &member.client_address)
+                .iter()
+                .map(client_url)
+                .collect(),
             is_learner: !membership.is_voter(*node),
         });
         let unstarted = roster.reserved.iter().map(|(node, reserved)| Member {
             id: node.0,
             name: String::new(),
-            peer_ur_ls: vec![self.urls().url(&reserved.peer_address)],
+            peer_ur_ls: peer_urls(*node, &reserved.peer_address),
             client_ur_ls: Vec::new(),
             is_learner: reserved.learner,
         });
         let mut members: Vec<Member> = started.chain(unstarted).collect();
         members.sort_by_key(|member| member.id);
         members
+    }
+
+    /// Parses the peer URLs for `node`, or else for a new member, and checks that they are free.
+    async fn new_urls(
+        &self,
+        node: Option<NodeId>,
+        urls: &[String],
+        call: &CallContext,
+    ) -> Result<Vec<String>, Status> {
+        let urls = peer_urls(urls)?;
+        if urls.len() > 1 {
+            let checked = self.node.check_peer_urls(node, &urls, call.deadline);
+            checked.await.map_err(node_error)?;
+        }
+        Ok(urls)
+    }
+
+    async fn assign(
+        &self,
+        node: NodeId,
+        urls: Vec<String>,
+        call: &CallContext,
+    ) -> Result<(), Status> {
+        let assigned = self
+            .node
+            .assign_peer_urls(&call.principal, node, urls, call.deadline);
+        assigned.await.map_err(node_error)
     }
 
     /// Returns the members after waiting for a committed change to be applied locally. Failing to
@@ -99,16 +138,19 @@ implement!(
         ) -> RpcResult<MemberAddResponse> {
             let call = CallContext::new(&request, &self.node)?;
             let request = request.into_inner();
-            let url = peer_url(&request.peer_ur_ls)?;
-            let address = self.urls().address(&url, false)?;
+            let urls = self.new_urls(None, &request.peer_ur_ls, &call).await?;
+            let address = self.urls().address(&urls[0], false)?;
             let node = self
                 .node
                 .reserve_member(&call.principal, address, request.is_learner, call.deadline)
                 .await
                 .map_err(node_error)?;
+            if urls.len() > 1 {
+                self.assign(node, urls.clone(), &call).await?;
+            }
             let member = Member {
                 id: node.0,
-                peer_ur_ls: vec![url],
+                peer_ur_ls: urls,
                 is_learner: request.is_learner,
                 ..Member::default()
             };
@@ -149,12 +191,18 @@ implement!(
             if !self.node.roster().peer_addresses().contains_key(&node) {
                 return Err(node_error(NodeError::MemberNotFound(node)));
             }
-            let peer_address = self.urls().address(&peer_url(&request.peer_ur_ls)?, true)?;
+            let urls = self
+                .new_urls(Some(node), &request.peer_ur_ls, &call)
+                .await?;
+            let peer_address = self.urls().address(&urls[0], true)?;
             self.urls().prepare(&peer_address, &call).await?;
             self.node
                 .update_member(&call.principal, node, peer_address, call.deadline)
                 .await
                 .map_err(node_error)?;
+            if self.node.cluster_version() >= ClusterVersion::TOPOLOGY {
+                self.assign(node, urls, &call).await?;
+            }
             Ok(Response::new(MemberUpdateResponse {
                 members: self.updated_members(call).await,
                 header: Some(self.header()),
@@ -196,15 +244,34 @@ implement!(
     }
 );
 
-/// Returns the only URL of the list, in lowercase.
-fn peer_url(urls: &[String]) -> Result<String, Status> {
-    let reject = |detail: &str| {
-        let code = ErrorCode::InvalidArgument;
-        status::failure_as(code, Code::InvalidArgument, BAD_URLS, detail)
-    };
-    let [url] = urls else {
-        return Err(reject("exactly one peer URL is required"));
-    };
+fn reject(detail: &str) -> Status {
+    status::failure_as(
+        ErrorCode::InvalidArgument,
+        Code::InvalidArgument,
+        BAD_URLS,
+        detail,
+    )
+}
+
+/// Returns at least one URL, in lowercase.
+fn peer_urls(urls: &[String]) -> Result<Vec<String>, Status> {
+    if !(1..=URLS_MAX).contains(&urls.len()) {
+        return Err(reject(&format!("a member needs 1 to {URLS_MAX} peer URLs")));
+    }
+    let urls: Vec<_> = urls
+        .iter()
+        .map(|url| peer_url(url))
+        .collect::<Result<_, _>>()?;
+    if urls.iter().any(|url| uses_tls(url) != uses_tls(&urls[0])) {
+        return Err(reject(
+            "the peer URLs of a member must have the same scheme",
+        ));
+    }
+    Ok(urls)
+}
+
+fn peer_url(url: &str) -> Result<String, Status> {
+    validate::address(host_port(url)).map_err(invalid_request)?;
     let url = url.to_ascii_lowercase();
     if !is_url(&url) {
         return Err(reject("the peer URL must start with http:// or https://"));
@@ -230,7 +297,7 @@ mod tests {
 
     #[test]
     fn requires_one_peer_url_with_port_and_no_path() {
-        let parse = |url: &str| peer_url(&[url.to_owned()]);
+        let parse = peer_url;
         for url in [
             "http://127.0.0.1:2380",
             "https://Host.example:1",
@@ -255,8 +322,9 @@ mod tests {
             assert_eq!(error.code(), Code::InvalidArgument, "{url}");
             assert_eq!(error.message(), BAD_URLS, "{url}");
         }
-        assert!(peer_url(&[]).is_err());
+        assert!(peer_urls(&[]).is_err());
         let two = ["http://a:1".to_owned(), "http://b:1".to_owned()];
-        assert!(peer_url(&two).is_err());
+        assert_eq!(peer_urls(&two).unwrap(), two);
+        assert!(peer_urls(&[two[0].clone(), "https://b:1".to_owned()]).is_err());
     }
 }

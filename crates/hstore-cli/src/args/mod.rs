@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
+use hstore_core::id::ClusterId;
 use hstore_core::limits::LEASE_TTL_MAX_S;
 use hstore_term::units::duration_arg;
 
@@ -112,6 +113,9 @@ pub(crate) struct Global {
         conflicts_with = "context"
     )]
     pub(crate) cluster: Option<String>,
+    /// Refuse to act on any cluster but the one with this ID
+    #[arg(long, value_name = "ID", value_parser = cluster_id, global = true)]
+    pub(crate) cluster_id: Option<ClusterId>,
     /// User name and optional password [default: HSTORE_USER, HSTORE_PASSWORD]
     #[arg(long, value_name = "NAME[:PASSWORD]", global = true)]
     pub(crate) user: Option<String>,
@@ -168,6 +172,11 @@ pub(crate) struct Global {
     /// Print help
     #[arg(long, action = ArgAction::HelpShort, global = true)]
     pub(crate) help: Option<bool>,
+}
+
+fn cluster_id(text: &str) -> Result<ClusterId, &'static str> {
+    let id = u64::from_str_radix(text, 16).map(ClusterId);
+    id.map_err(|_| "use the 16 hexadecimal digits that `hstore-cli status` shows")
 }
 
 impl Global {

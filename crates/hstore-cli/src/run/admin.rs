@@ -1,7 +1,7 @@
 //! The administrative commands `member`, `leader`, `alarm`, `hash` and `compact`.
 
 use futures::future::join_all;
-use hstore_client::etcdserverpb::Member;
+use hstore_client::MemberRef;
 use hstore_client::v1::{MemberStatus, Role, SettingChange};
 use hstore_client::{Client, Error, ErrorCode, KeyRange, Read, Revision};
 use hstore_term::output::eprint_line;
@@ -25,9 +25,11 @@ pub(super) async fn member(context: &Context, command: &args::Member) -> Result<
     let members = match command {
         args::Member::List => client.members().await?,
         args::Member::Add { address, learner } => {
+            let (id, _) = context.cluster().await?;
             let added = client.add_member(address, *learner).await?;
             eprint_line(format_args!(
-                "start the member with: hstore-server join --peer-listen {address}"
+                "start the member with: hstore-server join --peer-listen {} --cluster {id}",
+                address.split(',').next().unwrap_or_default()
             ));
             vec![added]
         }
@@ -49,8 +51,9 @@ pub(super) async fn member(context: &Context, command: &args::Member) -> Result<
             client.update_member(id, peer).await?
         }
         args::Member::Remove { node, yes } => {
+            let (_, cluster) = context.cluster().await?;
             let id = resolve(client, node).await?;
-            let question = format!("Permanently remove {node} from the cluster?");
+            let question = format!("Permanently remove {node} from {cluster}?");
             if context.interactive && !yes && !confirm(&question).await? {
                 return Err(Failure::interrupted("canceled; no member was removed"));
             }
@@ -118,9 +121,13 @@ pub(super) async fn compact(context: &Context, args: &args::Compact) -> Result<D
 /// Fetches every member's hash at one revision, and fails if any differ or are missing.
 pub(super) async fn hash(context: &Context, args: &args::Hash) -> Result<Data, Failure> {
     let target = revision_or_current(&context.client, args.rev).await?;
-    let members = context.client.members().await?;
-    let started = members.iter().filter(|member| !member.name.is_empty());
-    let rows = join_all(started.map(|member| hash_row(&context.client, member, target))).await;
+    let members = context.client.started_members().await?;
+    let rows = join_all(
+        members
+            .iter()
+            .map(|member| hash_row(&context.client, member, target)),
+    )
+    .await;
     // Hashes are comparable only if they cover the same history.
     let hashes = || rows.iter().filter_map(|row| row.hash);
     let differ = hashes().any(|a| hashes().any(|b| a.compacted == b.compacted && a != b));
@@ -135,11 +142,11 @@ pub(super) async fn hash(context: &Context, args: &args::Hash) -> Result<Data, F
     Err(failure)
 }
 
-async fn hash_row(client: &Client, member: &Member, revision: Revision) -> HashRow {
+async fn hash_row(client: &Client, member: &MemberRef, revision: Revision) -> HashRow {
     let result = fetch_hash(client, member, revision).await;
     let problem = result.as_ref().err().map(ToString::to_string);
     HashRow {
-        node: member.id,
+        node: member.node.unwrap_or_default().0,
         name: member.name.clone(),
         revision: revision.0,
         hash: result.ok(),
@@ -147,10 +154,12 @@ async fn hash_row(client: &Client, member: &Member, revision: Revision) -> HashR
     }
 }
 
-async fn fetch_hash(client: &Client, member: &Member, revision: Revision) -> Result<Hash, Error> {
-    let url = member.client_ur_ls.first().ok_or(Error::NoHost)?;
-    // While a cluster moves to TLS it accepts both schemes, so the client keeps its own.
-    let client = client.only(url.trim_start_matches("https://").parse()?);
+async fn fetch_hash(
+    client: &Client,
+    member: &MemberRef,
+    revision: Revision,
+) -> Result<Hash, Error> {
+    let client = client.only_member(member)?;
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
         match client.hash(revision).await {
@@ -181,7 +190,15 @@ async fn revision_or_current(client: &Client, revision: Option<i64>) -> Result<R
 /// Resolves a member name or decimal ID to a node ID.
 pub(super) async fn resolve(client: &Client, node: &str) -> Result<u64, Failure> {
     let members = client.members().await?;
-    let by_name = members.iter().find(|member| member.name == node);
+    let mut named = members.iter().filter(|member| member.name == node);
+    let by_name = named.next();
+    if let Some((one, other)) = by_name.zip(named.next()) {
+        let message = format!(
+            "members {} and {} are both named {node}; use the ID",
+            one.id, other.id
+        );
+        return Err(Failure::Usage(message));
+    }
     let by_id = members.iter().find(|member| node.parse() == Ok(member.id));
     let missing = Failure::with_code(ErrorCode::NodeNotFound, format!("member {node} not found"));
     Ok(by_name.or(by_id).ok_or(missing)?.id)

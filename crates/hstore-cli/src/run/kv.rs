@@ -62,16 +62,27 @@ pub(super) async fn delete(context: &Context, args: &Delete) -> Result<Data, Fai
         return delete_several(context, args).await;
     };
     let keys = input.range(key, args.prefix)?;
-    if args.prefix && context.interactive && !args.yes {
+    let cluster = if args.prefix {
+        Some(context.cluster().await?)
+    } else {
+        None
+    };
+    if let Some((_, cluster)) = &cluster
+        && context.interactive
+        && !args.yes
+    {
         let count = client.count(keys.clone(), Read::default()).await?.value;
-        if count > 0 && !confirm(&format!("Delete {}?", text::count(count, "key"))).await? {
+        let question = format!("Delete {} in {cluster}?", text::count(count, "key"));
+        if count > 0 && !confirm(&question).await? {
             return Err(Failure::interrupted("canceled; no keys were deleted"));
         }
     }
     let response = client.delete(keys.clone()).await?;
     let (count, revision) = (response.value, response.revision.0);
-    if args.prefix && count > 0 {
-        undo::print_command(context, &keys, Revision(revision - 1));
+    if let Some((id, _)) = cluster
+        && count > 0
+    {
+        undo::print_command(context, id, &keys, Revision(revision - 1));
     }
     match keys {
         KeyRange::One(key) if count == 0 => Err(not_found(context, &key)),

@@ -42,6 +42,7 @@ use std::io::{self, BufWriter, Write};
 use std::time::Duration;
 
 use hstore_client::{Client, KeyRange, Read, Revision};
+use hstore_core::id::ClusterId;
 
 use crate::args::{Command, Consistency, Snapshot};
 use crate::contexts::Settings;
@@ -54,6 +55,8 @@ use crate::report::Data;
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) client: Client,
+    /// The value of `--cluster-id`, if given.
+    pub(crate) cluster_id: Option<ClusterId>,
     /// The connection options on the command's own line.
     pub(crate) flags: Settings,
     /// Those options as words, with the cluster and the saved context but no password.
@@ -66,6 +69,29 @@ pub(crate) struct Context {
     pub(crate) interactive: bool,
     /// Whether to draw progress bars on stderr.
     pub(crate) progress: bool,
+}
+
+impl Context {
+    /// Binds all later requests to the responding cluster. Returns its ID, and its label in prompts.
+    pub(crate) async fn cluster(&self) -> Result<(ClusterId, String), Failure> {
+        let (id, name) = self.client.cluster_identity().await?;
+        let label = match &*name {
+            "" => format!("cluster {id}"),
+            name => format!("cluster {} ({id})", hstore_term::escape::line(name)),
+        };
+        if let Some(wanted) = self.cluster_id.filter(|wanted| *wanted != id) {
+            let message = format!(
+                "the command is for cluster {wanted}, but {} belongs to {label}, so nothing was \
+                 done. Select the other cluster with --context or --host",
+                self.client.address()
+            );
+            return Err(Failure::with_code(
+                hstore_client::ErrorCode::ClusterMismatch,
+                message,
+            ));
+        }
+        Ok((id, label))
+    }
 }
 
 pub(crate) async fn command(context: &Context, command: &Command) -> Result<Data, Failure> {

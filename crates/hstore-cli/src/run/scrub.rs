@@ -1,16 +1,17 @@
 //! `scrub`: makes every member verify and repair its data, and waits for the results.
 
 use futures::future::join_all;
-use hstore_client::v1::{MemberStatus, ScrubStatus};
+use hstore_client::MemberRef;
+use hstore_client::v1::ScrubStatus;
 use hstore_client::{Client, Error, ErrorCode};
 use hstore_term::Exit;
 use tokio::time::{Duration, Instant, sleep};
 
 use super::progress::Progress;
 use crate::failure::Failure;
+use crate::render;
 use crate::report::{Data, ScrubRow};
 use crate::run::Context;
-use crate::{nodes, render};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -27,11 +28,9 @@ struct Scrub {
 
 pub(super) async fn run(context: &Context, only_status: bool) -> Result<Data, Failure> {
     let cluster = context.client.describe().await?;
-    let begin = |member| {
-        let is_connected = nodes::id(member) == cluster.node_id;
-        Scrub::begin(&context.client, member, is_connected, only_status)
-    };
-    let mut scrubs = join_all(cluster.members.iter().map(begin)).await;
+    let members = context.client.members_of(&cluster).await;
+    let begin = |member| Scrub::begin(&context.client, member, only_status);
+    let mut scrubs = join_all(members.iter().map(begin)).await;
     let mut errors = scrubs.iter().filter_map(|it| it.status.as_ref().err());
     if let Some(denied) = errors.find(|it| Exit::from_code(it.code()) == Exit::Permission) {
         return Err(denied.clone().into());
@@ -80,25 +79,16 @@ async fn wait(scrubs: &mut [Scrub], shows_progress: bool) {
 }
 
 impl Scrub {
-    async fn begin(
-        client: &Client,
-        member: &MemberStatus,
-        is_connected: bool,
-        only_status: bool,
-    ) -> Scrub {
-        // Prefer the address that is known to work over the advertised one.
-        let address = match &member.member {
-            Some(member) if !is_connected => member.client_address.parse(),
-            _ => Ok(client.address()),
-        };
-        let client = address.map(|address| client.only(address));
+    async fn begin(client: &Client, member: &MemberRef, only_status: bool) -> Scrub {
+        // The scrub may make the member replace itself.
+        let client = client.only_member(&member.or_successor());
         let status = match &client {
             Ok(client) if only_status => client.scrub_status().await,
             Ok(client) => client.start_scrub().await,
             Err(error) => Err(error.clone()),
         };
         Scrub {
-            name: nodes::name(member),
+            name: member.name.clone(),
             client: client.ok(),
             status,
             responded_at: Instant::now(),

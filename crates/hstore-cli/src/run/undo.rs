@@ -1,6 +1,7 @@
 //! `revert`, and the note that shows how to undo a change with it.
 
 use hstore_client::{KeyRange, Revision};
+use hstore_core::id::ClusterId;
 
 use super::Context;
 use super::plan::{Plan, stored};
@@ -26,9 +27,14 @@ pub(super) async fn revert(context: &Context, args: &Revert) -> Result<Data, Fai
 }
 
 /// Prints the command that returns `keys`, which are one key or a prefix, to `revision`.
-pub(super) fn print_command(context: &Context, keys: &KeyRange, revision: Revision) {
+pub(super) fn print_command(
+    context: &Context,
+    cluster: ClusterId,
+    keys: &KeyRange,
+    revision: Revision,
+) {
     let mut words = Vec::from_iter(context.input.stdin.then(|| "hstore-cli".to_owned()));
-    // Without its options, the command could reach another cluster.
+
     words.extend(context.connection.iter().map(|word| quote(word)));
     let key: &[u8] = if *keys == KeyRange::all() {
         b""
@@ -44,7 +50,10 @@ pub(super) fn print_command(context: &Context, keys: &KeyRange, revision: Revisi
         },
     );
     words.extend((!keys.is_one()).then(|| "--prefix".to_owned()));
-    let note = format!("to undo: {} --to {revision}", words.join(" "));
+    let note = format!(
+        "to undo: {} --to {revision} --cluster-id {cluster}",
+        words.join(" ")
+    );
     render::note(context.view.format, &note);
 }
 

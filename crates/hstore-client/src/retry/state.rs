@@ -33,11 +33,13 @@ pub(crate) enum Kind {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Timeouts {
+pub(crate) struct CallOptions {
     /// Limit for the whole call, including retries.
     pub(crate) total: Duration,
     /// Limit that applies as long as no node has been reached.
     pub(crate) unreachable: Duration,
+    /// Whether the caller wants [`Error::WithCause`].
+    pub(crate) reports_causes: bool,
 }
 /// The progress of one call across its attempts.
 pub(super) struct RetryState {
@@ -60,16 +62,17 @@ pub(super) struct RetryState {
     /// The last error message from each node.
     failures: BTreeMap<Address, String>,
     last: Option<AttemptError>,
+    reports_causes: bool,
 }
 
 impl RetryState {
-    pub(super) fn new(kind: Kind, timeouts: Timeouts) -> RetryState {
+    pub(super) fn new(kind: Kind, call_options: CallOptions) -> RetryState {
         let started_at = Instant::now();
         RetryState {
             kind,
             started_at,
-            deadline: started_at + timeouts.total,
-            unreachable_at: started_at + timeouts.unreachable.min(timeouts.total),
+            deadline: started_at + call_options.total,
+            unreachable_at: started_at + call_options.unreachable.min(call_options.total),
             may_be_applied: false,
             reached: false,
             tried: BTreeSet::new(),
@@ -79,6 +82,7 @@ impl RetryState {
             reauths: 0,
             failures: BTreeMap::new(),
             last: None,
+            reports_causes: call_options.reports_causes,
         }
     }
 
@@ -157,7 +161,18 @@ impl RetryState {
                 tried: failure.message,
             };
         }
-        failure.into_error()
+        self.error(failure)
+    }
+
+    fn error(&self, failure: AttemptError) -> Error {
+        match failure.cause.filter(|_| self.reports_causes) {
+            Some(cause) => Error::WithCause {
+                code: failure.code,
+                cause,
+                message: failure.message,
+            },
+            None => failure.into_error(),
+        }
     }
 
     /// Returns the caller's error once time has run out.
@@ -172,10 +187,10 @@ impl RetryState {
         }
         match last {
             Some(failure) if failure.from_node && failure.code != ErrorCode::Timeout => {
-                failure.clone().into_error()
+                self.error(failure.clone())
             }
             Some(failure) if failure.is_tls_failure() && !self.reached => {
-                failure.clone().into_error()
+                self.error(failure.clone())
             }
             Some(failure) if failure.code == ErrorCode::Unreachable => {
                 let tried: Vec<String> = self

@@ -58,6 +58,7 @@ impl Shared {
                 let token = response.into_inner().token.parse::<MetadataValue<Ascii>>();
                 let mut token = token.map_err(|_not_ascii| AttemptError {
                     reason: None,
+                    cause: None,
                     code: ErrorCode::Internal,
                     message: "the server returned a malformed auth token".to_owned(),
                     may_be_applied: false,

@@ -1,5 +1,6 @@
 //! Derives findings from the collected facts. All checks are pure functions.
 
+mod addresses;
 mod backup;
 mod disk_health;
 mod limits;
@@ -48,6 +49,7 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
     check_state_hashes(facts, &mut findings);
     check_alarms(facts, &mut findings);
     check_examined(facts, &mut findings);
+    addresses::check(facts, &mut findings);
     limits::check(facts, &mut findings);
     priority::check(facts, &mut findings);
     backup::check(facts, &mut findings);
@@ -125,7 +127,7 @@ fn check_quorum(facts: &Facts, findings: &mut Vec<Finding>) {
         findings.push(Note.finding(Code::MembershipChanges, &[], message, help));
     }
     let hosts: BTreeSet<&str> = facts.nodes.iter().map(host).collect();
-    if facts.nodes.len() > 1 && hosts.len() == 1 {
+    if facts.nodes.len() > 1 && hosts.len() == 1 && !addresses::spans_hosts(facts) {
         let message = "all nodes run on one host, which is a single point of failure";
         let help = "run `hstore-server join HOST:PORT` on another host";
         findings.push(Note.finding(Code::OneMachine, &[], message, help));
@@ -156,11 +158,12 @@ fn host(node: &NodeFacts) -> &str {
 /// Reports a node that does not respond, with the likely cause.
 fn check_reachability(facts: &Facts, node: &NodeFacts, findings: &mut Vec<Finding>) {
     let (name, address) = (&node.name, &node.address);
+    let cluster = facts.cluster_flag();
     // Neither a member list nor the registry knows a node that is named after its address.
     let restart = if name == address {
         "check the address, or run `hstore-server start` on its host".to_owned()
     } else {
-        format!("run `hstore-server restart {name}` on its host")
+        format!("run `hstore-server restart {name}{cluster}` on its host")
     };
     let (code, message, help) = match (&node.probe, node.process) {
         (Probe::Responding | Probe::Etcd | Probe::TakingOver(_), _) => return,
@@ -170,12 +173,12 @@ fn check_reachability(facts: &Facts, node: &NodeFacts, findings: &mut Vec<Findin
         (Probe::Standby, _) => (
             Code::NodeDown,
             format!("{name} was stopped and is in standby"),
-            format!("hstore-server restart -h {address}"),
+            format!("hstore-server restart -h {address} {name}{cluster}"),
         ),
         (Probe::Refused, Process::Exited(pid)) => (
             Code::NodeDown,
             format!("{name} is down: its process {pid} has exited"),
-            format!("hstore-server restart {name}"),
+            format!("hstore-server restart {name}{cluster}"),
         ),
         (Probe::Refused, _) => (
             Code::NodeDown,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use hstore_client::v1::{CertificateInfo, GetTrustResponse, TlsMode};
+use hstore_client::{Cause, Error};
 
 use crate::Severity::{Outage, Problem};
 use crate::text;
@@ -26,27 +27,26 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
 }
 
 /// Reports a failed TLS handshake with the node `name`.
-pub(super) fn handshake_failed(name: &str, reason: &str) -> Finding {
+pub(super) fn handshake_failed(name: &str, error: &Error) -> Finding {
+    let reason = &error.to_string();
     let (cause, remedy) = reason.rsplit_once(". ").unwrap_or((reason, "see its log"));
     let (message, help) = (
         format!("cannot connect to {cause}"),
         text::lowercase_first(remedy),
     );
-    if let Some(code) = validity_problem(reason) {
+    if let Some(code) = validity_problem(error) {
         Outage.finding(code, &[name], message, help)
     } else {
         Problem.finding(Code::TlsFailed, &[name], message, help)
     }
 }
 
-/// Recognizes the client's message, since all certificate errors share one code.
-pub(crate) fn validity_problem(reason: &str) -> Option<Code> {
-    if reason.contains("the server's certificate is not valid yet") {
-        return Some(Code::CertificateNotYetValid);
+pub(crate) fn validity_problem(error: &Error) -> Option<Code> {
+    match error.typed_cause()? {
+        Cause::NotYetValid => Some(Code::CertificateNotYetValid),
+        Cause::Expired => Some(Code::CertificateExpired),
+        _ => None,
     }
-    reason
-        .contains("the server's certificate has expired")
-        .then_some(Code::CertificateExpired)
 }
 
 fn check_certificates(facts: &Facts, findings: &mut Vec<Finding>) {
@@ -174,7 +174,7 @@ fn check_clusters(facts: &Facts, findings: &mut Vec<Finding>) {
             // Members get their own findings.
             Err(_) if facts.nodes.iter().any(|node| node.address == *address) => {}
             // Every member of a cluster with its own CA has a certificate from that CA.
-            Err(reason) if has_own_ca && reason.contains("unknown CA") => {
+            Err(reason) if has_own_ca && reason.typed_cause() == Some(Cause::UnknownCa) => {
                 let message = format!("{address} belongs to another cluster, which has another CA");
                 findings.push(Outage.finding(Code::SeveralClusters, &[], message, SPLIT_HELP));
             }

@@ -409,7 +409,14 @@ fn hosts_or_seeds_in_another_cluster_are_an_outage() {
     ] {
         check(expected, |facts| {
             facts.nodes[0].trust.get_or_insert_default().version = version;
-            let (address, identity) = ("a:1".to_owned(), Err("unknown CA".to_owned()));
+            let (address, identity) = (
+                "a:1".to_owned(),
+                Err(hstore_client::Error::WithCause {
+                    code: hstore_client::ErrorCode::AuthFailed,
+                    cause: hstore_client::Cause::UnknownCa,
+                    message: String::new(),
+                }),
+            );
             facts.endpoints.push(Endpoint { address, identity });
         });
     }

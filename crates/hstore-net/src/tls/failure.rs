@@ -5,6 +5,7 @@ use std::{fmt, io, iter};
 use hstore_core::error::ErrorCode;
 use tokio_rustls::rustls::{self, AlertDescription, CertificateError, InvalidMessage};
 
+use crate::error::Cause;
 use crate::x509::Defect;
 
 const CHECK_CLOCKS: &str = "Check the clocks of both machines";
@@ -32,6 +33,8 @@ pub struct Failure {
     pub cause: String,
     /// What to do, as a capitalized sentence without a period.
     pub remedy: &'static str,
+    #[doc(hidden)]
+    pub kind: Cause,
 }
 
 impl Failure {
@@ -49,6 +52,7 @@ impl Failure {
                 InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion,
             ) => Failure {
                 code: ErrorCode::TlsFailed,
+                kind: Cause::Plaintext,
                 cause: "the server does not use TLS".to_owned(),
                 remedy: "Connect with http:// and without certificates, or enable TLS on the server",
             },
@@ -106,6 +110,14 @@ fn certificate(owner: &str, error: &CertificateError) -> Failure {
     Failure {
         code: ErrorCode::AuthFailed,
         cause: format!("the {owner}'s certificate {problem}"),
+        kind: match error {
+            CertificateError::UnknownIssuer | CertificateError::BadSignature => Cause::UnknownCa,
+            CertificateError::Expired | CertificateError::ExpiredContext { .. } => Cause::Expired,
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+                Cause::NotYetValid
+            }
+            _ => Cause::Handshake,
+        },
         remedy,
     }
 }
@@ -145,6 +157,7 @@ fn from_alert(alert: AlertDescription) -> Failure {
     Failure {
         code: ErrorCode::AuthFailed,
         cause: cause.to_owned(),
+        kind: Cause::Handshake,
         remedy,
     }
 }
@@ -153,6 +166,7 @@ fn handshake(reason: impl fmt::Display) -> Failure {
     Failure {
         code: ErrorCode::TlsFailed,
         cause: format!("the TLS handshake failed: {reason}"),
+        kind: Cause::Handshake,
         remedy: "Check the address, and the server's log and TLS settings",
     }
 }

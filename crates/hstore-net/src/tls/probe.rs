@@ -55,6 +55,7 @@ pub fn check_accepts_plaintext(address: &Address) -> BoxFuture<'_, Result<(), Fa
             return Ok(());
         }
         Err(Failure {
+            kind: crate::error::Cause::Handshake,
             code: ErrorCode::TlsFailed,
             cause: "the server requires TLS".to_owned(),
             remedy: "Connect with https:// and the cluster's CA certificate",

@@ -1,18 +1,41 @@
-//! Checks the optional cluster ID in request metadata.
+//! Checks the optional cluster and member IDs in request metadata.
 //!
 //! A node's address may be reused by another cluster before a client reconnects. If the client
 //! sends the cluster ID it expects, its request is rejected there before it has any effect.
 
 use hstore_core::error::ErrorCode;
-use hstore_core::id::ClusterId;
+use hstore_core::id::{ClusterId, NodeId};
 use hstore_proto::{metadata, status};
 use tonic::Status;
 use tonic::codegen::http::{HeaderMap, HeaderName};
 
 static CLUSTER: HeaderName = HeaderName::from_static(metadata::CLUSTER);
 
-/// Rejects a request that is addressed to a different cluster.
-pub(crate) fn check(headers: &HeaderMap, cluster: ClusterId) -> Result<(), Status> {
+static MEMBER: HeaderName = HeaderName::from_static(metadata::MEMBER);
+
+/// Rejects a request that is addressed to a different cluster or member.
+pub(crate) fn check_ids(
+    headers: &HeaderMap,
+    cluster: ClusterId,
+    node: NodeId,
+) -> Result<(), Status> {
+    check(headers, cluster)?;
+    match headers
+        .get(&MEMBER)
+        .map(|id| id.to_str().ok()?.parse().ok().map(NodeId))
+    {
+        Some(Some(expected)) if expected != node => Err(status::other_member(format_args!(
+            "the request is for member {expected}, but this is member {node}"
+        ))),
+        Some(None) => Err(status::failure(
+            ErrorCode::InvalidArgument,
+            "hstore-member must be a decimal node ID",
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn check(headers: &HeaderMap, cluster: ClusterId) -> Result<(), Status> {
     let Some(expected) = headers.get(&CLUSTER) else {
         return Ok(());
     };

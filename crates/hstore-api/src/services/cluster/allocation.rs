@@ -10,6 +10,7 @@ use futures::future::join_all;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{Incarnation, NodeId};
 use hstore_core::peer_url::{host_port, is_url, uses_tls};
+use hstore_core::topology::Topology;
 use hstore_node::{Allocation, Roster};
 use hstore_proto::hstore::v1::AllocateNodeRequest;
 use tokio::net::lookup_host;
@@ -33,7 +34,7 @@ pub(crate) async fn allocate(
     let (incarnation, own) = (Incarnation(request.incarnation), &request.peer_address);
     require_root(node, principal, deadline).await?;
     let roster = node.roster();
-    let Some(id) = find_reservation(&roster, request).await? else {
+    let Some(id) = find_reservation(&roster, &node.topology(), request).await? else {
         let address = urls.address(own, is_url(own))?;
         urls.prepare(&address, call).await?;
         let allocated =
@@ -64,13 +65,18 @@ pub(crate) async fn allocate(
 /// Returns the ID that is reserved for the node's address, in any spelling.
 async fn find_reservation(
     roster: &Roster,
+    topology: &Topology,
     request: &AllocateNodeRequest,
 ) -> Result<Option<NodeId>, Status> {
     let own = host_port(&request.peer_address);
     let mut candidates = Vec::new();
     for (node, reservation) in &roster.reserved {
         let address = host_port(&reservation.peer_address);
-        if address.eq_ignore_ascii_case(own) {
+        let urls = topology.peer_urls(*node, address);
+        if urls
+            .iter()
+            .any(|url| host_port(url).eq_ignore_ascii_case(own))
+        {
             return Ok(Some(*node));
         }
         if address.rsplit(':').next() == own.rsplit(':').next() {

@@ -1,7 +1,7 @@
 //! Forwards an RPC to another member's client port on behalf of the caller.
 //!
 //! Invariants:
-//! - Only member addresses are dialed.
+//! - Only member addresses are dialed, and only the intended member gets the call.
 //! - The caller's token is the only header forwarded, and the target member authorizes the call.
 //! - A caller with a certificate is represented by a short-lived token for the same user, never by
 //!   the rights of this node's certificate.
@@ -10,9 +10,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hstore_client::{Connector, describe_tls_error};
+use hstore_client::describe_tls_error;
+use hstore_client::{MemberRef, Tls, dial_once};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
+use hstore_core::peer_url::{host_port, uses_tls};
 use hstore_proto::hstore::v1::load_client::LoadClient;
 use hstore_proto::hstore::v1::node_client::NodeClient;
 use hstore_proto::hstore::v1::standby_client::StandbyClient;
@@ -44,7 +46,7 @@ const TOKEN_TTL: Duration = Duration::from_mins(5);
 /// Sized for log lines, the largest response.
 const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// An interceptor that attaches the caller's token.
+/// The token that represents the caller on other members.
 #[derive(Clone, Debug)]
 pub(super) struct CallerToken(pub(super) Option<MetadataValue<Ascii>>);
 
@@ -85,9 +87,15 @@ async fn sign_for_certificate(ctx: &RequestContext) -> Result<Option<String>, St
     }))
 }
 
-impl Interceptor for CallerToken {
+/// Attaches the caller's token and the member's IDs.
+#[derive(Clone)]
+pub(super) struct Envelope(CallerToken, MemberRef);
+
+impl Interceptor for Envelope {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(token) = &self.0 {
+        let Envelope(CallerToken(token), member) = self;
+        member.attach(request.metadata_mut());
+        if let Some(token) = token {
             let headers = request.metadata_mut();
             headers.insert(metadata::AUTHORIZATION, token.clone());
         }
@@ -99,9 +107,9 @@ impl Interceptor for CallerToken {
 pub(super) struct RemoteMember {
     address: String,
     _descriptor: Descriptor,
-    pub(super) client: NodeClient<InterceptedService<Channel, CallerToken>>,
-    pub(super) load: LoadClient<InterceptedService<Channel, CallerToken>>,
-    pub(super) standby: StandbyClient<InterceptedService<Channel, CallerToken>>,
+    pub(super) client: NodeClient<InterceptedService<Channel, Envelope>>,
+    pub(super) load: LoadClient<InterceptedService<Channel, Envelope>>,
+    pub(super) standby: StandbyClient<InterceptedService<Channel, Envelope>>,
 }
 
 /// Connects to member `node`. Returns `None` if it is this node.
@@ -125,33 +133,26 @@ pub(super) async fn connect_if_remote(
         )
     };
     let descriptor = FORWARDED.try_take(0).ok_or_else(busy)?;
-    let address = member.client_address.clone();
-    let target = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|error| unreachable(&address, &error))?
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true);
-    let connecting = async {
-        match ctx
-            .service
-            .dispatcher
-            .options()
-            .security
-            .dialer(Port::Client)
-        {
-            Some(tls) => {
-                target
-                    .connect_with_connector(Connector::new(Arc::new(tls)))
-                    .await
-            }
-            None => target.connect().await,
-        }
-    };
-    let channel = match timeout(CONNECT_TIMEOUT, connecting).await {
-        Ok(Ok(channel)) => channel,
-        Ok(Err(error)) => return Err(unreachable(&address, &error)),
-        Err(_elapsed) => return Err(unreachable(&address, &TimedOut)),
-    };
-    let token = CallerToken::new(ctx).await?;
+    let tls = ctx
+        .service
+        .dispatcher
+        .options()
+        .security
+        .dialer(Port::Client);
+    let urls = ctx
+        .node()
+        .topology()
+        .client_urls(node, &member.client_address);
+    let usable = urls
+        .iter()
+        .filter(|url| uses_tls(url) == Some(tls.is_some()));
+    let others: Vec<_> = usable.map(|url| host_port(url).to_owned()).collect();
+    let member =
+        MemberRef::new(status.cluster, node, &member.name, &member.client_address).or_at(others);
+    let token = Envelope(CallerToken::new(ctx).await?, member.clone());
+    let (address, channel) = member
+        .try_addresses(|address| connect(address, tls.clone(), token.clone()))
+        .await?;
     let load = LoadClient::with_interceptor(channel.clone(), token.clone());
     let standby = StandbyClient::with_interceptor(channel.clone(), token.clone());
     let client = NodeClient::with_interceptor(channel, token);
@@ -164,20 +165,45 @@ pub(super) async fn connect_if_remote(
     }))
 }
 
+async fn connect(
+    address: String,
+    tls: Option<Tls>,
+    Envelope(token, member): Envelope,
+) -> Result<(String, Channel), Problem> {
+    let target = Endpoint::from_shared(format!("http://{address}"))
+        .map_err(|error| unreachable(&address, &error))?;
+    let connector = dial_once(tls.map(|tls| Arc::new(tls) as _));
+    let channel = match timeout(CONNECT_TIMEOUT, target.connect_with_connector(connector)).await {
+        Ok(Ok(channel)) => channel,
+        Ok(Err(error)) => return Err(unreachable(&address, &error)),
+        Err(_elapsed) => return Err(unreachable(&address, &TimedOut)),
+    };
+    complete(&address, member.verify(&channel, token.0)).await?;
+    Ok((address, channel))
+}
+
 impl RemoteMember {
     /// Awaits `call`, mapping timeouts and transport errors to `Unreachable`.
     pub(super) async fn call<T>(
         &self,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, Problem> {
-        match timeout(RPC_TIMEOUT, call).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) if read(&status).origin == Origin::Way => {
-                Err(unreachable(&self.address, &status))
-            }
-            Ok(Err(status)) => Err(Problem::from(status)),
-            Err(_elapsed) => Err(unreachable(&self.address, &TimedOut)),
+        complete(&self.address, call)
+            .await
+            .map(Response::into_inner)
+    }
+}
+
+async fn complete<T>(
+    address: &str,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Problem> {
+    match timeout(RPC_TIMEOUT, call).await {
+        Ok(Err(status)) if read(&status).origin == Origin::Way => {
+            Err(unreachable(address, &status))
         }
+        Ok(result) => Ok(result?),
+        Err(_elapsed) => Err(unreachable(address, &TimedOut)),
     }
 }
 

@@ -3,6 +3,7 @@
 //! Each calls the same RPC as the command-line tools, either locally or on the target member.
 
 use futures::FutureExt as _;
+use hstore_client::MemberRef;
 use hstore_core::id::NodeId;
 use hstore_core::settings::{NodeType, SettingKey};
 use hstore_proto::etcdserverpb::MemberPromoteRequest;
@@ -12,7 +13,6 @@ use hstore_proto::hstore::v1::{
     PastRow, RemoveMemberRequest, RestartRequest, SettingChange, StartRequest, StopRequest,
     TransferLeaderRequest,
 };
-use hstore_proto::status::{self, Origin};
 use serde_json::{Value, json};
 
 use super::forward::{RemoteMember, connect_if_remote};
@@ -123,9 +123,7 @@ async fn stop_remote(
         Action::Kill => {
             let killed = client.kill(KillRequest {}).map(|result| match result {
                 // A killed node may exit before it responds. A timeout remains an error.
-                Err(error) if status::read(&error).origin == Origin::Way => {
-                    Ok(tonic::Response::new(()))
-                }
+                Err(error) if MemberRef::may_have_exited(&error) => Ok(tonic::Response::new(())),
                 result => result.map(|response| response.map(|_| ())),
             });
             member.call(killed).await

@@ -34,6 +34,7 @@ impl Plan<'_> {
     pub(super) async fn run(&self, context: &Context) -> Result<Data, Failure> {
         let client = &context.client;
         suggest_prefix(context, &self.keys);
+        let (cluster_id, cluster) = context.cluster().await?;
         let base = client
             .get(self.keys.start().clone(), Read::default())
             .await?
@@ -45,11 +46,17 @@ impl Plan<'_> {
         if self.is_dry_run || report.changes() == 0 {
             return Ok(Data::Planned(report));
         }
-        if asks && !confirm(&format!("Apply this ({})?", report.counts(false))).await? {
+        if asks
+            && !confirm(&format!(
+                "Apply this ({}) to {cluster}?",
+                report.counts(false)
+            ))
+            .await?
+        {
             return Err(Failure::interrupted("canceled; no keys were changed"));
         }
         let (report, previous) = apply::run(context, differences(), &report).await?;
-        undo::print_command(context, &self.keys, previous);
+        undo::print_command(context, cluster_id, &self.keys, previous);
         Ok(Data::Planned(report))
     }
 

@@ -1,11 +1,11 @@
 //! Asks every member for the sources of its load.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use hstore_client::v1::{ClusterDescription, MemberStatus};
-use hstore_client::{Address, Client, ErrorCode};
+use hstore_client::v1::ClusterDescription;
+use hstore_client::v1::Member;
+use hstore_client::{Client, ErrorCode};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
@@ -18,15 +18,17 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct LoadPoller {
     client: Client,
-    /// The clients of the members that responded last time.
-    members: BTreeMap<Address, Client>,
+    /// The members as they were last listed, and their clients.
+    members: Vec<Option<Member>>,
+    clients: Vec<Option<Client>>,
 }
 
 impl LoadPoller {
     pub(super) fn new(client: Client) -> LoadPoller {
         LoadPoller {
             client: client.with_timeout(REQUEST_TIMEOUT),
-            members: BTreeMap::new(),
+            members: Vec::new(),
+            clients: Vec::new(),
         }
     }
 
@@ -48,39 +50,35 @@ impl LoadPoller {
     }
 
     pub(super) async fn fetch(&mut self, cluster: &ClusterDescription) -> Load {
-        let mut known = std::mem::take(&mut self.members);
+        let members: Vec<_> = cluster
+            .members
+            .iter()
+            .map(|row| row.member.clone())
+            .collect();
+        if members != self.members {
+            let found = self.client.members_of(cluster).await;
+            self.clients = found
+                .iter()
+                .map(|it| self.client.only_member(it).ok())
+                .collect();
+            self.members = members;
+        }
         let mut requests = Vec::new();
-        for row in &cluster.members {
-            let member = self.address_of(cluster, row).map(|address| {
-                known
-                    .remove(&address)
-                    .unwrap_or_else(|| self.client.only(address))
-            });
-            requests.push(async move { Some((member.as_ref()?.load().await, member?)) });
+        for (row, client) in cluster.members.iter().zip(&self.clients) {
+            let client = client.as_ref().filter(|_| row.reachable);
+            requests.push(async move { Some(client?.load().await) });
         }
         let results = join_all(requests).await;
         let mut load = Load::default();
         for (row, result) in cluster.members.iter().zip(results) {
             match result {
-                Some((Ok(report), member)) if !self.members.contains_key(&member.address()) => {
-                    self.members.insert(member.address(), member);
-                    load.add(report);
-                }
-                Some((Err(error), _)) if error.code() == ErrorCode::PermissionDenied => {
+                Some(Ok(report)) => load.add(report),
+                Some(Err(error)) if error.code() == ErrorCode::PermissionDenied => {
                     load.is_denied = true;
                 }
                 _ => load.missing.push(nodes::name(row)),
             }
         }
         load
-    }
-
-    fn address_of(&self, cluster: &ClusterDescription, row: &MemberStatus) -> Option<Address> {
-        // This address works even through a forwarded port.
-        if nodes::id(row) == cluster.node_id {
-            return Some(self.client.address());
-        }
-        let member = row.member.as_ref().filter(|_| row.reachable)?;
-        member.client_address.parse().ok()
     }
 }
