@@ -43,7 +43,11 @@ pub(crate) fn translate(
     out.set("etcd-peer-urls", true, None);
     let mut own_peer = None;
     if let Some(value) = options.get("initial-advertise-peer-urls") {
-        let url = advertised(value, out)?;
+        let mut all = urls(value)?;
+        if all.len() > 1 {
+            out.set("advertise-peer-urls", join(&all), Some(value));
+        }
+        let url = all.swap_remove(0);
         if !is_member {
             check_peer_scheme(value, &url, &peers)?;
         }
@@ -85,7 +89,11 @@ fn listener(url: &Url) -> String {
 }
 
 fn advertise_client(value: &Value, listeners: &[Url], out: &mut Translation) -> Result<(), Error> {
-    let (url, origin) = (advertised(value, out)?, &value.origin);
+    let (mut all, origin) = (urls(value)?, &value.origin);
+    out.set("advertise-client-urls", join(&all), Some(value));
+    // Where there is room for only one address, it should work from other hosts.
+    all.sort_by_key(|url| (url.is_unix, url.is_local()));
+    let url = all.swap_remove(0);
     if url.is_unix {
         if listeners[0] != url || listeners.iter().any(|other| !other.is_unix) {
             out.warnings.push(format!(
@@ -96,9 +104,8 @@ fn advertise_client(value: &Value, listeners: &[Url], out: &mut Translation) -> 
         return Ok(());
     }
     if !listeners.iter().any(|other| other.is_tls == url.is_tls) {
-        out.warnings.push(format!(
-            "the scheme of {origin} is ignored: hstore advertises that of its listeners"
-        ));
+        out.warnings
+            .push(format!("{origin} has a scheme that no client listener has"));
     }
     out.set("advertise-client", url.address, Some(value));
     Ok(())
@@ -129,6 +136,12 @@ impl Options {
         let urls = split_list(advertised).chain(split_list(listeners));
         urls.map(|url| url.replace("//0.0.0.0:", "//127.0.0.1:"))
             .collect()
+    }
+
+    /// Returns whether `--initial-cluster-token` is given.
+    #[doc(hidden)]
+    pub fn has_cluster_token(&self) -> bool {
+        self.get("initial-cluster-token").is_some()
     }
 
     /// Returns the cluster name that stands for `--initial-cluster-token`.
@@ -267,14 +280,11 @@ fn cluster_name(token: &str) -> String {
     format!("{name:.47}{hash:016x}")
 }
 
-fn advertised(value: &Value, out: &mut Translation) -> Result<Url, Error> {
-    let mut urls = urls(value)?;
-    if urls.len() > 1 {
-        let warning = format!("only the first URL of {} is advertised", value.origin);
-        out.warnings.push(warning);
-    }
-    urls.sort_by_key(|url| url.is_unix);
-    Ok(urls.swap_remove(0))
+fn join(urls: &[Url]) -> String {
+    urls.iter()
+        .map(Url::to_string)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// Parses a list of at least one URL, dropping duplicates.

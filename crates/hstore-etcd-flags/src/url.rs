@@ -60,6 +60,14 @@ impl Url {
         }
     }
 
+    /// Returns whether the URL leads every host to itself.
+    pub(crate) fn is_local(&self) -> bool {
+        self.address.starts_with("localhost:")
+            || self
+                .ip()
+                .is_some_and(|ip| ip.is_loopback() || ip.is_unspecified())
+    }
+
     /// Returns whether the addresses differ no matter what their host names resolve to.
     pub(crate) fn differs_from(&self, other: &Url) -> bool {
         self.address.rsplit(':').next() != other.address.rsplit(':').next()

@@ -17,12 +17,17 @@ const LATER_SETTINGS: [&str; 3] = [
     "max-concurrent-streams",
 ];
 
+/// The same for releases before 0.4.0, which read the table of [`LATER_SETTINGS`].
+const URL_SETTINGS: [&str; 2] = ["advertise-client-urls", "advertise-peer-urls"];
+
 #[derive(Serialize, Deserialize)]
 struct Stored {
     #[serde(flatten)]
     record: StartRecord,
     #[serde(default, skip_serializing_if = "toml::Table::is_empty")]
     later_settings: toml::Table,
+    #[serde(default, skip_serializing_if = "toml::Table::is_empty")]
+    url_settings: toml::Table,
 }
 
 impl Stored {
@@ -90,8 +95,10 @@ impl StartRecord {
         let merge = |Stored {
                          mut record,
                          later_settings,
+                         url_settings,
                      }| {
             record.settings.extend(later_settings);
+            record.settings.extend(url_settings);
             record
         };
         let record = record.map_err(|error| crate::owner::io_error(data, &path, &error))?;
@@ -106,13 +113,16 @@ impl StartRecord {
 
     fn replace(&self, data: &Path) -> io::Result<()> {
         let mut record = self.clone();
-        let later = LATER_SETTINGS
-            .iter()
-            .filter_map(|key| record.settings.remove_entry(*key));
-        let later_settings = later.collect();
+        let mut take = |keys: &[&str]| {
+            keys.iter()
+                .filter_map(|key| record.settings.remove_entry(*key))
+                .collect()
+        };
+        let (later_settings, url_settings) = (take(&LATER_SETTINGS), take(&URL_SETTINGS));
         let body = toml::to_string(&Stored {
             record,
             later_settings,
+            url_settings,
         })
         .map_err(io::Error::other)?;
         // With the last line, deleting the last setting does not look like a truncation.
@@ -139,7 +149,8 @@ impl StartRecord {
 #[test]
 fn later_settings_are_hidden_from_the_previous_release() {
     let dir = tempfile::tempdir().unwrap();
-    let settings = toml::from_str("name = 'a'\netcd-peer-urls = true").unwrap();
+    let settings =
+        toml::from_str("name = 'a'\netcd-peer-urls = true\nadvertise-peer-urls = 'x'").unwrap();
     let record = StartRecord {
         settings,
         ..StartRecord::default()

@@ -8,7 +8,7 @@ use hstore_term::{CommandError, Exit, Table, command_error, output};
 use serde_json::{Map, Value, json};
 
 use crate::args::{ClusterSelector, ConfigGet, ConfigTarget, Output};
-use crate::reach::connect::connect;
+use crate::reach::connect::connect_member;
 use crate::reach::discover::{ClusterView, find_cluster};
 use crate::settings::Timing;
 
@@ -177,8 +177,8 @@ async fn fetch_settings(
     node: Option<&str>,
 ) -> Result<GetSettingsResponse, CommandError> {
     if let Some(node) = node {
-        let host = &view.member(node)?.client_address;
-        return Ok(connect(host).await?.settings().await?);
+        let member = view.member_ref(node).await?;
+        return Ok(connect_member(&member).await?.settings().await?);
     }
     view.on_first_reachable(async |node| node.settings().await)
         .await

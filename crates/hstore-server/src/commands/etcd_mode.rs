@@ -204,6 +204,7 @@ fn native_command(
     launch.flags.0 = flags;
     launch.etcd = Some(EtcdStart {
         token: (members.len() > 1 && !is_joining).then(|| options.cluster_name()),
+        explicit_token: options.has_cluster_token().then(|| options.cluster_name()),
         members: members.into_iter().map(listed).collect(),
         is_joining,
         forces_new_cluster: options.forces_new_cluster(),

@@ -90,7 +90,8 @@ fn confirm(view: &ClusterView, member: &Member) -> Result<(), CommandError> {
         .hint("pass --yes to confirm"));
     }
     let question = format!(
-        "Permanently remove {name} from cluster {cluster}? {remaining} voter{} will remain.",
+        "Permanently remove {name} from cluster {cluster} ({})? {remaining} voter{} will remain.",
+        view.id(),
         if remaining == 1 { "" } else { "s" }
     );
     if hstore_term::prompt::confirm(&question) {

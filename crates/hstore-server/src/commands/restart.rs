@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use hstore_client::AdminClient;
+use hstore_client::MemberRef;
 use hstore_client::health::{ClusterHealth, MemberHealth};
 use hstore_client::local::{Registry, RunningNode};
 use hstore_client::v1::MemberStatus;
@@ -15,9 +16,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::batch::{self, Outcome};
-use super::stop::is_in_standby;
+use super::stop::standby_view;
 use crate::args::{Output, Restart, Targets};
-use crate::reach::connect::{connect, connect_with_deadline, is_no_response};
+use crate::reach::connect::{connect_member, connect_with_deadline, is_no_response};
+use crate::reach::context;
 use crate::reach::discover::{self, is_row_of};
 use crate::reach::registry;
 use crate::reach::target::{self, Scope, Target};
@@ -37,7 +39,8 @@ pub(super) async fn run(
 }
 
 /// Says how to start a node whose process has exited on another host.
-pub(super) fn start_hint(name: &str) -> String {
+pub(super) fn start_hint(member: &MemberRef) -> String {
+    let name = context::selector(member);
     format!(
         "run hstore-server restart {name} on its own host, or start its service there\n\
          only a node that was stopped with --standby can be started from another host"
@@ -51,7 +54,7 @@ async fn restart_all(args: &Targets, output: Output) -> Result<Exit, CommandErro
     let stopped = target::stopped(cluster).await?.into_iter();
     let mut groups = vec![stopped.map(Target::Stopped).collect::<Vec<_>>()];
     for node in registry::running(cluster) {
-        if is_in_standby(&node.client_address).await {
+        if standby_view(&registry::member_ref(&node)).await.is_some() {
             groups[0].push(Target::Running(node));
         } else {
             groups.push(vec![Target::Running(node)]);
@@ -68,8 +71,8 @@ async fn restart_all(args: &Targets, output: Output) -> Result<Exit, CommandErro
         let restarts = group.iter().map(async |target| {
             if let (Target::Running(node), 1..) = (target, index) {
                 let deadline = Instant::now() + args.timeout;
-                connect_with_deadline(&node.client_address, deadline).await?;
-                wait_for_others(node, deadline).await?;
+                let client = connect_with_deadline(&registry::member_ref(node), deadline).await?;
+                wait_for_others(node, &client.host, deadline).await?;
             }
             batch::print(
                 target.name(),
@@ -89,11 +92,15 @@ async fn restart_all(args: &Targets, output: Output) -> Result<Exit, CommandErro
 
 /// Waits until the other local members of a node's cluster have a leader and keep up with it. A
 /// cluster without a majority has nothing to wait for.
-async fn wait_for_others(node: &RunningNode, deadline: Instant) -> Result<(), CommandError> {
+async fn wait_for_others(
+    node: &RunningNode,
+    host: &str,
+    deadline: Instant,
+) -> Result<(), CommandError> {
     let mut others = registry::running(Some(&node.cluster_id));
     others.retain(|other| other.node_id != node.node_id);
     loop {
-        let view = discover::via_hosts(&node.client_address).await?.description;
+        let view = discover::via_hosts(host).await?.description;
         let is_ok = |other: &RunningNode| {
             let mut rows = view.members.iter();
             rows.any(|row| {
@@ -141,29 +148,26 @@ async fn restart_one(
                 banner.map(|banner| banner.client).unwrap_or_default(),
             )
         }
-        Target::Running(RunningNode {
-            client_address: host,
-            ..
-        })
-        | Target::Remote { host, .. } => restart_running(target, host, deadline).await?,
+        Target::Running(node) => {
+            restart_running(target, &registry::member_ref(node), deadline).await?
+        }
+        Target::Remote(member) => restart_running(target, member, deadline).await?,
     };
     let elapsed = output::duration(started_at.elapsed());
     Ok((status, Some(format!("in {elapsed}, at {address}"))))
 }
 
-/// Restarts the node at `host`, and returns the status and its new client address. `exec` preserves
+/// Restarts `member`, and returns the status and its new client address. `exec` preserves
 /// the PID and the process start time, so the restart is detected from the reported uptime.
 async fn restart_running(
     target: &Target,
-    host: &str,
+    member: &MemberRef,
     deadline: Instant,
 ) -> Result<(&'static str, String), CommandError> {
-    let client = connect_with_deadline(host, deadline).await;
+    let client = connect_with_deadline(member, deadline).await;
     let client = client.map_err(|error| match target {
-        Target::Remote { name, .. }
-            if error.code == ErrorCode::Unreachable && !is_no_response(&error) =>
-        {
-            error.hint(format!("if it has exited, {}", start_hint(name)))
+        Target::Remote(_) if error.code == ErrorCode::Unreachable && !is_no_response(&error) => {
+            error.hint(format!("if it has exited, {}", start_hint(member)))
         }
         _ => error,
     })?;
@@ -177,13 +181,18 @@ async fn restart_running(
     let mut was_unreachable = false;
     loop {
         sleep(POLL_INTERVAL).await;
-        let host = match target {
-            Target::Running(node) => current_address(node)?,
-            _ => host.to_owned(),
+        let mut host = client.host.clone();
+        let member = match target {
+            Target::Running(node) => current_member(node)?.or_successor(),
+            _ => member.or_successor(),
         };
         // Without a restart, the uptime is at least the initial uptime plus the elapsed time.
         let is_new = |uptime| uptime < initial_uptime.max(started_at.elapsed() / 2);
-        let request = async { uptime(&connect(&host).await?).await };
+        let request = async {
+            let node = connect_member(&member).await?;
+            host.clone_from(&node.host);
+            uptime(&node).await
+        };
         match request.await {
             Ok(uptime) if was_unreachable || is_new(uptime) => return Ok((status, host)),
             // The node runs, but a login needs a quorum.
@@ -201,15 +210,15 @@ async fn restart_running(
     }
 }
 
-/// Returns a local node's address, which changes if another process takes its port during the
+/// Refers to a local node, whose address changes if another process takes its port during the
 /// restart. Fails if the node has exited.
-fn current_address(node: &RunningNode) -> Result<String, CommandError> {
+fn current_member(node: &RunningNode) -> Result<MemberRef, CommandError> {
     let is_same =
         |other: &&RunningNode| other.cluster_id == node.cluster_id && other.node_id == node.node_id;
     let running = Registry::for_current_user().running();
     let current = running.iter().find(is_same).unwrap_or(node);
     if current.is_alive() {
-        return Ok(current.client_address.clone());
+        return Ok(registry::member_ref(current));
     }
     let name = &node.name;
     let hint = format!("hstore-server restart {name}   retries and reports the cause");

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hstore_api::Takeover;
+use hstore_client::MemberRef;
 use hstore_core::id::{ClusterId, Incarnation};
 use hstore_proto::hstore::v1::{GetStandbyResponse, NodeStatusResponse};
 use hstore_term::output::{self, role_name};
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::batch;
 use crate::args::{Output, Status};
-use crate::reach::connect::connect;
+use crate::reach::connect::connect_member;
 use crate::reach::registry::{self, service_hosts};
 use crate::reach::target::{self, Scope, Target};
 use crate::reach::{context, discover};
@@ -26,13 +27,13 @@ struct Report {
 pub(super) async fn run(status: &Status, output: Output) -> Result<Exit, CommandError> {
     let cluster = status.cluster.as_deref();
     let hosts = if let Some(node) = &status.node {
-        vec![address(
+        vec![running_member(
             target::find(node, status.host.as_deref(), cluster, Scope::DefaultHost).await?,
         )?]
     } else if let Some(hosts) = &status.host {
         let mut addresses = Vec::new();
         for host in split_list(hosts) {
-            addresses.push(address(
+            addresses.push(running_member(
                 target::find_host(host, cluster, Scope::DefaultHost).await?,
             )?);
         }
@@ -41,18 +42,15 @@ pub(super) async fn run(status: &Status, output: Output) -> Result<Exit, Command
         match discover::via_hosts(hosts).await {
             // Members that take over from etcd have no member list yet.
             Err(error) if matches!(error.code, ErrorCode::NoQuorum | ErrorCode::Unsupported) => {
-                split_list(hosts).map(str::to_owned).collect()
+                split_list(hosts).map(MemberRef::at).collect()
             }
-            view => view?
-                .members()
-                .map(|member| member.client_address.clone())
-                .collect(),
+            view => view?.member_refs().await,
         }
     } else {
         let running = registry::running(cluster).into_iter();
         running
-            .map(|node| node.client_address)
-            .chain(service_hosts(cluster))
+            .map(|node| registry::member_ref(&node))
+            .chain(service_hosts(cluster).map(|host| MemberRef::at(&host)))
             .collect()
     };
     if hosts.is_empty() {
@@ -75,8 +73,8 @@ pub(super) async fn run(status: &Status, output: Output) -> Result<Exit, Command
     batch::finish(errors, !nodes.is_empty(), output)
 }
 
-async fn query(host: &str) -> Result<Report, CommandError> {
-    let client = connect(host).await?;
+async fn query(member: &MemberRef) -> Result<Report, CommandError> {
+    let client = connect_member(member).await?;
     let (status, probe) = tokio::join!(client.status(), client.probe_takeover());
     let (identity, takeover) = probe.unwrap_or_default();
     let takeover = takeover.and_then(Takeover::from_json);
@@ -132,10 +130,14 @@ fn standby_report(state: GetStandbyResponse) -> Report {
     };
     let (mut lines, mut json) = (lines(&node), as_json(&node));
     lines.retain(|(name, _)| ["node", "cluster", "client", "data"].contains(name));
-    let address = node.member.unwrap_or_default().client_address;
+    let (member, id) = (node.member.unwrap_or_default(), node.cluster_id);
+    let target = format!(
+        "-h {} {} --cluster {id:016x}",
+        member.client_address, member.name
+    );
     lines.push((
         "standby",
-        format!("for {since}; hstore-server restart -h {address} resumes it"),
+        format!("for {since}; hstore-server restart {target} resumes it"),
     ));
     json["standby"] = true.into();
     for unknown in ["term", "leader", "log", "store", "cache"] {
@@ -144,10 +146,10 @@ fn standby_report(state: GetStandbyResponse) -> Report {
     Report { lines, json }
 }
 
-fn address(target: Target) -> Result<String, CommandError> {
+fn running_member(target: Target) -> Result<MemberRef, CommandError> {
     match target {
-        Target::Running(node) => Ok(node.client_address),
-        Target::Remote { host, .. } => Ok(host),
+        Target::Running(node) => Ok(registry::member_ref(&node)),
+        Target::Remote(member) => Ok(member),
         Target::Stopped(node) => Err(command_error!(
             NodeNotFound,
             "node {} is stopped; its data is in {}",

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::{join_all, ready};
+use hstore_client::MemberRef;
 use hstore_client::local::RunningNode;
+use hstore_client::v1::ClusterDescription;
 use hstore_runtime::data_dir::same_dir;
 use hstore_term::{CommandError, ErrorCode, Exit, command_error, output, prompt};
 use rustix::process::{Pid, Signal};
@@ -16,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::batch::{self, Outcome};
 use super::restart::start_hint;
 use crate::args::{Output, Stop, Targets};
-use crate::reach::connect::{connect, connect_with_deadline};
+use crate::reach::connect::{connect, connect_member, connect_with_deadline};
 use crate::reach::context;
 use crate::reach::registry;
 use crate::reach::target::{Scope, Target};
@@ -66,7 +68,7 @@ async fn confirm_quorum_loss(
 ) -> Result<(), CommandError> {
     let limit = CHECK_TIMEOUT.min(stop.targets.timeout);
     let identify = async |target: &Target| {
-        let client = connect(target.host()?).await.ok()?;
+        let client = connect_member(&target.member()?).await.ok()?;
         let status = client.status().await.ok()?;
         Some((
             (status.cluster_id, status.cluster_name),
@@ -78,7 +80,7 @@ async fn confirm_quorum_loss(
     for (cluster, node) in found.into_iter().flatten().flatten() {
         clusters.entry(cluster).or_default().push(node);
     }
-    for ((_id, cluster), nodes) in clusters {
+    for ((id, cluster), nodes) in clusters {
         let (ids, names): (Vec<_>, Vec<_>) = nodes
             .iter()
             .map(|(it, _)| (it.node_id, it.name.as_str()))
@@ -97,7 +99,8 @@ async fn confirm_quorum_loss(
         );
         if !check.is_whole_cluster {
             output::eprint_line(format_args!("warning: {effect}; it will accept no writes"));
-            if !stop.yes && prompt::is_interactive() && !prompt::confirm("Stop anyway?") {
+            let question = format!("Stop anyway, in cluster {cluster} ({id:016x})?");
+            if !stop.yes && prompt::is_interactive() && !prompt::confirm(&question) {
                 let error = command_error!(ClusterUnhealthy, "nothing was stopped");
                 return Err(error.exit(Exit::Failure));
             }
@@ -129,17 +132,17 @@ pub(super) async fn kill(targets: &Targets, output: Output) -> Result<Exit, Comm
 }
 
 fn note_remote_exit(target: &Target, output: Output) {
-    if let (Target::Remote { name, .. }, Output::Table) = (target, output) {
-        output::eprint_line(format_args!("note: to undo this, {}", start_hint(name)));
+    if let (Target::Remote(member), Output::Table) = (target, output) {
+        output::eprint_line(format_args!("note: to undo this, {}", start_hint(member)));
     }
 }
 
 async fn enter_standby(target: &Target, stop: &Stop) -> Result<Outcome, CommandError> {
-    let Some(host) = target.host() else {
+    let Some(member) = &target.member() else {
         return Ok(ALREADY_STOPPED);
     };
     let (name, deadline) = (target.name(), Instant::now() + stop.targets.timeout);
-    let node = connect_with_deadline(host, deadline).await?;
+    let node = connect_with_deadline(member, deadline).await?;
     match node.enter_standby(stop.force).await {
         Err(error) if error.code == ErrorCode::Unsupported => {
             return Err(command_error!(
@@ -152,7 +155,10 @@ async fn enter_standby(target: &Target, stop: &Stop) -> Result<Outcome, CommandE
         }
         result => result?,
     }
-    while !is_in_standby(host).await {
+    let view = loop {
+        if let Some(view) = standby_view(member).await {
+            break view;
+        }
         if Instant::now() >= deadline {
             return Err(
                 command_error!(Timeout, "node {name} has not entered standby yet")
@@ -160,19 +166,28 @@ async fn enter_standby(target: &Target, stop: &Stop) -> Result<Outcome, CommandE
             );
         }
         sleep(POLL_INTERVAL * 5).await;
-    }
+    };
+    let (host, name) = (
+        &node.host,
+        hstore_doctor::nodes::name_of(&view, view.node_id),
+    );
     let resume = format!(
-        "hstore-server restart -h {host}{} resumes it",
+        "hstore-server restart -h {host} {name} --cluster {:016x}{} resumes it",
+        view.cluster_id,
         context::flag()
     );
     Ok(("is in standby", Some(resume)))
 }
 
-pub(super) async fn is_in_standby(host: &str) -> bool {
-    match connect(host).await {
-        Ok(node) => matches!(node.standby().await, Ok(Some(_))),
-        Err(_unreachable) => false,
-    }
+/// Returns the member's view of its cluster, if it is in standby.
+pub(super) async fn standby_view(member: &MemberRef) -> Option<ClusterDescription> {
+    connect_member(member)
+        .await
+        .ok()?
+        .standby()
+        .await
+        .ok()??
+        .cluster
 }
 
 async fn stop_one(target: &Target, time_limit: Duration) -> Result<Outcome, CommandError> {
@@ -184,10 +199,11 @@ async fn stop_one(target: &Target, time_limit: Duration) -> Result<Outcome, Comm
             request_stop(node).await?;
             wait_for_exit(node, started_at + time_limit).await?;
         }
-        Target::Remote { host, .. } => {
+        Target::Remote(member) => {
             let deadline = started_at + time_limit;
-            connect_with_deadline(host, deadline).await?.stop().await?;
-            wait_until_unreachable(host, deadline).await?;
+            let node = connect_with_deadline(member, deadline).await?;
+            node.stop().await?;
+            wait_until_unreachable(&node.host, deadline).await?;
         }
     }
     let elapsed = output::duration(started_at.elapsed());
@@ -200,15 +216,19 @@ async fn kill_one(target: &Target, deadline: Instant) -> Result<Outcome, Command
         Target::Running(node) => {
             if node.pid == 1 {
                 // The first process of a container ignores the signal.
-                connect(&node.client_address).await?.kill().await?;
+                connect_member(&registry::member_ref(node))
+                    .await?
+                    .kill()
+                    .await?;
             } else {
                 signal(node, Signal::KILL)?;
             }
             wait_for_exit(node, deadline).await?;
         }
-        Target::Remote { host, .. } => {
-            connect(host).await?.kill().await?;
-            wait_until_unreachable(host, deadline).await?;
+        Target::Remote(member) => {
+            let node = connect_member(member).await?;
+            node.kill().await?;
+            wait_until_unreachable(&node.host, deadline).await?;
         }
     }
     Ok(("killed", None))
@@ -223,8 +243,14 @@ fn or_waiting(target: &Target) -> Target {
 
 /// Sends the `Stop` RPC, falling back to `SIGTERM` if it fails.
 async fn request_stop(node: &RunningNode) -> Result<(), CommandError> {
-    let request =
-        async { Ok::<_, CommandError>(connect(&node.client_address).await?.stop().await?) };
+    let request = async {
+        Ok::<_, CommandError>(
+            connect_member(&registry::member_ref(node))
+                .await?
+                .stop()
+                .await?,
+        )
+    };
     match request.await {
         Ok(()) => Ok(()),
         Err(_) if !node.is_alive() => Ok(()),
@@ -246,7 +272,7 @@ async fn wait_for_exit(node: &RunningNode, deadline: Instant) -> Result<(), Comm
             )
             .hint(format!(
                 "hstore-server kill {}   stops it immediately; no acknowledged write is lost",
-                node.name
+                context::selector(&MemberRef::local(node))
             )));
         }
         sleep(POLL_INTERVAL).await;

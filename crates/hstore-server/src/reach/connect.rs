@@ -7,7 +7,10 @@ use std::sync::OnceLock;
 
 use hstore_cli::SavedContext;
 
-use hstore_client::{AdminClient, AdminError, CLIENT_PORT, NO_RESPONSE_HINT, Tls, local_tls_for};
+use hstore_client::{
+    AdminClient, AdminError, CLIENT_PORT, ErrorCode, MemberRef, NO_RESPONSE_HINT, Tls,
+    local_tls_for,
+};
 use hstore_discovery::{Candidate, ResolveError};
 use hstore_term::text::split_list;
 use hstore_term::{CommandError, command_error};
@@ -77,24 +80,41 @@ fn tls_error(error: hstore_client::TlsError) -> CommandError {
 
 /// Connects to the first responding address of `HOST` or `HOST:PORT`.
 pub(crate) async fn connect(host: &str) -> Result<AdminClient, CommandError> {
-    let mut last_error = AdminError::unreachable(host, "the name resolves to no address").into();
+    connect_at(&MemberRef::at(host), host).await
+}
+
+/// Connects to the first address of `member` at which that member responds.
+pub(crate) async fn connect_member(member: &MemberRef) -> Result<AdminClient, CommandError> {
+    member
+        .try_addresses(|host| async move { connect_at(member, &host).await })
+        .await
+}
+
+async fn connect_at(member: &MemberRef, host: &str) -> Result<AdminClient, CommandError> {
+    let mut last_error: CommandError =
+        AdminError::unreachable(host, "the name resolves to no address").into();
     for candidate in resolve_host(host).await? {
-        match connect_candidate(&candidate, host).await {
+        match connect_candidate(member, &candidate, host).await {
             Ok(client) => return Ok(client),
+            // The other address family usually just refuses the connection.
+            Err(_)
+                if last_error.code == ErrorCode::ClusterMismatch || is_no_response(&last_error) => {
+            }
             Err(error) => last_error = error,
         }
     }
     Err(last_error)
 }
 
-/// Like [`connect`], but waits until `deadline` for a node that hangs. A request that is sent to
+/// Like [`connect_member`], but waits until `deadline` for a node that hangs. A request that is sent to
 /// such a node could be executed when it resumes, after the command has reported a failure.
 pub(crate) async fn connect_with_deadline(
-    host: &str,
+    member: &MemberRef,
     deadline: Instant,
 ) -> Result<AdminClient, CommandError> {
+    let host = &member.addresses[0];
     let attempt = async || {
-        let client = connect(host).await?;
+        let client = connect_member(member).await?;
         match client.ping().await.map_err(CommandError::from) {
             Err(error) if is_no_response(&error) => Err(error),
             _responded_or_failed => Ok(client),
@@ -122,11 +142,12 @@ pub(crate) fn is_no_response(error: &CommandError) -> bool {
 /// Connects with the user's certificates if there are any. Otherwise uses those of a local node of
 /// the same cluster, and otherwise what the scheme of `given`, the user's spelling, selects.
 pub(crate) async fn connect_candidate(
+    member: &MemberRef,
     Candidate { host, address }: &Candidate,
     given: &str,
 ) -> Result<AdminClient, CommandError> {
     let with = async |tls: Option<&Tls>| {
-        Ok(AdminClient::connect_with(*address, host, tls, auth_request()).await?)
+        Ok(AdminClient::connect_member(member, *address, host, tls, auth_request()).await?)
     };
     if let Some(tls) = CLI_CERTIFICATES.get() {
         return with(Some(tls)).await;

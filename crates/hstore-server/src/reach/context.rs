@@ -3,6 +3,7 @@
 use std::sync::OnceLock;
 
 use hstore_cli::SavedContext;
+use hstore_client::MemberRef;
 
 use super::admin_credentials::env_var;
 
@@ -28,4 +29,13 @@ pub(crate) fn default_hosts() -> Option<String> {
     SELECTED
         .get()
         .map_or_else(variable, |_| hosts().map(str::to_owned))
+}
+
+/// Returns the arguments that select `member`, and no other, in a suggested command.
+pub(crate) fn selector(member: &MemberRef) -> String {
+    let cluster = member
+        .cluster
+        .filter(|id| id.0 != 0)
+        .map(|id| format!(" --cluster {id}"));
+    format!("{}{}", member.name, cluster.unwrap_or_default())
 }

@@ -3,22 +3,27 @@
 //! A cluster is only returned if one of its nodes just responded. Registry entries are only hints.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::future::join_all;
 use hstore_client::health::{self, ClusterHealth, MemberHealth};
 use hstore_client::local::Registry;
-use hstore_client::{AdminClient, AdminError, Race};
+use hstore_client::{AdminClient, AdminError, MemberRef, Race};
 use hstore_core::error::ErrorCode;
-use hstore_core::id::ClusterId;
+use hstore_core::id::{ClusterId, NodeId};
 use hstore_core::settings::is_node_name;
 use hstore_discovery::Candidate;
 use hstore_proto::hstore::v1::{ClusterDescription, Member, MemberStatus, Role};
 use hstore_term::text::split_list;
 use hstore_term::{CommandError, command_error};
+use tokio::time::timeout;
 
-use super::connect::{connect, connect_candidate, resolve_host};
+use super::connect::{connect, connect_candidate, connect_member, resolve_host};
 use super::context;
-use super::registry::{in_cluster, registries};
+use super::registry::{in_cluster, member_ref, registries};
+
+/// Limits the check of a name in `-h`, so that a hung node does not hide the other hosts.
+const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Selects a running cluster.
 #[derive(Clone, Debug, clap::Args)]
@@ -49,7 +54,10 @@ impl ClusterView {
         let description = health::merge(first, others);
         responses.retain(|(_, view)| view.cluster_id == description.cluster_id);
         responses.sort_by_key(|(_, view)| view.node_id != description.node_id);
-        let nodes = responses.into_iter().map(|(node, _)| node).collect();
+        let mut nodes: Vec<_> = responses.into_iter().map(|(node, _)| node).collect();
+        for node in &mut nodes {
+            node.bind(ClusterId(description.cluster_id));
+        }
         Some(ClusterView {
             description,
             nodes,
@@ -77,16 +85,38 @@ impl ClusterView {
 
     /// Finds a member by name, client address or node ID.
     pub(crate) fn member(&self, node: &str) -> Result<&Member, CommandError> {
-        let member = self.members().find(|member| {
+        let is_name = self.members().any(|member| member.name == node);
+        let mut found = self.members().filter(|member| {
             member.name == node
-                || member.client_address == node
-                || member.node_id.to_string() == node
+                || !is_name && (member.client_address == node || member.node_id.to_string() == node)
         });
+        let member = found.next();
+        if let Some((one, other)) = member.zip(found.next()) {
+            let [one, other] = [one, other].map(|it| format!("{} (ID {})", it.name, it.node_id));
+            return Err(
+                command_error!(InvalidArgument, "{node} refers to both {one} and {other}")
+                    .hint("use the member's ID"),
+            );
+        }
         member.ok_or_else(|| {
             let (cluster, names) = (&self.description.cluster_name, self.member_names());
             command_error!(NodeNotFound, "cluster {cluster} has no member {node}")
                 .hint(format!("its members are {}", names.join(", ")))
         })
+    }
+
+    /// Returns a reference to each member, with all its addresses.
+    pub(crate) async fn member_refs(&self) -> Vec<MemberRef> {
+        self.nodes[0].members_of(&self.description).await
+    }
+
+    /// Like [`ClusterView::member`], for connecting to it.
+    pub(crate) async fn member_ref(&self, node: &str) -> Result<MemberRef, CommandError> {
+        let id = NodeId(self.member(node)?.node_id);
+        let mut all = self.member_refs().await.into_iter();
+        Ok(all
+            .find(|it| it.node == Some(id))
+            .expect("each member has a reference"))
     }
 
     /// Sends a request to each node in turn until one is reachable. Other errors are not retried.
@@ -137,16 +167,19 @@ pub(crate) async fn replace_names(
     let mut addresses = Vec::new();
     for host in split_list(hosts) {
         let named = running.iter().filter(|node| node.name == host);
-        let mut found: Vec<String> = named.map(|node| node.client_address.clone()).collect();
+        let mut found: Vec<MemberRef> = named.map(member_ref).collect();
         if found.is_empty()
             && !known.is_empty()
             && !host.contains(':')
             && resolve_host(host).await.is_err()
         {
             let (views, _auth_error) = query_all(known.iter().copied()).await;
-            let members = views.iter().flat_map(ClusterView::members);
-            let named = members.filter(|member| member.name == host);
-            found.extend(named.map(|member| member.client_address.clone()));
+            for view in views
+                .iter()
+                .filter(|view| view.members().any(|it| it.name == host))
+            {
+                found.push(view.member_ref(host).await?);
+            }
         }
         if found.len() > 1 {
             return Err(
@@ -154,7 +187,15 @@ pub(crate) async fn replace_names(
                     .hint("select one with --cluster CLUSTER, or use the node's address"),
             );
         }
-        addresses.push(found.pop().unwrap_or_else(|| host.to_owned()));
+        let Some(member) = found.pop() else {
+            addresses.push(host.to_owned());
+            continue;
+        };
+        match timeout(LOCATE_TIMEOUT, Box::pin(connect_member(&member))).await {
+            Ok(Ok(node)) => addresses.push(node.host),
+            Ok(Err(error)) if error.code == ErrorCode::ClusterMismatch => return Err(error),
+            _reported_by_the_command => addresses.push(member.addresses[0].clone()),
+        }
     }
     Ok(addresses.join(","))
 }
@@ -296,7 +337,7 @@ async fn query_all(hosts: impl Iterator<Item = &str>) -> (Vec<ClusterView>, Opti
 async fn query_address(
     (candidate, given): &(Candidate, &str),
 ) -> Result<(AdminClient, ClusterDescription), CommandError> {
-    describe(connect_candidate(candidate, given).await?).await
+    describe(connect_candidate(&MemberRef::at(given), candidate, given).await?).await
 }
 
 pub(crate) fn is_auth_error(code: ErrorCode) -> bool {
@@ -389,9 +430,7 @@ pub(crate) async fn find_cluster(
     if let Some(hosts) = selector.host.clone().or_else(context::default_hosts) {
         let view = via_hosts(&replace_names(&hosts, selector.cluster.as_deref()).await?).await?;
         return match &selector.cluster {
-            Some(wanted) if context::hosts().is_some() && !view.matches(wanted) => {
-                Err(other_cluster(&hosts, wanted))
-            }
+            Some(wanted) if !view.matches(wanted) => Err(other_cluster(&hosts, wanted)),
             _ => Ok(view),
         };
     }

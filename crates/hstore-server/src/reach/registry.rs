@@ -1,5 +1,6 @@
 //! Reads the records that the nodes of this machine leave for the commands.
 
+use hstore_client::MemberRef;
 use hstore_client::local::{Registry, RunningNode};
 use hstore_runtime::{StartRecord, data_dir};
 
@@ -70,4 +71,11 @@ fn is_replaced(node: &RunningNode, all: &[RunningNode]) -> bool {
         Ok(None) => !StartRecord::MIRRORED.exists(&node.data),
         Err(_damaged) => false,
     }
+}
+
+/// Refers to a local node, also at the address on which it listens, since the one that it advertises
+/// may lead elsewhere.
+pub(crate) fn member_ref(node: &RunningNode) -> MemberRef {
+    let record = StartRecord::read(&node.data).ok().flatten();
+    MemberRef::local(node).or_at(record.map(|it| it.client_address))
 }

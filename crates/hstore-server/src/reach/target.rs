@@ -4,12 +4,14 @@
 //! A name that matches nodes in several clusters is an error.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hstore_client::Address;
 use hstore_client::local::{Registry, RunningNode};
 use hstore_client::v1::Member;
+use hstore_client::{Address, MemberRef};
+use hstore_core::id::ClusterId;
 use hstore_node::Identity;
 use hstore_runtime::{StartRecord, data_dir};
 use hstore_term::text::split_list;
@@ -19,7 +21,7 @@ use tokio::time::timeout;
 use super::connect::resolve_host;
 use super::context;
 use super::discover::{self, other_cluster};
-use super::registry::{in_cluster, registered_nodes, service_hosts};
+use super::registry::{in_cluster, member_ref, registered_nodes, service_hosts};
 
 /// Limits the search for a member with the name of a stopped node, which is only a precaution.
 const NAMESAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,11 +34,7 @@ pub(crate) enum Target {
     /// A stopped local node.
     Stopped(StoppedNode),
     /// A node on another host, or a local node of another user.
-    Remote {
-        name: String,
-        /// The client address.
-        host: String,
-    },
+    Remote(MemberRef),
 }
 
 #[derive(Clone, Debug)]
@@ -46,12 +44,12 @@ pub(crate) struct StoppedNode {
 }
 
 impl Target {
-    /// Returns the client address, unless the node is known to be stopped.
-    pub(crate) fn host(&self) -> Option<&str> {
+    /// Returns how to reach the node, unless it is known to be stopped.
+    pub(crate) fn member(&self) -> Option<MemberRef> {
         match self {
-            Target::Running(node) => Some(&node.client_address),
+            Target::Running(node) => Some(member_ref(node)),
             Target::Stopped(_) => None,
-            Target::Remote { host, .. } => Some(host),
+            Target::Remote(member) => Some(member.clone()),
         }
     }
 
@@ -59,7 +57,7 @@ impl Target {
         match self {
             Target::Running(node) => &node.name,
             Target::Stopped(node) => &node.name,
-            Target::Remote { name, .. } => name,
+            Target::Remote(member) => &member.name,
         }
     }
 }
@@ -81,7 +79,8 @@ pub(crate) async fn find(
     scope: Scope,
 ) -> Result<Target, CommandError> {
     if let Some(host) = host.or(context::hosts()) {
-        let view = discover::via_hosts(&discover::replace_names(host, cluster).await?).await?;
+        let hosts = discover::replace_names(host, cluster).await?;
+        let view = discover::via_hosts(&hosts).await?;
         if let Some(wanted) = cluster.filter(|wanted| !view.matches(wanted)) {
             return Err(other_cluster(host, wanted));
         }
@@ -89,25 +88,35 @@ pub(crate) async fn find(
         let known = registered_nodes(&Registry::for_current_user());
         let is_member =
             |node: &&RunningNode| node.cluster_id == view.id() && node.node_id == member.node_id;
-        return Ok(known.iter().find(is_member).map_or_else(
-            || Target::Remote {
-                name: member.name.clone(),
-                host: member.client_address.clone(),
-            },
-            from_registry_entry,
+        if let Some(node) = known.iter().find(is_member) {
+            return Ok(from_registry_entry(node));
+        }
+        let member = view.member_ref(selector).await?;
+        return Ok(Target::Remote(
+            member.or_at(split_list(&hosts).map(str::to_owned)),
         ));
     }
     let local = find_local(selector, cluster);
     let is_running = matches!(local, Ok(Some(Target::Running(_))));
     if !is_running && has_successor(selector, cluster).await? {
-        return Ok(remote(selector));
+        return remote(selector, cluster).await;
     }
     match local? {
         Some(Target::Stopped(node)) if node.name == selector => {
             Ok(Box::pin(check_namesakes(node, scope)).await)
         }
         Some(target) => Ok(target),
-        None if selector.contains([':', '.']) => Ok(remote(selector)),
+        None if selector.contains([':', '.']) => {
+            // A member may be named after its host, but need not use the default port.
+            if !selector.contains(':')
+                && selector.parse::<Ipv4Addr>().is_err()
+                && let Ok(Ok(member)) =
+                    timeout(NAMESAKE_TIMEOUT, find_member(selector, cluster, scope)).await
+            {
+                return Ok(member);
+            }
+            remote(selector, cluster).await
+        }
         None => find_member(selector, cluster, scope).await,
     }
 }
@@ -125,7 +134,7 @@ pub(crate) async fn find_host(
             Err(error)
                 if error.code != ErrorCode::SeveralClusters && resolve_host(host).await.is_ok() =>
             {
-                Ok(remote(host))
+                remote(host, None).await
             }
             result => result,
         };
@@ -138,7 +147,7 @@ pub(crate) async fn find_host(
                 .iter()
                 .any(|node| data_dir::same_dir(&node.data, data) && in_cluster(node, cluster))
         }
-        Target::Remote { host, .. } => discover::via_hosts(host).await?.matches(wanted),
+        Target::Remote(_bound_by_find) => true,
     };
     if !is_member {
         return Err(other_cluster(host, wanted));
@@ -166,8 +175,11 @@ async fn check_namesakes(node: StoppedNode, scope: Scope) -> Target {
             continue;
         };
         let (name, host) = (member.name.clone(), member.client_address.clone());
-        if is_same_cluster && scope == Scope::DefaultHost {
-            return Target::Remote { name, host };
+        if is_same_cluster
+            && scope == Scope::DefaultHost
+            && let Ok(member) = view.member_ref(&name).await
+        {
+            return Target::Remote(member);
         }
         let (data, cluster) = (output::path(&node.data), &view.description.cluster_name);
         output::eprint_line(format_args!(
@@ -252,11 +264,17 @@ fn is_at(node: &RunningNode, host: &str) -> bool {
     own == wanted || (is_localhost && own.port() == wanted.port())
 }
 
-fn remote(host: &str) -> Target {
-    Target::Remote {
-        name: host.to_owned(),
-        host: host.to_owned(),
+/// Returns the node at `host`, which must be in `cluster`.
+async fn remote(host: &str, cluster: Option<&str>) -> Result<Target, CommandError> {
+    let mut member = MemberRef::at(host);
+    if let Some(wanted) = cluster {
+        let view = Box::pin(discover::via_hosts(host)).await?;
+        if !view.matches(wanted) {
+            return Err(other_cluster(host, wanted));
+        }
+        member.cluster = Some(ClusterId(view.description.cluster_id));
     }
+    Ok(Target::Remote(member))
 }
 
 /// Finds a member, by name or ID, in the clusters of the local nodes and of the environment's hosts.
@@ -271,25 +289,21 @@ async fn find_member(
     seeds.extend(service_hosts(cluster));
     let default_host = context::default_hosts().filter(|_| scope == Scope::DefaultHost);
     seeds.extend(split_list(&default_host.unwrap_or_default()).map(str::to_owned));
-    let mut hosts = Vec::new();
+    let mut found = Vec::new();
     let mut names: BTreeSet<String> = known.iter().map(|node| node.name.clone()).collect();
     for view in discover::clusters(registry, &seeds).await? {
         if cluster.is_some_and(|wanted| !view.matches(wanted)) {
             continue;
         }
-        for member in view.members() {
-            if member.name == selector || member.node_id.to_string() == selector {
-                hosts.push((member.name.clone(), member.client_address.clone()));
-            }
-            names.insert(member.name.clone());
+        match view.member_ref(selector).await {
+            Err(error) if error.code == ErrorCode::NodeNotFound => {}
+            member => found.push(member?),
         }
+        names.extend(view.members().map(|member| member.name.clone()));
     }
-    match hosts.len() {
-        1 => {
-            let (name, host) = hosts.remove(0);
-            Ok(Target::Remote { name, host })
-        }
-        0 if selector == "localhost" => Ok(remote(selector)),
+    match found.len() {
+        1 => Ok(Target::Remote(found.remove(0))),
+        0 if selector == "localhost" => remote(selector, cluster).await,
         0 => Err(unknown(selector, &names, scope)),
         _ => Err(
             command_error!(SeveralClusters, "several clusters have a node {selector}")

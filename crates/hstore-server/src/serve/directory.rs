@@ -10,6 +10,7 @@ use hstore_term::CommandError;
 
 use super::formation::fence::{STAGING, is_fenced};
 use super::formation::record::Record;
+use super::{EtcdData, member_marker};
 
 /// The state of a data directory.
 #[derive(Clone, Debug)]
@@ -26,12 +27,19 @@ pub(super) enum Directory {
     Leaving,
     /// A member's files without its identity.
     LostIdentity,
-    /// hstore's files beside a new `member/` of etcd, from a restore that replaced only that.
+    /// hstore's files beside a new `member/` of etcd, which has not replaced a marker.
     Mixed,
+    /// A node whose `member/` marker was deleted or replaced.
+    Reset,
+    /// Only a copy of another directory's `member/` marker.
+    StrayMarker,
 }
 
 impl Directory {
     pub(super) fn read(data: &Path) -> Result<Directory, CommandError> {
+        if member_marker::needs_reset(data) {
+            return Ok(Directory::Reset);
+        }
         let record = Record::read(data)?;
         if record.as_ref().is_some_and(|it| it.moving_to.is_some()) {
             return Ok(Directory::Leaving);
@@ -47,6 +55,7 @@ impl Directory {
                     StartRecord::read(data)?.is_none_or(|it| !it.client_address.is_empty());
                 match record {
                     Some(_) if has_etcd => Directory::Mixed,
+                    None if has_etcd && has_later_restore(data) => Directory::Mixed,
                     Some(record) if record.is_elected() => Directory::Member(identity),
                     _ if has_run || !recovery::predecessors(data)?.is_empty() => {
                         Directory::Member(identity)
@@ -59,16 +68,25 @@ impl Directory {
                 Directory::LostIdentity
             }
             _ if has_etcd || has_kept && is_fenced(data) => Directory::Etcd,
+            None if member_marker::is_stray(data) => Directory::StrayMarker,
             unassigned => Directory::Empty(unassigned),
         })
     }
 }
 
+/// Tells a restore from the files of etcd beside which release 0.1.0 could be started.
+fn has_later_restore(data: &Path) -> bool {
+    let modified = |name| data.join(name).metadata().and_then(|it| it.modified()).ok();
+    modified("member/snap/db") > modified("identity")
+        && EtcdData::open(data, None).is_ok_and(|it| it.is_restored())
+}
+
 /// Returns whether `data` holds the state of a member, so that the `--initial` flags may be stale.
 pub(crate) fn has_state(data: &Path) -> bool {
     // The start reports an unreadable directory.
-    !matches!(
-        Directory::read(data),
-        Ok(Directory::Empty(_) | Directory::Leaving)
-    )
+    match Directory::read(data) {
+        Ok(Directory::Empty(_) | Directory::Leaving) => false,
+        Ok(Directory::Reset) => is_etcd_directory(data),
+        _ => true,
+    }
 }

@@ -3,6 +3,7 @@
 //!
 //! - `plan` chooses the data directory, the settings and the cluster, and modifies nothing.
 //! - `directory` classifies the data directory.
+//! - `member_marker` and `removal` record in it what a later start must not overlook.
 //! - `decision` is a pure function from the resulting facts to resume, found, join, wait or form.
 //! - `formation` elects a founder, if the node has etcd's command line and no cluster.
 //! - `admission` gives the node its identity, and makes it a member.
@@ -20,10 +21,12 @@ mod admission;
 mod decision;
 mod directory;
 mod formation;
+mod member_marker;
 mod options;
 mod plan;
 mod progress;
 pub(crate) mod recover;
+mod removal;
 mod run;
 mod security;
 mod start;

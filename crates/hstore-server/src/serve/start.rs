@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use hstore_api::{ApiContext, HostProbe, StartSetting, StartSettings};
 use hstore_client::local::{Registry, RunningNode};
+use hstore_core::error::ErrorCode;
 use hstore_core::membership::Member;
 use hstore_node::{Identity, Node, NodeConfig, NodeOptions, StartError};
+use hstore_runtime::data_dir::NodeLocation;
 use hstore_runtime::data_dir::{self, StartMode, lock_error, read_identity};
 use hstore_runtime::dynamic_settings::repair_config;
 use hstore_runtime::{StartRecord, ThreadExecutors, abort_on_panic, bootstrap, node_env, peer};
@@ -36,6 +38,7 @@ use super::run::listeners::Listeners;
 use super::run::server::{RunningServer, register_resumed};
 use super::run::split::SplitDetector;
 use super::run::supervisor::Supervisor;
+use super::{member_marker, removal};
 use crate::ports::{self, Ports};
 use crate::serve::recover;
 use crate::settings::{KEYS, Layer, Settings, Timing};
@@ -65,8 +68,7 @@ pub(super) async fn start(
     bootstrap::check_finished(&data)?;
     configure_process(options, &plan)?;
     let mut ports = bind(&plan, &preflight, registry)?;
-    repair_mirrored_files(&data)?;
-    let directory = Directory::read(&data)?;
+    let directory = prepare_directory(&data, options)?;
     let decision = decide(plan.facts(&directory, options.etcd.is_some()));
     let decision = decision.map_err(|refusal| refusal.into_error(&data))?;
 
@@ -94,6 +96,9 @@ pub(super) async fn start(
         mut certificates,
         is_new,
     } = Box::pin(admission.run(decision, &mut record)).await?;
+    if options.etcd.is_some() {
+        member_marker::write(&data)?;
+    }
     let initial_voters = admission.initial_voters()?;
 
     let (settings, security) = (plan.settings, plan.security);
@@ -111,7 +116,8 @@ pub(super) async fn start(
     let node = start_node(
         options, &settings, &data, &member, &security, &threads, &split,
     )
-    .await?;
+    .await
+    .map_err(|error| undo_rename(error, location, &record))?;
     if record.forming {
         control.gate.set(Cause::Forming, true);
         node.pause_leases(true);
@@ -122,7 +128,7 @@ pub(super) async fn start(
         &node,
         &data,
         &record.name,
-        options.etcd.is_some(),
+        options.etcd.as_ref(),
         &split,
         control.clone(),
     )?;
@@ -178,6 +184,19 @@ pub(super) async fn start(
     })
 }
 
+/// Restores the previous name after the node has refused a new one.
+fn undo_rename(error: CommandError, location: &NodeLocation, record: &StartRecord) -> CommandError {
+    match &location.record {
+        Some(previous)
+            if previous.name != record.name && error.code == ErrorCode::InvalidConfig =>
+        {
+            let conflict = CommandError::new(ErrorCode::Conflict, error.message());
+            previous.write(&location.data).err().unwrap_or(conflict)
+        }
+        _ => error,
+    }
+}
+
 /// Returns the plan of a member with etcd's command line that has no cluster yet.
 fn formation_plan(options: &ServeOptions) -> Result<Option<StartPlan>, CommandError> {
     if options.etcd.is_none() {
@@ -186,7 +205,9 @@ fn formation_plan(options: &ServeOptions) -> Result<Option<StartPlan>, CommandEr
     let plan = StartPlan::for_etcd(&options.sources)?;
     let data = &plan.location.data;
     let forms = match decide(plan.facts(&Directory::read(data)?, true)) {
-        Err(Refusal::Mixed) => return Err(Refusal::Mixed.into_error(data)),
+        Err(refusal @ (Refusal::Mixed | Refusal::StrayMarker)) => {
+            return Err(refusal.into_error(data));
+        }
         decision => matches!(decision, Ok(Decision::Form(_))),
     };
     Ok(forms.then_some(plan))
@@ -248,6 +269,7 @@ async fn plan_and_lock(
             join: &options.join,
             sources: &options.sources,
             recorded: options.recorded,
+            adopts_name: options.etcd.is_some(),
             cwd: &cwd,
             registry,
             avoid: &avoid,
@@ -292,6 +314,23 @@ async fn plan_and_lock(
             Err(error) => return Err(lock_error(&error, registry)),
         }
     }
+}
+
+/// Completes a reset, repairs the locked directory and classifies it.
+fn prepare_directory(data: &Path, options: &ServeOptions) -> Result<Directory, CommandError> {
+    let has_etcd_flags = options.etcd.is_some();
+    if has_etcd_flags && member_marker::needs_reset(data) {
+        member_marker::reset(data)?;
+    }
+    repair_mirrored_files(data)?;
+    let directory = Directory::read(data)?;
+    if let Directory::Member(own) | Directory::Restored(own) = &directory {
+        if has_etcd_flags {
+            member_marker::write(data)?;
+        }
+        removal::check(data, own)?;
+    }
+    Ok(directory)
 }
 
 fn repair_mirrored_files(data: &Path) -> Result<(), CommandError> {
@@ -409,6 +448,7 @@ async fn start_node(
 
 fn node_options(config: NodeConfig, settings: &Settings, memory_bytes: Option<u64>) -> NodeOptions {
     let mut config = NodeOptions::for_server(config, memory_bytes);
+    config.urls = settings.urls.advertised.clone();
     config.is_replica = settings.is_replica;
     config.serves_as_learner = settings.serves_as_learner;
     config.heartbeat = settings.heartbeat;

@@ -71,6 +71,10 @@ pub(crate) const KEYS: &[Key] = &[
         .help("Client address to advertise, if it differs in more than the host"),
     key("advertise-peer", Kind::Text, "HOST:PORT")
         .help("Peer address to advertise, if it differs in more than the host"),
+    key("advertise-client-urls", Kind::List, "URLS")
+        .help("All client URLs to advertise, for a node on several networks"),
+    key("advertise-peer-urls", Kind::List, "URLS")
+        .help("All peer URLs to advertise, for a node on several networks"),
     key("listen-client-urls", Kind::List, "URLS")
         .help("Client listeners as http, https, unix or unixs URLs, instead of --listen; the \
          host * is all IPv4 and IPv6 addresses"),

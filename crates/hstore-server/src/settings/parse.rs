@@ -99,6 +99,14 @@ impl Settings {
         let urls = ListenUrls::parse(&mut parser, &security);
         let [client_url, peer_url] =
             [&urls.client, &urls.peer].map(|urls| urls.first().map(|url| url.endpoint.clone()));
+        let mut allowed_hosts = parser.value("allowed-hosts", allowed_hosts);
+        allowed_hosts.extend(urls.advertised_hosts());
+        // Without an address of its own, a list advertises its first URL.
+        let first = |urls: &[String]| {
+            Endpoint::parse(host_port(urls.iter().find(|url| uses_tls(url).is_some())?))
+        };
+        let (first_client, first_peer) =
+            (first(&urls.advertised.client), first(&urls.advertised.peer));
         let settings = Settings {
             name: parser.optional("name", node_name),
             data: parser.optional("data", path),
@@ -107,9 +115,12 @@ impl Settings {
             peer_listen: peer_url.or(parser.optional("peer-listen", endpoint)),
             urls,
             advertise: parser.optional("advertise", host),
-            advertise_client: parser.optional("advertise-client", host_and_port),
+            advertise_client: parser
+                .optional("advertise-client", host_and_port)
+                .or(first_client),
             advertise_peer: parser
-                .optional("advertise-peer", |text| host_and_port(host_port(text))),
+                .optional("advertise-peer", |text| host_and_port(host_port(text)))
+                .or(first_peer),
             advertise_peer_tls: parser.value("advertise-peer", |text| Ok(uses_tls(text))),
             seeds: parser.value("seeds", seeds),
             bootstrap_expect: Some(parser.count("bootstrap-expect", 64) as u32).filter(|n| *n > 0),
@@ -123,7 +134,7 @@ impl Settings {
                 timeout: parser.duration("keepalive-timeout", (100, DAY_MS)),
             },
             watch_progress_interval: parser.duration("watch-progress-interval", (10, DAY_MS)),
-            allowed_hosts: parser.value("allowed-hosts", allowed_hosts),
+            allowed_hosts,
             cors: parser.value("cors", origins),
             insecure,
             memory_bytes: parser.optional("memory-bytes", memory),

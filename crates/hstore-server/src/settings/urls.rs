@@ -2,6 +2,9 @@
 
 use std::path::PathBuf;
 
+use hstore_core::limits::ADDRESS_BYTES_MAX;
+use hstore_core::peer_url::{host_port, is_url};
+use hstore_core::topology::{URLS_MAX, Urls};
 use hstore_term::text::split_list;
 
 use super::endpoint::Endpoint;
@@ -25,6 +28,8 @@ pub(crate) struct ListenUrls {
     /// Whether peer URLs have etcd's semantics.
     pub(crate) has_etcd_peers: bool,
     pub(crate) metrics: Vec<ListenUrl>,
+    /// In the order in which they were given.
+    pub(crate) advertised: Urls,
 }
 
 impl ListenUrls {
@@ -33,12 +38,23 @@ impl ListenUrls {
         self.client.first().is_some_and(|url| !url.is_tls)
     }
 
+    /// Returns the hosts of the advertised client URLs.
+    pub(super) fn advertised_hosts(&self) -> impl Iterator<Item = String> {
+        let urls = self.advertised.client.iter().filter(|url| is_url(url));
+        urls.filter_map(|url| Some(Endpoint::parse(host_port(url))?.host))
+            .filter(|host| host != "*")
+    }
+
     pub(super) fn parse(parser: &mut LayerParser<'_>, security: &SecuritySettings) -> ListenUrls {
         let all = ListenUrls {
             client: parser.value("listen-client-urls", urls),
             peer: parser.value("listen-peer-urls", urls),
             has_etcd_peers: parser.value("etcd-peer-urls", switch),
             metrics: parser.value("listen-metrics-urls", urls),
+            advertised: Urls {
+                client: parser.value("advertise-client-urls", advertised),
+                peer: parser.value("advertise-peer-urls", advertised),
+            },
         };
         let is_plaintext = |urls: &[ListenUrl]| !urls.is_empty() && !any_tls(urls);
         if any_tls(&all.peer) && all.peer.iter().any(|url| !url.is_tls) {
@@ -73,6 +89,17 @@ impl ListenUrls {
 
 pub(crate) fn any_tls(urls: &[ListenUrl]) -> bool {
     urls.iter().any(|url| url.is_tls)
+}
+
+fn advertised(text: &str) -> Parsed<Vec<String>> {
+    if urls(text)?.len() > URLS_MAX || split_list(text).any(|url| url.len() > ADDRESS_BYTES_MAX) {
+        return Err(format!(
+            "use at most {URLS_MAX} URLs of at most {ADDRESS_BYTES_MAX} bytes"
+        ));
+    }
+    Ok(split_list(text)
+        .map(|url| url.trim_end_matches('/').to_owned())
+        .collect())
 }
 
 fn urls(text: &str) -> Parsed<Vec<ListenUrl>> {

@@ -53,6 +53,7 @@ mod function_examples;
 mod harness;
 mod health;
 mod hosts;
+mod identity;
 mod import;
 mod import_tls;
 mod jobs;

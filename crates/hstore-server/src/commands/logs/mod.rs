@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use hstore_backup::restore::timestamp;
 use hstore_client::AdminClient;
+use hstore_client::MemberRef;
 use hstore_client::v1::LogLine;
 use hstore_runtime::StartRecord;
 use hstore_telemetry::logging;
@@ -17,8 +18,9 @@ use tokio::time::sleep;
 
 use self::file::Tail;
 use crate::args::{Logs, Output};
-use crate::reach::connect::connect;
+use crate::reach::connect::connect_member;
 use crate::reach::discover::is_auth_error;
+use crate::reach::registry::member_ref;
 use crate::reach::target::{self, Scope, Target};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -64,10 +66,11 @@ pub(super) async fn run(args: &Logs, output: Output) -> Result<Exit, CommandErro
         Target::Running(node) if is_detached(&node.data) && has_file(&node.data) => {
             print_file(&node.data, args, &mut printer).await?;
         }
-        Target::Running(node) => print_recent(&node.client_address, args, &mut printer).await?,
-        Target::Remote { name, host } => {
+        Target::Running(node) => print_recent(&member_ref(node), args, &mut printer).await?,
+        Target::Remote(member) => {
+            let name = &member.name;
             let hint = format!("if it has exited, run hstore-server logs {name} on its own host");
-            print_recent(host, args, &mut printer)
+            print_recent(member, args, &mut printer)
                 .await
                 .map_err(|error| match error.code {
                     ErrorCode::Unreachable => error.hint(hint),
@@ -96,8 +99,12 @@ async fn print_file(data: &Path, args: &Logs, printer: &mut Printer) -> Result<(
     Ok(())
 }
 
-async fn print_recent(host: &str, args: &Logs, printer: &mut Printer) -> Result<(), CommandError> {
-    let node = connect(host).await?;
+async fn print_recent(
+    member: &MemberRef,
+    args: &Logs,
+    printer: &mut Printer,
+) -> Result<(), CommandError> {
+    let node = connect_member(member).await?;
     // To the node, 0 means its default.
     let mut lines = node.logs(0, args.lines.max(1)).await?.lines;
     for line in lines.iter().take(args.lines as usize) {
@@ -110,7 +117,7 @@ async fn print_recent(host: &str, args: &Logs, printer: &mut Printer) -> Result<
         let poll = async {
             let node = match connection.take() {
                 Some(node) => node,
-                None => connect(host).await?,
+                None => connect_member(&member.or_successor()).await?,
             };
             print_after(&node, &mut last, printer).await.map(|()| node)
         };

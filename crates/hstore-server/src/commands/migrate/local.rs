@@ -52,6 +52,7 @@ impl LocalMember {
     /// Runs the checks that need no connection.
     pub(super) fn check(options: Options, report: &mut Report) -> Result<Self, CommandError> {
         check_disk(&options, report);
+        report.warn("backups", "after the takeover, a copy of member/ is no longer a backup; use etcdctl snapshot save");
         let (translation, sources, settings) = etcd_mode::translate(&options)?;
         let security = check_etcd_start(&sources)
             .map_err(|error| etcd_mode::in_etcd_terms(&error, &translation.settings))?;

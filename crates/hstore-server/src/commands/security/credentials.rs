@@ -79,7 +79,8 @@ pub(crate) async fn run(args: &Credentials, output: Output) -> Result<Exit, Comm
     ));
     if let Some(serial) = serial {
         output::print_line(format_args!(
-            "To revoke them: hstore-server certificate revoke {serial}"
+            "To revoke them: hstore-server certificate revoke {serial} --cluster {}",
+            view.id()
         ));
     }
     let cluster = &view.description.cluster_name;
@@ -87,8 +88,9 @@ pub(crate) async fn run(args: &Credentials, output: Output) -> Result<Exit, Comm
     if roles.is_empty() {
         output::eprint_line(format_args!(
             "warning: {user} has no role, and so cannot read or write any key. Grant one with:\n  \
-             hstore-cli user grant {} ROLE",
-            quote(user)
+             hstore-cli user grant {} ROLE --cluster-id {}",
+            quote(user),
+            view.id()
         ));
     }
     Ok(Exit::Ok)

@@ -6,15 +6,16 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use hstore_client::MemberRef;
 use hstore_client::{AdminClient, AdminError};
 use hstore_core::error::ErrorCode;
+use hstore_proto::hstore::v1::GetTrustResponse;
 use hstore_proto::hstore::v1::change_trust_request::Step;
-use hstore_proto::hstore::v1::{GetTrustResponse, Member};
 use hstore_term::{CommandError, command_error};
 use tokio::time::{Instant, sleep};
 
 use crate::args::ClusterSelector;
-use crate::reach::connect::connect;
+use crate::reach::connect::connect_member;
 use crate::reach::discover::find_cluster;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -24,22 +25,21 @@ const RESUME_HINT: &str = "start the member or remove it, then run the same comm
 /// The members of a cluster.
 pub(super) struct Members {
     pub(super) cluster: String,
-    members: Vec<Member>,
+    members: Vec<MemberRef>,
 }
 
 impl Members {
     pub(super) async fn find(selector: &ClusterSelector) -> Result<Members, CommandError> {
         let view = find_cluster(selector, None).await?;
         Ok(Members {
-            members: view.members().cloned().collect(),
+            members: view.member_refs().await,
             cluster: view.description.cluster_name,
         })
     }
 
     /// Queries the state in effect on each member.
-    pub(super) async fn states(&self) -> Vec<(&Member, Result<GetTrustResponse, CommandError>)> {
-        let query =
-            async |member: &Member| Ok(connect(&member.client_address).await?.trust().await?);
+    pub(super) async fn states(&self) -> Vec<(&MemberRef, Result<GetTrustResponse, CommandError>)> {
+        let query = async |member: &MemberRef| Ok(connect_member(member).await?.trust().await?);
         let states = join_all(self.members.iter().map(query)).await;
         self.members.iter().zip(states).collect()
     }
@@ -47,7 +47,7 @@ impl Members {
     /// Like `states`, but fails unless every member responds.
     pub(super) async fn all_states(
         &self,
-    ) -> Result<Vec<(&Member, GetTrustResponse)>, CommandError> {
+    ) -> Result<Vec<(&MemberRef, GetTrustResponse)>, CommandError> {
         let states = self.states().await.into_iter();
         states
             .map(|(member, state)| Ok((member, state.map_err(|error| blame(member, &error))?)))
@@ -61,8 +61,7 @@ impl Members {
         let (node, version) = self.submit(request, deadline).await?;
         // A node may have joined since the previous step.
         if let Ok(description) = node.describe().await {
-            let rows = description.members.into_iter();
-            self.members = rows.filter_map(|row| row.member).collect();
+            self.members = node.members_of(&description).await;
         }
         self.wait_for(version, deadline).await
     }
@@ -74,7 +73,7 @@ impl Members {
         deadline: Instant,
     ) -> Result<(AdminClient, T), CommandError> {
         for member in self.members.iter().cycle() {
-            let error = match connect(&member.client_address).await {
+            let error = match connect_member(member).await {
                 Ok(node) => match request(&node).await {
                     Ok(response) => return Ok((node, response)),
                     Err(error) if is_transient(error.code) => error.into(),
@@ -113,14 +112,14 @@ impl Members {
 }
 
 /// Returns the error for a member that responds, but has not applied `change`.
-pub(super) fn lagging(member: &Member, change: &str) -> CommandError {
+pub(super) fn lagging(member: &MemberRef, change: &str) -> CommandError {
     let name = &member.name;
     command_error!(Timeout, "member {name} has not applied {change} yet")
         .hint("check its log and hstore-cli doctor, then run the same command again")
 }
 
 /// Names the member that a request failed on.
-fn blame(member: &Member, error: &CommandError) -> CommandError {
+fn blame(member: &MemberRef, error: &CommandError) -> CommandError {
     let message = format!("cannot query member {}: {}", member.name, error.message());
     CommandError::new(error.code, message).hint(match error.code {
         ErrorCode::AuthFailed | ErrorCode::UserEmpty => {

@@ -9,6 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
+use hstore_client::UNKNOWN_CA_HINT;
 use hstore_client::v1::{EnrollResponse, ProbeResponse};
 use hstore_client::{AdminClient, AdminError, CLIENT_PORT, Tls};
 use hstore_core::error::ErrorCode;
@@ -157,7 +158,7 @@ impl NodeCredentials<'_> {
             Err(second) => (second, first),
         };
         // The CA that signed the seed's certificate tells which port it is.
-        let has_other_ca = |error: &CommandError| error.message().contains("unknown CA");
+        let has_other_ca = |error: &CommandError| error.hint_text() == Some(UNKNOWN_CA_HINT);
         if as_client.code == as_peer.code && has_other_ca(&as_peer) && !has_other_ca(&as_client) {
             return Err(as_client.hint(
                 "name the seed's peer port instead (2380 by default); on a client port, this node \

@@ -33,6 +33,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct JoinHosts {
     hosts: Vec<String>,
     next: usize,
+    cluster: ClusterId,
     /// Set if the hosts are peer addresses, which are contacted with this node's certificate.
     peers: Option<Security>,
 }
@@ -58,14 +59,20 @@ impl JoinHosts {
         JoinHosts {
             hosts,
             next: 0,
+            cluster: ClusterId(view.description.cluster_id),
             peers,
         }
     }
 
     /// Returns the hosts of an interrupted join.
-    pub(crate) fn recorded(record: &StartRecord, security: &Security) -> Option<JoinHosts> {
+    pub(crate) fn recorded(
+        record: &StartRecord,
+        cluster: ClusterId,
+        security: &Security,
+    ) -> Option<JoinHosts> {
         Some(JoinHosts {
             hosts: record.joining.clone().filter(|hosts| !hosts.is_empty())?,
+            cluster,
             next: 0,
             peers: record.joining_peers.then(|| security.clone()),
         })
@@ -99,10 +106,12 @@ impl JoinHosts {
 
     async fn connect(&self) -> Result<AdminClient, CommandError> {
         let host = &self.hosts[self.next % self.hosts.len()];
-        match &self.peers {
+        let mut node = match &self.peers {
             Some(security) => connect_peer(security, host).await,
             None => connect(host).await,
-        }
+        }?;
+        node.bind(self.cluster);
+        Ok(node)
     }
 
     fn advance(&mut self) {
@@ -347,6 +356,7 @@ mod tests {
             "second host".into(),
         ];
         let mut hosts = JoinHosts {
+            cluster: ClusterId(1),
             hosts,
             next: 0,
             peers: None,

@@ -84,7 +84,7 @@ impl Admission<'_> {
                 admitted
             }
             Decision::Join(Join::Recorded(identity)) => {
-                let hosts = JoinHosts::recorded(record, self.security);
+                let hosts = JoinHosts::recorded(record, identity.cluster, self.security);
                 self.resume(identity, hosts, record)?
             }
             Decision::Form(directory) => {

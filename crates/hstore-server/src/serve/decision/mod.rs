@@ -100,6 +100,9 @@ pub(super) enum Refusal<'a> {
     ReplicaUnsupported,
     LostIdentity,
     Mixed,
+    /// Only etcd's command line resets a node.
+    Reset,
+    StrayMarker,
 }
 
 pub(super) fn decide(facts: Facts<'_>) -> Result<Decision<'_>, Refusal<'_>> {
@@ -125,8 +128,10 @@ fn for_directory(facts: Facts<'_>) -> Result<Decision<'_>, Refusal<'_>> {
     match facts.directory {
         Directory::LostIdentity => Err(Refusal::LostIdentity),
         Directory::Mixed => Err(Refusal::Mixed),
+        Directory::StrayMarker => Err(Refusal::StrayMarker),
         Directory::Member(own) => with_cluster(facts, own),
         directory if facts.has_etcd_flags => Ok(Decision::Form(directory)),
+        Directory::Reset => Err(Refusal::Reset),
         Directory::Restored(own) => with_cluster(facts, own),
         Directory::Empty(unassigned) => without_cluster(facts, unassigned.as_ref()),
         Directory::Etcd | Directory::Leaving => Err(Refusal::NeedsEtcdFlags),
@@ -194,6 +199,24 @@ impl Refusal<'_> {
             Refusal::LostIdentity => {
                 return command_error!(DataCorrupt, "{dir} has lost its `identity` file")
                     .hint(damage_hint(data));
+            }
+            Refusal::Reset => {
+                let hint = format!(
+                    "to reset or restore the member, start it with etcd's command line; to keep \
+                     its data, move member/ away and delete {}",
+                    super::member_marker::RECORD
+                );
+                return command_error!(DataUnusable, "{dir}/member was deleted or replaced")
+                    .hint(hint);
+            }
+            Refusal::StrayMarker => {
+                let hint =
+                    "restore a snapshot or the whole data directory; to start empty, delete it";
+                return command_error!(
+                    DataUnusable,
+                    "{dir}/member is a copy that has none of hstore's data"
+                )
+                .hint(hint);
             }
             Refusal::Mixed => {
                 let hint = "to start from member/, move everything else out of the directory; \

@@ -126,6 +126,8 @@ fn decision(case: &[&str], is_replica: bool) -> String {
             "refuse: replica".to_owned()
         }
         Err(Refusal::Mixed) => "refuse: mixed".to_owned(),
+        Err(Refusal::Reset) => "reset".to_owned(),
+        Err(Refusal::StrayMarker) => "stray marker".to_owned(),
         Err(Refusal::OtherName { .. }) => "refuse: other name".to_owned(),
         Err(Refusal::OtherCluster { .. }) => "refuse: other cluster".to_owned(),
         Err(Refusal::NoCluster) => "refuse: no cluster".to_owned(),

@@ -139,7 +139,8 @@ impl Formation<'_> {
         let must_listen = !self.start.members.is_empty() && !is_takeover;
         let mut voted_at = Instant::now();
         loop {
-            let peers = self.probes.peers(&self.member.record.listed);
+            let mut peers = self.probes.peers(&self.member.record.listed);
+            peers.retain(|peer| !self.member.state.ignores(peer));
             self.member.observe(&peers);
             exchange.publish(&self.member.state);
             let has_looked = (self.probes.has_tried_all() || rounds.elapsed() > FIRST_ROUND_MAX)

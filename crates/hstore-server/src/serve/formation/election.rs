@@ -138,9 +138,7 @@ fn existing_cluster<'a>(own: &State, peers: &'a [Peer]) -> Option<Step<'a>> {
     let is_restored = |state: &State| matches!(state.source, Source::Snapshot { .. });
     // A member that joined with hstore's own commands does not know the source.
     let started_from = |source| members.iter().any(|(peer, _)| peer.state.source == source);
-    let started_empty = members
-        .iter()
-        .all(|(peer, _)| peer.state.source == Source::Empty);
+
     let reason = if let Some((other, _)) = members.iter().find(|(_, it)| it.id != cluster.id) {
         format!(
             "{found}, and {} to another; stop the members of the unwanted one",
@@ -161,12 +159,7 @@ fn existing_cluster<'a>(own: &State, peers: &'a [Peer]) -> Option<Step<'a>> {
             "{found}, which lacks writes that etcd committed. To keep them, stop its members and \
              empty their directories. To discard them, empty this member's"
         )
-    } else if started_empty
-        && own
-            .token
-            .as_ref()
-            .is_some_and(|token| *token != cluster.name)
-    {
+    } else if has_other_token(own, &members) {
         format!("{found}; correct --initial-cluster or --initial-cluster-token")
     } else {
         let ready: Vec<_> = members
@@ -183,6 +176,28 @@ fn existing_cluster<'a>(own: &State, peers: &'a [Peer]) -> Option<Step<'a>> {
         }
     };
     Some(Step::Wait(reason))
+}
+
+/// Returns whether the token keeps `own` out of the cluster of `members`. The data decides for a
+/// member that has any.
+fn has_other_token(own: &State, members: &[(&Peer, &Cluster)]) -> bool {
+    let states = || members.iter().map(|(peer, _)| &peer.state);
+    let Some(token) = own.token.as_ref().or(own.explicit_token.as_ref()) else {
+        return false;
+    };
+    let is_shared =
+        *token == members[0].1.name || states().any(|it| it.explicit_token.as_ref() == Some(token));
+    if is_shared || own.source != Source::Empty {
+        return false;
+    }
+    if states().any(|it| own.token_differs(it)) {
+        return true;
+    }
+    // The cluster's token is unknown, so only a member that asks for a new cluster stays out.
+    match own.token {
+        Some(_) => states().all(|it| it.source == Source::Empty),
+        None => own.may_found && token != "etcd-cluster",
+    }
 }
 
 /// Waits while the election would discard the data of a member.
@@ -398,7 +413,8 @@ fn count<'a>(own: &'a State, peers: impl Iterator<Item = &'a Peer>) -> usize {
 }
 
 fn has_same_token(own: &State, other: &State) -> bool {
-    own.token.is_none() || other.token.is_none() || own.token == other.token
+    !own.token_differs(other)
+        && (own.token.is_none() || other.token.is_none() || own.token == other.token)
 }
 
 fn is_voter(state: &State) -> bool {

@@ -67,7 +67,7 @@ impl EtcdData {
     }
 
     /// Returns whether no leader has written to the log, as after `etcdutl snapshot restore`.
-    pub(super) fn is_restored(&self) -> bool {
+    pub(in crate::serve) fn is_restored(&self) -> bool {
         self.summary.last_term == 1
     }
 

@@ -17,10 +17,11 @@ use hstore_term::{CommandError, IoContext as _, command_error};
 
 use super::record::{self, Record, move_entries};
 use crate::serve::directory::Directory;
+use crate::serve::member_marker;
 
 /// etcd 3.4 to 3.7 refuse a directory that has both of these entries, so creating one file fences it.
-pub(super) const MEMBER: &str = "member";
-const FENCE: &str = "proxy";
+pub(in crate::serve) const MEMBER: &str = "member";
+pub(in crate::serve) const FENCE: &str = "proxy";
 
 const FENCE_TEXT: &str = "hstore has taken over this directory, and this file keeps etcd from \
     starting in it.\nTo return to etcd, follow hstore's migration guide.\n";
@@ -35,9 +36,18 @@ pub(in crate::serve) fn is_fenced(data: &Path) -> bool {
     data.join(FENCE).is_file()
 }
 
+/// Durably creates the file that makes etcd refuse the directory.
+pub(in crate::serve) fn keep_etcd_out(data: &Path) -> Result<(), CommandError> {
+    if is_fenced(data) {
+        return Ok(());
+    }
+    write(&data.join(FENCE), FENCE_TEXT)
+}
+
 /// Durably fences the directory, and sets etcd's `entries` aside.
 pub(super) fn fence(data: &Path, entries: &[&str]) -> Result<(), CommandError> {
     write(&data.join(FENCE), FENCE_TEXT)?;
+    member_marker::remove(data)?;
     let kept = data.join(ETCD_KEPT);
     if !data.join(MEMBER).is_file() {
         move_entries(data, &kept, entries)?;
@@ -94,6 +104,7 @@ pub(crate) fn abort(data: &Path) -> Result<bool, CommandError> {
     for name in [&copy, record::FILE.name, STAGING] {
         remove(data, name)?;
     }
+    member_marker::remove(data)?;
     if !is_etcd_directory(data) {
         remove(data, MEMBER)?;
     }
@@ -103,12 +114,12 @@ pub(crate) fn abort(data: &Path) -> Result<bool, CommandError> {
     remove(data, FENCE).map(|()| true)
 }
 
-fn write(path: &Path, text: &str) -> Result<(), CommandError> {
+pub(in crate::serve) fn write(path: &Path, text: &str) -> Result<(), CommandError> {
     replace_file(path, text.as_bytes()).io_context(path.display())
 }
 
 /// Durably removes an entry of `dir`, if it exists.
-pub(super) fn remove(dir: &Path, name: &str) -> Result<(), CommandError> {
+pub(in crate::serve) fn remove(dir: &Path, name: &str) -> Result<(), CommandError> {
     let path = dir.join(name);
     match if name == STAGING {
         fs::remove_dir_all(&path)

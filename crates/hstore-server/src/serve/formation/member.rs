@@ -7,6 +7,7 @@ use hstore_api::Forwarder;
 use hstore_client::Address;
 use hstore_core::id::Incarnation;
 use hstore_core::peer_url::host_port;
+use hstore_core::topology::URLS_MAX;
 use hstore_etcd_snapshot::Checksums;
 use hstore_node::Identity;
 use hstore_runtime::StartRecord;
@@ -63,6 +64,7 @@ impl Member {
                     id: record.id,
                 },
                 token: start.token.clone(),
+                explicit_token: start.explicit_token.clone(),
                 is_ready: true,
                 vote: record.vote.clone(),
                 dissolved: record.dissolved,
@@ -121,6 +123,13 @@ impl Member {
                 })
             });
             self.record.listed = listed.collect();
+            let lists = summary
+                .members
+                .iter()
+                .map(|member| member.peer_urls.clone());
+            self.record.peer_urls = lists
+                .filter(|urls| (2..=URLS_MAX).contains(&urls.len()))
+                .collect();
         }
         if is_restored {
             self.verify(start)?;

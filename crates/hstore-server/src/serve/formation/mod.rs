@@ -41,6 +41,8 @@ pub(crate) struct EtcdStart {
     pub(crate) members: Vec<Listed>,
     /// The name of a new cluster with several members.
     pub(crate) token: Option<String>,
+    /// `--initial-cluster-token` as a cluster name, if it is given.
+    pub(crate) explicit_token: Option<String>,
     /// Whether `--initial-cluster-state` is `existing`.
     pub(crate) is_joining: bool,
     pub(crate) forces_new_cluster: bool,

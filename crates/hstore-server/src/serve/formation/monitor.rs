@@ -16,6 +16,7 @@ use hstore_term::CommandError;
 use hstore_tls::{Port, Security};
 use tokio::time::{Instant, sleep};
 
+use super::EtcdStart;
 use super::dissolution::{self, Barrier, Step};
 use super::probes::{ELECTION_INTERVAL, INTERVAL, PROBE_TIMEOUT, Probes};
 use super::record::Record;
@@ -47,13 +48,21 @@ impl Monitor {
         node: &Node,
         data: &Path,
         name: &str,
-        has_etcd_flags: bool,
+        etcd: Option<&EtcdStart>,
         split: &Arc<SplitDetector>,
         control: ShutdownHandle,
     ) -> Result<Option<Monitor>, CommandError> {
-        let Some(record) = Record::read(data)?.or(has_etcd_flags.then(Record::default)) else {
+        let stored = Record::read(data)?;
+        let is_stored = stored.is_some();
+        let Some(mut record) = stored.or(etcd.map(|_| Record::default())) else {
             return Ok(None);
         };
+        if let Some(token) = etcd.and_then(|it| it.explicit_token.clone())
+            && record.token.replace(token.clone()) != Some(token)
+            && is_stored
+        {
+            record.write(data)?;
+        }
         split
             .gate
             .set(Cause::ListedElsewhere, record.is_listed_elsewhere);
@@ -67,7 +76,7 @@ impl Monitor {
                 Barrier::Absent
             },
             record,
-            may_leave: has_etcd_flags,
+            may_leave: etcd.is_some(),
             settled_at: Instant::now() + 2 * PROBE_TIMEOUT,
             split: Arc::clone(split),
             control,
@@ -127,6 +136,7 @@ impl Monitor {
                 id: self.record.id,
             },
             source: self.record.source,
+            explicit_token: self.record.token.clone(),
             is_ready: !self.must_reserve() && membership.members.contains_key(&status.node),
             cluster: Some(Cluster {
                 id: status.cluster.0,
@@ -238,6 +248,17 @@ impl Monitor {
             );
             Box::pin(updated).await.map_err(|error| failed(&error))?;
         }
+        let roster = node.roster();
+        for (id, address) in roster.peer_addresses() {
+            let mut lists = self.record.peer_urls.iter();
+            if let Some(urls) =
+                lists.find(|urls| urls.iter().any(|url| host_port(url) == host_port(address)))
+            {
+                let assigned =
+                    node.assign_peer_urls(&Principal::Node, id, urls.clone(), deadline());
+                assigned.await.map_err(|error| failed(&error))?;
+            }
+        }
         self.update(|record| record.has_reserved = true)
     }
 
@@ -261,7 +282,8 @@ impl Monitor {
                 .report(report::running(own, &cluster, &peers, &self.unstarted()));
         }
         // The members of a cluster from which this one was recovered still list this node.
-        let is_predecessor = |it: &Cluster| self.split.predecessors.contains(&ClusterId(it.id));
+        let is_predecessor = |it: &Cluster| self.node.topology().has_replaced(ClusterId(it.id));
+        peers.retain(|peer| !own.ignores(peer));
         peers.retain(|peer| !peer.state.cluster.as_ref().is_some_and(is_predecessor));
         self.check_split(own, &cluster, &peers)?;
         cluster.is_unused &= self.may_leave;
@@ -288,7 +310,9 @@ impl Monitor {
             return Ok(());
         }
         self.settled_at = Instant::now();
-        let refuses_clients = self.split.report(Cause::ListedElsewhere, &larger, true);
+        let refuses_clients = self
+            .split
+            .report(&self.node, Cause::ListedElsewhere, &larger, true);
         self.update(|record| record.is_listed_elsewhere = refuses_clients)
     }
 

@@ -18,7 +18,7 @@ pub(in crate::serve) const FILE: MirroredFile = MirroredFile {
 const VERSION: u32 = 1;
 
 /// The entries of a data directory that belong to a node's cluster.
-const NODE_ENTRIES: [&str; 9] = [
+pub(in crate::serve) const NODE_ENTRIES: [&str; 9] = [
     "identity",
     StartRecord::COPY,
     StartRecord::FILE,
@@ -59,6 +59,12 @@ pub(in crate::serve) struct Record {
     /// The state that the cluster took over, with which late members compare theirs.
     #[serde(default, skip_serializing_if = "EtcdContents::is_unknown")]
     pub(super) etcd: EtcdContents,
+    /// The last explicit `--initial-cluster-token`, as a cluster name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) token: Option<String>,
+    /// The peer URLs of each of etcd's members that has several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) peer_urls: Vec<Vec<String>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -135,7 +141,11 @@ impl Record {
 }
 
 /// Durably moves those of `names` that exist to the directory `to`, in order.
-pub(super) fn move_entries(from: &Path, to: &Path, names: &[&str]) -> Result<(), CommandError> {
+pub(in crate::serve) fn move_entries(
+    from: &Path,
+    to: &Path,
+    names: &[&str],
+) -> Result<(), CommandError> {
     let sync = |dir| fs::File::open(dir)?.sync_all();
     let move_all = || -> io::Result<()> {
         fs::create_dir_all(to)?;

@@ -122,6 +122,9 @@ pub(super) struct State {
     pub(super) own: Candidate,
     /// The name that a cluster without data must have, if there is one.
     pub(super) token: Option<String>,
+    /// The member's explicit `--initial-cluster-token`, as a cluster name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) explicit_token: Option<String>,
     /// The member's data, or the data from which its cluster started.
     pub(super) source: Source,
     pub(super) etcd: EtcdLog,
@@ -152,6 +155,21 @@ impl State {
             .compared
             .as_ref()
             .is_none_or(|it| it.contains(&other.own.id))
+    }
+
+    /// Returns whether `other` is known to have a token other than this member's explicit one.
+    pub(super) fn token_differs(&self, other: &State) -> bool {
+        let name = other.cluster.as_ref().map(|it| &it.name);
+        let tokens = self
+            .explicit_token
+            .as_ref()
+            .zip(other.explicit_token.as_ref());
+        tokens.is_some_and(|(own, theirs)| own != theirs && Some(own) != name)
+    }
+
+    /// Returns whether `peer` merely still lists this machine, which now belongs to another cluster.
+    pub(super) fn ignores(&self, peer: &Peer) -> bool {
+        self.source == Source::Empty && !peer.is_listed && self.token_differs(&peer.state)
     }
 
     pub(super) fn is_elected(&self) -> bool {

@@ -42,13 +42,17 @@ use crate::settings::{Layer, Settings, Sources};
 /// node; all other settings must be passed on each start.
 const STICKY_SETTINGS: [&str; 5] = ["name", "replica", "listen", "peer-listen", "advertise"];
 
-/// Further such settings, each with the one that discards it. Reusing an `https://` URL also keeps a
+/// Further such settings, each with one that discards it. Reusing an `https://` URL also keeps a
 /// start without certificates from falling back to plaintext.
-const STICKY_UNLESS: [(&str, &str); 4] = [
+const STICKY_UNLESS: [(&str, &str); 8] = [
     ("listen-client-urls", "listen"),
     ("listen-peer-urls", "peer-listen"),
     ("advertise-client", "advertise"),
     ("advertise-peer", "advertise"),
+    ("advertise-client-urls", "advertise"),
+    ("advertise-peer-urls", "advertise"),
+    ("advertise-client-urls", "advertise-client"),
+    ("advertise-peer-urls", "advertise-peer"),
 ];
 
 /// How long a resuming member tries to confirm that the join host belongs to its cluster.
@@ -114,6 +118,8 @@ pub(super) struct Planner<'a> {
     pub(super) sources: &'a Sources,
     /// Whether to reuse all settings of the previous start.
     pub(super) recorded: bool,
+    /// Whether another `--name` renames a member, as in etcd.
+    pub(super) adopts_name: bool,
     pub(super) cwd: &'a Path,
     pub(super) registry: &'a Registry,
     /// Names just taken by a concurrently starting process.
@@ -198,7 +204,12 @@ impl Planner<'_> {
             members,
             avoid: self.avoid,
         };
-        let chosen = data_dir::choose(&settings.data_dir_options(), self.mode, &context);
+        let mut options = settings.data_dir_options();
+        let new_name = options.name.take_if(|_| self.adopts_name);
+        let chosen = data_dir::choose(&options, self.mode, &context).map(|location| NodeLocation {
+            name: new_name.unwrap_or(location.name),
+            ..location
+        });
         chosen.map_err(|error| match error.code {
             ErrorCode::InvalidArgument if *self.mode == StartMode::Start => with_fresh_start(error),
             _ => error,
@@ -213,10 +224,16 @@ impl Planner<'_> {
         let mut recorded = Layer::from_record(record, &location.data)?;
         if !self.recorded {
             let given = self.sources.merge()?;
+            let is_kept = |key: &&str| {
+                !STICKY_UNLESS
+                    .iter()
+                    .any(|(it, other)| it == key && given.get(other).is_some())
+            };
             let kept = STICKY_UNLESS
                 .iter()
-                .filter(|(_, other)| given.get(other).is_none());
-            let kept = kept.map(|(key, _)| *key).chain(STICKY_SETTINGS);
+                .map(|(key, _)| *key)
+                .filter(is_kept)
+                .chain(STICKY_SETTINGS);
             recorded.retain(&kept.collect::<Vec<_>>());
         }
         let layer = self.sources.merge_over(recorded)?;
@@ -261,8 +278,10 @@ impl Planner<'_> {
                 self.retry(has_id, rediscover).await?
             }
         };
-        // `--name` may give the current name, but a node always starts under its original one.
-        location.name.clone_from(&record.name);
+        // `--name` may give the current name, but the node then starts under its original one.
+        if location.name == record.current_name() {
+            location.name.clone_from(&record.name);
+        }
         Ok(StartPlan {
             settings,
             layer,

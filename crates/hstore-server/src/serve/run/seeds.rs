@@ -63,7 +63,7 @@ async fn run(
     loop {
         let found = round(&node, credentials, &seeds).await;
         let is_smaller = is_minority(&node, expected);
-        split.report(Cause::ForeignSeed, &found, is_smaller);
+        split.report(&node, Cause::ForeignSeed, &found, is_smaller);
         interval = if is_smaller {
             INTERVAL_MIN
         } else {

@@ -29,6 +29,7 @@ use super::standby::Standby;
 use super::supervisor::Supervisor;
 use crate::serve::options::{ServeOptions, ServeOutcome};
 use crate::serve::progress::Progress;
+use crate::serve::removal;
 use crate::serve::security::certificates;
 
 /// Time allowed for the listeners to close after the node has stopped.
@@ -92,6 +93,9 @@ pub(crate) async fn wait(
     }
     let is_removed =
         matches!(cause, StopCause::Failed(StopReason::Removed)) && server.node.halted().is_none();
+    if is_removed {
+        removal::record(&server.data, &server.identity);
+    }
     let (mode, result) = match cause {
         StopCause::Requested(mode) => (mode, Ok(())),
         StopCause::Signal(name) => {
@@ -159,17 +163,20 @@ async fn stand_by(
     entry.name = server.node.effective().name.to_string();
     // A new node that was still waiting for a leader has not registered yet.
     let _only_a_hint = registry.publish(&entry);
+    let identity = server.identity.clone();
     let _lock = shut_down(server, ShutdownMode::Standby).await;
     standby.listen()?;
     tracing::info!(
-        "in standby; hstore-server restart -h {} resumes it",
-        entry.client_address
+        "in standby; hstore-server restart -h {} {} --cluster {} resumes it",
+        entry.client_address,
+        entry.name,
+        entry.cluster_id
     );
     supervisor.in_standby().await;
     let mode = tokio::select! {
         biased;
         () = standby.run() => {
-            erase_keys(&entry.data);
+            removal::record(&entry.data, &identity); erase_keys(&entry.data);
             handle_node_stop(&StopReason::Removed, &entry, true, registry)?;
             ShutdownMode::Stop
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hstore_core::id::ClusterId;
+use hstore_node::Node;
 
 use super::gate::{Cause, Gate};
 
@@ -25,7 +26,7 @@ impl Foreign {
 
 pub(crate) struct SplitDetector {
     pub(crate) gate: Arc<Gate>,
-    /// The clusters from which this one was recovered. It has fenced their members.
+    /// The clusters that this directory belonged to before each recovery.
     pub(crate) predecessors: Vec<ClusterId>,
     found: Mutex<BTreeMap<Cause, Vec<String>>>,
     /// All of `found`, for `doctor`.
@@ -44,8 +45,17 @@ impl SplitDetector {
 
     /// Replaces the nodes that were found by way of `cause`. Returns whether they make this node
     /// refuse clients, which it does only if its cluster `is_smaller`.
-    pub(crate) fn report(&self, cause: Cause, nodes: &[Foreign], is_smaller: bool) -> bool {
-        let is_rival = |it: &Foreign| it.cluster.is_none_or(|id| !self.predecessors.contains(&id));
+    pub(crate) fn report(
+        &self,
+        node: &Node,
+        cause: Cause,
+        nodes: &[Foreign],
+        is_smaller: bool,
+    ) -> bool {
+        let is_rival = |it: &Foreign| {
+            it.cluster
+                .is_none_or(|id| !node.topology().has_replaced(id))
+        };
         let refuses_clients = is_smaller && nodes.iter().any(is_rival);
         self.gate.set(cause, refuses_clients);
         let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
