@@ -35,7 +35,14 @@ pub(crate) fn existing(registry: &Registry) -> Vec<RunningNode> {
 /// Returns a client for `target`, without a user.
 pub(crate) async fn client(target: &Target, registry: &Registry) -> Result<Client, Failure> {
     let settings = &target.settings;
-    let addresses = select_hosts(&settings.hosts, || registry.running())?;
+    let mut addresses = select_hosts(&settings.hosts, || registry.running())?;
+    if settings.hosts.is_empty() {
+        let others = registry
+            .running()
+            .into_iter()
+            .flat_map(|node| registry.addresses(&node));
+        addresses.extend(others.filter_map(|address| address.parse().ok()));
+    }
     if addresses.iter().all(|host| host.uses_tls() == Some(false)) {
         return Ok(Client::from_addresses(addresses)?);
     }

@@ -159,8 +159,7 @@ fn options_without_effect_cause_one_warning() {
         ("--peer-election-timeout=5", "as in etcd"),
         ("ETCD_SERVICE_HOST=a", "ETCD_SERVICE_HOST is ignored"),
         ("--log-outputs=/var/log/etcd", "--log-outputs is ignored"),
-        ("--advertise-client-urls=http://a:1,http://b:1", "first URL"),
-        ("--advertise-client-urls=https://a:1", "the scheme of"),
+        ("--advertise-client-urls=https://a:1", "has a scheme"),
     ] {
         let warnings = translate(line).unwrap().warnings;
         assert!(matches!(&warnings[..], [one] if one.contains(expected)));

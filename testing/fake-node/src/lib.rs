@@ -41,10 +41,12 @@ impl FakeNode {
         let address = incoming.local_addr().unwrap().to_string();
         let state = Arc::new(Mutex::new(State::default()));
         state.lock().unwrap().steps.extend(steps);
-        let shared = Arc::clone(&state);
+        let (shared, node_id) = (Arc::clone(&state), state::node_id(&address));
         let service = service_fn(move |request| {
             let state = Arc::clone(&shared);
-            Call { state, request }.route().map(Ok::<_, Infallible>)
+            Call { state, request }
+                .route(node_id)
+                .map(Ok::<_, Infallible>)
         });
         let serve = Server::builder().serve_with_incoming(service, incoming);
         let mut tasks = JoinSet::new();
@@ -69,7 +71,7 @@ struct Call {
 
 impl Call {
     /// Routes by path, because the generated service traits would require every method.
-    async fn route(self) -> http::Response<Body> {
+    async fn route(self, node_id: u64) -> http::Response<Body> {
         use Kind::{Login, Other, Read, Watch, Write};
         let (is_etcd, auth_enabled) = {
             let state = self.state.lock().unwrap();
@@ -93,7 +95,13 @@ impl Call {
                 self.streaming(Watch, State::watch).await
             }
             "/hstore.v1.Cluster/Describe" => self.unary(Other, State::describe).await,
-            "/hstore.v1.Discovery/Probe" => self.unary(Other, State::probe).await,
+            "/hstore.v1.Discovery/Probe" => {
+                // Like a login, it needs no token.
+                self.streaming(Login, move |state: &mut State, ()| {
+                    vec![Ok(state.probe(node_id))]
+                })
+                .await
+            }
             "/hstore.v1.Node/Status" => self.unary(Other, State::status).await,
             "/etcdserverpb.Cluster/MemberPromote"
             | "/etcdserverpb.Cluster/MemberRemove"

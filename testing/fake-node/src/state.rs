@@ -163,8 +163,9 @@ impl State {
         status
     }
 
-    pub(crate) fn probe(&mut self, (): ()) -> v1::ProbeResponse {
+    pub(crate) fn probe(&self, node_id: u64) -> v1::ProbeResponse {
         v1::ProbeResponse {
+            node_id,
             cluster_id: self.cluster_id,
             ..Default::default()
         }
@@ -173,7 +174,8 @@ impl State {
     pub(crate) fn describe(&mut self, (): ()) -> v1::ClusterDescription {
         let members = self.members.iter().cloned().map(|address| {
             let mut row = v1::MemberStatus::default();
-            row.member.get_or_insert_default().client_address = address;
+            let member = row.member.get_or_insert_default();
+            (member.node_id, member.client_address) = (node_id(&address), address);
             row
         });
         v1::ClusterDescription {
@@ -265,4 +267,9 @@ fn events(revisions: &[i64], fragment: bool) -> WatchResponse {
         response.events.push(event);
     }
     response
+}
+
+/// A node's ID is its port.
+pub(crate) fn node_id(address: &str) -> u64 {
+    address.rsplit(':').next().unwrap().parse().unwrap_or(0)
 }

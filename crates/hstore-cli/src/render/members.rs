@@ -14,6 +14,14 @@ fn address(urls: &[String]) -> String {
     url.split("://").last().unwrap_or(url).to_owned()
 }
 
+fn addresses(urls: &[String]) -> String {
+    let all = urls
+        .chunks(1)
+        .map(address)
+        .reduce(|list, next| list + "," + &next);
+    all.unwrap_or_else(|| address(urls))
+}
+
 fn kind(member: &Member) -> &'static str {
     match (member.name.is_empty(), member.is_learner) {
         (true, true) => "learner, not started",
@@ -38,8 +46,8 @@ pub(super) fn table(out: &mut dyn Write, view: View, members: &[Member]) -> io::
             name(member).to_owned(),
             member.id.to_string(),
             kind(member).to_owned(),
-            address(&member.peer_ur_ls),
-            address(&member.client_ur_ls),
+            addresses(&member.peer_ur_ls),
+            addresses(&member.client_ur_ls),
         ]
     };
     let rows: Vec<_> = members.iter().map(row).collect();
@@ -63,6 +71,8 @@ pub(super) fn json(members: &[Member]) -> Value {
             "started": !member.name.is_empty(),
             "peer_address": address(&member.peer_ur_ls),
             "client_address": address(&member.client_ur_ls),
+            "peer_urls": member.peer_ur_ls,
+            "client_urls": member.client_ur_ls,
         })
     };
     json!({"members": members.iter().map(row).collect::<Vec<_>>()})

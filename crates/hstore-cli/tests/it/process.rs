@@ -308,6 +308,9 @@ async fn hash_authenticates_and_compares_every_pair_of_members() {
     three.state().hash.hash = 1;
     let output = cli.run("hash --user root:secret --json", 1).await;
     assert_eq!(output.error()["code"], "data_corrupt");
+    // Like an earlier release, the fake ignores the IDs in a request, so only the sender can notice.
+    three.state().cluster_id = 7;
+    cli.run("hash --user root:secret", 8).await;
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use crate::facts::Facts;
 use crate::finding::Severity::{Note, Problem};
 use crate::finding::{Code, Finding};
 
-const HELP: &str = "give each member an address of its own that other hosts can reach, with \
+pub(super) const HELP: &str = "give each member an address of its own that other hosts can reach, with \
                     --listen and --advertise, or --listen-client-urls and --advertise-client-urls";
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {

@@ -216,7 +216,11 @@ fn check_reachability(facts: &Facts, node: &NodeFacts, findings: &mut Vec<Findin
         (Probe::NotHstore(reason) | Probe::UnknownService(reason), _) => (
             Code::NodeUnreachable,
             format!("a service other than {name} responds at {address}: {reason}"),
-            restart,
+            if facts.reached_by_others(node.id) {
+                addresses::HELP.to_owned()
+            } else {
+                restart
+            },
         ),
     };
     if facts.reached_by_others(node.id) {

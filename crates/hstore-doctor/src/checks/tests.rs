@@ -110,7 +110,10 @@ fn probe_and_local_process_determine_cause_and_fix() {
     }
     let exited = finding("node_down", Probe::Refused, Process::Exited(42));
     assert!(exited.message.contains("process 42 has exited"));
-    assert_eq!(exited.help, "hstore-server restart n3");
+    assert_eq!(
+        exited.help,
+        "hstore-server restart n3 --cluster 00000000000000c1"
+    );
     let stopped = finding("node_silent", Probe::Unresponsive, Process::Stopped(42));
     assert!(stopped.message.contains("stopped by a signal"));
     assert_eq!(stopped.help, "kill -CONT 42");
@@ -446,7 +449,10 @@ fn member_in_standby_can_be_restarted_remotely() {
         (facts.nodes[0].view, facts.nodes[1].view) = (None, None);
         facts.cluster = Some(view);
     });
-    assert_eq!(findings[0].help, "hstore-server restart -h 192.0.2.3:2379");
+    assert_eq!(
+        findings[0].help,
+        "hstore-server restart -h 192.0.2.3:2379 n3 --cluster 00000000000000c1"
+    );
 }
 
 #[test]
@@ -524,5 +530,24 @@ fn member_that_writes_outrun_is_reported_with_both_rates() {
     });
     for rate in [3 << 20, 100 << 10] {
         assert!(findings[0].message.contains(&crate::text::size(rate)));
+    }
+}
+
+#[test]
+fn loopback_address_matters_only_across_hosts() {
+    for (network, expected) in [("127.0.0", false), ("192.0.2", true)] {
+        let mut view = cluster("LFF");
+        for member in view.members.iter_mut().flat_map(|row| &mut row.member) {
+            member.peer_address = format!("{network}.{}:2380", member.node_id);
+            member.client_address = format!("localhost:{}", member.node_id);
+        }
+        let facts = Facts {
+            cluster: Some(view),
+            ..Facts::default()
+        };
+        let is_reported = diagnose(&facts)
+            .iter()
+            .any(|it| it.code == Code::LoopbackAddress);
+        assert_eq!(is_reported, expected);
     }
 }

@@ -100,6 +100,9 @@ struct Record {
     /// The client addresses of the other members.
     #[serde(default)]
     peers: Vec<String>,
+    /// The node's own client addresses, if it lists them.
+    #[serde(default)]
+    addresses: Vec<String>,
     /// The file's time, in seconds and nanoseconds.
     #[serde(skip)]
     modified: (i64, i64),
@@ -184,16 +187,22 @@ impl Registry {
 
     /// Writes a node's record, replacing any previous one.
     pub fn publish(&self, node: &RunningNode) -> io::Result<()> {
-        self.publish_with_peers(node, self.peers(node))
+        self.publish_with(node, self.peers(node), Vec::new())
     }
 
-    /// Like [`Registry::publish`], and replaces the node's [`Registry::peers`].
+    /// Like [`Registry::publish`], and replaces the node's peers and addresses.
     #[doc(hidden)]
-    pub fn publish_with_peers(&self, node: &RunningNode, peers: Vec<String>) -> io::Result<()> {
+    pub fn publish_with(
+        &self,
+        node: &RunningNode,
+        peers: Vec<String>,
+        addresses: Vec<String>,
+    ) -> io::Result<()> {
         let record = Record {
             node: node.clone(),
             boot_id: host::boot_id(),
             peers,
+            addresses,
             modified: (0, 0),
         };
         // The home directory of a service's user can be the data directory.
@@ -209,12 +218,20 @@ impl Registry {
     /// Returns the client addresses of the other members, as `node` last knew them.
     #[doc(hidden)]
     pub fn peers(&self, node: &RunningNode) -> Vec<String> {
+        self.record(node).map(|it| it.peers).unwrap_or_default()
+    }
+
+    /// Returns the node's advertised client addresses that have the scheme of its main one.
+    #[doc(hidden)]
+    pub fn addresses(&self, node: &RunningNode) -> Vec<String> {
+        self.record(node).map(|it| it.addresses).unwrap_or_default()
+    }
+
+    fn record(&self, node: &RunningNode) -> Option<Record> {
         let copies = self
             .dirs()
             .filter_map(|dir| read(&dir.join(self.file_name(node))));
         current(copies)
-            .map(|record| record.peers)
-            .unwrap_or_default()
     }
 
     /// Removes a node's record, unless another running process has since replaced it.

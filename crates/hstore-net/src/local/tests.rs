@@ -131,7 +131,7 @@ fn restart_keeps_the_recorded_peers() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let (registry, node) = (Registry::at(dir.path().join("run")), record("n1", 1));
     registry
-        .publish_with_peers(&node, vec!["b:1".to_owned()])
+        .publish_with(&node, vec!["b:1".to_owned()], Vec::new())
         .expect("published");
     registry.publish(&node).expect("published");
     assert_eq!(registry.peers(&node), ["b:1"]);

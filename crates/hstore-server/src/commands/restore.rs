@@ -17,8 +17,19 @@ use serde_json::json;
 use super::backup::{is_url, open_archive};
 use super::restore_etcd;
 use crate::args::{Output, Restore};
+use crate::serve::member_marker;
 
 pub(super) async fn run(restore: &Restore, output: Output) -> Result<Exit, CommandError> {
+    let exit = Box::pin(create(restore, output)).await?;
+    // With etcdutl's spelling, the directory is meant for etcd's command line.
+    let is_for_etcd = std::env::args_os().any(|it| it.to_string_lossy().starts_with("--data-dir"));
+    if let Some(data) = restore.target.options().data.filter(|_| is_for_etcd) {
+        member_marker::write(&data)?;
+    }
+    Ok(exit)
+}
+
+async fn create(restore: &Restore, output: Output) -> Result<Exit, CommandError> {
     let (source, point) = (&restore.source, restore.point());
     let identities = Identities::read(&restore.keys.identity)?;
     if !restore.initial_cluster.is_empty() && !output.is_json() {

@@ -115,6 +115,10 @@ pub(crate) async fn connect_with_deadline(
     let host = &member.addresses[0];
     let attempt = async || {
         let client = connect_member(member).await?;
+        if member.node.is_some() {
+            // It has identified itself. In standby, a ping would close the only connection.
+            return Ok(client);
+        }
         match client.ping().await.map_err(CommandError::from) {
             Err(error) if is_no_response(&error) => Err(error),
             _responded_or_failed => Ok(client),

@@ -455,5 +455,5 @@ pub(crate) fn other_cluster(host: &str, cluster: &str) -> CommandError {
         NodeNotFound,
         "{host} is not a known node of cluster {cluster}"
     )
-    .hint("select a node of that cluster with -h, or omit --cluster")
+    .hint("select a node of that cluster with -h or --context")
 }

@@ -77,5 +77,7 @@ fn is_replaced(node: &RunningNode, all: &[RunningNode]) -> bool {
 /// may lead elsewhere.
 pub(crate) fn member_ref(node: &RunningNode) -> MemberRef {
     let record = StartRecord::read(&node.data).ok().flatten();
-    MemberRef::local(node).or_at(record.map(|it| it.client_address))
+    MemberRef::local(node)
+        .or_at(Registry::for_current_user().addresses(node))
+        .or_at(record.map(|it| it.client_address))
 }

@@ -31,7 +31,7 @@ pub(super) enum Directory {
     Mixed,
     /// A node whose `member/` marker was deleted or replaced.
     Reset,
-    /// Only a copy of another directory's `member/` marker.
+    /// A `member/` marker from another directory, or from before a reset.
     StrayMarker,
 }
 
@@ -39,6 +39,9 @@ impl Directory {
     pub(super) fn read(data: &Path) -> Result<Directory, CommandError> {
         if member_marker::needs_reset(data) {
             return Ok(Directory::Reset);
+        }
+        if member_marker::is_stray(data) {
+            return Ok(Directory::StrayMarker);
         }
         let record = Record::read(data)?;
         if record.as_ref().is_some_and(|it| it.moving_to.is_some()) {
@@ -68,7 +71,7 @@ impl Directory {
                 Directory::LostIdentity
             }
             _ if has_etcd || has_kept && is_fenced(data) => Directory::Etcd,
-            None if member_marker::is_stray(data) => Directory::StrayMarker,
+
             unassigned => Directory::Empty(unassigned),
         })
     }

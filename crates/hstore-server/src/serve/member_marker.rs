@@ -9,14 +9,16 @@ use std::path::Path;
 use std::{fs, io};
 
 use hstore_etcd_snapshot::is_etcd_directory;
-use hstore_runtime::data_dir::ETCD_KEPT;
+use hstore_runtime::data_dir::{ETCD_KEPT, has_member_files};
 use hstore_runtime::random::random_nonzero;
+use hstore_runtime::recovery::keep_owner;
 use hstore_term::{CommandError, IoContext as _};
 
 use super::formation::fence::{self, FENCE, MEMBER};
 use super::formation::record::{NODE_ENTRIES, move_entries};
 
-const MARKER: &str = "member/hstore";
+/// A file in place of the log, whose absence also makes etcd start over.
+const MARKER: &str = "member/wal";
 const MARKER_TEXT: &str = "hstore keeps its data beside this directory, so a copy of it is not a \
                            backup.\nDeleting this file resets the member at its next start.\n";
 
@@ -29,7 +31,7 @@ const RECORD_TEXT: &str =
 const STAGING: &str = "reset.tmp";
 
 /// What belongs to the node's cluster besides [`NODE_ENTRIES`].
-const OTHER_ENTRIES: [&str; 9] = [
+const OTHER_ENTRIES: [&str; 8] = [
     "formation.copy",
     "formation",
     "predecessors.copy",
@@ -38,11 +40,10 @@ const OTHER_ENTRIES: [&str; 9] = [
     "FORCED",
     ETCD_KEPT,
     FENCE,
-    RECORD,
 ];
 
 /// Keeps etcd out of the locked directory of a node, and writes the marker.
-pub(super) fn write(data: &Path) -> Result<(), CommandError> {
+pub(crate) fn write(data: &Path) -> Result<(), CommandError> {
     fence::keep_etcd_out(data)?;
     // Release 0.1.0 could run beside etcd's files.
     if is_etcd_directory(data) || data.join(RECORD).exists() {
@@ -54,8 +55,28 @@ pub(super) fn write(data: &Path) -> Result<(), CommandError> {
     }
     let created = fs::create_dir_all(&member).and_then(|()| sync(data));
     created.io_context(member.display())?;
-    fence::write(&data.join(MARKER), MARKER_TEXT)?;
-    fence::write(&data.join(RECORD), RECORD_TEXT)
+    let id = format!("{:016x}\n", random_nonzero());
+    for (name, text) in [(MARKER, MARKER_TEXT), (RECORD, RECORD_TEXT)] {
+        fence::write(&data.join(name), &[&id, text, &id].concat())?;
+    }
+    for name in [FENCE, MEMBER, RECORD] {
+        keep_owner(data, &data.join(name));
+    }
+    Ok(())
+}
+
+/// Returns the ID that ties a marker to its record. Each file has it twice, so damage hides it.
+fn read_id(path: &Path) -> Option<u64> {
+    let text = io::read_to_string(io::Read::take(fs::File::open(path).ok()?, 1024)).ok()?;
+    let mut lines = text.lines();
+    let first = lines
+        .next()
+        .filter(|first| lines.next_back() == Some(first))?;
+    u64::from_str_radix(first, 16).ok()
+}
+
+fn kept_name(id: u64) -> String {
+    format!("before-reset-{id:016x}")
 }
 
 /// Removes a `member/` that has only the marker.
@@ -76,16 +97,35 @@ pub(super) fn needs_reset(data: &Path) -> bool {
         || data.join(RECORD).exists() && (is_missing || is_etcd_directory(data))
 }
 
-/// Returns whether `member/` was copied here without the files beside it.
+/// Returns whether `member/` has a marker that does not belong to the files beside it.
 pub(super) fn is_stray(data: &Path) -> bool {
-    data.join(MARKER).exists() && !fence::is_fenced(data)
+    let ids = read_id(&data.join(MARKER)).zip(read_id(&data.join(RECORD)));
+    let is_alone = || !fence::is_fenced(data) && !has_member_files(data);
+    ids.is_some_and(|(marker, record)| marker != record)
+        || data.join(MARKER).is_file() && is_alone()
+}
+
+/// Says where the data of a stray marker is.
+pub(super) fn stray_hint(data: &Path) -> String {
+    let kept = read_id(&data.join(MARKER)).map(|id| data.join(kept_name(id)));
+    let source = match kept.filter(|dir| dir.exists()) {
+        Some(dir) => format!(
+            "its data is in {}; move that in place of the data directory",
+            dir.display()
+        ),
+        None => "restore a snapshot, or the whole data directory".to_owned(),
+    };
+    format!("{source}\nto go on without that data, delete both member/ and {RECORD}")
 }
 
 /// Sets the node's files aside. The directory must be locked.
 pub(super) fn reset(data: &Path) -> Result<(), CommandError> {
+    let name = read_id(&data.join(RECORD))
+        .map(kept_name)
+        .filter(|it| !data.join(it).exists());
     let (staging, name) = (
         data.join(STAGING),
-        format!("before-reset-{:016x}", random_nonzero()),
+        name.unwrap_or_else(|| kept_name(random_nonzero())),
     );
     // These two may instead be the operator's certificates, and the log of a restored etcd member.
     let has_ca = data.join("tls/admin.pem").exists() && data.join("tls/trust.json").exists();
@@ -112,7 +152,7 @@ pub(super) fn reset(data: &Path) -> Result<(), CommandError> {
         .and_then(|()| sync(data))
         .io_context(kept.display())?;
     tracing::warn!(kept = %kept.display(), "member/ was deleted or replaced, so the previous data was set aside");
-    Ok(())
+    fence::remove(data, RECORD)
 }
 
 fn list(dir: &Path) -> Vec<String> {

@@ -21,7 +21,7 @@ mod admission;
 mod decision;
 mod directory;
 mod formation;
-mod member_marker;
+pub(crate) mod member_marker;
 mod options;
 mod plan;
 mod progress;

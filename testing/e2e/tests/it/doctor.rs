@@ -142,7 +142,11 @@ fn paused_and_dead_nodes_are_reported_with_remedies() {
     nodes[1].kill();
     let (message, help, _) = await_finding(&world, &[&nodes[0]], "node_down", "n2");
     assert_contains(&message, "has exited");
-    assert_eq!(help, "hstore-server restart n2");
+    let cluster = &nodes[0].record().cluster_id;
+    assert_eq!(
+        help,
+        format!("hstore-server restart n2 --cluster {cluster}")
+    );
     let (message, ..) = await_finding(&world, &[&nodes[0]], "quorum_risk", "n2");
     assert_contains(&message, "one more failure stops writes");
 

@@ -221,11 +221,11 @@ fn stop_kill_and_sigterm_end_standby() {
     await_health(&laptop, &via(&nodes[0]), &["standby"; 3]);
     laptop
         .server(format!("stop n3 {}", via(&nodes[0])))
-        .stderr_has("restart n3 on its own host");
+        .stderr_has("run hstore-server restart n3 --cluster");
     assert_eq!(nodes[2].wait_exit().0, 0);
     laptop
         .server(format!("restart n3 {}", via(&nodes[0])))
-        .failed(5, "restart n3 on its own host");
+        .failed(5, "run hstore-server restart n3 --cluster");
     laptop.server(format!("kill {}", via(&nodes[1]))).ok();
     nodes[0].stop();
     await_health(&world, "", &["stopped"; 3]);

@@ -210,11 +210,10 @@ impl Refusal<'_> {
                     .hint(hint);
             }
             Refusal::StrayMarker => {
-                let hint =
-                    "restore a snapshot or the whole data directory; to start empty, delete it";
+                let hint = super::member_marker::stray_hint(data);
                 return command_error!(
                     DataUnusable,
-                    "{dir}/member is a copy that has none of hstore's data"
+                    "{dir}/member comes from elsewhere, and has none of hstore's data"
                 )
                 .hint(hint);
             }

@@ -10,7 +10,7 @@ use super::*;
 const VALUES: [&[&str]; 7] = [
     &[
         "none", "drawn", "founding", "joining", "member", "restored", "etcd", "leaving", "lost",
-        "mixed",
+        "mixed", "reset", "stray",
     ],
     &["none", "name", "id", "other"],
     &["none", "own", "other"],
@@ -45,7 +45,10 @@ const TABLE: &str = "
     etcd,leaving            *            *         *        *      *     yes  form
     etcd,leaving            *            *         *        *      *     no   refuse: flags
     lost                    *            *         *        *      *     *    refuse: lost
-    mixed                   *            *         *        *      *     *    refuse: mixed";
+    mixed                   *            *         *        *      *     *    refuse: mixed
+    reset                   *            *         *        *      *     yes  form
+    reset                   *            *         *        *      *     no   refuse: reset
+    stray                   *            *         *        *      *     *    refuse: stray";
 
 const OWN: ClusterId = ClusterId(0xc1);
 const OTHER: ClusterId = ClusterId(0xc2);
@@ -90,6 +93,8 @@ fn decision(case: &[&str], is_replica: bool) -> String {
         "leaving" => Directory::Leaving,
         "lost" => Directory::LostIdentity,
         "mixed" => Directory::Mixed,
+        "reset" => Directory::Reset,
+        "stray" => Directory::StrayMarker,
         stage => Directory::Member(identity(stage).unwrap()),
     };
     let (join, host) = (cluster(case[2]), cluster(case[3]));
@@ -126,8 +131,8 @@ fn decision(case: &[&str], is_replica: bool) -> String {
             "refuse: replica".to_owned()
         }
         Err(Refusal::Mixed) => "refuse: mixed".to_owned(),
-        Err(Refusal::Reset) => "reset".to_owned(),
-        Err(Refusal::StrayMarker) => "stray marker".to_owned(),
+        Err(Refusal::Reset) => "refuse: reset".to_owned(),
+        Err(Refusal::StrayMarker) => "refuse: stray".to_owned(),
         Err(Refusal::OtherName { .. }) => "refuse: other name".to_owned(),
         Err(Refusal::OtherCluster { .. }) => "refuse: other cluster".to_owned(),
         Err(Refusal::NoCluster) => "refuse: no cluster".to_owned(),

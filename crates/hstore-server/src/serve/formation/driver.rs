@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hstore_api::WaitingApi;
 use hstore_core::error::ErrorCode;
+use hstore_core::peer_url::host_port;
 use hstore_proto::hstore::v1::ProbeResponse;
 use hstore_runtime::StartRecord;
 use hstore_term::{CommandError, command_error};
@@ -302,6 +303,20 @@ impl Formation<'_> {
                  the snapshot, stop that cluster's members and restore or empty their directories. \
                  To rejoin it, empty this member's",
                 peer.address
+            ));
+        }
+        // A member is replaced by name, so this node would join beside one that can never return.
+        let address = host_port(&self.node.ports.peer.advertised);
+        let holder = view
+            .members()
+            .find(|it| host_port(&it.peer_address) == address);
+        if let Some(other) =
+            holder.filter(|it| it.name != own.own.name && it.started_as != own.own.name)
+        {
+            return Err(command_error!(
+                PeerAddressTaken,
+                "member {} has this node's peer URL. Remove it first, or start with its --name",
+                other.name
             ));
         }
         let is_same = peer

@@ -21,7 +21,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::agreement::Agreement;
-use super::state::{Candidate, Cluster, Peer, Source, State};
+use super::state::{Candidate, Cluster, DEFAULT_TOKEN, Peer, Source, State};
 
 /// What a member without a cluster does next.
 #[derive(Debug, PartialEq, Eq)]
@@ -196,7 +196,7 @@ fn has_other_token(own: &State, members: &[(&Peer, &Cluster)]) -> bool {
     // The cluster's token is unknown, so only a member that asks for a new cluster stays out.
     match own.token {
         Some(_) => states().all(|it| it.source == Source::Empty),
-        None => own.may_found && token != "etcd-cluster",
+        None => own.may_found && token != DEFAULT_TOKEN,
     }
 }
 

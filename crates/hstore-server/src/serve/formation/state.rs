@@ -7,6 +7,8 @@ use std::fmt;
 use hstore_etcd_snapshot::Fingerprint;
 use serde::{Deserialize, Serialize};
 
+pub(super) const DEFAULT_TOKEN: &str = "etcd-cluster";
+
 /// A member that `--initial-cluster` or etcd's directory lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Listed {
@@ -169,7 +171,19 @@ impl State {
 
     /// Returns whether `peer` merely still lists this machine, which now belongs to another cluster.
     pub(super) fn ignores(&self, peer: &Peer) -> bool {
-        self.source == Source::Empty && !peer.is_listed && self.token_differs(&peer.state)
+        let has_default = peer.state.explicit_token.is_none()
+            && peer
+                .state
+                .cluster
+                .as_ref()
+                .is_some_and(|it| it.name == DEFAULT_TOKEN);
+        let differs = self.token_differs(&peer.state)
+            || has_default
+                && self
+                    .explicit_token
+                    .as_ref()
+                    .is_some_and(|it| it != DEFAULT_TOKEN);
+        self.source == Source::Empty && !peer.is_listed && differs
     }
 
     pub(super) fn is_elected(&self) -> bool {

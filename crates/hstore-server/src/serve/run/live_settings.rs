@@ -5,6 +5,7 @@
 //! node.
 
 use hstore_client::local::{Registry, RunningNode};
+use hstore_core::peer_url::{host_port, uses_tls};
 use hstore_telemetry::logging;
 
 use super::server::RunningServer;
@@ -17,6 +18,14 @@ pub(super) async fn apply_changes(
 ) {
     let mut settings = server.node.subscribe_settings();
     let mut record = server.record.clone();
+    let urls = &server.settings.urls.advertised.client;
+    let main = urls
+        .iter()
+        .find(|url| host_port(url) == running.client_address);
+    let alike = urls
+        .iter()
+        .filter(|url| main.is_some_and(|main| uses_tls(main) == uses_tls(url)));
+    let addresses: Vec<String> = alike.map(|url| host_port(url).to_owned()).collect();
     let (mut state, mut registered_peers) = (server.node.leader_state(), None);
     loop {
         settings.borrow_and_update();
@@ -37,7 +46,7 @@ pub(super) async fn apply_changes(
         let peers: Vec<String> = others.map(|(_, it)| it.client_address.clone()).collect();
         if running.name != name || registered_peers.as_ref() != Some(&peers) {
             (running.name, registered_peers) = (name, Some(peers.clone()));
-            if let Err(error) = registry.publish_with_peers(&running, peers) {
+            if let Err(error) = registry.publish_with(&running, peers, addresses.clone()) {
                 tracing::debug!(%error, "failed to update the local registry");
             }
         }

@@ -28,12 +28,13 @@ fn deleting_member_resets_only_a_node_that_wrote_it() {
     fs::remove_dir_all(path("member")).unwrap();
     fs::remove_file(path("member-written")).unwrap();
     run_once(&world, "first", "second");
-    fs::remove_dir_all(path("member")).unwrap();
+    fs::rename(path("member"), path("member.bak")).unwrap();
     world
         .server("start --data data-a")
         .stderr_has("was deleted or replaced");
     run_once(&world, "", "third");
-    // A reset was interrupted, and the operator has put `member` back.
+    // A reset was interrupted.
+    fs::remove_file(path("member/wal")).unwrap();
     fs::create_dir(path("reset.tmp")).unwrap();
     fs::rename(path("identity"), path("reset.tmp/identity")).unwrap();
     run_once(&world, "", "fourth");
@@ -42,6 +43,22 @@ fn deleting_member_resets_only_a_node_that_wrote_it() {
     fs::create_dir(world.data("b")).unwrap();
     fs::rename(path("member"), world.data("b").join("member")).unwrap();
     launch(&world, "b", &["b"], "").await_output("has none of hstore's data");
+
+    fs::rename(path("member.bak"), path("member")).unwrap();
+    let mut refused = launch(&world, "a", &["a"], "");
+    assert_ne!(refused.await_exit(), 0);
+    let log = refused.output();
+    let kept = log
+        .split_once("its data is in ")
+        .unwrap()
+        .1
+        .split(';')
+        .next()
+        .unwrap();
+    fs::rename(kept, world.path("kept")).unwrap();
+    fs::remove_dir_all(world.data("a")).unwrap();
+    fs::rename(world.path("kept"), world.data("a")).unwrap();
+    run_once(&world, "second", "fifth");
 }
 
 #[test]
@@ -55,9 +72,14 @@ fn etcd_is_kept_out_and_its_restore_is_adopted() {
         .etcdctl(&client(&world, "source"), "snapshot save saved.db")
         .ok();
     run_once(&world, "", "current");
-    let mut real = world.command("etcd", "");
-    real.args(etcd(&world, "a", "http", "").get_args());
-    assert_ne!(world.spawn("etcd", &mut real).await_exit(), 0);
+    world.server("restore saved.db --data-dir data-b").ok();
+    for name in ["a", "b"] {
+        let mut real = world.command("etcd", "");
+        real.args(etcd(&world, name, "http", "").get_args());
+        let mut refused = world.spawn("etcd", &mut real);
+        assert_ne!(refused.await_exit(), 0);
+        assert_contains(&refused.output(), "invalid datadir");
+    }
     run_once(&world, "current", "current");
 
     let tool = if probe("etcdutl version").is_ok() {
@@ -85,7 +107,7 @@ fn another_token_never_joins() {
     await_voters(&world, &all);
     put(&world, "a", "production");
     drop(c);
-    let start_empty = |members: &[&str], flags| {
+    let start_empty = |members: &[&str], flags: &str| {
         fs::remove_dir_all(world.data("c")).unwrap();
         launch(
             &world,
@@ -100,6 +122,12 @@ fn another_token_never_joins() {
     drop(scratch);
     start_empty(&all, "scratch --initial-cluster-state existing")
         .await_output("correct --initial-cluster or");
+    let renamed = format!(
+        "production --name d --initial-cluster a=http://{},d=http://{}",
+        world.addresses("a").peer,
+        world.addresses("c").peer
+    );
+    start_empty(&all, &renamed).await_output("member c has this node's peer URL");
     let _c = start_empty(&all, "production --initial-cluster-state existing");
     assert_eq!(get(&world, "c"), "production");
 }

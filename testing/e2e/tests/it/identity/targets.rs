@@ -136,7 +136,7 @@ fn check(world: &World, slot: &str, mut process: Option<Process>, others: &mut [
                 process.await_output("cluster id");
             }
             (Some(process), _) => {
-                if effect == Resumes && result.is_err() {
+                if line == "POST /start" && result.is_err() {
                     // Member a learns of the standby a moment later.
                     result = Ok(until(line, || run(world, line, id).ok()));
                 }
