@@ -211,7 +211,12 @@ impl Shared {
                 (pool.channel(&address)?, pool.addresses().len() > 1)
             };
             let budget = retry.attempt_budget(has_fallback)?;
-            let mut auth = self.authenticate(&channel, budget).await;
+            let auth = self.authenticate(&channel, budget).await;
+            // If authentication failed, the request itself was not sent.
+            let mut auth = auth.map_err(|failure| AttemptError {
+                may_be_applied: false,
+                ..failure
+            });
             let sent_token = auth.as_ref().ok().cloned().flatten();
             let member = self.pool().member.clone();
             if let (Some(member), Ok(_)) = (&member, &auth) {
@@ -221,11 +226,7 @@ impl Shared {
                 }
             }
             let failure = match auth {
-                // Authentication or the check of the member failed, so the request itself was not sent.
-                Err(failure) => AttemptError {
-                    may_be_applied: false,
-                    ..failure
-                },
+                Err(failure) => failure,
                 Ok(token) => {
                     // Authentication used part of the budget.
                     let budget = retry.attempt_budget(has_fallback)?;
@@ -392,6 +393,9 @@ impl Shared {
 
     /// Fetches the member addresses and the cluster ID from `via`. Best effort: errors are ignored.
     async fn discover(&self, via: &Address) {
+        if self.pool().member.is_some() {
+            return;
+        }
         let Ok(channel) = self.pool().channel(via) else {
             return;
         };

@@ -71,8 +71,9 @@ fn single_etcd_is_taken_over_only_by_a_valid_command_line() {
             .run(&mut cluster.etcd_command(&program, "a"))
             .stderr_has("invalid datadir");
 
-        // A restore that replaces only etcd's subdirectory must not go unnoticed.
-        fs::remove_file(world.data("a").join("member")).unwrap();
+        // In the directory of an earlier release, a new `member` is refused instead of adopted.
+        fs::remove_dir_all(world.data("a").join("member")).unwrap();
+        fs::remove_file(world.data("a").join("member-written")).unwrap();
         fs::create_dir_all(world.data("a").join("member/snap")).unwrap();
         world
             .run(&mut cluster.command("a"))

@@ -221,19 +221,14 @@ async fn killing_a_hung_member_fails() {
 }
 
 #[tokio::test]
-async fn request_with_certificate_is_forwarded_over_tls_as_its_user() {
+async fn request_is_not_forwarded_to_another_member_at_the_address() {
     let secure = secure_world(hstore_tls::TlsMode::Required).await;
-    // The node plays the other member too.
+
     let address = secure.world.address;
     let id = add_member(&secure.world, address.to_string()).await;
     let line = format!("GET /cluster/nodes/{id}/logs");
-    for is_enabled in [false, true] {
-        if is_enabled {
-            secure.enable_auth().await;
-        }
-        let reply = https(address, &secure.user("root"), &line, &[], "").await;
-        reply.assert_ok("application/json");
-    }
+    let reply = https(address, &secure.user("root"), &line, &[], "").await;
+    reply.assert_problem(412, "cluster_mismatch");
 }
 
 #[tokio::test]

@@ -296,3 +296,21 @@ fn undo_command_is_bound_to_its_cluster() {
     world.cli(undo).ok();
     assert_eq!(staging.get("app/x"), "staging");
 }
+
+#[test]
+fn request_with_certificate_is_forwarded_over_tls_as_its_user() {
+    require!(probe("curl --version"));
+    let world = World::new();
+    let nodes = world.secure_cluster();
+    let line = format!(
+        "-sS --noproxy * --cacert {tls}/ca.pem --cert {tls}/admin.pem https://{}/cluster/nodes/{}/logs",
+        nodes[0].address(),
+        nodes[1].record().node_id,
+        tls = nodes[0].data.join("tls").display()
+    );
+    let logs = || world.run(&mut world.command("curl", &*line)).ok();
+    assert_contains(&nodes[0].cli("auth status").ok(), "enabled");
+    assert_contains(&logs(), "\"lines\"");
+    nodes[0].cli("auth disable").ok();
+    assert_contains(&logs(), "\"lines\"");
+}
