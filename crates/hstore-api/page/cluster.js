@@ -174,3 +174,6 @@ export function end() {
 /** A node's log behind a line. */
 export const logs = (id, after, limit, signal) =>
   get(`/cluster/nodes/${id}/logs?after=${after}&limit=${limit}`, { signal });
+
+/** Returns the ID of the cluster that serves this page. */
+export const clusterId = () => String(cluster.state?.cluster.id);

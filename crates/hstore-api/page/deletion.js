@@ -5,7 +5,7 @@
 // - An undo writes only keys that do not exist, each with its former lease.
 
 import { blocks } from "./api.js";
-import { cluster } from "./cluster.js";
+import { clusterId } from "./cluster.js";
 import { confirmed, notice } from "./dialog.js";
 import { $, h, put } from "./dom.js";
 import { hex } from "./lease.js";
@@ -73,7 +73,7 @@ const confirmDelete = (prefix, { kvs, total }) => confirmed({
 
 /** @type {(prefix: string, revision: number) => string} */
 function revertCommand(prefix, revision) {
-  const [word, flags] = [/^[\w/.-]+$/.test(prefix) ? prefix : `'${prefix.replaceAll("'", "'\\''")}'`, `--prefix --to ${revision} --cluster-id ${cluster.state?.cluster.id}`];
+  const [word, flags] = [/^[\w/.-]+$/.test(prefix) ? prefix : `'${prefix.replaceAll("'", "'\\''")}'`, `--prefix --to ${revision} --cluster-id ${clusterId()}`];
   return `hstore-cli revert ${prefix.startsWith("-") ? `${flags} -- ${word}` : `${word} ${flags}`}`;
 }
 

@@ -148,7 +148,7 @@ export async function checkKeys(helpers) {
     await submit(page);
     await shows(page, "#dialog h2", "Delete 136 keys");
     await submit(page, "136");
-    await shows(page, ".deletion", String.raw`hstore-cli revert 'jan'\''s jobs/' --prefix --to ${before.at(-1).revision}`);
+    await shows(page, ".deletion", String.raw`hstore-cli revert 'jan'\''s jobs/' --prefix --to ${before.at(-1).revision} --cluster-id`);
     same("the remaining keys", (await read("jan")).map(({ value }) => value), ["outside"]);
     await capture(helpers, page, "deleted");
 
