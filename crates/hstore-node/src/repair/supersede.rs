@@ -42,10 +42,17 @@ pub(super) async fn replace_wal(shared: &Shared) -> Result<(), Obstacle> {
     write_snapshot(shared).await?;
     checkpoints::purge(shared, Purge::Damage).await?;
     let (last, deadline) = (consensus.last_index(), Instant::now() + WAIT_MAX);
+    let mut purged_at = Instant::now();
     // Uncommitted entries may be truncated instead of applied.
     while applied(shared) < last.min(consensus.last_index()) {
         if Instant::now() >= deadline {
             return Err(Obstacle::Uncommitted);
+        }
+        // A purge ends only the streams that are open. One that was still waiting for its first,
+        // damaged entry would delay it for good.
+        if purged_at.elapsed() >= REQUEST_INTERVAL {
+            purged_at = Instant::now();
+            checkpoints::purge(shared, Purge::Damage).await?;
         }
         sleep(POLL).await;
     }
