@@ -5,6 +5,7 @@
 //! - EOF and resets obey the same rules as data: they do not cross a cut link.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -169,9 +170,13 @@ impl Pipe {
     async fn wait_for_link(&mut self, sent_at: Instant) {
         let (from, to) = self.link;
         loop {
-            let (is_cut, delay) = {
+            let (is_cut, delay, is_precise) = {
                 let table = self.table.borrow_and_update();
-                (table.is_cut(from, to), table.delay(from, to))
+                (
+                    table.is_cut(from, to),
+                    table.delay(from, to),
+                    !table.latencies.is_empty(),
+                )
             };
 
             let due = sent_at + delay;
@@ -180,8 +185,21 @@ impl Pipe {
             }
             tokio::select! {
                 changed = self.table.changed() => if changed.is_err() { return },
-                () = sleep_until(due), if !is_cut => return,
+                () = wait_until(due, is_precise), if !is_cut => return,
             }
         }
     }
+}
+
+/// Tokio's timer can be 2 ms late, which is as long as a round trip between zones.
+async fn wait_until(due: Instant, is_precise: bool) {
+    if !is_precise {
+        return sleep_until(due).await;
+    }
+    let almost_due = due - Duration::from_millis(2);
+    if almost_due > Instant::now() {
+        sleep_until(almost_due).await;
+    }
+    let _canceled =
+        tokio::task::spawn_blocking(move || std::thread::sleep(due - Instant::now())).await;
 }

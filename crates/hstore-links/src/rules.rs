@@ -5,6 +5,7 @@
 //! - Rules are cumulative, and each can be removed independently.
 //! - A link without rules forwards all data immediately.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,6 +55,8 @@ struct Rule {
 pub(crate) struct RuleTable {
     rules: Vec<Rule>,
     next_id: u64,
+    /// The delays that are not faults.
+    pub(crate) latencies: BTreeMap<(NodeNumber, NodeNumber), Duration>,
     pub(crate) bandwidth: Option<Arc<Bandwidth>>,
 }
 
@@ -73,7 +76,7 @@ impl RuleTable {
             LinkFault::Cut => Duration::ZERO,
             LinkFault::Delay(delay) => delay,
         });
-        delays.sum()
+        delays.chain(self.latencies.get(&(from, to)).copied()).sum()
     }
 }
 
@@ -115,6 +118,14 @@ impl Links {
         self.table
             .send_modify(|table| table.bandwidth = Some(bandwidth.clone()));
         bandwidth
+    }
+
+    /// Gives links a permanent one-way latency, and makes all delays precise to about 0.1 ms.
+    #[doc(hidden)]
+    pub fn set_latency(&self, links: Vec<(NodeNumber, NodeNumber)>, latency: Duration) {
+        let latencies = links.into_iter().map(|link| (link, latency));
+        self.table
+            .send_modify(|table| table.latencies.extend(latencies));
     }
 
     /// Removes all rules.

@@ -32,6 +32,7 @@ mod generator;
 mod grpc;
 mod isolation;
 mod kubernetes;
+mod latency;
 mod layout;
 mod list;
 mod markdown;
@@ -99,6 +100,10 @@ fn benchmarks() -> Vec<Benchmark> {
             .about("Measure a light client beside floods")
             .with(&[Stores, WholeSeconds("20", 600)])
             .released_as(&["bench-isolation"]),
+        Benchmark::new("latency", latency::measure)
+            .about("Compare latencies between zones and regions with etcd's and with the limit")
+            .with(&[Stores, Seconds("2"), Tool(latency::CLI)])
+            .configured_by(latency::configure),
         Benchmark::new("nodes", nodes::measure)
             .about("Find the largest number of simulated Kubernetes nodes")
             .with(&[Stores, WholeSeconds("10", 290)])

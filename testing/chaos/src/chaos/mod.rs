@@ -44,7 +44,9 @@ use hstore_harness::{interrupt, shell};
 use hstore_term::units::duration_arg;
 use hstore_workload::grpc::watcher;
 use rand::TryRng as _;
+use rand::rngs::StdRng;
 use rand::rngs::SysRng;
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -79,6 +81,9 @@ pub(crate) struct Options {
     /// Inject faults one at a time until each has hit COUNT targets, such as kill=200,power=60.
     #[arg(long, value_name = "FAULT=COUNT,...")]
     rounds: Option<String>,
+    /// Give each direction of each link its own latency, from 1 to 20 ms.
+    #[arg(long)]
+    unequal_links: bool,
     #[command(flatten)]
     load: LoadOptions,
     /// Test a debug build: slower, but with debug assertions and shared with the test suite.
@@ -230,6 +235,9 @@ async fn run_faults(
     };
     let world = Arc::new(World::new(Fleet::start(&config).await?));
     let seed = summary.seed;
+    if options.unequal_links {
+        set_latencies(&world.fleet, seed);
+    }
     let scenario = async {
         if let Some(rounds) = rounds {
             rounds::run(&world, seed, &rounds, &faults).await
@@ -240,6 +248,17 @@ async fn run_faults(
     };
     run_under_load(&options.load, &world, scenario, &mut summary).await;
     Ok(summary)
+}
+
+fn set_latencies(fleet: &Fleet, seed: u64) {
+    let (mut rng, nodes) = (
+        StdRng::seed_from_u64(seed),
+        (1..=fleet.nodes.len() as u32).collect::<Vec<_>>(),
+    );
+    for link in hstore_links::between(&nodes, &nodes) {
+        let latency = Duration::from_millis(rng.random_range(1..=20));
+        fleet.proxy.links().set_latency(vec![link], latency);
+    }
 }
 
 /// Runs `scenario` under load, then heals the cluster and checks the recorded history.
