@@ -6,6 +6,7 @@ use bytes::Bytes;
 use hstore_client::etcdserverpb::{Compare, PutRequest, TxnRequest};
 use hstore_client::txn::{self, Relation, Target};
 use hstore_client::{Client, Error, Read, Revision};
+use hstore_core::error::ErrorCode;
 
 use super::Context;
 use crate::render;
@@ -45,7 +46,7 @@ pub(super) async fn put_keeping(
 ) -> Result<Option<Revision>, Error> {
     let mut tried = None;
     loop {
-        let lease = lease_at(client, &pair.0, Revision(0)).await?;
+        let lease = lease_at(client, &pair.0, Revision(0), false).await?;
         if tried.replace(lease) == Some(lease) && condition.is_some() {
             return Ok(None);
         }
@@ -66,10 +67,16 @@ pub(super) fn has_lease(key: &Bytes, lease: i64) -> Compare {
 /// separate request, because a write must succeed without the permission to read.
 pub(super) async fn warn_if_removed(context: &Context, key: &Bytes, revision: Revision) {
     let client = context.client.clone().with_timeout(WARNING_TIMEOUT);
-    if lease_at(&client, key, Revision(revision.0 - 1))
-        .await
-        .is_ok_and(|lease| lease != 0)
+    // A past revision is the same on every node that has it.
+    let before = Revision(revision.0 - 1);
+    let mut lease = lease_at(&client, key, before, true).await;
+    if lease
+        .as_ref()
+        .is_err_and(|error| error.code() == ErrorCode::FutureRevision)
     {
+        lease = lease_at(&client, key, before, false).await;
+    }
+    if lease.is_ok_and(|lease| lease != 0) {
         let key = context.view.text(key);
         let note = format!(
             "{key} had a TTL and no longer expires; `expire` sets a new one, and --keep-ttl keeps \
@@ -79,11 +86,16 @@ pub(super) async fn warn_if_removed(context: &Context, key: &Bytes, revision: Re
     }
 }
 
-async fn lease_at(client: &Client, key: &Bytes, revision: Revision) -> Result<i64, Error> {
+async fn lease_at(
+    client: &Client,
+    key: &Bytes,
+    revision: Revision,
+    serializable: bool,
+) -> Result<i64, Error> {
     let read = Read {
         revision,
         keys_only: true,
-        serializable: false,
+        serializable,
     };
     Ok(client
         .get(key.clone(), read)

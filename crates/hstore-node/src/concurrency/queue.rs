@@ -29,7 +29,9 @@ impl Shared {
         deadline: Instant,
     ) -> Result<(Header, Option<Record>), ClaimError> {
         let range = oldest_key(concurrency::queue_range(name));
-        let (header, found) = self.read_queue(principal, range, deadline).await?;
+        let (header, found) = self
+            .read_queue(principal, range, Consistency::Linearizable, deadline)
+            .await?;
         Ok((header, found.into_iter().next()))
     }
 
@@ -37,9 +39,10 @@ impl Shared {
         &self,
         principal: &Principal,
         range: Range,
+        consistency: Consistency,
         deadline: Instant,
     ) -> Result<(Header, Vec<Record>), ClaimError> {
-        let read = self.range_within(principal, range, Consistency::Linearizable, deadline, None);
+        let read = self.range_within(principal, range, consistency, deadline, None);
         let (header, found) = read.await?;
         Ok((header, found?.records))
     }

@@ -23,7 +23,7 @@ use super::types::{Claim, ClaimError, ClaimKind, ClaimLease, GrantedClaim};
 use super::writer::ClaimWriter;
 use crate::error::NodeError;
 use crate::shared::Shared;
-use crate::status::Header;
+use crate::status::{Consistency, Header};
 use crate::sync::{expired, or_pending};
 use crate::watch::{Delivery, WatchRequest};
 
@@ -240,8 +240,9 @@ impl Waiter {
 
     /// Returns the header of the read that finds the claim first in the queue.
     async fn wait_for_turn(&self, entry: &QueueEntry) -> Result<Header, ClaimError> {
+        let mut consistency = Consistency::Linearizable;
         loop {
-            match self.read_position(entry).await? {
+            match self.read_position(entry, consistency).await? {
                 Position::First(header) => return Ok(header),
                 Position::Gone => return Err(ClaimError::Lost),
                 Position::Behind(predecessor, revision) => {
@@ -249,13 +250,26 @@ impl Waiter {
                     if injected_bugs::is_enabled(Bug::WaiterBelievesItsTurn) {
                         return Ok(self.shared.header(revision.next()));
                     }
+                    // This node now has the claim's key, so any revision in which that is the oldest
+                    // proves the grant. A node that is behind could grant a lock that has long expired.
+                    let is_current = self.shared.consensus.leader().is_some()
+                        && self.shared.members.is_caught_up();
+                    consistency = if is_current {
+                        Consistency::Serializable
+                    } else {
+                        Consistency::Linearizable
+                    };
                 }
             }
         }
     }
 
-    /// Reads the claim's key and its predecessor in a single linearizable read.
-    async fn read_position(&self, entry: &QueueEntry) -> Result<Position, ClaimError> {
+    /// Reads the claim's key and its predecessor in a single read.
+    async fn read_position(
+        &self,
+        entry: &QueueEntry,
+        consistency: Consistency,
+    ) -> Result<Position, ClaimError> {
         let range = Range {
             limit: 2,
             sort: Sort {
@@ -271,9 +285,9 @@ impl Waiter {
         };
         let (header, found) = loop {
             let deadline = Instant::now() + ATTEMPT_TIMEOUT;
-            let read = self
-                .shared
-                .read_queue(&self.claim.author, range.clone(), deadline);
+            let read =
+                self.shared
+                    .read_queue(&self.claim.author, range.clone(), consistency, deadline);
             match read.await {
                 Err(ClaimError::Node(error)) if is_transient(&error) => sleep(RETRY_DELAY).await,
                 result => break result?,
