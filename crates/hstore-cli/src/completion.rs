@@ -25,6 +25,7 @@ pub const SETTINGS: &[&str] = &[
     "backup-recipients",
     "backup-retention",
     "cache-bytes",
+    "follower-commit",
     "heartbeat",
     "leader-priority",
     "log-level",

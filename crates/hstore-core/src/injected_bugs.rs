@@ -221,6 +221,12 @@ bugs! {
     DataSegmentNotSynced = "data-segment-not-synced";
     /// An entry whose sync is deferred is reported durable: a follower loses acknowledged entries.
     DeferredEntryAcknowledged = "deferred-entry-acknowledged";
+    /// A follower commits an earlier leader's entry by counting copies: another leader replaces it.
+    FollowerCommitsEarlierTerm = "follower-commits-earlier-term";
+    /// A follower commits an entry before it has synced it: only the leader's disk has it.
+    FollowerCommitsUnsynced = "follower-commits-unsynced";
+    /// A follower commits an entry although it and the leader are no quorum: the entry is lost.
+    FollowerCommitsWithoutQuorum = "follower-commits-without-quorum";
     /// A user function's write skips the duplicate check: a retried change is applied twice.
     FunctionAppliedTwice = "function-applied-twice";
     /// A user function's write ignores the revision that the leader read: an update is lost.
@@ -237,6 +243,10 @@ bugs! {
     LostTailIgnored = "lost-tail-ignored";
     /// The files of any former member ID may be deleted: writes that only they have are lost.
     OnlyCopyDeleted = "only-copy-deleted";
+    /// A follower takes the outcome of another leader's entry: it acknowledges a discarded write.
+    OutcomeMatchedByIndex = "outcome-matched-by-index";
+    /// A read index is the leader's commit index: a read misses a follower's acknowledged write.
+    ReadMissesFollowerCommit = "read-misses-follower-commit";
     /// A damaged store is rebuilt from files that are damaged too: the node cannot restart.
     RebuildFromDamagedFiles = "rebuild-from-damaged-files";
     /// A voter restarts for a repair without its peers' consent: a majority goes out of service.
@@ -249,6 +259,10 @@ bugs! {
     TakeoverIgnoresOpenLeases = "takeover-ignores-open-leases";
     /// A rewrite drops a tombstone before the older records of its key: a restart revives the key.
     TombstoneDroppedEarly = "tombstone-dropped-early";
+    /// The leader announces an entry before it has synced it: only the follower's disk has it.
+    UnsyncedEntryAnnounced = "unsynced-entry-announced";
+    /// A follower does not wait for its witnesses: it serves reads from a deposed leader.
+    WitnessesNotAwaited = "witnesses-not-awaited";
 }
 
 impl ExtensionBug {

@@ -72,6 +72,8 @@ pub use memory_plan::MemoryPlan;
 pub use node::{Backup, HealthStats, Node, PendingClaim, Roster};
 pub use peer::RoundTrips;
 pub use raft::CommittedEntry;
+#[doc(hidden)]
+pub use raft::FOLLOWER_COMMIT;
 pub use raft::{Replay, ReplayError, ReplayTarget, encoded_proposals, without_signing_keys};
 pub use read::response_budget::ResponsePermit;
 pub use repair::{RepairConfig, ScrubStatus};

@@ -29,6 +29,12 @@ pub(crate) const PARTIAL_FAILURES_SCENARIO: &str = "partial-failures";
 /// The name of the scenario in which members are promoted and demoted throughout.
 pub(crate) const LEARNERS_SCENARIO: &str = "learners";
 
+/// The name of the scenario in which links and disks differ in their latency.
+pub(crate) const UNEQUAL_LINKS_SCENARIO: &str = "unequal-links";
+
+/// The name of the scenario in which followers that defer their syncs lose power.
+pub(crate) const DEFERRED_SYNCS_SCENARIO: &str = "deferred-syncs";
+
 /// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -186,6 +192,7 @@ impl Plan {
         match self.scenario.as_str() {
             RENEWALS_SCENARIO => 40,
             LEARNERS_SCENARIO => 20,
+            UNEQUAL_LINKS_SCENARIO => 2,
             _ => 0,
         }
     }
@@ -227,6 +234,13 @@ impl Plan {
         };
         let applies = self.scenario == crate::scenario::DEFAULT && rng.random_ratio(1, 3);
         applies.then(|| (rng.random_range(0..self.nodes), link))
+    }
+
+    /// Returns whether followers wait for the leader's commit. Every simulated link is slow enough
+    /// for follower commit, during which no follower defers its syncs.
+    pub(crate) fn disables_follower_commit(&self, seed: u64) -> bool {
+        let is_random = self.scenario == crate::scenario::DEFAULT && !self.checks_log();
+        self.scenario == DEFERRED_SYNCS_SCENARIO || is_random && seed % 5 < 2
     }
 
     /// Returns the host with the highest leader priority, in some of the random plans.

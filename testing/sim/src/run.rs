@@ -116,6 +116,21 @@ impl Run<'_> {
         }
     }
 
+    async fn arrange_sites(&self, seed: u64) {
+        if let Some(host) = self.plan.preferred_leader(seed) {
+            self.world.prefer_leader(host).await;
+        }
+        if self.plan.disables_follower_commit(seed) {
+            self.world.disable_follower_commit().await;
+        }
+        if let Some((host, link)) = self.plan.slow_link(seed) {
+            self.world.net.set_link(&self.world.address(host), link);
+        }
+        if self.plan.scenario == crate::plan::UNEQUAL_LINKS_SCENARIO {
+            self.world.make_unequal();
+        }
+    }
+
     async fn execute(&self, seed: u64) -> FullReport {
         let knobs = self.plan.knobs;
         self.world.configure(move |config| knobs.apply(config));
@@ -144,12 +159,7 @@ impl Run<'_> {
         {
             violations.push(format!("availability: cannot add a function: {error}"));
         }
-        if let Some(host) = self.plan.preferred_leader(seed) {
-            self.world.prefer_leader(host).await;
-        }
-        if let Some((host, link)) = self.plan.slow_link(seed) {
-            self.world.net.set_link(&self.world.address(host), link);
-        }
+        self.arrange_sites(seed).await;
         let (finish, finish_rx) = watch::channel(None);
         let mut watchers = JoinSet::new();
         for nth in 0..self.plan.mix.watching.watchers {

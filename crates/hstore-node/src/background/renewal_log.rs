@@ -84,7 +84,10 @@ impl RenewalLog {
 /// It waits for as long as this node leads: with a timeout, slow commits would stop all expiry.
 async fn append(shared: &Shared, command: Command) -> Result<(), NodeError> {
     let bytes = Proposal::new(Principal::Node, command).encode();
-    let (node, appending) = (shared.identity.node, shared.consensus.propose(vec![&bytes]));
+    let (node, appending) = (
+        shared.identity.node,
+        shared.consensus.propose(vec![&bytes], None),
+    );
     match shared.renewer.while_leader(node, appending).await {
         Some(Ok(_outcomes)) => Ok(()),
         Some(Err(_)) | None => Err(NodeError::OutcomeUnknown),

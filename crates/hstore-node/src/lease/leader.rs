@@ -47,7 +47,7 @@ impl Renewer {
     }
 
     /// Renews a batch on the leader. Returns `None` if that failed or the leader changed.
-    pub(super) async fn renew(&self, mut request: RenewRequest) -> Option<RenewResponse> {
+    pub(super) async fn renew(&self, request: RenewRequest) -> Option<RenewResponse> {
         let leader = self.consensus.leader()?;
         let deadline = Instant::now() + self.consensus.timing().read_round();
         let renewing = async {
@@ -55,12 +55,18 @@ impl Renewer {
                 self.reads.ready(deadline).await.ok()?;
                 return self.record(&request);
             }
-            let term = self.consensus.follower_term(leader).await;
-            request.term = term.unwrap_or_default().0;
+            let body = |term, witnesses| {
+                encode(&RenewRequest {
+                    term,
+                    witnesses,
+                    ..request.clone()
+                })
+            };
             let call = self
-                .rpc
-                .call(leader, kind::RENEW_LEASES, encode(&request), deadline);
-            decode(&call.await.ok()?)
+                .reads
+                .confirmer
+                .call_leader(leader, kind::RENEW_LEASES, body, deadline);
+            decode(&call.await?.1)
         };
         self.while_leader(leader, renewing).await?
     }
@@ -78,12 +84,13 @@ impl Renewer {
         }
     }
 
-    /// Renews a follower's batch. The follower counts toward the quorum, as for its reads.
+    /// Renews a follower's batch. If its witnesses fail, the renewals only extend the leases, and
+    /// the follower does not acknowledge them.
     pub(crate) async fn serve_renew(&self, from: NodeId, body: &Bytes) -> Result<Bytes, Rejection> {
         let request: RenewRequest = decode_request(body)?;
         let deadline = Instant::now() + self.consensus.timing().read_round();
         if self
-            .confirm_with(from, Term(request.term), deadline)
+            .apply_index_for(from, &request, deadline)
             .await
             .is_none()
         {
@@ -92,12 +99,20 @@ impl Renewer {
         Ok(encode(&self.record(&request).unwrap_or_default()))
     }
 
-    /// Applies a read index that `voter` confirmed by following this node in `term`. Returns `None`
-    /// if the two are not a quorum.
-    async fn confirm_with(&self, voter: NodeId, term: Term, deadline: Instant) -> Option<()> {
-        let index = self.consensus.read_index_for(voter, term).await?;
+    /// Applies the read index for a request. Returns `None` if the sender's witnesses are too few.
+    async fn apply_index_for(
+        &self,
+        from: NodeId,
+        request: &RenewRequest,
+        deadline: Instant,
+    ) -> Option<()> {
+        let index = self
+            .reads
+            .confirmer
+            .index_for(from, request.term, &request.witnesses)
+            .await?;
         let mut applied = self.consensus.applied();
-        let caught_up = applied.wait_for(|applied| applied.index() >= index);
+        let caught_up = applied.wait_for(|applied| index.is_reached(applied.last));
         timeout_at(deadline, caught_up).await.ok()?.ok().map(drop)
     }
 

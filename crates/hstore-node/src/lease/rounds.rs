@@ -1,5 +1,5 @@
 //! Batches the renewals of local clients. Renewals that arrive during a round join the next one,
-//! which waits for the current round unless network latency is high.
+//! which starts when [`Overlap`] allows it.
 //!
 //! Invariant: a renewal gets one attempt. Dropping its sender makes the caller use the log, which
 //! handles retries and produces every refusal.
@@ -15,7 +15,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::leader::Renewer;
 use super::wire::{AuthVersion, RenewRequest};
-use crate::peer::InflightLimit;
+use crate::peer::Overlap;
+use crate::sync::expired;
 
 /// The maximum number of renewals in a round. The rest join the next round.
 const ROUND_RENEWALS_MAX: usize = 4096;
@@ -67,19 +68,21 @@ impl RenewalQueue {
 impl RenewalRounds {
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
-        let mut limit = InflightLimit::new(1, 1);
+        let mut overlap = Overlap::new(1);
         let mut in_flight = FuturesUnordered::new();
         let mut batch = Vec::new();
         loop {
-            let can_start = limit.can_send(in_flight.len());
+            let can_start = overlap.can_start(in_flight.len());
+            let start_at = overlap.next_at(in_flight.len());
             tokio::select! {
                 // Results first: they allow the next round.
                 biased;
                 Some(started_at) = in_flight.next(), if !in_flight.is_empty() => {
                     if let Some(started_at) = started_at {
-                        limit.record_response(started_at);
+                        overlap.on_success(started_at);
                     }
                 }
+                () = expired(start_at), if !can_start => {}
                 count = self.rx.recv_many(&mut batch, ROUND_RENEWALS_MAX), if can_start => {
                     if count == 0 {
                         // The node holds the sender, so the channel closes only at shutdown.
@@ -92,6 +95,7 @@ impl RenewalRounds {
                         let late = self.rx.recv_many(&mut batch, ROUND_RENEWALS_MAX - count);
                         let _count = late.now_or_never();
                     }
+                    overlap.on_start(self.renewer.consensus.round_trip());
                     in_flight.push(round(&self.renewer, std::mem::take(&mut batch)));
                 }
             }
@@ -123,6 +127,7 @@ async fn round(renewer: &Renewer, mut batch: Vec<Renewal>) -> Option<Instant> {
         term: 0,
         auth: AuthVersion::of(&auth),
         leases,
+        witnesses: Vec::new(),
     };
     let response = renewer.renew(request).await?;
     for (renewal, ttl) in batch.into_iter().zip(response.ttls) {

@@ -12,6 +12,9 @@ pub(super) struct RenewRequest {
     pub(super) auth: AuthVersion,
     #[prost(sfixed64, repeated, tag = "3")]
     pub(super) leases: Vec<i64>,
+    /// The voters whose confirmations the sender collects itself; see `read::confirm`.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub(super) witnesses: Vec<u64>,
 }
 
 /// Identifies a state of users and roles. Enabling authentication does not change the revision.

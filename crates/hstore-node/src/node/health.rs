@@ -35,6 +35,8 @@ pub struct HealthStats {
     pub leader_timeout: Duration,
     /// The used share of the capacity for idempotency keys.
     pub idempotency_usage_thousandths: u64,
+    /// How often this node has committed entries before its leader told it to.
+    pub follower_commits: u64,
 }
 
 impl Node {
@@ -51,6 +53,7 @@ impl Node {
             disk_handovers: disk.handovers.load(Ordering::Relaxed),
             early_elections: detector.elections.load(Ordering::Relaxed),
             leader_timeout: shared.consensus.leader_timeout(),
+            follower_commits: shared.consensus.follower_commits.load(Ordering::Relaxed),
             idempotency_usage_thousandths: shared.store().idempotency_usage_thousandths(),
         }
     }

@@ -8,16 +8,17 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use hstore_core::id::{LogIndex, NodeId, Term};
+use hstore_core::id::{LogIndex, NodeId};
 use tokio::time::Instant;
 
 use super::Node;
 use crate::env::{Class, Duplex, Hello};
 use crate::error::AcceptError;
 use crate::membership::op::{LeaderOp, OpError, OpReply};
-use crate::peer::wire::{ReadIndexRequest, ReadIndexResponse, TermResponse, encode_report};
+use crate::peer::wire::{ReadIndexRequest, ReadIndexResponse, encode_report};
 use crate::peer::{Rejection, RpcRequest, RpcResponse, decode_request, encode, kind, read_frame};
 use crate::propose::serve_forwards;
+use crate::raft::ReadIndex;
 use crate::read::history;
 use crate::repair;
 use crate::shared::Shared;
@@ -67,7 +68,8 @@ async fn serve(shared: Arc<Shared>, hello: Hello, duplex: Duplex) {
             Class::Forward => {
                 let (queue, traces) = (shared.queue.clone(), shared.remote_traces.clone());
                 // A client expects to find its own write on the node that it wrote to.
-                let on_request = || shared.consensus.announce_next_commit(from);
+                let on_request =
+                    |commits_early| shared.consensus.announce_next_commit(from, commits_early);
                 serve_forwards(queue, traces, duplex, on_request).await;
             }
             Class::Snapshot => shared.consensus.serve_snapshot(from, duplex).await,
@@ -127,10 +129,7 @@ async fn handle_rpc(
         }
         kind::RENEW_LEASES => shared.renewer.serve_renew(from, &body).await,
         kind::LEASE_AGE => shared.renewer.serve_age(&body),
-        kind::FOLLOWER_TERM => {
-            let term = consensus.follower_term(from).await.unwrap_or_default().0;
-            Ok(encode(&TermResponse { term }))
-        }
+        kind::FOLLOWER_TERM => Ok(shared.reads.confirmer.report_leader(from).await),
         kind::LEADER_DOWN | kind::LEADER_SILENT => {
             let response = shared.fast_failover.handle_poll(kind, &body).await;
             response.ok_or_else(Rejection::malformed)
@@ -181,7 +180,14 @@ async fn respond_with_read_index(
     // Read before the leadership is confirmed, because a former leader may truncate its log.
     let common =
         unverified.map(|it| LogIndex(it).min(consensus.last_log_id().unwrap_or_default().index));
-    let index = if let Some(index) = consensus.read_index_for(from, Term(request.term)).await {
+    let witnessed = shared
+        .reads
+        .confirmer
+        .index_for(from, request.term, &request.witnesses);
+    let ReadIndex {
+        index,
+        uncommitted_of,
+    } = if let Some(index) = witnessed.await {
         index
     } else {
         let deadline = Instant::now() + consensus.timing().read_round();
@@ -202,5 +208,6 @@ async fn respond_with_read_index(
     Ok(encode(&ReadIndexResponse {
         index: index.0,
         history,
+        uncommitted_of: uncommitted_of.map(Into::into),
     }))
 }

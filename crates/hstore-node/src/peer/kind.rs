@@ -40,7 +40,7 @@ pub(crate) const IN_SERVICE: u32 = 22;
 pub(crate) const RENEW_LEASES: u32 = 23;
 /// Requests the time since a lease's latest renewal, which may be unlogged. Leader only.
 pub(crate) const LEASE_AGE: u32 = 24;
-/// Requests the term in which the peer follows the sender.
+/// Requests the leader that the peer follows, and its term.
 pub(crate) const FOLLOWER_TERM: u32 = 25;
 /// Requests an empty response from a leader whose heartbeat is overdue.
 pub(crate) const PING: u32 = 40;

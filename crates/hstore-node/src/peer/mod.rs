@@ -4,10 +4,10 @@
 
 mod directory;
 mod frame;
-mod inflight_limit;
 
 pub(crate) mod kind;
 mod monitor;
+mod overlap;
 mod round_trips;
 mod rpc;
 mod window;
@@ -17,8 +17,8 @@ pub(crate) use directory::Directory;
 pub(crate) use frame::{
     Rejection, RpcRequest, RpcResponse, decode, decode_request, encode, read_frame,
 };
-pub(crate) use inflight_limit::InflightLimit;
 pub(crate) use monitor::{MESH_VOTERS_MAX, Monitor, PeerSpace, Report, SpaceReport};
+pub(crate) use overlap::Overlap;
 pub use round_trips::RoundTrips;
 pub(crate) use rpc::{CallError, RpcClient};
 pub(crate) use window::Window;

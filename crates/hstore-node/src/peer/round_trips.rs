@@ -1,13 +1,50 @@
-//! Histograms of peer round-trip times. They use relaxed atomics and only feed metrics.
+//! The round-trip times to a peer: a histogram for metrics, and the recent minimum for pacing.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// The upper bounds of the buckets, doubling from 0.1 ms as in etcd.
 const BOUNDS_MICROS: [u64; 16] = [
     100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 25_600, 51_200, 102_400, 204_800, 409_600,
     819_200, 1_638_400, 3_276_800,
 ];
+
+/// A window of [`RttMinimum`] ends once it has both this many samples and this age.
+const WINDOW_SAMPLES: u32 = 4;
+const WINDOW_AGE: Duration = Duration::from_millis(100);
+
+/// The lowest latency in the current and the previous window. Load raises most samples, but only
+/// distance raises all of them.
+#[derive(Debug, Default)]
+pub(crate) struct RttMinimum {
+    lowest: [Option<Duration>; 2],
+    samples: u32,
+    window_end: Option<Instant>,
+}
+
+impl RttMinimum {
+    pub(crate) fn record(&mut self, sent_at: Instant) {
+        let now = Instant::now();
+        if self
+            .window_end
+            .is_none_or(|end| now >= end && self.samples >= WINDOW_SAMPLES)
+        {
+            *self = RttMinimum {
+                lowest: [None, self.lowest[0]],
+                samples: 0,
+                window_end: Some(now + WINDOW_AGE),
+            };
+        }
+        self.samples += 1;
+        self.lowest[0] = Some(self.lowest[0].unwrap_or(Duration::MAX).min(now - sent_at));
+    }
+
+    pub(crate) fn get(&self) -> Option<Duration> {
+        self.lowest.into_iter().flatten().min()
+    }
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct RttHistogram {
@@ -56,6 +93,18 @@ impl RttHistogram {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn minimum_follows_a_slower_link_within_eight_round_trips() {
+        let (mut minimum, slow) = (RttMinimum::default(), Duration::from_millis(40));
+        minimum.record(Instant::now());
+        for _ in 0..8 {
+            assert_eq!(minimum.get(), Some(Duration::ZERO));
+            tokio::time::advance(slow).await;
+            minimum.record(Instant::now() - slow);
+        }
+        assert_eq!(minimum.get(), Some(slow));
+    }
 
     #[test]
     fn buckets_are_inclusive_and_cumulative() {

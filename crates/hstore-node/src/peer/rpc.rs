@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use super::directory::Directory;
 use super::frame::{Rejection, RpcRequest, RpcResponse, decode, encode};
 use super::kind;
-use super::round_trips::{RoundTrips, RttHistogram};
+use super::round_trips::{RoundTrips, RttHistogram, RttMinimum};
 use super::window::Window;
 use crate::env::{Class, Duplex, TransportError};
 use crate::runtime::Tasks;
@@ -81,6 +81,8 @@ struct Channel {
 #[derive(Default)]
 struct Meter {
     heartbeats: RttHistogram,
+    /// Of all calls since the last one that got no response.
+    minimum: Mutex<RttMinimum>,
     /// The round trip of the latest heartbeat, unless it failed.
     last_heartbeat: Mutex<Option<Duration>>,
     /// The bytes of entries and snapshots that the peer has received.
@@ -127,6 +129,11 @@ impl RpcClient {
         let result = timeout_at(deadline, exchange)
             .await
             .unwrap_or(Err(CallError::Timeout));
+        match &result {
+            Ok(_) => channel.meter.minimum.lock().record(started_at),
+            Err(CallError::Rejected(_)) => {}
+            Err(_) => *channel.meter.minimum.lock() = RttMinimum::default(),
+        }
         if kind == TIMED_KIND {
             let round_trip = result.is_ok().then(|| started_at.elapsed());
             *channel.meter.last_heartbeat.lock() = round_trip;
@@ -154,6 +161,11 @@ impl RpcClient {
             .meter
             .delivered_bytes
             .load(Ordering::Relaxed)
+    }
+
+    /// Returns the round trip to a peer without the effects of load, if the peer responds.
+    pub(crate) fn round_trip(&self, to: NodeId) -> Option<Duration> {
+        self.channels.lock().get(&to)?.meter.minimum.lock().get()
     }
 
     /// Returns the heartbeat round-trip times of each peer.

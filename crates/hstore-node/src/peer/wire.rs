@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_core::id::{LogIndex, NodeId, Revision, Term};
+use hstore_core::renewals::LeaderId;
 use hstore_core::settings::SettingsVersion;
 
 use super::frame::{decode, encode};
@@ -120,7 +121,7 @@ pub(crate) struct IndexWire {
 }
 
 /// Carries the term in which the sender follows the recipient, or 0 if it does not.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ReadIndexRequest {
     #[prost(uint64, tag = "1")]
     pub(crate) term: u64,
@@ -130,6 +131,9 @@ pub(crate) struct ReadIndexRequest {
     /// The process whose history the sender has verified in that term; see `read::history`.
     #[prost(fixed64, optional, tag = "3")]
     pub(crate) verified_process: Option<u64>,
+    /// The voters whose confirmations the sender collects itself; see `read::confirm`.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub(crate) witnesses: Vec<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -139,6 +143,35 @@ pub(crate) struct ReadIndexResponse {
     /// Set if the follower has yet to verify it.
     #[prost(message, optional, tag = "2")]
     pub(crate) history: Option<HistoryWire>,
+    /// The leader that appended the entry at `index`, if it may never commit.
+    #[prost(message, optional, tag = "3")]
+    pub(crate) uncommitted_of: Option<LeaderWire>,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct LeaderWire {
+    #[prost(uint64, tag = "1")]
+    term: u64,
+    #[prost(fixed64, tag = "2")]
+    node: u64,
+}
+
+impl From<LeaderId> for LeaderWire {
+    fn from(LeaderId { term, node }: LeaderId) -> LeaderWire {
+        LeaderWire {
+            term: term.0,
+            node: node.0,
+        }
+    }
+}
+
+impl From<LeaderWire> for LeaderId {
+    fn from(LeaderWire { term, node }: LeaderWire) -> LeaderId {
+        LeaderId {
+            term: Term(term),
+            node: NodeId(node),
+        }
+    }
 }
 
 /// The ID of a leader's last applied entry, and the state hash after it.
@@ -156,11 +189,14 @@ pub(crate) struct HistoryWire {
     pub(crate) state_hash: u64,
 }
 
-/// The term in which the sender follows the recipient, or 0 if it does not.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct TermResponse {
+    /// The term in which the sender follows the recipient, or 0 if it does not.
     #[prost(uint64, tag = "1")]
     pub(crate) term: u64,
+    /// The leader that the sender follows. Absent before release 0.4.0.
+    #[prost(message, optional, tag = "2")]
+    pub(crate) leader: Option<LeaderWire>,
 }
 
 #[cfg(test)]

@@ -5,8 +5,7 @@
 //! - While a light client is writing, heavy clients are held to the pipeline's window. The
 //!   node's own proposals pass them too, but do not hold them to it.
 //! - A batch is bounded in bytes and in count, but holds at least one proposal.
-//! - On a low-latency link, only a full batch is submitted while an entry is in flight. This avoids
-//!   many small entries.
+//! - A partial batch waits for its slot in the pipeline. This avoids many small entries.
 //! - A forwarded frame holds one batch and does not wait for the previous frame.
 
 use std::collections::BTreeMap;
@@ -196,7 +195,12 @@ mod tests {
         let mut batcher = Batcher::default();
         let depths = |batcher: &Batcher| {
             [Pipeline::for_entries(), Pipeline::for_frames()].map(|mut pipeline| {
-                std::iter::from_fn(|| batcher.is_due(&pipeline).then(|| pipeline.submit(0))).count()
+                std::iter::from_fn(|| {
+                    batcher
+                        .is_due(&pipeline)
+                        .then(|| pipeline.submit(0, Duration::ZERO))
+                })
+                .count()
             })
         };
         assert_eq!(depths(&batcher), [0, 0]);
@@ -213,7 +217,7 @@ mod tests {
         let (mut batcher, mut pipeline) = (Batcher::default(), Pipeline::for_frames());
         let _first = push(&mut batcher, 1, WINDOW_MIN);
         batcher.take(&pipeline);
-        pipeline.submit(WINDOW_MIN);
+        pipeline.submit(WINDOW_MIN, Duration::ZERO);
         let _queued = [(1, 300), (2, 900)].map(|(client, cost)| push(&mut batcher, client, cost));
         assert_eq!(batcher.take(&pipeline)[0].share.client, ClientId(2));
     }
@@ -259,7 +263,7 @@ mod tests {
                 tokio::time::advance(CLIENT_MEMORY / 2).await;
                 batcher.sweep(Instant::now());
             }
-            pipeline.submit(WINDOW_MIN);
+            pipeline.submit(WINDOW_MIN, Duration::ZERO);
             let _heavy = push(&mut batcher, 7, WINDOW_MIN);
             assert_eq!(batcher.is_due(&pipeline), !is_held, "{writes} of {share:?}");
         }
@@ -278,7 +282,7 @@ mod tests {
         let _heavy = [WINDOW_MIN; 3].map(|cost| push(&mut batcher, 1, cost));
         let _light = push(&mut batcher, 2, 1);
         assert_eq!(take(&mut batcher, &pipeline), [2, 1]);
-        pipeline.submit(WINDOW_MIN);
+        pipeline.submit(WINDOW_MIN, Duration::ZERO);
         assert!(!batcher.is_due(&pipeline));
         let _light = push(&mut batcher, 2, 1);
         assert_eq!(take(&mut batcher, &pipeline), [2]);

@@ -7,21 +7,25 @@
 //!   delay other proposals.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use hstore_core::codec::is_function_call;
 use hstore_core::id::NodeId;
 use hstore_core::machine::RESPONSE_BYTES_MAX;
-use hstore_core::reply::Outcome;
+use hstore_core::reply::{Outcome, Reply};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::pending::PendingProposal;
 use super::pipeline::{Pipeline, Submission};
 use super::wire::{
-    DONE, Failure, ForwardRequest, ForwardResponse, NOT_PROPOSED, PART, RequestItem,
+    Appended, DONE, Failure, ForwardRequest, ForwardResponse, NOT_PROPOSED, PART, RequestItem,
 };
 use crate::env::Duplex;
 use crate::peer::{encode, read_frame};
+use crate::raft::LocalOutcomes;
+use crate::sync::or_pending;
 
 /// The maximum number of bytes buffered for a multi-part outcome. It exceeds any valid outcome.
 const PARTS_BYTES_MAX: usize = 2 * RESPONSE_BYTES_MAX;
@@ -46,6 +50,9 @@ pub(super) struct ForwardStream {
     pub(super) pipeline: Pipeline,
     /// The proposal ID and the bytes received so far of a multi-part outcome.
     parts: (u64, BytesMut),
+    outcomes: LocalOutcomes,
+    /// The entries with unresolved proposals, in log order, and their outcomes on this node.
+    appended: VecDeque<(Appended, oneshot::Receiver<Vec<Outcome>>)>,
 }
 
 pub(super) enum Event {
@@ -57,7 +64,7 @@ pub(super) enum Event {
 }
 
 impl ForwardStream {
-    pub(super) fn new(leader: NodeId, duplex: Duplex) -> ForwardStream {
+    pub(super) fn new(leader: NodeId, duplex: Duplex, outcomes: LocalOutcomes) -> ForwardStream {
         ForwardStream {
             leader,
             retired_at: None,
@@ -69,6 +76,8 @@ impl ForwardStream {
             frames: BTreeMap::new(),
             pipeline: Pipeline::for_frames(),
             parts: Default::default(),
+            outcomes,
+            appended: VecDeque::new(),
         }
     }
 
@@ -77,7 +86,12 @@ impl ForwardStream {
     }
 
     /// Sends a batch, or returns it if the stream is full or closed.
-    pub(super) fn send(&mut self, batch: Vec<PendingProposal>) -> Result<(), Vec<PendingProposal>> {
+    pub(super) fn send(
+        &mut self,
+        batch: Vec<PendingProposal>,
+        round_trip: Duration,
+        commits_early: bool,
+    ) -> Result<(), Vec<PendingProposal>> {
         if self.in_flight.len() >= WINDOW_MAX {
             return Err(batch);
         }
@@ -115,19 +129,41 @@ impl ForwardStream {
         }
         if unresolved > 0 {
             self.frames
-                .insert(frame, (unresolved, self.pipeline.submit(cost)));
+                .insert(frame, (unresolved, self.pipeline.submit(cost, round_trip)));
         }
-        permit.send(encode(&ForwardRequest { items }));
+        permit.send(encode(&ForwardRequest {
+            items,
+            commits_early,
+        }));
         self.drop_empty_slots();
         Ok(())
     }
 
     /// Receives the next response and completes its proposals. Cancel safe.
     pub(super) async fn next(&mut self) -> Event {
-        let response: Option<ForwardResponse> = read_frame(&mut self.duplex.rx).await;
+        let applied = self.appended.front_mut().map(|(_entry, outcomes)| outcomes);
+        let response: Option<ForwardResponse> = tokio::select! {
+            // Local outcomes first: they need no decoding.
+            biased;
+            outcomes = or_pending(applied) => {
+                self.complete_applied(outcomes.unwrap_or_default());
+                return Event::Handled;
+            }
+            response = read_frame(&mut self.duplex.rx) => response,
+        };
         let Some(response) = response else {
             return Event::Disconnected;
         };
+        // The leader's results resolve the proposals while this node is behind.
+        while self
+            .appended
+            .pop_front_if(|(it, _)| it.ids.values().all(|id| *id < self.first_id))
+            .is_some()
+        {}
+        for appended in response.appended {
+            let outcomes = self.outcomes.subscribe(appended.entry);
+            self.appended.push_back((appended, outcomes));
+        }
         let mut rejected = Vec::new();
         for item in response.items {
             if item.status == PART {
@@ -164,6 +200,21 @@ impl ForwardStream {
             Event::Handled
         } else {
             Event::NotProposed(rejected)
+        }
+    }
+
+    /// Completes the proposals in the oldest entry of `appended`, which this node has applied.
+    fn complete_applied(&mut self, outcomes: Vec<Outcome>) {
+        let Some((appended, _)) = self.appended.pop_front() else {
+            return;
+        };
+        for (position, outcome) in (0..).zip(outcomes) {
+            // The leader may have the memory for a reply that this node has dropped.
+            if !matches!(outcome.result, Ok(Reply::TooLarge))
+                && let Some(pending) = appended.ids.get(&position).and_then(|id| self.remove(*id))
+            {
+                pending.complete(Ok(outcome));
+            }
         }
     }
 
@@ -237,10 +288,10 @@ mod tests {
     #[tokio::test]
     async fn out_of_order_results_release_all_slots() {
         let (local, mut remote) = Duplex::pair();
-        let mut stream = ForwardStream::new(NodeId(1), local);
+        let mut stream = ForwardStream::new(NodeId(1), local, LocalOutcomes::default());
         let (batch, mut callers): (Vec<_>, Vec<_>) =
             (0..4).map(|_| PendingProposal::for_test()).unzip();
-        assert!(stream.send(batch).is_ok());
+        assert!(stream.send(batch, Duration::ZERO, false).is_ok());
         // Includes a duplicate ID and an unknown one.
         for (id, slots) in [(1, 4), (1, 4), (9, 4), (0, 2), (3, 2)] {
             let item = ResponseItem {
@@ -248,7 +299,10 @@ mod tests {
                 status: UNKNOWN,
                 outcome: Bytes::new(),
             };
-            let response = encode(&ForwardResponse { items: vec![item] });
+            let response = encode(&ForwardResponse {
+                items: vec![item],
+                appended: Vec::new(),
+            });
             remote.tx.send(response).await.unwrap();
             assert!(matches!(stream.next().await, Event::Handled));
             assert_eq!(stream.in_flight.len(), slots);
@@ -259,7 +313,11 @@ mod tests {
         drop(callers);
         stream.sweep();
         assert!(stream.is_empty() && stream.frames.is_empty());
-        assert!(stream.send(vec![PendingProposal::for_test().0]).is_ok());
+        assert!(
+            stream
+                .send(vec![PendingProposal::for_test().0], Duration::ZERO, false)
+                .is_ok()
+        );
         let mut ids = Vec::new();
         for _ in 0..2 {
             let request: Option<ForwardRequest> = read_frame(&mut remote.rx).await;

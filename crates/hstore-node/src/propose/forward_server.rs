@@ -8,11 +8,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::sync::mpsc::error::SendError;
 
 use super::outbox::Outbox;
+
 use super::queue::Queue;
 use super::wire::{
     DONE, Failure, ForwardRequest, ForwardResponse, NOT_PROPOSED, PART, ProposalResult,
@@ -20,6 +22,7 @@ use super::wire::{
 };
 use crate::env::Duplex;
 use crate::peer::{encode, read_frame};
+
 use crate::trace::{RemoteTraces, RequestTrace};
 
 /// The maximum number of results per frame.
@@ -30,13 +33,13 @@ const RESULT_BYTES_MAX: usize = 1024 * 1024;
 
 /// Serves a forwarding connection until it closes.
 ///
-/// `on_request` runs before each request is queued. The function that it last returned runs before
-/// results are sent.
+/// `on_request` runs before each request is queued, and learns whether the peer commits early. The
+/// function that it last returned runs before results are sent.
 pub(crate) async fn serve_forwards<F: Fn()>(
     queue: Queue,
     remote_traces: RemoteTraces,
     mut duplex: Duplex,
-    on_request: impl Fn() -> F,
+    on_request: impl Fn(bool) -> F,
 ) {
     let mut on_results: Option<F> = None;
     let outbox = Arc::new(Outbox::default());
@@ -45,7 +48,13 @@ pub(crate) async fn serve_forwards<F: Fn()>(
         tokio::select! {
             // Results first: they free capacity on the follower.
             biased;
-            results = outbox.next() => {
+            (appended, results) = outbox.next() => {
+                if !appended.is_empty() {
+                    let response = ForwardResponse { items: Vec::new(), appended };
+                    if duplex.tx.send(encode(&response)).await.is_err() {
+                        return;
+                    }
+                }
                 if let Some(on_results) = &on_results {
                     on_results();
                 }
@@ -64,7 +73,8 @@ pub(crate) async fn serve_forwards<F: Fn()>(
                 if request.items.iter().any(|item| item.proposal.is_empty()) {
                     return;
                 }
-                on_results = Some(on_request());
+                on_results = Some(on_request(request.commits_early));
+                outbox.commits_early.store(request.commits_early, Ordering::Relaxed);
                 for item in &request.items {
                     if let Some(trace) = remote_traces.start(&item.trace_context) {
                         traces.insert(item.id, trace);
@@ -109,10 +119,19 @@ async fn send(duplex: &Duplex, mut items: Vec<ResponseItem>) -> Result<(), SendE
         };
         duplex
             .tx
-            .send(encode(&ForwardResponse { items: vec![part] }))
+            .send(encode(&ForwardResponse {
+                items: vec![part],
+                appended: Vec::new(),
+            }))
             .await?;
     }
-    duplex.tx.send(encode(&ForwardResponse { items })).await
+    duplex
+        .tx
+        .send(encode(&ForwardResponse {
+            items,
+            appended: Vec::new(),
+        }))
+        .await
 }
 
 fn encode_result(id: u64, result: ProposalResult) -> ResponseItem {
@@ -168,15 +187,16 @@ mod tests {
         let (leader, mut leader_rx) = Queue::for_test(2);
         let remote_traces = RemoteTraces::new(true);
         let finished = remote_traces.take_receiver().unwrap();
-        let serving = serve_forwards(leader, remote_traces, theirs, || || ());
+        let serving = serve_forwards(leader, remote_traces, theirs, |_| || ());
         let deadline = Instant::now() + Duration::from_secs(5);
         let proposing = follower.propose_internal("x".into(), deadline);
         let trace = Arc::new(RequestTrace::with_context(Bytes::from_static(context)));
         let forwarding = async {
             let pending = follower_rx.recv().await.unwrap();
             assert!(pending.mark_submitted());
-            let mut stream = ForwardStream::new(NodeId(1), ours);
-            assert!(stream.send(vec![pending]).is_ok());
+            let mut stream =
+                ForwardStream::new(NodeId(1), ours, crate::raft::LocalOutcomes::default());
+            assert!(stream.send(vec![pending], Duration::ZERO, false).is_ok());
             let arrived = leader_rx.recv().await.unwrap();
             arrived.complete(Ok(outcome.clone()));
             while !stream.is_empty() {
@@ -218,6 +238,7 @@ mod tests {
             ..RequestItem::default()
         });
         encode(&ForwardRequest {
+            commits_early: false,
             items: items.collect(),
         })
     }
@@ -246,7 +267,7 @@ mod tests {
         };
         let expected = [DONE, NOT_PROPOSED, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN];
         tokio::select! {
-            () = serve_forwards(queue, RemoteTraces::new(false), remote, || || ()) => {
+            () = serve_forwards(queue, RemoteTraces::new(false), remote, |_| || ()) => {
                 panic!("connection closed");
             }
             () = proposing => panic!("queue closed"),
@@ -262,7 +283,7 @@ mod tests {
         local.tx.send(request(&[1])).await.unwrap();
         let mut batcher = Batcher::default();
         tokio::select! {
-            () = serve_forwards(queue.clone(), RemoteTraces::new(false), remote, || || ()) => {
+            () = serve_forwards(queue.clone(), RemoteTraces::new(false), remote, |_| || ()) => {
                 panic!("connection closed");
             }
             arrived = leader_rx.recv() => batcher.push(arrived.unwrap(), Instant::now()),

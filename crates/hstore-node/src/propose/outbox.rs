@@ -7,18 +7,23 @@
 //!   last read, plus those of one frame.
 
 use std::mem;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use tokio::sync::Notify;
 
-use super::wire::{Failure, ProposalResult};
+use super::wire::{Appended, Failure, ProposalResult};
+use crate::raft::wire::LogIdWire;
 use crate::sync::Mutex;
 
 /// Unsent results, with the proposal IDs that the peer assigned.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     results: Mutex<Vec<(u64, ProposalResult)>>,
-    /// Notified when `results` becomes non-empty.
+    /// Unsent positions, if the peer commits early.
+    appended: Mutex<Vec<Appended>>,
+    pub(super) commits_early: AtomicBool,
+    /// Notified when `results` or `appended` becomes non-empty.
     ready: Notify,
 }
 
@@ -33,10 +38,26 @@ impl Outbox {
         }
     }
 
-    /// Waits for a result, then takes all buffered results. Cancel safe.
-    pub(super) async fn next(&self) -> Vec<(u64, ProposalResult)> {
+    fn push_position(&self, id: u64, entry: LogIdWire, position: u32) {
+        let mut appended = self.appended.lock();
+        if let Some(last) = appended.last_mut().filter(|it| it.entry == entry) {
+            last.ids.insert(position, id);
+        } else {
+            appended.push(Appended {
+                entry,
+                ids: [(position, id)].into(),
+            });
+            self.ready.notify_one();
+        }
+    }
+
+    /// Waits for a position or a result, then takes all that are buffered. Cancel safe.
+    pub(super) async fn next(&self) -> (Vec<Appended>, Vec<(u64, ProposalResult)>) {
         self.ready.notified().await;
-        mem::take(&mut *self.results.lock())
+        (
+            mem::take(&mut *self.appended.lock()),
+            mem::take(&mut *self.results.lock()),
+        )
     }
 }
 
@@ -52,6 +73,18 @@ impl PeerResponder {
         PeerResponder {
             id,
             outbox: Arc::downgrade(outbox),
+        }
+    }
+
+    pub(super) fn commits_early(&self) -> bool {
+        self.outbox
+            .upgrade()
+            .is_some_and(|it| it.commits_early.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn send_position(&self, entry: LogIdWire, position: u32) {
+        if let Some(outbox) = self.outbox.upgrade() {
+            outbox.push_position(self.id, entry, position);
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::peer::InflightLimit;
+use crate::peer::Overlap;
 
 const DELAY_TARGET: Duration = Duration::from_millis(10);
 
@@ -24,12 +24,14 @@ const WINDOW_MAX: u64 = 32 * 1024 * 1024;
 /// for results would always miss that entry.
 pub(super) const FRAMES_AHEAD_MAX: usize = 4;
 
-/// The maximum number of batches in flight on a low-latency link, including full ones.
+/// The number of full batches that may be in flight on any link.
 pub(super) const IN_FLIGHT_MAX: usize = 8;
 
 #[derive(Debug)]
 pub(super) struct Pipeline {
-    limit: InflightLimit,
+    overlap: Overlap,
+    /// The number of batches that may be in flight regardless of `overlap`.
+    unpaced_max: usize,
     batches: usize,
     cost: u64,
     window: u64,
@@ -48,17 +50,18 @@ pub(super) struct Submission {
 impl Pipeline {
     /// Returns the leader's pipeline. An entry takes one round trip to replicate.
     pub(super) fn for_entries() -> Pipeline {
-        Pipeline::new(InflightLimit::new(1, 1))
+        Pipeline::new(Overlap::new(1), 1)
     }
 
     /// Returns a follower's pipeline. A frame takes two round trips: forwarding and replication.
     pub(super) fn for_frames() -> Pipeline {
-        Pipeline::new(InflightLimit::new(2, FRAMES_AHEAD_MAX))
+        Pipeline::new(Overlap::new(2), FRAMES_AHEAD_MAX)
     }
 
-    fn new(limit: InflightLimit) -> Pipeline {
+    fn new(overlap: Overlap, unpaced_max: usize) -> Pipeline {
         Pipeline {
-            limit,
+            overlap,
+            unpaced_max,
             batches: 0,
             cost: 0,
             window: WINDOW_MIN,
@@ -69,7 +72,15 @@ impl Pipeline {
 
     /// Returns whether the number of batches in flight allows another.
     pub(super) fn has_slot(&self, is_full: bool) -> bool {
-        self.limit.can_send(self.batches) || is_full && self.batches < IN_FLIGHT_MAX
+        if is_full {
+            return self.batches < IN_FLIGHT_MAX || self.next_slot_at().is_some();
+        }
+        self.batches < self.unpaced_max || self.overlap.can_start(self.batches)
+    }
+
+    /// Returns when a partial batch may be submitted even if none completes.
+    pub(super) fn next_slot_at(&self) -> Option<Instant> {
+        self.overlap.next_at(self.batches)
     }
 
     /// Returns the unused part of the window.
@@ -77,7 +88,8 @@ impl Pipeline {
         self.window.saturating_sub(self.cost)
     }
 
-    pub(super) fn submit(&mut self, cost: u64) -> Submission {
+    pub(super) fn submit(&mut self, cost: u64, round_trip: Duration) -> Submission {
+        self.overlap.on_start(round_trip);
         self.batches += 1;
         self.cost += cost;
         let sent_at = Instant::now();
@@ -92,7 +104,7 @@ impl Pipeline {
         if !is_success {
             return;
         }
-        self.limit.record_response(submission.sent_at);
+        self.overlap.on_success(submission.sent_at);
         let latency = submission.sent_at.elapsed();
         self.fastest = self.fastest.min(latency);
         if submission.sent_at > self.probed_at + PROBE_INTERVAL {
@@ -123,7 +135,10 @@ mod tests {
         for _ in 0..batches {
             while pipeline.room() > 0 {
                 busy_until = busy_until.max(Instant::now()) + service;
-                in_flight.push_back((busy_until + round_trip, pipeline.submit(WINDOW_MIN)));
+                in_flight.push_back((
+                    busy_until + round_trip,
+                    pipeline.submit(WINDOW_MIN, round_trip),
+                ));
             }
             let (done_at, submission) = in_flight.pop_front().unwrap();
             tokio::time::sleep_until(done_at).await;

@@ -21,7 +21,8 @@ use tokio::time::Instant;
 use super::batch::Batcher;
 use super::calls::Calls;
 use super::forward::{Event, ForwardStream};
-use super::pending::PendingProposal;
+use super::pending::{PendingProposal, Waiter};
+
 use super::pipeline::{Pipeline, Submission};
 use super::queue::{Queue, QueueLimits};
 use super::throttle::Throttle;
@@ -30,7 +31,7 @@ use crate::env::{Class, Duplex, Env, TransportError};
 use crate::peer::Directory;
 use crate::raft::{Consensus, ProposeError, StateChanges};
 use crate::runtime::{Shutdown, Tasks};
-use crate::sync::or_pending;
+use crate::sync::{expired, or_pending};
 
 /// The delay after a leader rejected a batch, was unreachable or was throttled.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -73,6 +74,7 @@ pub(crate) struct Proposer {
     /// The leader that `retry_at` applies to. Any other leader is tried immediately.
     failed_leader: Option<NodeId>,
     swept_at: Instant,
+    dispatched_at: Instant,
     was_leader: bool,
     /// Whether this node is the leader but has not applied an entry of its term yet.
     awaits_own_term: bool,
@@ -124,6 +126,7 @@ impl Proposer {
             retry_at: Instant::now(),
             failed_leader: None,
             swept_at: Instant::now(),
+            dispatched_at: Instant::now(),
             was_leader: false,
             awaits_own_term: false,
         };
@@ -147,6 +150,14 @@ impl Proposer {
     /// Waits for the next event. Cancel safe: every branch only receives.
     async fn select(&mut self) -> Action {
         let busy = !self.batcher.is_empty() || self.stream.is_some() || self.retired.is_some();
+        let pipeline = self
+            .stream
+            .as_ref()
+            .map_or(&self.pipeline, |it| &it.pipeline);
+        // A slot that `dispatch` has seen must not wake this task again.
+        let slot_at = pipeline
+            .next_slot_at()
+            .filter(|at| *at > self.dispatched_at && !self.batcher.is_empty());
         let stream = self.stream.as_mut().map(ForwardStream::next);
         let retired = self.retired.as_mut().map(ForwardStream::next);
         let connecting = self.connecting.as_mut().map(|(_leader, rx)| rx);
@@ -167,6 +178,7 @@ impl Proposer {
                 Action::Arrived
             }
             () = self.changes.next() => Action::Wake,
+            () = expired(slot_at) => Action::Wake,
             () = self.consensus.own_term_applied(), if self.awaits_own_term => Action::Wake,
             () = tokio::time::sleep(SWEEP_INTERVAL), if busy => Action::Wake,
             () = tokio::time::sleep_until(self.retry_at), if !self.batcher.is_empty()
@@ -190,7 +202,11 @@ impl Proposer {
                 self.connecting = None;
                 match connected {
                     Some((leader, Ok(duplex))) => {
-                        self.stream = Some(ForwardStream::new(leader, duplex));
+                        self.stream = Some(ForwardStream::new(
+                            leader,
+                            duplex,
+                            self.consensus.outcomes.clone(),
+                        ));
                     }
                     Some((leader, Err(error))) => {
                         tracing::debug!(%leader, "cannot forward: {error}");
@@ -261,6 +277,7 @@ impl Proposer {
     /// Removes stale proposals and streams, then submits the batches that are due.
     fn dispatch(&mut self) {
         let now = Instant::now();
+        self.dispatched_at = now;
         let node = self.consensus.node();
         let leader = self.consensus.leader();
         let is_leader = leader == Some(node);
@@ -335,15 +352,12 @@ impl Proposer {
                 continue;
             }
             let cost = batch.iter().map(|pending| pending.share.cost).sum();
-            let (consensus, submission) = (self.consensus.clone(), self.pipeline.submit(cost));
+            let (consensus, submission) = (
+                self.consensus.clone(),
+                self.pipeline.submit(cost, self.consensus.round_trip()),
+            );
             self.in_flight.push(Box::pin(async move {
-                let proposals = batch.iter().map(|pending| &pending.bytes).collect();
-                let result = consensus.propose(proposals).await;
-                let result = result.map(|(index, outcomes)| {
-                    let traces = batch.iter().filter_map(|pending| pending.trace.as_ref());
-                    traces.for_each(|trace| consensus.timeline().fill_trace(index, trace));
-                    outcomes
-                });
+                let result = replicate(&consensus, &batch).await;
                 (batch, submission, result)
             }));
         }
@@ -364,7 +378,11 @@ impl Proposer {
             for pending in &batch {
                 pending.record(|times, _now| times.is_forwarded = true);
             }
-            if let Err(batch) = stream.send(batch) {
+            if let Err(batch) = stream.send(
+                batch,
+                self.consensus.round_trip(),
+                self.consensus.commits_early(leader),
+            ) {
                 self.batcher.requeue(batch);
                 return;
             }
@@ -382,6 +400,41 @@ impl Proposer {
             let _gone = tx.send((leader, result));
         });
     }
+}
+
+/// Replicates a batch, and tells the peers that commit early where their proposals are.
+async fn replicate(
+    consensus: &Consensus,
+    batch: &[PendingProposal],
+) -> Result<Vec<Outcome>, ProposeError> {
+    let peers = (0..)
+        .zip(batch)
+        .filter_map(|(position, pending)| match &pending.waiter {
+            Waiter::Peer(peer) if peer.commits_early() => Some((position, peer)),
+            _ => None,
+        });
+    let peers: Vec<_> = peers.collect();
+    let (on_append, appended) = (!peers.is_empty()).then(|| mpsc::channel(1)).unzip();
+    let report = async {
+        if let Some(mut appended) = appended
+            && let Some(entry) = appended.recv().await
+        {
+            for (position, peer) in peers {
+                peer.send_position(entry, position);
+            }
+        }
+        std::future::pending().await
+    };
+    let proposals = batch.iter().map(|pending| &pending.bytes).collect();
+    let (index, outcomes) = tokio::select! {
+        // The result makes the positions unnecessary.
+        biased;
+        result = consensus.propose(proposals, on_append) => result?,
+        never = report => never,
+    };
+    let traces = batch.iter().filter_map(|pending| pending.trace.as_ref());
+    traces.for_each(|trace| consensus.timeline().fill_trace(index, trace));
+    Ok(outcomes)
 }
 
 /// Yields to all runnable tasks, then collects their proposals. Tokio runs a woken task right after

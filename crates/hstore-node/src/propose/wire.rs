@@ -1,13 +1,20 @@
 //! The result of a proposal, and the messages of a forwarding connection. Results are matched to
 //! proposals by ID.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use hstore_core::reply::Outcome;
+
+use crate::raft::wire::LogIdWire;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ForwardRequest {
     #[prost(message, repeated, tag = "1")]
     pub(crate) items: Vec<RequestItem>,
+    /// Whether the sender may apply the proposals before the leader does (ADR 0037).
+    #[prost(bool, tag = "2")]
+    pub(crate) commits_early: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -34,6 +41,19 @@ pub(crate) struct RequestItem {
 pub(crate) struct ForwardResponse {
     #[prost(message, repeated, tag = "1")]
     pub(crate) items: Vec<ResponseItem>,
+    /// Sent only to a follower that commits early.
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) appended: Vec<Appended>,
+}
+
+/// The positions of forwarded proposals in an entry that may not be committed.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Appended {
+    #[prost(message, required, tag = "1")]
+    pub(crate) entry: LogIdWire,
+    /// The proposal ID at each position.
+    #[prost(btree_map = "uint32, uint64", tag = "2")]
+    pub(crate) ids: BTreeMap<u32, u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -13,8 +13,9 @@ use bytes::{Bytes, BytesMut};
 use hstore_core::id::NodeId;
 use hstore_core::injected_bugs::ExtensionBug;
 use openraft::raft::AppendEntriesRequest;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
+use super::follower_commit::SyncedEntries;
 use super::lineage::Tenure;
 use super::types::{RpcError, TypeConfig, network_error};
 use super::wire::{self, AppendResponse, AppendWire};
@@ -91,6 +92,15 @@ impl AppendConnection {
         self.flush();
     }
 
+    /// Sends a frame between two appends. There must be nothing unsent.
+    pub(super) fn send_optional(&mut self, frame: Bytes) {
+        assert!(
+            !self.has_unsent(),
+            "the frames of an append are consecutive"
+        );
+        let _dropped = self.duplex.tx.try_send(frame);
+    }
+
     /// Cancel safe.
     pub(super) async fn next_event(&mut self) -> Result<Event, RpcError> {
         let frame = tokio::select! {
@@ -165,6 +175,7 @@ pub(super) struct AppendReader {
     pub(super) rx: mpsc::Receiver<Bytes>,
     /// Weak, because dropping the sender of the responses must close the connection.
     pub(super) receipts: mpsc::WeakSender<Bytes>,
+    pub(super) synced: watch::Sender<SyncedEntries>,
 }
 
 impl AppendReader {
@@ -173,6 +184,10 @@ impl AppendReader {
         &mut self,
     ) -> Option<(AppendEntriesRequest<TypeConfig>, bool, Vec<Tenure>)> {
         let mut header: AppendWire = read_frame(&mut self.rx).await?;
+        while let Some(announced) = header.synced() {
+            self.synced.send_modify(|it| it.leader = Some(announced));
+            header = read_frame(&mut self.rx).await?;
+        }
         let mut payloads = Vec::new();
         if header.fragmented.is_empty() {
             for _ in 0..header.frames_to_follow() {
@@ -278,7 +293,14 @@ mod tests {
             }
             let receipts = tx.downgrade();
             assert_eq!(
-                AppendReader { rx, receipts }.next().await.is_some(),
+                AppendReader {
+                    rx,
+                    receipts,
+                    synced: watch::Sender::default()
+                }
+                .next()
+                .await
+                .is_some(),
                 is_valid
             );
         }

@@ -59,9 +59,7 @@ pub(crate) enum Body {
 pub(crate) fn encode_cluster_version(version: ClusterVersion) -> Payload {
     let mut bytes = vec![ENTRY_VERSION_2, KIND_CLUSTER_VERSION];
     bytes.put_u32_le(version.0);
-    Payload {
-        bytes: bytes.into(),
-    }
+    Bytes::from(bytes).into()
 }
 
 /// Builds an entry payload from encoded proposals and a lease clock timestamp.
@@ -71,9 +69,7 @@ pub(crate) fn encode_batch(time: LeaseTime, proposals: Vec<&Bytes>) -> Payload {
     bytes.put_u8(ENTRY_VERSION);
     bytes.put_u8(KIND_BATCH);
     batch.encode_into(&mut bytes);
-    Payload {
-        bytes: bytes.freeze(),
-    }
+    bytes.freeze().into()
 }
 
 pub(crate) fn encode_payload(payload: &EntryPayload<Payload, RaftMembership>) -> Bytes {
@@ -169,7 +165,7 @@ pub fn without_signing_keys(payload: Bytes) -> Bytes {
 pub(crate) fn decode_entry(id: RaftLogId, bytes: Bytes) -> Result<Entry, CodecError> {
     let payload = match decode_body(&bytes)? {
         Body::Blank => EntryPayload::Blank,
-        Body::Batch(_) | Body::ClusterVersion(_) => EntryPayload::Normal(Payload { bytes }),
+        Body::Batch(_) | Body::ClusterVersion(_) => EntryPayload::Normal(bytes.into()),
         Body::Membership(body) => {
             let malformed = CodecError::Malformed("a membership in the log");
             let membership = codec::decode_membership(body).map_err(|_error| malformed.clone())?;

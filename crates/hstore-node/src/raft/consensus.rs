@@ -1,6 +1,8 @@
 //! The handle through which the node proposes entries and observes its Raft replica.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_core::auth::Auth;
@@ -19,6 +21,7 @@ use openraft::{Instant as _, ServerState};
 use tokio::sync::{Notify, RwLock, watch};
 use tokio::time::Instant;
 
+use super::announcer::Announcements;
 use super::apply_hold::ApplyHold;
 use super::codec;
 use super::config::Timing;
@@ -26,12 +29,14 @@ use super::disk_health::DiskHealth;
 use super::fence::Fence;
 use super::followers::Followers;
 use super::lease_clock::LeaseClock;
+use super::local_outcomes::LocalOutcomes;
 use super::log::Log;
 use super::reply_budget::ReplyBudget;
 use super::silence::Detector;
 use super::snapshot::{SnapshotFiles, SnapshotInbox};
 use super::state_machine::{AppliedState, OpenRaft};
-use super::types::{TypeConfig, Vote, core_log_id, core_membership, raft_log_id};
+use super::types::{AppendHook, TypeConfig, Vote, core_log_id, core_membership, raft_log_id};
+use crate::peer::RpcClient;
 use crate::status::{LeaderState, Role};
 use crate::sync::Mutex;
 use crate::trace::Timeline;
@@ -52,6 +57,11 @@ pub(crate) struct Consensus {
     pub(super) node: NodeId,
     pub(super) log: Log,
     pub(super) followers: Followers,
+    pub(super) rpc: RpcClient,
+    pub(super) announcements: Arc<Announcements>,
+    pub(crate) outcomes: LocalOutcomes,
+    /// How often this node has committed entries before its leader told it to.
+    pub(crate) follower_commits: Arc<AtomicU64>,
     pub(super) snapshots: SnapshotFiles,
     pub(super) inbox: SnapshotInbox,
     pub(super) store: Arc<Store>,
@@ -147,7 +157,10 @@ impl Consensus {
     ///
     /// The proposal may join a later entry. Call the returned function once it has been applied, to
     /// announce the applied index as well.
-    pub(crate) fn announce_next_commit(&self, follower: NodeId) -> impl Fn() {
+    pub(crate) fn announce_next_commit(&self, follower: NodeId, commits_early: bool) -> impl Fn() {
+        if commits_early {
+            self.announcements.demand();
+        }
         let next = self.log.last().map_or(0, |last| last.0 + 1);
         self.announce_commit(follower, LogIndex(next));
         move || {
@@ -222,6 +235,7 @@ impl Consensus {
     pub(crate) async fn propose(
         &self,
         proposals: Vec<&Bytes>,
+        on_append: Option<AppendHook>,
     ) -> Result<(LogIndex, Vec<Outcome>), ProposeError> {
         let last = self.applied.borrow().last;
         let Some(own_entry) = last.filter(|last| last.leader == self.node) else {
@@ -240,7 +254,8 @@ impl Consensus {
         let Ok(_in_flight) = self.proposing.try_read() else {
             return Err(ProposeError::NotProposed);
         };
-        let payload = codec::encode_batch(self.clock.stamp(), proposals);
+        let mut payload = codec::encode_batch(self.clock.stamp(), proposals);
+        payload.on_append = on_append;
         let (responder, rx) = openraft::impls::OneshotResponder::new_pair();
         let write = self.raft.write(payload).responder(responder);
         if write.with_leader(leader).await.is_err() {
@@ -322,6 +337,29 @@ impl Consensus {
     /// Returns whether this node is the leader and has a quorum.
     pub(crate) fn leads_quorum(&self) -> bool {
         self.leader() == Some(self.node)
+    }
+
+    /// Returns the round trip to the leader and the nearest majority, as far as it is known.
+    pub(crate) fn round_trip(&self) -> Duration {
+        let server = self.raft.server_metrics();
+        let server = server.borrow_watched();
+        let to = |node: &u64| {
+            if *node == self.node.0 {
+                Some(Duration::ZERO)
+            } else {
+                self.rpc.round_trip(NodeId(*node))
+            }
+        };
+        let configs = server.membership_config.membership().get_joint_config();
+        let majorities = configs.iter().filter_map(|voters| {
+            let mut times: Vec<_> = voters.iter().filter_map(to).collect();
+            times.sort_unstable();
+            times.get(voters.len() / 2).copied()
+        });
+        majorities
+            .chain(server.current_leader.as_ref().and_then(to))
+            .max()
+            .unwrap_or_default()
     }
 
     /// Returns the latest membership in the log, which may be uncommitted.

@@ -12,12 +12,14 @@ use futures::StreamExt;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogIndex, NodeId};
 use openraft::raft::AppendError;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::append_connection::AppendReader;
 use super::codec::encode_payload;
 use super::consensus::Consensus;
 use super::election::NO_SUCCESSOR;
+use super::follower_commit::SyncedEntries;
 use super::types::core_log_id;
 use super::wire;
 use crate::damage::Cause;
@@ -87,7 +89,7 @@ impl Consensus {
             }
             Ok(_) | Err(AppendError::HigherVote(_)) => response,
         };
-        Ok(wire::encode_append_result(&result, false))
+        Ok(wire::encode_append_result(&result, false, false))
     }
 
     /// Serves an append connection from a leader.
@@ -97,12 +99,32 @@ impl Consensus {
         duplex: Duplex,
         has_watchers: impl Fn() -> bool,
     ) {
-        let Duplex { tx, rx } = duplex;
+        let (synced, changes) = watch::channel(SyncedEntries::default());
+        tokio::select! {
+            // Acknowledgments first: the leader waits for them.
+            biased;
+            () = self.handle_appends(from, duplex, synced, has_watchers) => {}
+            () = self.commit_synced(changes) => {}
+        }
+    }
+
+    async fn handle_appends(
+        &self,
+        from: NodeId,
+        Duplex { tx, rx }: Duplex,
+        synced: watch::Sender<SyncedEntries>,
+        has_watchers: impl Fn() -> bool,
+    ) {
         let this = self.clone();
         // openraft responds in request order.
         let (notice_tx, notice_rx) = std::sync::mpsc::channel();
         let receipts = tx.downgrade();
-        let state = (AppendReader { rx, receipts }, this, notice_tx);
+        let reader = AppendReader {
+            rx,
+            receipts,
+            synced: synced.clone(),
+        };
+        let state = (reader, this, notice_tx);
         let requests = futures::stream::unfold(state, |(mut rx, this, notice_tx)| async move {
             let append = rx.next().await;
             match &append {
@@ -144,7 +166,14 @@ impl Consensus {
             if is_notice && !failed {
                 continue;
             }
-            let response = wire::encode_append_result(&result, !has_watchers());
+            if let Ok(matching) = result {
+                synced.send_if_modified(|it| {
+                    let previous = std::mem::replace(&mut it.follower, matching);
+                    it.leader.map(|(_vote, id)| id) > previous
+                });
+            }
+            let response =
+                wire::encode_append_result(&result, !has_watchers(), self.commits_early(from));
             if tx.send(response).await.is_err() || failed {
                 tracing::debug!(%from, failed, "closing append connection");
                 // openraft stops reading the requests, so they do not see the connection close.

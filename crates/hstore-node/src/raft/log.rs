@@ -33,7 +33,9 @@ use super::log_damage::LogDamage;
 use super::log_writer::LogWriter;
 use super::snapshot::SnapshotFiles;
 use super::state_machine::AppliedState;
-use super::types::{Entry, Payload, RaftLogId, TypeConfig, Vote, core_log_id, raft_log_id};
+use super::types::{
+    Entry, Payload, RaftLogId, TypeConfig, Vote, core_log_id, encode_log_id, raft_log_id,
+};
 use crate::env::Executors;
 use crate::runtime::Shutdown;
 use crate::sync::Mutex;
@@ -484,6 +486,15 @@ impl RaftLogStorage<TypeConfig> for Log {
     {
         let entries: Vec<LogEntry> = entries
             .into_iter()
+            .inspect(|entry| {
+                if let EntryPayload::Normal(Payload {
+                    on_append: Some(hook),
+                    ..
+                }) = &entry.payload
+                {
+                    let _gone = hook.try_send(encode_log_id(&entry.log_id));
+                }
+            })
             .map(|entry| LogEntry {
                 id: core_log_id(&entry.log_id),
                 payload: codec::encode_payload(&entry.payload),

@@ -8,6 +8,7 @@
 //! - A read is confirmed by a quorum contacted after the read began, never by a lease.
 
 mod admission;
+mod announcer;
 mod append_connection;
 mod apply_hold;
 mod archive;
@@ -19,11 +20,13 @@ mod disk_health;
 mod election;
 mod fast_failover;
 mod fence;
+mod follower_commit;
 mod followers;
 mod handlers;
 mod inflight_appends;
 mod lease_clock;
 mod lineage;
+mod local_outcomes;
 mod log;
 mod log_damage;
 mod log_writer;
@@ -57,12 +60,15 @@ pub(crate) use consensus::{Consensus, ProposeError};
 pub(crate) use disk_health::Grade;
 pub(crate) use fast_failover::FastFailover;
 pub(crate) use fence::Fence;
+pub use follower_commit::FOLLOWER_COMMIT;
 pub(crate) use lease_clock::{LeaseClock, STAMP_INTERVAL};
 pub(crate) use lineage::{Lineage, Tenure};
+pub(crate) use local_outcomes::LocalOutcomes;
 pub(crate) use membership::ChangeError;
 pub(crate) use open::ConsensusBuilder;
 pub(crate) use purge::{LearnerProgress, LogRetention};
 pub(crate) use quorum::Quorum;
+pub(crate) use read_index::{ReadIndex, View};
 pub(crate) use recovery::{Storage, recover};
 pub use replay::{Replay, ReplayError, ReplayTarget};
 pub(crate) use snapshot::snapshot_code;

@@ -35,9 +35,10 @@ use openraft::raft::{
 };
 use tokio::time::{Instant, timeout_at};
 
+use super::announcer::{Announcements, Announcer};
 use super::append_connection::{AppendConnection, Event};
 use super::followers::Followers;
-use super::inflight_appends::{Ack, InflightAppends};
+use super::inflight_appends::{Ack, InflightAppends, end_of};
 use super::lineage::Lineage;
 use super::pacer::{Pace, Pacer};
 use super::snapshot::{Snapshot, SnapshotData, SnapshotFiles, send_snapshot};
@@ -71,6 +72,7 @@ pub(crate) struct Network {
     pub(super) server: Arc<OnceLock<WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>>>,
     pub(super) followers: Followers,
     pub(super) lineage: Lineage,
+    pub(super) announcements: Arc<Announcements>,
 }
 
 impl Network {
@@ -242,13 +244,14 @@ struct AppendStream<'s, S> {
     input: Option<S>,
     in_flight: InflightAppends,
     pacer: Pacer,
+    announcer: Announcer,
     /// When the stream last made progress, or began to wait for the follower.
     waiting_since: Option<Instant>,
 }
 
 enum Step {
     Request(AppendEntriesRequest<TypeConfig>),
-    /// The pacer may have a request that is due.
+    /// A request or an announcement may be due.
     Wake,
     InputEnded,
     Event(Result<Event, RpcError>),
@@ -292,11 +295,13 @@ where
                 Step::Event(Ok(Event::Response(wire::AppendResponse {
                     result: response,
                     is_unwatched,
+                    commits_early,
                     ..
                 }))) => {
                     self.waiting_since = None;
                     let latency = self.in_flight.sync_latency();
                     self.pacer.on_ack(latency, is_unwatched);
+                    self.announcer.on_response(commits_early, !is_unwatched);
                     match response
                         .as_ref()
                         .map(|matching| self.in_flight.on_ack(*matching))
@@ -337,21 +342,31 @@ where
         let server = server.map(WatchReceiver::borrow_watched);
         let membership = server.as_ref().map(|it| it.membership_config.membership());
         let configs = membership.map_or(&[][..], |it| it.get_joint_config());
+        self.pacer.commits_early = self.announcer.update();
         self.pacer.push(request, configs, &self.in_flight);
     }
 
     /// Sends the requests that are due, and returns when the next one will be.
     fn send_due(&mut self) -> Option<Instant> {
         self.connection.flush();
-        loop {
+        let deadline = loop {
             let (request, must_sync) = match self.pacer.next() {
                 Pace::Sync(request) => (request, true),
                 Pace::Notify(request) => (request, false),
-                Pace::Wait(deadline) => return deadline,
+                Pace::Wait(deadline) => break deadline,
             };
             let is_notice = !self.in_flight.on_send(&request, must_sync);
+            self.announcer
+                .on_send(end_of(&request), request.leader_commit);
             self.connection.send(&request, is_notice);
+        };
+        if !self.connection.has_unsent()
+            && let Some(id) = self.announcer.next()
+        {
+            self.connection
+                .send_optional(wire::encode_synced(&self.vote, &id));
         }
+        deadline
     }
 
     async fn step(&mut self, wake_at: Option<Instant>) -> Step {
@@ -368,6 +383,7 @@ where
                 request.map_or(Step::InputEnded, Step::Request)
             }
             () = self.pacer.changed(), if wake_at.is_some() => Step::Wake,
+            () = self.announcer.changed() => Step::Wake,
             () = expired(wake_at) => Step::Wake,
             () = expired(deadline) => Step::Timeout,
         }
@@ -433,6 +449,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             }
             let appends = AppendStream {
                 pacer,
+                announcer: Announcer::new(self.network.announcements.clone(), empty.vote),
                 client: self,
                 connection,
                 input: Some(input),

@@ -13,6 +13,7 @@ use super::fence::Fence;
 use super::followers::Followers;
 use super::lease_clock::LeaseClock;
 use super::lineage::Lineage;
+use super::local_outcomes::LocalOutcomes;
 use super::log::Log;
 use super::log_writer::LogWriter;
 use super::network::Network;
@@ -56,7 +57,7 @@ impl ConsensusBuilder<'_> {
         let (applied, settings) = (machine.applied.subscribe(), machine.settings.subscribe());
         let trust = machine.trust.subscribe();
         let auth = machine.auth.subscribe();
-        let replies = machine.replies.clone();
+        let (replies, outcomes) = (machine.replies.clone(), machine.outcomes.clone());
         let (store, snapshots) = (machine.store.clone(), machine.snapshots.clone());
         let (clock, timeline) = (machine.clock.clone(), machine.timeline.clone());
         let timing = Timing::from_config(self.config);
@@ -70,6 +71,7 @@ impl ConsensusBuilder<'_> {
             server: Arc::default(),
             followers: Followers::default(),
             lineage: self.lineage.clone(),
+            announcements: Arc::default(),
         };
         let node = self.identity.node;
         let config = Arc::new(raft_config(&self.identity.cluster_name, timing)?);
@@ -81,11 +83,19 @@ impl ConsensusBuilder<'_> {
             .map_err(|error| self.start_error(&error))?;
         network.progress.get_or_init(|| raft.data_metrics());
         network.server.get_or_init(|| raft.server_metrics());
+        network
+            .announcements
+            .synced
+            .get_or_init(|| raft.watch_log_progress());
         Ok(Consensus {
             raft,
             node,
             log,
             followers: network.followers,
+            rpc: network.rpc,
+            announcements: network.announcements,
+            outcomes,
+            follower_commits: Arc::default(),
             inbox: SnapshotInbox::new(self.identity.cluster, snapshots.clone(), self.config),
             snapshots,
             store,
@@ -168,6 +178,7 @@ impl ConsensusBuilder<'_> {
             trust: watch::Sender::new(store.trust()),
             auth: watch::Sender::new(store.auth()),
             replies: ReplyBudget::new(self.config.answer_bytes_max),
+            outcomes: LocalOutcomes::default(),
             clock: LeaseClock::new(time, next_expiry, self.config.lease_clock_runs),
             store,
             shutdown: shutdown(),

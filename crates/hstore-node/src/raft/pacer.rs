@@ -84,6 +84,8 @@ pub(super) struct Pacer {
     appends_until_spare: u32,
     /// Whether the follower has reported that it serves no watches.
     is_unwatched: bool,
+    /// Whether the follower commits the entries itself, and so must sync them at once.
+    pub(super) commits_early: bool,
 }
 
 impl Pacer {
@@ -103,6 +105,7 @@ impl Pacer {
             backoff_appends: 0,
             appends_until_spare: 0,
             is_unwatched: false,
+            commits_early: false,
         }
     }
 
@@ -187,6 +190,7 @@ impl Pacer {
     fn choose_role(&self, configs: &[BTreeSet<u64>]) -> Option<Duration> {
         let state = *self.follower.state.lock();
         let may_hold = self.steady_appends == STEADY_APPENDS_MIN
+            && !self.commits_early
             && self.appends_until_spare == 0
             && self.held.entries.len() <= UNSYNCED_MAX
             && self.held.entries.iter().map(entry_bytes).sum::<usize>() <= HELD_BYTES_MAX;

@@ -1,86 +1,142 @@
 //! Computes the read index: the index that must be applied before a linearizable read.
 //!
-//! The leader confirms its leadership with a quorum (Ongaro, "Consensus: Bridging Theory and
-//! Practice", 6.4). A follower's request includes the term in which it follows the leader, which
-//! counts as its confirmation. If the two form a quorum, no other node is contacted.
+//! It is valid once a quorum has confirmed the leader (Ongaro, "Consensus: Bridging Theory and
+//! Practice", 6.4); see `read::confirm`.
 //!
 //! Invariants:
-//! - Every node counted toward the quorum followed this leader, in this term, after the read began.
-//! - The index is that of an entry of this term, so it covers all earlier committed entries.
+//! - The index is that of an entry of the leader's term, so it covers all earlier committed entries.
+//! - It covers every entry that a follower may have committed before the leader (ADR 0037).
 
 use std::collections::BTreeSet;
 use std::pin::pin;
+use std::sync::Arc;
 
-use hstore_core::id::{LogIndex, NodeId, Term};
+use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_core::injected_bugs::{self, Bug, ExtensionBug};
+use hstore_core::renewals::LeaderId;
 use openraft::ServerState;
-use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::ReadPolicy;
 
 use super::consensus::Consensus;
-use super::types::LeaderId;
+use super::types::{self, RaftLogId, StoredMembership};
 
-impl Consensus {
-    /// Returns a read index confirmed by a quorum after this call began, or `None` if this node is
-    /// not the leader or cannot confirm it.
-    pub(crate) async fn read_index(&self) -> Option<LogIndex> {
-        match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
-            Ok((read, _applied)) => {
-                assert_eq!(
-                    read.committed_leader_id().node_id,
-                    self.node.0,
-                    "a read index is in this leader's term"
-                );
-                Some(LogIndex(read.index()))
-            }
-            Err(RaftError::APIError(
-                LinearizableReadError::ForwardToLeader(_)
-                | LinearizableReadError::QuorumNotEnough(_),
-            )) => None,
-            Err(RaftError::Fatal(fatal)) => {
-                tracing::debug!("cannot get a read index: {fatal}");
-                None
-            }
-        }
-    }
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ReadIndex {
+    pub(crate) index: LogIndex,
+    /// The leader that appended the entry, if it has not committed it.
+    pub(crate) uncommitted_of: Option<LeaderId>,
+}
 
-    /// Returns the term in which this node follows `leader`, as observed after this call began.
-    pub(crate) async fn follower_term(&self, leader: NodeId) -> Option<Term> {
-        let vote = pin!(self.raft.with_raft_state(|state| *state.vote_ref()));
-        let vote = self.disk.unless_blocked(vote).await?.ok()?;
-        let leader_id = vote.leader_id();
-        (leader_id.node_id == leader.0 && !self.is_fenced()).then_some(Term(leader_id.term))
-    }
-
-    /// Returns the read index for a voter that followed this node in `term` after its reads
-    /// arrived. Returns `None` if the two are not a quorum, or unless this node is the leader of
-    /// `term` and has committed an entry in it.
-    pub(crate) async fn read_index_for(&self, voter: NodeId, term: Term) -> Option<LogIndex> {
-        let (node, voter) = (self.node.0, voter.0);
-        let leader_id = LeaderId {
-            term: term.0,
-            node_id: node,
-        };
-        let index = self.raft.with_raft_state(move |state| {
-            let is_leader = state.server_state == ServerState::Leader
-                && *state.vote_ref().leader_id() == leader_id;
-            let committed = state.cluster_committed()?;
-            let voters = state.membership_state.effective();
-            let mut configs = voters.membership().get_joint_config().iter();
-            let is_quorum = configs.all(|config| is_quorum(config, [node, voter]));
-            (is_leader && is_quorum && committed.leader_id == leader_id).then_some(committed.index)
-        });
-        index.await.ok()?.map(LogIndex)
+impl ReadIndex {
+    /// Returns whether a store may be read whose last applied entry is `applied`.
+    pub(crate) fn is_reached(self, applied: Option<LogId>) -> bool {
+        let LogId {
+            term,
+            leader: node,
+            index,
+        } = applied.unwrap_or_default();
+        // A later leader may discard the entry, but its own follow all that were ever committed.
+        index >= self.index
+            || self
+                .uncommitted_of
+                .is_some_and(|it| it < LeaderId { term, node })
     }
 }
 
-/// Returns whether two nodes are a majority of a configuration. Learners are not part of it.
-fn is_quorum(config: &BTreeSet<u64>, nodes: [u64; 2]) -> bool {
-    let mut votes = BTreeSet::from(nodes).intersection(config).count();
-    if ExtensionBug::LearnerCountsTowardQuorum.is_enabled() && !config.contains(&nodes[1]) {
-        votes += 1;
+/// A node's vote and membership at one moment.
+pub(crate) struct View {
+    /// The leader or candidate that the node has accepted, possibly itself.
+    pub(crate) leader: LeaderId,
+    /// The unconfirmed read index, if the node leads and has committed an entry in its term.
+    pub(crate) index: Option<ReadIndex>,
+    membership: Arc<StoredMembership>,
+}
+
+impl View {
+    pub(crate) fn voters(&self) -> impl Iterator<Item = NodeId> {
+        self.membership.voter_ids().map(NodeId)
     }
-    2 * votes > config.len() || injected_bugs::is_enabled(Bug::TwoAreAlwaysQuorum)
+
+    pub(crate) fn is_quorum(&self, nodes: &[NodeId]) -> bool {
+        let configs = self.membership.membership().get_joint_config();
+        let distinct = || BTreeSet::from_iter(nodes).len();
+        if ExtensionBug::LearnerCountsTowardQuorum.is_enabled() {
+            return configs.iter().all(|voters| 2 * distinct() > voters.len());
+        }
+        is_quorum(configs, nodes)
+            || injected_bugs::is_enabled(Bug::TwoAreAlwaysQuorum) && distinct() > 1
+    }
+}
+
+impl Consensus {
+    /// Returns the view at a moment after this call began, unless this node must not count toward a
+    /// quorum.
+    pub(crate) async fn view(&self) -> Option<View> {
+        let state = pin!(self.raft.with_raft_state(|state| {
+            let leader = *state.vote_ref().leader_id();
+            let is_leader = state.server_state == ServerState::Leader;
+            let committed = state
+                .cluster_committed()
+                .filter(|id| is_leader && id.leader_id == leader);
+            (
+                leader,
+                committed.copied(),
+                state.membership_state.effective().clone(),
+            )
+        }));
+        let (leader, committed, membership) = self.disk.unless_blocked(state).await?.ok()?;
+        (!self.is_fenced()).then(|| View {
+            leader: core_leader_id(leader),
+            index: committed.map(|id| self.cover_announced(id)),
+            membership,
+        })
+    }
+
+    /// Returns a read index that a round of heartbeats has confirmed. It waits for the heartbeats in
+    /// flight, but works with every release and from the start of a term.
+    pub(crate) async fn read_index_by_heartbeats(&self) -> Option<ReadIndex> {
+        let (read, _applied) = self
+            .raft
+            .get_read_log_id(ReadPolicy::ReadIndex)
+            .await
+            .ok()?;
+        let leader = *read.committed_leader_id();
+        assert_eq!(
+            leader.node_id, self.node.0,
+            "a read index is in this leader's term"
+        );
+        Some(self.cover_announced(RaftLogId::new(leader, read.index())))
+    }
+
+    fn cover_announced(&self, committed: RaftLogId) -> ReadIndex {
+        let announced = self.announcements.highest().filter(|id| *id > committed);
+        let announced = announced.filter(|_| !ExtensionBug::ReadMissesFollowerCommit.is_enabled());
+        ReadIndex {
+            index: LogIndex(announced.unwrap_or(committed).index),
+            uncommitted_of: announced.map(|id| core_leader_id(id.leader_id)),
+        }
+    }
+}
+
+fn core_leader_id(id: types::LeaderId) -> LeaderId {
+    LeaderId {
+        term: Term(id.term),
+        node: NodeId(id.node_id),
+    }
+}
+
+/// Returns whether `nodes` include a majority of each set of voters.
+pub(super) fn is_quorum(configs: &[BTreeSet<u64>], nodes: &[NodeId]) -> bool {
+    let count = |voters: &BTreeSet<u64>| {
+        voters
+            .iter()
+            .filter(|it| nodes.contains(&NodeId(**it)))
+            .count()
+    };
+    !configs.is_empty()
+        && configs
+            .iter()
+            .all(|voters| 2 * count(voters) > voters.len())
 }
 
 #[cfg(test)]
@@ -89,18 +145,24 @@ mod tests {
 
     #[test]
     fn two_nodes_are_a_quorum_of_at_most_three_voters() {
-        let config = |voters: &[u64]| voters.iter().copied().collect();
-        for (voters, expected) in [
-            (&[1][..], true),
-            (&[1, 2], true),
-            (&[1, 2, 3], true),
-            (&[1, 2, 3, 4], false),
-            (&[1, 3, 4], false),
+        let pair = [NodeId(1), NodeId(2)];
+        for (configs, expected) in [
+            (&[&[1][..]][..], true),
+            (&[&[1, 2]], true),
+            (&[&[1, 2, 3]], true),
+            (&[&[1, 2, 3, 4]], false),
+            (&[&[1, 3, 4]], false),
+            (&[&[1, 2, 3], &[1, 3, 4]], false),
+            (&[], false),
         ] {
-            assert_eq!(is_quorum(&config(voters), [1, 2]), expected, "{voters:?}");
+            let sets: Vec<_> = configs
+                .iter()
+                .map(|it| it.iter().copied().collect())
+                .collect();
+            assert_eq!(is_quorum(&sets, &pair), expected, "{configs:?}");
         }
         assert!(
-            !is_quorum(&config(&[1, 2]), [1, 1]),
+            !is_quorum(&[[1, 2].into()], &[NodeId(1); 2]),
             "a node must not count twice"
         );
     }

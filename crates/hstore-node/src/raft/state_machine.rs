@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, vec};
 
+use futures::future::Either;
 use futures::{Stream, TryStreamExt};
 use hstore_core::auth::Auth;
 use hstore_core::codec::BatchSummary;
@@ -32,6 +33,7 @@ use super::apply_hold::ApplyHold;
 use super::codec::{self, Body};
 use super::fence::Fence;
 use super::lease_clock::LeaseClock;
+use super::local_outcomes::LocalOutcomes;
 use super::log::{Log, is_placeholder};
 use super::reply_budget::ReplyBudget;
 use super::snapshot::{Builder, Meta, Snapshot, SnapshotData, SnapshotFiles};
@@ -94,6 +96,7 @@ pub(crate) struct StateMachine {
     pub(super) trust: watch::Sender<TrustDocument>,
     pub(super) auth: watch::Sender<Arc<Auth>>,
     pub(super) replies: ReplyBudget,
+    pub(super) outcomes: LocalOutcomes,
     pub(super) clock: LeaseClock,
     pub(super) node: NodeId,
     pub(super) shutdown: Shutdown,
@@ -154,7 +157,9 @@ impl StateMachine {
             self.timeline.committed(id.index);
             last = Some(id.index);
             let mut outcomes = self.apply_one(entry).await?;
+            let responder = responder.map(Either::Left);
             let loaded = self.store.loaded_bytes() - loaded_before;
+            let responder = responder.or_else(|| self.outcomes.take(id).map(Either::Right));
             if let Some(responder) = responder {
                 if loaded > 0 {
                     self.replies.charge(&mut outcomes);
@@ -183,7 +188,10 @@ impl StateMachine {
             self.timeline.applied(last);
         }
         for (responder, outcomes) in responses {
-            responder.send(outcomes);
+            match responder {
+                Either::Left(proposer) => proposer.send(outcomes),
+                Either::Right(forwarder) => drop(forwarder.send(outcomes)),
+            }
         }
         Ok(())
     }

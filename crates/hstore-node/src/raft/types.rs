@@ -12,6 +12,7 @@ use hstore_core::reply::Outcome;
 use openraft::alias::{LogIdOf, StoredMembershipOf};
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::vote::RaftLeaderId;
+use tokio::sync::mpsc;
 
 use crate::env::TransportError;
 use crate::runtime::Runtime;
@@ -51,11 +52,53 @@ pub(crate) type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
 pub(crate) type StoredMembership = StoredMembershipOf<TypeConfig>;
 pub(crate) type RaftMembership = openraft::Membership<u64, Member>;
 
+/// Receives the ID of an entry when the leader appends it.
+pub(crate) type AppendHook = mpsc::Sender<LogIdWire>;
+
 /// The application data of a log entry, as stored in the log.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default)]
 pub(crate) struct Payload {
     /// The whole entry payload, its version and kind included (see `raft::codec`).
     pub(crate) bytes: Bytes,
+    /// Set only between a proposal and its append.
+    pub(crate) on_append: Option<AppendHook>,
+}
+
+impl From<Bytes> for Payload {
+    fn from(bytes: Bytes) -> Payload {
+        Payload {
+            bytes,
+            on_append: None,
+        }
+    }
+}
+
+impl PartialEq for Payload {
+    fn eq(&self, other: &Payload) -> bool {
+        self.bytes == other.bytes
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct LogIdWire {
+    #[prost(uint64, tag = "1")]
+    term: u64,
+    #[prost(uint64, tag = "2")]
+    leader: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) index: u64,
+}
+
+pub(crate) fn encode_log_id(id: &RaftLogId) -> LogIdWire {
+    LogIdWire {
+        term: id.leader_id.term,
+        leader: id.leader_id.node_id,
+        index: id.index,
+    }
+}
+
+pub(crate) fn decode_log_id(wire: LogIdWire) -> RaftLogId {
+    RaftLogId::new(LeaderId::new(wire.term, wire.leader), wire.index)
 }
 
 impl fmt::Debug for Payload {

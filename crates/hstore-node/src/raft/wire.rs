@@ -11,12 +11,12 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, ConflictHint, TransferLeaderRequest, VoteRequest,
     VoteResponse,
 };
-use openraft::vote::RaftLeaderId;
 
 use super::codec::{VoteWire, decode_entry, encode_payload};
 use super::lineage::Tenure;
 use super::snapshot::Meta;
-use super::types::{LeaderId, RaftLogId, TypeConfig, Vote, core_membership, stored_membership};
+pub(crate) use super::types::{LogIdWire, decode_log_id, encode_log_id};
+use super::types::{RaftLogId, TypeConfig, Vote, core_membership, stored_membership};
 use crate::peer::{decode, encode};
 
 /// The payload size from which a separate frame is used.
@@ -27,28 +27,6 @@ const ENTRIES_MAX: usize = 4096;
 
 /// A follower's response to an append: its last matching entry, or the reason for rejection.
 pub(crate) type AppendResult = Result<Option<RaftLogId>, AppendError<TypeConfig>>;
-
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(crate) struct LogIdWire {
-    #[prost(uint64, tag = "1")]
-    term: u64,
-    #[prost(uint64, tag = "2")]
-    leader: u64,
-    #[prost(uint64, tag = "3")]
-    index: u64,
-}
-
-pub(crate) fn encode_log_id(id: &RaftLogId) -> LogIdWire {
-    LogIdWire {
-        term: id.leader_id.term,
-        leader: id.leader_id.node_id,
-        index: id.index,
-    }
-}
-
-pub(crate) fn decode_log_id(wire: LogIdWire) -> RaftLogId {
-    RaftLogId::new(LeaderId::new(wire.term, wire.leader), wire.index)
-}
 
 // Votes.
 
@@ -148,6 +126,9 @@ pub(crate) struct AppendWire {
     /// Set in the first append on a connection. Absent before release 0.4.0.
     #[prost(message, repeated, tag = "7")]
     pub(crate) lineage: Vec<Tenure>,
+    /// If this is set, the frame only reports that the leader has synced this entry.
+    #[prost(message, optional, tag = "8")]
+    synced: Option<LogIdWire>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -160,6 +141,10 @@ struct EntryWire {
 }
 
 impl AppendWire {
+    pub(crate) fn synced(&self) -> Option<(Vote, RaftLogId)> {
+        Some((self.vote?.vote(), decode_log_id(self.synced?)))
+    }
+
     /// Returns the number of payloads that follow in separate frames.
     pub(crate) fn frames_to_follow(&self) -> usize {
         let separate = self.entries.iter().filter(|entry| entry.payload.is_none());
@@ -208,6 +193,14 @@ pub(crate) fn encode_announcement(frames: &[Bytes]) -> Bytes {
     let fragmented = frames.iter().map(|frame| frame.len() as u32).collect();
     encode(&AppendWire {
         fragmented,
+        ..AppendWire::default()
+    })
+}
+
+pub(crate) fn encode_synced(vote: &Vote, id: &RaftLogId) -> Bytes {
+    encode(&AppendWire {
+        vote: Some(VoteWire::new(vote)),
+        synced: Some(encode_log_id(id)),
         ..AppendWire::default()
     })
 }
@@ -276,6 +269,9 @@ struct AppendResultWire {
     /// With a conflict, samples of the follower's log that end with its last entry.
     #[prost(message, optional, tag = "6")]
     hint: Option<HintWire>,
+    /// Whether the follower asks to be told which entries the leader has synced.
+    #[prost(bool, tag = "7")]
+    commits_early: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -290,13 +286,18 @@ pub(crate) struct AppendResponse {
     /// Whether the follower serves no watches.
     pub(crate) is_unwatched: bool,
     pub(crate) accepts_fragments: bool,
+    pub(crate) commits_early: bool,
 }
 
 const MATCHING: u32 = 1;
 const CONFLICT: u32 = 2;
 const HIGHER_VOTE: u32 = 3;
 
-pub(crate) fn encode_append_result(result: &AppendResult, is_unwatched: bool) -> Bytes {
+pub(crate) fn encode_append_result(
+    result: &AppendResult,
+    is_unwatched: bool,
+    commits_early: bool,
+) -> Bytes {
     let (kind, log_id, vote) = match result {
         Ok(matching) => (MATCHING, matching.as_ref(), None),
         Err(AppendError::Conflict { log_id, .. }) => (CONFLICT, Some(log_id), None),
@@ -318,6 +319,7 @@ pub(crate) fn encode_append_result(result: &AppendResult, is_unwatched: bool) ->
         is_unwatched,
         accepts_fragments: true,
         hint,
+        commits_early,
     })
 }
 
@@ -337,6 +339,7 @@ pub(crate) fn decode_append_result(bytes: &Bytes) -> Option<AppendResponse> {
         result,
         is_unwatched: wire.is_unwatched,
         accepts_fragments: wire.accepts_fragments,
+        commits_early: wire.commits_early,
     })
 }
 
@@ -422,8 +425,10 @@ mod tests {
     use openraft::entry::RaftEntry;
 
     use super::*;
+    use crate::raft::types::LeaderId;
     use crate::raft::types::{Entry, raft_log_id};
     use crate::testing::log_id;
+    use openraft::vote::RaftLeaderId;
 
     #[test]
     fn append_whose_terms_decrease_or_exceed_the_vote_is_rejected() {

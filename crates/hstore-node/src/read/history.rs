@@ -15,11 +15,12 @@ use hstore_core::id::{LogId, LogIndex, NodeId};
 use hstore_core::injected_bugs::ExtensionBug;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::confirm::Confirmer;
 use crate::damage::Cause;
 use crate::error::NodeError;
 use crate::peer::wire::{HistoryWire, IndexWire, ReadIndexRequest, ReadIndexResponse};
 use crate::peer::{Rejection, RpcClient, decode, decode_request, encode, kind};
-use crate::raft::{Consensus, Quorum as _};
+use crate::raft::{Consensus, Quorum as _, ReadIndex};
 use crate::sync::Mutex;
 
 /// Obtains read indexes from the leader.
@@ -41,20 +42,30 @@ impl LeaderClient {
 
     /// Returns a read index that is valid for this replica. The first one of a leader also waits,
     /// without a deadline, until it is applied.
-    pub(super) async fn read_index(&self, leader: NodeId, deadline: Instant) -> Option<LogIndex> {
+    pub(super) async fn read_index(
+        &self,
+        confirmer: &Confirmer,
+        leader: NodeId,
+        deadline: Instant,
+    ) -> Option<ReadIndex> {
         let consensus = &self.consensus;
-        let term = consensus.follower_term(leader).await.unwrap_or_default().0;
         let (last, (verified_term, process)) = (consensus.last_log_id(), *self.verified.lock());
-        let request = encode(&ReadIndexRequest {
-            term,
-            last_index: last.map(|id| id.index.0),
-            verified_process: (verified_term == term).then_some(process),
-        });
-        let response = self
-            .rpc
-            .call(leader, kind::READ_INDEX, request, deadline)
-            .await;
-        let ReadIndexResponse { index, history } = decode(&response.ok()?)?;
+        let request = |term, witnesses| {
+            encode(&ReadIndexRequest {
+                term,
+                last_index: last.map(|id| id.index.0),
+                verified_process: (verified_term == term).then_some(process),
+                witnesses,
+            })
+        };
+        let (term, response) = confirmer
+            .call_leader(leader, kind::READ_INDEX, request, deadline)
+            .await?;
+        let ReadIndexResponse {
+            index,
+            history,
+            uncommitted_of,
+        } = decode(&response)?;
         if let Some((history, last)) = history.zip(last)
             && !ExtensionBug::HistoryNotCompared.is_enabled()
         {
@@ -65,7 +76,10 @@ impl LeaderClient {
         // diverged, and the leader's next append fences it.
         let applied = consensus.applied().borrow().last;
         let has_diverged = applied.is_some_and(|id| id.index.0 >= index && id.term.0 < term);
-        (!has_diverged && !consensus.is_fenced()).then_some(LogIndex(index))
+        (!has_diverged && !consensus.is_fenced()).then_some(ReadIndex {
+            index: LogIndex(index),
+            uncommitted_of: uncommitted_of.map(Into::into),
+        })
     }
 
     /// Succeeds if this replica, whose log ended at `last`, has the cluster's history.

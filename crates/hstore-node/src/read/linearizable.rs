@@ -1,7 +1,7 @@
 //! Linearizable reads: obtains a read index and waits until the store has applied it.
 //!
 //! Concurrent reads share one ReadIndex round. Reads that arrive during a round join the next one,
-//! which waits for the current round unless network latency is high.
+//! which starts when [`Overlap`] allows it.
 //!
 //! Invariants:
 //! - A round serves only reads that arrived before it started. See etcd issue 20418 for the
@@ -16,17 +16,18 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use hstore_core::id::{LogIndex, NodeId};
+use hstore_core::id::NodeId;
 use hstore_core::injected_bugs::{self, Bug};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::confirm::Confirmer;
 use super::history::LeaderClient;
-use super::single_voter::SingleVoter;
 use crate::error::NodeError;
-use crate::peer::{InflightLimit, RpcClient};
-use crate::raft::{AppliedState, Consensus, StateChanges};
+use crate::peer::{Overlap, RpcClient};
+use crate::raft::{AppliedState, Consensus, ReadIndex, StateChanges};
 use crate::status::Role;
+use crate::sync::expired;
 
 /// The delay after a failed round.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
@@ -34,13 +35,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The maximum number of reads that join a round from each queue. The rest join the next round.
 const ROUND_READS_MAX: usize = 4096;
 
-type Waiter = oneshot::Sender<LogIndex>;
+type Waiter = oneshot::Sender<ReadIndex>;
 
 /// Submits reads to `ReadRounds`. Clones share the queue.
 #[derive(Clone)]
 pub(crate) struct ReadQueue {
     slots: Arc<Semaphore>,
     slots_max: usize,
+    pub(crate) confirmer: Arc<Confirmer>,
     /// Local reads, which also wait until the read index is applied.
     local: mpsc::Sender<Waiter>,
     /// Requests from peers, which only need the read index.
@@ -59,7 +61,7 @@ impl ReadQueue {
     }
 
     /// Returns a read index for a peer. Only the leader can provide one.
-    pub(crate) async fn index(&self, deadline: Instant) -> Result<LogIndex, NodeError> {
+    pub(crate) async fn index(&self, deadline: Instant) -> Result<ReadIndex, NodeError> {
         match self.wait(&self.remote, deadline).await {
             Err(NodeError::ShuttingDown) => Err(NodeError::NoQuorum),
             result => result,
@@ -70,7 +72,7 @@ impl ReadQueue {
         &self,
         queue: &mpsc::Sender<Waiter>,
         deadline: Instant,
-    ) -> Result<LogIndex, NodeError> {
+    ) -> Result<ReadIndex, NodeError> {
         let Ok(_permit) = self.slots.try_acquire() else {
             return Err(NodeError::Overloaded);
         };
@@ -94,7 +96,7 @@ struct ReadGroup {
 }
 
 /// A finished round's reads, its start time and, on success, the read index.
-type RoundResult = (ReadGroup, Instant, Option<LogIndex>);
+type RoundResult = (ReadGroup, Instant, Option<ReadIndex>);
 
 /// The task that batches reads into ReadIndex rounds.
 pub(crate) struct ReadRounds {
@@ -103,28 +105,27 @@ pub(crate) struct ReadRounds {
     changes: StateChanges,
     local: mpsc::Receiver<Waiter>,
     remote: mpsc::Receiver<Waiter>,
-    apply_tx: mpsc::Sender<(LogIndex, Vec<Waiter>)>,
+    apply_tx: mpsc::Sender<(ReadIndex, Vec<Waiter>)>,
     /// The reads for the next round.
     waiting: ReadGroup,
     in_flight: FuturesUnordered<BoxFuture<'static, RoundResult>>,
-    limit: InflightLimit,
+    overlap: Overlap,
     retry_at: Instant,
     /// The previous round's index. Used only by an injected bug.
-    previous_index: Option<LogIndex>,
+    previous_index: Option<ReadIndex>,
 }
 
 /// Obtains the read index from the local or remote leader.
 struct IndexSource {
     consensus: Consensus,
-    rpc: RpcClient,
-    single_voter: SingleVoter,
+    confirmer: Arc<Confirmer>,
     leader_client: LeaderClient,
 }
 
 /// The task that releases reads once their read index is applied.
 pub(crate) struct ApplyWaiter {
     applied: watch::Receiver<AppliedState>,
-    rx: mpsc::Receiver<(LogIndex, Vec<Waiter>)>,
+    rx: mpsc::Receiver<(ReadIndex, Vec<Waiter>)>,
 }
 
 /// Creates the read queue and the two tasks that serve it.
@@ -141,27 +142,28 @@ pub(crate) fn pipeline(
         applied: consensus.applied(),
         rx,
     };
+    let confirmer = Arc::new(Confirmer::new(consensus.clone(), rpc.clone()));
     let rounds = ReadRounds {
         applied: consensus.applied(),
         changes: consensus.changes(),
         source: Arc::new(IndexSource {
-            leader_client: LeaderClient::new(consensus.clone(), rpc.clone()),
+            leader_client: LeaderClient::new(consensus.clone(), rpc),
             consensus,
-            rpc,
-            single_voter: SingleVoter::default(),
+            confirmer: confirmer.clone(),
         }),
         local,
         remote,
         apply_tx,
         waiting: ReadGroup::default(),
         in_flight: FuturesUnordered::new(),
-        limit: InflightLimit::new(1, 1),
+        overlap: Overlap::new(1),
         retry_at: Instant::now(),
         previous_index: None,
     };
     let reads = ReadQueue {
         slots: Arc::new(Semaphore::new(reads_max)),
         slots_max: reads_max,
+        confirmer,
         local: local_tx,
         remote: remote_tx,
     };
@@ -179,12 +181,19 @@ impl ReadRounds {
     pub(crate) async fn run(mut self) {
         loop {
             let now = Instant::now();
-            let can_start = self.limit.can_send(self.in_flight.len());
+            let can_start = self.overlap.can_start(self.in_flight.len());
+            let start_at = self
+                .overlap
+                .next_at(self.in_flight.len())
+                .filter(|_| !can_start);
             let is_paused = now < self.retry_at;
             if can_start && !is_paused && !self.waiting.is_empty() {
                 self.start_round(now);
                 continue;
             }
+            let is_empty = self.waiting.is_empty();
+            // While no round can start, only the first read wakes this task, to set the timer.
+            let receives = can_start || start_at.is_some() && is_empty;
             let ReadGroup { local, remote } = &mut self.waiting;
             let local_max = ROUND_READS_MAX.saturating_sub(local.len());
             let remote_max = ROUND_READS_MAX.saturating_sub(remote.len());
@@ -193,9 +202,9 @@ impl ReadRounds {
                 Some(result) = self.in_flight.next(), if !self.in_flight.is_empty() => {
                     self.finish_round(result).await;
                 }
-                // New reads do not wake this task while no round could start anyway.
-                _ = self.local.recv_many(local, local_max), if can_start && local_max > 0 => {}
-                _ = self.remote.recv_many(remote, remote_max), if can_start && remote_max > 0 => {}
+                _ = self.local.recv_many(local, local_max), if receives && local_max > 0 => {}
+                _ = self.remote.recv_many(remote, remote_max), if receives && remote_max > 0 => {}
+                () = expired(start_at), if !is_empty => {}
                 () = self.changes.next(), if is_paused => self.retry_at = now,
                 () = sleep_until(self.retry_at), if is_paused => {}
             }
@@ -220,6 +229,7 @@ impl ReadRounds {
             return;
         }
         let source = Arc::clone(&self.source);
+        self.overlap.on_start(source.consensus.round_trip());
         self.in_flight.push(Box::pin(async move {
             let read_index = source.fetch(!group.local.is_empty()).await;
             (group, now, read_index)
@@ -249,9 +259,9 @@ impl ReadRounds {
             self.retry_at = Instant::now() + RETRY_DELAY;
             return;
         };
-        self.limit.record_response(started_at);
+        self.overlap.on_success(started_at);
         release(group.remote, index);
-        if index <= self.applied.borrow().index() {
+        if index.is_reached(self.applied.borrow().last) {
             // Fast path: the index is usually applied already, so skip `ApplyWaiter`.
             release(group.local, index);
         } else if !group.local.is_empty() {
@@ -263,34 +273,34 @@ impl ReadRounds {
 
 impl IndexSource {
     /// Runs one round and returns a read index confirmed after this call began.
-    async fn fetch(&self, may_forward: bool) -> Option<LogIndex> {
+    async fn fetch(&self, may_forward: bool) -> Option<ReadIndex> {
         if let Some(index) = self.injected_index() {
             return Some(index);
         }
         let leader = self.consensus.leader()?;
         let deadline = Instant::now() + self.consensus.timing().read_round();
-        if leader == self.consensus.node() {
-            let single = (self.single_voter).read_index(&self.consensus, &self.rpc, deadline);
-            if let Some(index) = single.await {
-                return Some(index);
+        let round = async {
+            if leader == self.consensus.node() {
+                self.confirmer.read_index(deadline).await
+            } else if may_forward {
+                self.leader_client
+                    .read_index(&self.confirmer, leader, deadline)
+                    .await
+            } else {
+                // Only peers are waiting. They must retry at the actual leader.
+                None
             }
-            let round = timeout_at(deadline, self.consensus.read_index());
-            return round.await.ok()?;
-        }
-        if !may_forward {
-            // Only peers are waiting. They must retry at the actual leader.
-            return None;
-        }
+        };
         // Stop waiting if the leader changes.
         tokio::select! {
             biased;
-            index = self.leader_client.read_index(leader, deadline) => index,
+            index = round => index,
             () = leader_changed(&self.consensus, leader) => None,
         }
     }
 
     /// Returns the local applied index if an injected bug uses it as the read index.
-    fn injected_index(&self) -> Option<LogIndex> {
+    fn injected_index(&self) -> Option<ReadIndex> {
         if !injected_bugs::is_enabled(Bug::ReadWithoutQuorum)
             && !injected_bugs::is_enabled(Bug::FollowerReadsItself)
         {
@@ -298,7 +308,10 @@ impl IndexSource {
         }
         let is_leader = self.consensus.leader_state().role == Role::Leader;
         let is_affected = is_leader == injected_bugs::is_enabled(Bug::ReadWithoutQuorum);
-        is_affected.then(|| self.consensus.applied().borrow().index())
+        is_affected.then(|| ReadIndex {
+            index: self.consensus.applied().borrow().index(),
+            uncommitted_of: None,
+        })
     }
 }
 
@@ -313,12 +326,12 @@ pub(crate) async fn leader_changed(consensus: &Consensus, leader: NodeId) {
 impl ApplyWaiter {
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
-        let mut waiting: BTreeMap<LogIndex, Vec<Waiter>> = BTreeMap::new();
+        let mut waiting: BTreeMap<ReadIndex, Vec<Waiter>> = BTreeMap::new();
         let mut since_sweep = 0;
         loop {
-            let applied = self.applied.borrow_and_update().index();
+            let applied = self.applied.borrow_and_update().last;
             while let Some(group) = waiting.first_entry()
-                && (*group.key() <= applied
+                && (group.key().is_reached(applied)
                     || injected_bugs::is_enabled(Bug::ReadNotWaitingForApplied))
             {
                 let (index, waiters) = group.remove_entry();
@@ -353,7 +366,7 @@ impl ApplyWaiter {
     }
 }
 
-fn release(waiters: impl IntoIterator<Item = Waiter>, index: LogIndex) {
+fn release(waiters: impl IntoIterator<Item = Waiter>, index: ReadIndex) {
     for waiter in waiters {
         let _gone = waiter.send(index);
     }

@@ -35,6 +35,7 @@ pub const OPTIONS: &[ClusterOption] = &[
     BACKUP,
     BACKUP_RECIPIENTS,
     BACKUP_RETENTION,
+    FOLLOWER_COMMIT,
     LEADER_PRIORITY,
     REPLACE_VOTER_AFTER,
     SCRUB_INTERVAL,
@@ -44,6 +45,16 @@ pub const OPTIONS: &[ClusterOption] = &[
     USER_REQUEST_RATE,
     USER_WATCHES,
 ];
+
+const FOLLOWER_COMMIT: ClusterOption = ClusterOption {
+    name: hstore_node::FOLLOWER_COMMIT,
+    help: "Whether a follower of three voters saves a round trip per write: \"on\" or \"off\"",
+    default: "on",
+    validate: |text| match text.trim() {
+        value @ ("on" | OFF) => Ok(value.to_owned()),
+        _ => Err("use on or off".to_owned()),
+    },
+};
 
 const LEADER_PRIORITY: ClusterOption = ClusterOption {
     name: LeaderPriorities::OPTION,

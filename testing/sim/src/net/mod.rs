@@ -66,6 +66,8 @@ struct State {
     /// The time that opening a connection takes on top of one frame's delay.
     handshake: Duration,
     link: Option<Link>,
+    /// The added latency from one address to another.
+    latencies: BTreeMap<String, BTreeMap<String, Duration>>,
 }
 
 /// The simulated network. Clones share state.
@@ -226,12 +228,23 @@ impl Net {
         });
     }
 
+    /// Adds latency to one direction of one link.
+    #[doc(hidden)]
+    pub fn set_latency(&self, from: String, to: String, latency: Duration) {
+        self.state()
+            .latencies
+            .entry(from)
+            .or_default()
+            .insert(to, latency);
+    }
+
     /// Removes all rules, connection blocks, added latency and bandwidth limits.
     pub fn heal(&self) {
         let mut state = self.state();
         state.rules.clear();
         state.blocked.clear();
         state.link = None;
+        state.latencies.clear();
         state.handshake = Duration::ZERO;
         drop(state);
         self.notify();
@@ -294,6 +307,9 @@ impl Net {
         let state = &mut *self.state();
         let rng = state.rngs.get(from, to);
         let mut delay = rng.random_range(DELAY_MIN..DELAY_MAX);
+        if let Some(latency) = state.latencies.get(from).and_then(|it| it.get(to)) {
+            delay += *latency;
+        }
         for (id, rule) in &state.rules {
             match rule {
                 Rule::Delay { min, max } => {

@@ -8,10 +8,10 @@ use std::time::Duration;
 use super::Scenario;
 use super::template::Template;
 use crate::nemesis::{FaultEvent, Kind, Target};
-use crate::plan::Plan;
+use crate::plan::{DEFERRED_SYNCS_SCENARIO, Plan};
 
 const TEMPLATE: Template = Template {
-    name: "deferred-syncs",
+    name: DEFERRED_SYNCS_SCENARIO,
     nodes: 3,
     clients: 3,
     keys: 3,

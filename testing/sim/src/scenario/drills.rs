@@ -1,11 +1,19 @@
 //! The plans of [`crate::drill`], which chooses its own faults and workload.
 
 use super::{Scenario, swarm};
-use crate::drill::{LINKS, LOSSES};
+use crate::drill::{FOLLOWER_COMMIT, LINKS, LOSSES};
 use crate::plan::Plan;
 
-pub(super) fn all() -> [Scenario; 2] {
+pub(super) fn all() -> [Scenario; 3] {
     [
+        Scenario {
+            name: FOLLOWER_COMMIT,
+            about: "a leader fails while one condition for a follower's commit does not hold",
+            plan: |seed| Plan {
+                nodes: 3,
+                ..plan(FOLLOWER_COMMIT, seed)
+            },
+        },
         Scenario {
             name: LINKS,
             about: "a member catches up over a link with a random bandwidth, delay, queue and loss",

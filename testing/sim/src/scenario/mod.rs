@@ -32,6 +32,7 @@ mod settings;
 mod split_reads;
 mod swarm;
 mod template;
+mod unequal_links;
 
 use crate::plan::Plan;
 
@@ -65,6 +66,7 @@ pub fn all() -> Vec<Scenario> {
     all.push(deferred_syncs::scenario());
     all.push(partial_failures::scenario());
     all.push(learners::scenario());
+    all.push(unequal_links::scenario());
     all.extend(drills::all());
     all
 }

@@ -423,6 +423,32 @@ impl World {
         set.await.expect("a healthy cluster accepts an option");
     }
 
+    /// Gives each direction of each link its own latency, and each disk its own speed.
+    pub(crate) fn make_unequal(&self) {
+        let pick = |choices: [u64; 4]| Duration::from_millis(choices[self.random() as usize % 4]);
+        for (host, from) in self.addresses().into_iter().enumerate() {
+            for to in self.addresses() {
+                self.net.set_latency(from.clone(), to, pick([0, 2, 10, 40]));
+            }
+            let job_time = pick([0, 0, 2, 10]);
+            if !job_time.is_zero() {
+                self.disk_latency(host).slow(job_time / 2, job_time);
+            }
+        }
+    }
+
+    #[doc(hidden)]
+    pub async fn disable_follower_commit(&self) {
+        let node = &self.running()[0];
+        let set = node.set_option(
+            &Principal::Node,
+            hstore_node::FOLLOWER_COMMIT,
+            Some("off"),
+            soon(),
+        );
+        set.await.expect("a healthy cluster accepts an option");
+    }
+
     /// Starts a cluster of `size` voters.
     pub async fn cluster(&self, size: usize) -> Vec<Node> {
         let mut nodes = vec![self.bootstrap().await];

@@ -46,6 +46,11 @@ pub(super) fn write(node: &NodeStatus, stats: &HealthStats, text: &mut TextEncod
         "Elections started before the election timeout because the leader was silent.",
         stats.early_elections,
     );
+    text.counter(
+        "hstore_follower_commits_total",
+        "Times that this node committed entries without waiting for the leader's commit.",
+        stats.follower_commits,
+    );
     text.gauge(
         "hstore_leader_timeout_seconds",
         "Time after a heartbeat at which this node would give up on its leader.",

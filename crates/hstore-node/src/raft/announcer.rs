@@ -1,0 +1,131 @@
+//! The leader's side of follower commit: announces the entries that it has synced (ADR 0037).
+//!
+//! Invariants:
+//! - Only a synced entry is announced.
+//! - Read indexes cover an entry before its announcement is sent.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use hstore_core::injected_bugs::ExtensionBug;
+use openraft::raft::LogProgress;
+use tokio::time::Instant;
+
+use super::types::{RaftLogId, TypeConfig, Vote};
+use crate::sync::Mutex;
+
+/// How long the announcements continue after a follower has needed them.
+const DEMAND_TIME: Duration = Duration::from_secs(1);
+
+/// The state that all append streams share with the reads.
+#[derive(Default)]
+pub(super) struct Announcements {
+    /// Available once openraft has started.
+    pub(super) synced: OnceLock<LogProgress<TypeConfig>>,
+    highest: Mutex<Option<RaftLogId>>,
+    demanded_at: Mutex<Option<Instant>>,
+}
+
+impl Announcements {
+    /// Returns the last entry that a follower may have committed on an announcement.
+    pub(super) fn highest(&self) -> Option<RaftLogId> {
+        *self.highest.lock()
+    }
+
+    /// Starts the announcements to both followers. The reads of one without them would wait longer.
+    pub(super) fn demand(&self) {
+        *self.demanded_at.lock() = Some(Instant::now());
+    }
+}
+
+/// Chooses the announcements of one append stream.
+pub(super) struct Announcer {
+    shared: Arc<Announcements>,
+    synced: Option<LogProgress<TypeConfig>>,
+    vote: Vote,
+    /// The follower's last response.
+    commits_early: bool,
+    is_watched: bool,
+    is_active: bool,
+    /// The last entry that the follower has been sent.
+    sent: Option<RaftLogId>,
+    /// The last entry that it has been told is synced or committed.
+    announced: Option<RaftLogId>,
+}
+
+impl Announcer {
+    pub(super) fn new(shared: Arc<Announcements>, vote: Vote) -> Announcer {
+        Announcer {
+            synced: shared.synced.get().cloned(),
+            shared,
+            vote,
+            commits_early: false,
+            is_watched: false,
+            is_active: false,
+            sent: None,
+            announced: None,
+        }
+    }
+
+    pub(super) fn on_response(&mut self, commits_early: bool, is_watched: bool) {
+        (self.commits_early, self.is_watched) = (commits_early, is_watched);
+        self.update();
+    }
+
+    /// Decides whether the next entries are announced, and returns that.
+    pub(super) fn update(&mut self) -> bool {
+        if self.commits_early && self.is_watched {
+            self.shared.demand();
+        }
+        self.is_active = self.commits_early
+            && self
+                .shared
+                .demanded_at
+                .lock()
+                .is_some_and(|at| at.elapsed() < DEMAND_TIME);
+        self.is_active
+    }
+
+    pub(super) fn on_send(&mut self, end: Option<RaftLogId>, committed: Option<RaftLogId>) {
+        self.sent = end;
+        self.announced = self.announced.max(committed);
+    }
+
+    /// Returns the entry to announce now, if any. Reads wait until it commits, so the connection
+    /// must have no backlog.
+    pub(super) fn next(&mut self) -> Option<RaftLogId> {
+        let synced = self.progress_if_due()?.get()?;
+        let id = if ExtensionBug::UnsyncedEntryAnnounced.is_enabled() {
+            self.sent
+        } else {
+            // Under this vote, both IDs are from the same log.
+            synced
+                .last_log_id
+                .filter(|_| synced.vote == self.vote)
+                .min(self.sent)
+        };
+        if id <= self.announced {
+            return None;
+        }
+        self.announced = id;
+        let mut highest = self.shared.highest.lock();
+        *highest = id.max(*highest);
+        id
+    }
+
+    /// Waits until [`Self::next`] may have an entry. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        if let Some(synced) = self.progress_if_due()
+            && synced.changed().await.is_ok()
+        {
+            return;
+        }
+        std::future::pending::<()>().await;
+    }
+
+    fn progress_if_due(&mut self) -> Option<&mut LogProgress<TypeConfig>> {
+        self.synced
+            .as_mut()
+            .filter(|_| self.is_active && self.announced < self.sent)
+    }
+}

@@ -1,0 +1,123 @@
+//! The number of round trips that each operation takes, on the virtual clock.
+
+use futures::future::join_all;
+use hstore_sim::net::Rule;
+
+use crate::support::*;
+
+const ROUND_TRIP: Duration = Duration::from_millis(100);
+
+async fn distant_cluster(world: &World, voters: usize) -> Vec<Node> {
+    let nodes = world.cluster(voters).await;
+    world.net.add_round_trip(ROUND_TRIP);
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(world.wait_leader().await, 0);
+    nodes
+}
+
+/// Returns the median of overlapping requests, in tenths of a round trip.
+async fn tenths<T>(request: impl AsyncFn() -> T) -> u128 {
+    for _ in 0..3 {
+        request().await;
+    }
+    let time = async |number| {
+        sleep(ROUND_TRIP / 7 * number).await;
+        let start = Instant::now();
+        request().await;
+        start.elapsed()
+    };
+    let mut times = join_all((0..21).map(time)).await;
+    times.sort();
+    10 * times[10].as_millis() / ROUND_TRIP.as_millis()
+}
+
+#[test]
+fn reads_and_renewals_take_one_round_trip_on_every_node() {
+    for voters in [3, 5] {
+        run(1, async |world| {
+            let nodes = distant_cluster(&world, voters).await;
+            grant_lease(&nodes[0], 1, 600).await;
+            for node in &nodes[..2] {
+                let read = tenths(async || node.caught_up(soon()).await.unwrap()).await;
+                let renewal = tenths(async || {
+                    node.keep_lease_alive(&Principal::Node, 1, soon())
+                        .await
+                        .unwrap()
+                })
+                .await;
+                assert!(
+                    [read, renewal].iter().all(|it| (10..=12).contains(it)),
+                    "{voters}: {read}, {renewal}"
+                );
+            }
+        });
+    }
+}
+
+#[test]
+fn reads_avoid_silent_witnesses_and_need_only_the_leader() {
+    run(2, async |world| {
+        let nodes = distant_cluster(&world, 5).await;
+        for (cut, expected) in [(2, 10..=12), (3, 10..=12), (4, 20..=24)] {
+            world.net.cut(&world.address(1), &[&world.address(cut)]);
+            let read = tenths(async || nodes[1].caught_up(soon()).await.unwrap()).await;
+            assert!(expected.contains(&read), "{read} without host {cut}");
+        }
+    });
+}
+
+#[test]
+fn write_at_a_follower_of_three_takes_one_round_trip_unless_disabled() {
+    run(3, async |world| {
+        let nodes = distant_cluster(&world, 3).await;
+        let put = async || write(&nodes[1], "k", "v").await.unwrap();
+        let read =
+            async |host: usize| tenths(async || nodes[host].caught_up(soon()).await.unwrap()).await;
+        let times: [_; 3] = futures::join!(tenths(put), read(0), read(2)).into();
+        assert!(times.iter().all(|it| (10..=12).contains(it)), "{times:?}");
+        assert!(nodes[1].health_stats().follower_commits > 0);
+        world.disable_follower_commit().await;
+        assert!((20..=24).contains(&tenths(put).await));
+    });
+}
+
+#[test]
+fn read_ends_when_the_announced_entries_are_discarded() {
+    run(4, async |world| {
+        let nodes = distant_cluster(&world, 3).await;
+        tenths(async || write(&nodes[1], "k", "old").await.unwrap()).await;
+        world.settle().await;
+        let link = |to| Rule::Cut {
+            from: world.address(0),
+            to: world.address(to),
+        };
+        (1..3).for_each(|host| world.disk_latency(host).stall());
+        for _ in 0..10 {
+            write_by(&nodes[0], "k", "new", Instant::now() + ROUND_TRIP / 5)
+                .await
+                .unwrap_err();
+        }
+        let discard = async {
+            // By now, the read is confirmed and waits for the last of these entries.
+            sleep(2 * ROUND_TRIP).await;
+            (1..3).for_each(|host| _ = world.net.add_rule(link(host)));
+            crash_all(&world, 1..3).await;
+            start_all(&world, 1..3).await;
+            wait_for("another node leads", || {
+                world.leader().is_some_and(|it| it != 0)
+            })
+            .await;
+            world.net.heal();
+        };
+        let (announced, deadline) = (
+            nodes[0].status().last,
+            Instant::now() + Duration::from_secs(30),
+        );
+        let reading = async { (nodes[0].caught_up(deadline).await, nodes[0].status().last) };
+        let ((result, last), ()) = futures::join!(reading, discard);
+        assert!(
+            result.is_ok() && last < announced,
+            "{result:?} at {last:?} of {announced:?}"
+        );
+    });
+}
