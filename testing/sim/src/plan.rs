@@ -192,7 +192,7 @@ impl Plan {
         match self.scenario.as_str() {
             RENEWALS_SCENARIO => 40,
             LEARNERS_SCENARIO => 20,
-            UNEQUAL_LINKS_SCENARIO => 2,
+
             _ => 0,
         }
     }

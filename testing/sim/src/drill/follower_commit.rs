@@ -18,7 +18,7 @@ use hstore_workload::kv;
 use tokio::time::{Instant, sleep};
 
 use super::{Checked, Drill, POLL, ensure};
-use crate::net::LinkSpec;
+use crate::net::{LinkSpec, Rule};
 use crate::world::{World, read_all, soon};
 
 const LEADER: usize = 0;
@@ -78,6 +78,8 @@ pub(super) async fn run(drill: &mut Drill<'_>, seed: u64) -> Checked {
         demoted.map_err(|error| format!("availability: cannot demote: {error}"))?;
     }
     world.make_unequal();
+    // The follower then waits for the results of a former leader.
+    nodes[FOLLOWER].set_adaptive_failover(false);
     sleep(Duration::from_secs(2)).await;
     // A watch makes a follower ask for announcements even if it forwards nothing.
     let mut watches: Vec<_> = nodes.iter().flat_map(Node::watch).collect();
@@ -131,7 +133,17 @@ async fn inject(drill: &mut Drill<'_>, incident: Incident) -> Checked<BTreeSet<B
     if let Incident::Unsynced(host) = incident {
         minority.retain(|other| *other != host);
         world.crash(host).await;
-        partition(world, &minority);
+        // Unlike a cut, this lets the new leader's entries arrive together with its first heartbeat.
+        world.net.heal();
+        for (from, to) in [host, THIRD]
+            .into_iter()
+            .flat_map(|it| [(it, minority[0]), (minority[0], it)])
+        {
+            world.net.add_rule(Rule::Clog {
+                from: world.address(from),
+                to: world.address(to),
+            });
+        }
         world.start(host).await;
     }
     // Other writes take the indexes of the discarded ones.

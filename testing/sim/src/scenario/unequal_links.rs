@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
 
 use super::Scenario;
 use super::template::Template;
@@ -34,7 +35,7 @@ const TEMPLATE: Template = Template {
         Kind::Shrink,
         Kind::Replace,
     ],
-    interval_ms: 1_000,
+    interval_ms: 800,
 };
 
 pub(super) fn scenario() -> Scenario {
@@ -47,16 +48,20 @@ pub(super) fn scenario() -> Scenario {
 
 fn plan(seed: u64) -> Plan {
     let mut plan = TEMPLATE.plan(seed);
+    let (mut rng, mut kinds) = (StdRng::seed_from_u64(seed), TEMPLATE.kinds.to_vec());
+    kinds.shuffle(&mut rng);
+    kinds.truncate(2);
     let spec = ScheduleSpec {
-        kinds: TEMPLATE.kinds.to_vec(),
+        kinds,
         lasts_ms: 5_000,
         every_ms: TEMPLATE.interval_ms,
         strength_max: 60,
     };
-    plan.strikes = spec.generate(&mut StdRng::seed_from_u64(seed));
+    plan.strikes = spec.generate(&mut rng);
     plan.storm = Duration::from_secs(6);
     plan.mix.pause = Duration::from_millis(40);
     plan.mix.watching.watchers = 1;
+    plan.mix.tenants = 1;
     plan.writes_min = 3;
     plan
 }
