@@ -31,6 +31,7 @@ mod scrub;
 mod session;
 mod settings;
 mod snapshot;
+mod stamps;
 mod takeover;
 pub mod txn;
 mod watch;

@@ -14,6 +14,12 @@ pub fn key(name: &[u8], lease: i64) -> Bytes {
     [name, &[SEPARATOR], lease.as_bytes()].concat().into()
 }
 
+/// Returns whether a key on `lease` has the form of a contender's.
+#[doc(hidden)]
+pub fn is_contender(key: &[u8], lease: i64) -> bool {
+    lease != 0 && key.ends_with(&self::key(b"", lease))
+}
+
 /// Returns the key range that covers all contenders for the lock or election `name`.
 pub fn queue_range(name: &[u8]) -> KeyRange {
     KeyRange::prefix(&[name, &[SEPARATOR]].concat().into())

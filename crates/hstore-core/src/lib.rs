@@ -32,6 +32,8 @@ pub mod record;
 pub mod renewals;
 pub mod reply;
 pub mod settings;
+#[doc(hidden)]
+pub mod stamp;
 pub mod testing;
 #[doc(hidden)]
 pub mod topology;

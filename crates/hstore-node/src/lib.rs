@@ -62,6 +62,8 @@ pub use env::{
 };
 pub use error::{AcceptError, Halt, NodeError, StartError, StopReason};
 pub use fuzz::fuzz_peer_frame;
+#[doc(hidden)]
+pub use hstore_storage::store::TimeRefusal;
 pub use identity::{Identity, IdentityError, Stage};
 #[doc(hidden)]
 pub use membership::departure::Leaving;

@@ -11,9 +11,12 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use hstore_core::id::Revision;
+use hstore_core::stamp::Stamp;
 
 use hstore_core::record::{Position, Record};
 
+use crate::blocks::Stamps;
 use crate::slab;
 
 /// The memory used per record in addition to its key and value: the entry and buffer metadata.
@@ -31,6 +34,7 @@ pub(crate) struct Entry {
 #[derive(Debug, Default)]
 pub(crate) struct WriteBuffer {
     entries: VecDeque<Entry>,
+    stamps: Stamps,
     bytes: usize,
     /// The buffer holds every record after this position, regardless of compaction.
     floor: Position,
@@ -77,6 +81,26 @@ impl WriteBuffer {
             replaced,
             is_newest: true,
         });
+    }
+
+    /// Sets the stamp of the newest record's revision.
+    pub(crate) fn stamp(&mut self, revision: Revision, stamp: &Stamp) {
+        self.bytes += self.stamps.push(revision, stamp);
+    }
+
+    /// Returns the stamp of the first record at or after `position`.
+    pub(crate) fn stamp_from(&self, position: Position) -> Option<&Stamp> {
+        let entry = self
+            .entries
+            .get(self.entries.partition_point(|it| it.position() < position))?;
+        Some(self.stamps.get(entry.record.meta.mod_revision))
+    }
+
+    /// Appends the stamps of `records`, which are still buffered, to `stamps`.
+    pub(crate) fn copy_stamps(&self, records: &[Record], stamps: &mut Stamps) {
+        if let Some((first, last)) = records.first().zip(records.last()) {
+            stamps.copy_from(&self.stamps, [first, last].map(|it| it.meta.mod_revision));
+        }
     }
 
     /// Returns the value at `position`, if it is buffered.
@@ -131,6 +155,9 @@ impl WriteBuffer {
         self.floor = self.floor.max(until);
         let taken: Vec<Entry> = self.entries.drain(..self.count_until(until)).collect();
         self.bytes -= taken.iter().map(|it| weight(&it.record)).sum::<usize>();
+        self.bytes -= self
+            .stamps
+            .keep_from(self.entries.front().map(|it| it.record.meta.mod_revision));
         taken
     }
 
@@ -146,7 +173,6 @@ impl WriteBuffer {
 
 #[cfg(test)]
 mod tests {
-    use hstore_core::id::Revision;
     use hstore_core::record::Meta;
 
     use super::*;

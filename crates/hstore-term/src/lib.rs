@@ -18,6 +18,8 @@ pub mod progress;
 pub mod prompt;
 mod table;
 pub mod text;
+#[doc(hidden)]
+pub mod timestamp;
 pub mod units;
 #[doc(hidden)]
 pub mod yaml;

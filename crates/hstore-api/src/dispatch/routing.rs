@@ -20,6 +20,7 @@ use hstore_proto::hstore::v1::kv_server::KvServer;
 use hstore_proto::hstore::v1::load_server::LoadServer;
 use hstore_proto::hstore::v1::node_server::NodeServer;
 use hstore_proto::hstore::v1::quorum_server::QuorumServer;
+use hstore_proto::hstore::v1::revisions_server::RevisionsServer;
 use hstore_proto::hstore::v1::scrub_server::ScrubServer;
 use hstore_proto::hstore::v1::settings_server::SettingsServer;
 use hstore_proto::hstore::v1::standby_server::StandbyServer;
@@ -54,6 +55,7 @@ use crate::services::maintenance::MaintenanceService;
 use crate::services::node::NodeService;
 use crate::services::quorum::QuorumService;
 use crate::services::reflection::ReflectionService;
+use crate::services::revisions::RevisionsService;
 use crate::services::scrub::ScrubService;
 use crate::services::settings::SettingsService;
 use crate::services::standby::StandbyService;
@@ -175,6 +177,10 @@ impl Services {
         Services(BTreeMap::from([
             entry!(kv, large),
             entry!(history, large),
+            entry!(
+                RevisionsServer::new(RevisionsService { node: node() }),
+                large
+            ),
             entry!(functions, large),
             entry!(election, large),
             entry!(lock, limits.key_bytes_max + LOCK_OVERHEAD_BYTES),

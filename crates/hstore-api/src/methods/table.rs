@@ -92,6 +92,8 @@ pub(crate) static METHODS: &[Method] = &numbered([
     row(User,       Diagnostic, Client, All,     Unary,    Free,     Small,    Denials, "/hstore.v1.Node/Status"),
     row(Root,       Process,    Client, All,     Unary,    Free,     Small,    Change,  "/hstore.v1.Node/Stop"),
     row(User,       Diagnostic, Client, All,     Unary,    Free,     Small,    Denials, "/hstore.v1.Quorum/CheckStop"),
+    row(User,       Data,       Client, Current, Unary,    Request,  Small,    Denials, "/hstore.v1.Revisions/FindRevision"),
+    row(Keys,       Data,       Client, Current, Unary,    Request,  Small,    Denials, "/hstore.v1.Revisions/GetStamps"),
     row(User,       Diagnostic, Client, All,     Unary,    Free,     Small,    Denials, "/hstore.v1.Scrub/GetScrub"),
     row(Root,       Admin,      Client, All,     Unary,    Request,  Small,    Change,  "/hstore.v1.Scrub/StartScrub"),
     row(Root,       Security,   Client, All,     Unary,    Request,  Small,    Change,  "/hstore.v1.Settings/Change"),

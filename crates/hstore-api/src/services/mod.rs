@@ -38,6 +38,7 @@ pub(crate) mod peer_urls;
 pub(crate) mod quorum;
 pub(crate) mod reflection;
 pub(crate) mod render;
+pub(crate) mod revisions;
 pub(crate) mod scrub;
 pub(crate) mod settings;
 pub(crate) mod snapshot;

@@ -11,6 +11,8 @@ use crate::proposal::{Command, Proposal};
 const VERSION_WITHOUT_TIME: u8 = 1;
 
 const VERSION: u8 = 2;
+/// The leader's wall-clock time follows the version byte.
+const VERSION_WITH_WALL_TIME: u8 = 3;
 
 /// Caps the capacity that is preallocated from an untrusted proposal count.
 const INITIAL_CAPACITY_MAX: usize = 1024;
@@ -46,7 +48,16 @@ impl<B: AsRef<[u8]>> Batch<B> {
 
     /// Appends the encoded batch to `buffer`.
     pub fn encode_into(&self, buffer: &mut BytesMut) {
-        buffer.put_u8(VERSION);
+        self.encode_at(None, buffer);
+    }
+
+    /// Like [`Batch::encode_into`], with the leader's time in milliseconds since the Unix epoch.
+    #[doc(hidden)]
+    pub fn encode_at(&self, wall_time_ms: Option<u64>, buffer: &mut BytesMut) {
+        buffer.put_u8(wall_time_ms.map_or(VERSION, |_| VERSION_WITH_WALL_TIME));
+        if let Some(time_ms) = wall_time_ms {
+            encode_varint(time_ms, buffer);
+        }
         encode_varint(self.time.0, buffer);
         encode_varint(self.proposals.len() as u64, buffer);
         for proposal in &self.proposals {
@@ -109,9 +120,19 @@ impl Batch {
         summary
     }
 
+    /// Returns the time that was passed to [`Batch::encode_at`].
+    #[doc(hidden)]
+    pub fn wall_time_ms(encoded: &[u8]) -> Option<u64> {
+        prost::encoding::decode_varint(&mut encoded.strip_prefix(&[VERSION_WITH_WALL_TIME])?).ok()
+    }
+
     /// Decodes a batch; the proposals are slices of `bytes`.
     pub fn decode(mut bytes: Bytes) -> Result<Batch, DecodeError> {
-        let time = match frame::read_version(&mut bytes, VERSION)? {
+        let version = frame::read_version(&mut bytes, VERSION_WITH_WALL_TIME)?;
+        if version == VERSION_WITH_WALL_TIME {
+            frame::read_varint(&mut bytes)?;
+        }
+        let time = match version {
             VERSION_WITHOUT_TIME => LeaseTime(0),
             _ => LeaseTime(frame::read_varint(&mut bytes)?),
         };

@@ -163,6 +163,7 @@ impl Machine {
         if let Err(refusal) = self.alarms.check(&command) {
             return Ok(self.respond(Err(refusal)));
         }
+        view.begin_command(principal);
         self.entry_work.enter(index);
         if !self.entry_work.has_room_for(&command)
             && self.cluster_version >= ClusterVersion::CREDENTIALS

@@ -28,6 +28,7 @@ use crate::options::Options;
 use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
 use crate::settings::Settings;
+use crate::stamp::StampClock;
 use crate::topology::Topology;
 use crate::trust::TrustDocument;
 use crate::version::ClusterVersion;
@@ -97,6 +98,7 @@ pub struct Machine {
     revision: Revision,
     compacted: Revision,
     timeline: Timeline,
+    stamp_clock: Option<StampClock>,
     alarms: Alarms,
     auth: Arc<Auth>,
     hash: StateHash,
@@ -135,6 +137,7 @@ impl Default for Machine {
             revision: Revision::EMPTY,
             compacted: Revision(0),
             timeline: Timeline::default(),
+            stamp_clock: None,
             alarms: Alarms::default(),
             auth: Arc::default(),
             hash: StateHash::default(),
@@ -319,6 +322,20 @@ impl Machine {
             self.hash.add_time(now);
             self.idempotency.expire(now);
         }
+    }
+
+    /// Applies the leader's time of an entry, and returns the time of that entry's revisions.
+    #[doc(hidden)]
+    pub fn advance_stamp_clock(&mut self, time_ms: u64) -> u64 {
+        let clock = self.stamp_clock.get_or_insert_default();
+        clock.advance(time_ms, self.revision);
+        clock.now_ms
+    }
+
+    /// Returns `None` until an entry has had the leader's time.
+    #[doc(hidden)]
+    pub fn stamp_clock(&self) -> Option<StampClock> {
+        self.stamp_clock
     }
 
     /// Encodes the state for a snapshot. All nodes produce the same bytes at the same index.

@@ -35,6 +35,9 @@ impl Machine {
         if compacted {
             self.compacted = self.revision;
             self.timeline.compact(self.revision);
+            if let Some(clock) = &mut self.stamp_clock {
+                clock.since_ms = 0;
+            }
         }
         self.nodes = NodeIds {
             last: self.nodes.last.max(NodeId(1)),

@@ -36,6 +36,9 @@ pub const STATE_BYTES_MAX: usize = 24 * 1024 * 1024;
 #[doc(hidden)]
 pub const LEASES_BYTES_MAX: usize = 45 * LEASE_LIMIT_MAX as usize;
 
+/// Set in the version byte once blocks may have stamps, which not every build of version 5 can read.
+const HAS_STAMPS: u8 = 0x80;
+
 /// The state at one entry, which can be encoded while later entries are applied.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -84,7 +87,8 @@ impl StateCopy {
         };
         // The format version is the cluster version, so a release that would ignore newer fields
         // rejects the whole state.
-        frame::encode_as(format_version(self.version), &state)
+        let flags = state.stamp_clock.map_or(0, |_| HAS_STAMPS);
+        frame::encode_as(format_version(self.version) | flags, &state)
     }
 }
 
@@ -147,6 +151,7 @@ pub(super) fn copy(machine: &Machine) -> StateCopy {
             renewals_logged_through: machine.leases.logged_through.0,
             chunks: Vec::new(),
             least_memory: machine.leases.least_memory,
+            stamp_clock: machine.stamp_clock,
             topology: Some(Topology::clone(&machine.topology))
                 .filter(|it| *it != Topology::default()),
         },
@@ -210,8 +215,13 @@ fn session_to_wire(key: &SessionKey, session: &Session) -> wire::Session {
 }
 
 pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
-    let (format, state) =
-        frame::decode_up_to::<wire::State>(bytes, format_version(ClusterVersion::SUPPORTED))?;
+    let flags = bytes
+        .first()
+        .filter(|it| **it > HAS_STAMPS)
+        .map_or(0, |_| HAS_STAMPS);
+    let known = format_version(ClusterVersion::SUPPORTED) | flags;
+    let (format, state) = frame::decode_up_to::<wire::State>(bytes, known)?;
+    let format = format - flags;
     let (revision, compacted) = (Revision(state.revision), Revision(state.compacted));
     if revision < Revision::EMPTY || compacted < Revision(0) || compacted > revision {
         return Err(DecodeError::Malformed("invalid revisions"));
@@ -241,6 +251,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
             state.hash
         }),
         timeline: timeline_from_wire(state.samples)?,
+        stamp_clock: state.stamp_clock,
         alarms: alarms_from_wire(state.alarms)?,
         leases,
         nodes: with_reservations(nodes, state.reserved, state.learners)?,

@@ -61,6 +61,10 @@ pub trait View {
         keys.filter(|key| **key >= *from).take(limit).collect()
     }
 
+    /// Announces the author of the records that follow.
+    #[doc(hidden)]
+    fn begin_command(&mut self, _principal: &Principal) {}
+
     /// Announces that `revision` will delete the keys of `lease`, which has expired or was revoked.
     #[doc(hidden)]
     fn ends_lease(&self, _lease: i64, _revision: Revision, _revoked_by: Option<&Principal>) {}

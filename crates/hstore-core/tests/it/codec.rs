@@ -231,7 +231,19 @@ fn batch_encoding_is_stable() {
         proposals: vec![bytes("first"), bytes("second")],
     };
     assert_eq!(batch.encode().len(), batch.encoded_len());
-    let line = golden::encoder(Batch::encode, Batch::decode);
+    let mut timed = bytes::BytesMut::new();
+    batch.encode_at(Some(1000), &mut timed);
+    assert_eq!(timed, [b"\x03\xe8\x07", &batch.encode()[1..]].concat());
+    assert_eq!(
+        [&timed[..], &batch.encode()].map(Batch::wall_time_ms),
+        [Some(1000), None]
+    );
+    let timed = timed.freeze();
+    golden::assert_rejects_bad_frames(&timed, Batch::decode);
+    for encoded in [timed, batch.encode()] {
+        assert_eq!(Batch::decode(encoded).as_ref(), Ok(&batch));
+    }
+    let line = |label, batch: Batch| golden::line(label, &batch.encode());
     let lines = [line("two", batch), line("none", Batch::default())];
     golden::check("batch.txt", lines);
     // Format version 1 has no lease time.
@@ -239,6 +251,22 @@ fn batch_encoding_is_stable() {
     let decoded = Batch::decode(legacy).unwrap();
     assert_eq!(decoded.time, LeaseTime(0));
     assert_eq!(decoded.proposals, [bytes("first"), bytes("second")]);
+}
+
+#[test]
+fn state_with_a_stamp_clock_has_its_own_version_and_the_same_hash() {
+    let mut machine = machine();
+    machine.raise_cluster_version(ClusterVersion(5));
+    let hash = machine.state_hash();
+    assert_eq!([9, 7].map(|it| machine.advance_stamp_clock(it)), [9, 9]);
+    let encoded = machine.encode_state();
+    golden::check("stamped_state.txt", [golden::line("state", &encoded)]);
+    assert_eq!(encoded[0], 0x85);
+    let decoded = Machine::decode_state(encoded).unwrap();
+    assert_eq!(
+        (decoded.stamp_clock(), decoded.state_hash()),
+        (machine.stamp_clock(), hash)
+    );
 }
 
 #[test]

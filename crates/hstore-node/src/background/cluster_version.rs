@@ -1,18 +1,25 @@
 //! Raises the cluster version once every member supports a higher one.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use hstore_core::version::ClusterVersion;
 use tokio::time::{sleep, timeout};
 
 use crate::shared::Shared;
 
-/// Runs until the cluster version is the highest that this node supports.
+/// Runs until the cluster version is the highest that this node supports, and revisions are stamped.
 pub(crate) async fn raise(shared: Arc<Shared>) {
     let consensus = &shared.consensus;
     let interval = consensus.timing().election;
     let current = || consensus.store().cluster_version();
-    while current() < ClusterVersion::SUPPORTED {
+    let is_stamping = || {
+        consensus
+            .store()
+            .stamp_clock()
+            .is_some_and(|it| it.since_ms > 0)
+    };
+    while current() < ClusterVersion::SUPPORTED || !is_stamping() {
         // A new leader first applies its predecessors' entries, which may raise the version.
         if timeout(interval, consensus.own_term_applied())
             .await
@@ -21,11 +28,26 @@ pub(crate) async fn raise(shared: Arc<Shared>) {
             continue;
         }
         let members = consensus.membership().members.into_keys();
-        let peers = members.filter(|node| *node != shared.identity.node);
-        let common = common_version(peers.map(|peer| shared.monitor.version(peer)));
+        let peers: Vec<_> = members
+            .filter(|node| *node != shared.identity.node)
+            .collect();
+        let can_stamp = peers.iter().all(|it| {
+            shared
+                .monitor
+                .report(*it)
+                .is_some_and(|it| it.stores_stamps)
+        });
+        consensus
+            .peers_store_stamps
+            .store(can_stamp, Ordering::Relaxed);
+        let common = common_version(peers.iter().map(|peer| shared.monitor.version(*peer)));
         if let Some(version) = common.filter(|version| *version > current()) {
             tracing::info!(%version, "raising the cluster version");
             consensus.propose_cluster_version(version).await;
+        }
+        if can_stamp && current() >= ClusterVersion::TOPOLOGY && !is_stamping() {
+            // The history of times starts with this entry, even if the cluster is idle.
+            let _retried = consensus.propose(Vec::new(), None).await;
         }
         sleep(interval).await;
     }

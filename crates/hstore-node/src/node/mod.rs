@@ -20,6 +20,7 @@ mod peer_server;
 mod read;
 mod reservation;
 mod settings;
+mod stamps;
 mod start;
 mod status;
 mod stop;

@@ -61,6 +61,9 @@ pub(crate) struct Report {
     /// See `membership::readiness`. Absent before release 0.4.0.
     #[prost(bool, optional, tag = "33")]
     pub(crate) is_caught_up: Option<bool>,
+    /// Not every build of cluster version 5 does.
+    #[prost(bool, tag = "34")]
+    pub(crate) stores_stamps: bool,
 }
 
 /// A member's use of its disk and its quota.

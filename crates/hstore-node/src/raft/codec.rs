@@ -62,13 +62,21 @@ pub(crate) fn encode_cluster_version(version: ClusterVersion) -> Payload {
     Bytes::from(bytes).into()
 }
 
-/// Builds an entry payload from encoded proposals and a lease clock timestamp.
-pub(crate) fn encode_batch(time: LeaseTime, proposals: Vec<&Bytes>) -> Payload {
+/// Builds an entry payload from encoded proposals and the leader's two clocks.
+pub(crate) fn encode_batch(
+    time: LeaseTime,
+    wall_time_ms: Option<u64>,
+    proposals: Vec<&Bytes>,
+) -> Payload {
     let batch = Batch { time, proposals };
-    let mut bytes = BytesMut::with_capacity(HEADER_LEN + batch.encoded_len());
+    let mut bytes = BytesMut::with_capacity(
+        HEADER_LEN
+            + batch.encoded_len()
+            + wall_time_ms.map_or(0, prost::encoding::encoded_len_varint),
+    );
     bytes.put_u8(ENTRY_VERSION);
     bytes.put_u8(KIND_BATCH);
-    batch.encode_into(&mut bytes);
+    batch.encode_at(wall_time_ms, &mut bytes);
     bytes.freeze().into()
 }
 
@@ -130,7 +138,15 @@ pub(super) fn without_trust(payload: Bytes) -> (Bytes, Option<LeaseTime>) {
         !matches!(command, Ok(Command::ReplaceTrust(_)))
     };
     let kept = batch.proposals.iter().filter(is_kept).collect();
-    (encode_batch(batch.time, kept).bytes, Some(batch.time))
+    (
+        encode_batch(
+            batch.time,
+            Batch::wall_time_ms(&payload[HEADER_LEN..]),
+            kept,
+        )
+        .bytes,
+        Some(batch.time),
+    )
 }
 
 /// Replaces the signing keys in an entry's payload with those that a backup may hold.
@@ -159,7 +175,12 @@ pub fn without_signing_keys(payload: Bytes) -> Bytes {
         *key = key.for_backup();
         *bytes = proposal.encode();
     }
-    encode_batch(batch.time, batch.proposals.iter().collect()).bytes
+    encode_batch(
+        batch.time,
+        Batch::wall_time_ms(&payload[HEADER_LEN..]),
+        batch.proposals.iter().collect(),
+    )
+    .bytes
 }
 
 pub(crate) fn decode_entry(id: RaftLogId, bytes: Bytes) -> Result<Entry, CodecError> {
@@ -231,7 +252,7 @@ mod tests {
     #[test]
     fn entries_round_trip() {
         let membership = raft_membership(&voters(1, &[1])).unwrap();
-        let batch = encode_batch(LeaseTime(300), vec![&Bytes::from_static(b"one")]);
+        let batch = encode_batch(LeaseTime(300), None, vec![&Bytes::from_static(b"one")]);
         for payload in [
             EntryPayload::Blank,
             EntryPayload::Normal(batch),
@@ -254,7 +275,7 @@ mod tests {
 
     #[test]
     fn batch_entry_starts_with_version_and_kind() {
-        let payload = encode_batch(LeaseTime(300), vec![&Bytes::from_static(b"one")]);
+        let payload = encode_batch(LeaseTime(300), None, vec![&Bytes::from_static(b"one")]);
         assert_eq!(&payload.bytes[..HEADER_LEN], &[1, 1]);
         let Ok(Body::Batch(body)) = decode_body(&payload.bytes) else {
             panic!("expected a batch");

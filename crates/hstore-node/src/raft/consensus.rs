@@ -1,7 +1,7 @@
 //! The handle through which the node proposes entries and observes its Raft replica.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -36,6 +36,7 @@ use super::silence::Detector;
 use super::snapshot::{SnapshotFiles, SnapshotInbox};
 use super::state_machine::{AppliedState, OpenRaft};
 use super::types::{AppendHook, TypeConfig, Vote, core_log_id, core_membership, raft_log_id};
+use crate::env::WallClock;
 use crate::peer::RpcClient;
 use crate::status::{LeaderState, Role};
 use crate::sync::Mutex;
@@ -72,6 +73,9 @@ pub(crate) struct Consensus {
     pub(crate) replies: ReplyBudget,
     pub(super) timeline: Timeline,
     pub(super) clock: LeaseClock,
+    pub(super) wall_clock: Arc<dyn WallClock>,
+    /// Whether every other member has reported that it can store stamps.
+    pub(crate) peers_store_stamps: Arc<AtomicBool>,
     pub(super) contact: Arc<Mutex<Contact>>,
     pub(super) disk: Arc<DiskHealth>,
     pub(super) detector: Arc<Detector>,
@@ -254,7 +258,7 @@ impl Consensus {
         let Ok(_in_flight) = self.proposing.try_read() else {
             return Err(ProposeError::NotProposed);
         };
-        let mut payload = codec::encode_batch(self.clock.stamp(), proposals);
+        let mut payload = codec::encode_batch(self.clock.stamp(), self.wall_time_ms(), proposals);
         payload.on_append = on_append;
         let (responder, rx) = openraft::impls::OneshotResponder::new_pair();
         let write = self.raft.write(payload).responder(responder);
@@ -283,6 +287,14 @@ impl Consensus {
             )) => Err(ProposeError::NotProposed),
             Ok(Err(ClientWriteError::LogEntryDiscarded(_))) | Err(_) => Err(ProposeError::Unknown),
         }
+    }
+
+    /// Returns the time for an entry, once every member can apply an entry that has one.
+    fn wall_time_ms(&self) -> Option<u64> {
+        let is_supported = self.store.stamp_clock().is_some()
+            || self.store.cluster_version() >= ClusterVersion::TOPOLOGY
+                && self.peers_store_stamps.load(Ordering::Relaxed);
+        is_supported.then(|| self.wall_clock.since_epoch().as_millis() as u64)
     }
 
     /// Returns this node's current view of the leadership and membership.

@@ -106,6 +106,8 @@ impl ConsensusBuilder<'_> {
             replies,
             timeline,
             clock,
+            wall_clock: self.env.clock.clone(),
+            peers_store_stamps: Arc::default(),
             contact: Arc::default(),
             disk: Arc::default(),
             detector: Arc::default(),

@@ -114,7 +114,12 @@ impl Replay {
                 }
                 match until.map(|last| (Batch::decode(bytes.clone()), last)) {
                     Some((Ok(batch), last)) => {
-                        return Ok(self.store.apply_until(id, batch, last)?);
+                        return Ok(self.store.apply_stamped_until(
+                            id,
+                            batch,
+                            Batch::wall_time_ms(&bytes),
+                            last,
+                        )?);
                     }
                     _ => ApplyItem::Batch(bytes),
                 }
@@ -258,7 +263,7 @@ mod tests {
         let proposals: Vec<_> = commands.into_iter().map(encode_command).collect();
         LogEntry {
             id: log_id(index),
-            payload: codec::encode_batch(LeaseTime(time), proposals.iter().collect()).bytes,
+            payload: codec::encode_batch(LeaseTime(time), None, proposals.iter().collect()).bytes,
         }
     }
 

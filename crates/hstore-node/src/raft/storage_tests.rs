@@ -142,7 +142,7 @@ impl Builder {
 }
 
 fn batch_entry(index: u64, proposal: &Bytes) -> Entry {
-    let payload = codec::encode_batch(LeaseTime(0), vec![proposal]);
+    let payload = codec::encode_batch(LeaseTime(0), None, vec![proposal]);
     Entry::new(raft_log_id(log_id(index)), EntryPayload::Normal(payload))
 }
 

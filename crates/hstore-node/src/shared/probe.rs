@@ -62,6 +62,7 @@ impl Shared {
             replacements_per_day: Some(self.repair.config().replacements_per_day),
             memory_bytes: self.config.memory_bytes.unwrap_or(0),
             is_replica: self.config.is_replica,
+            stores_stamps: true,
             is_caught_up: Some(self.members.is_caught_up()),
             applied: self.consensus.applied().borrow().index().0,
         })

@@ -15,6 +15,7 @@ use super::large::LargeRevision;
 use super::limits::WatchLimits;
 use super::outbox::Outbox;
 use super::state::{CatchUpBatch, State, Status, Stream};
+use super::sweep::Tick;
 use super::types::{CancelReason, Delivery, WatchId, WatchRefusal, WatchRequest, WatcherKey};
 use crate::error::NodeError;
 use crate::status::WatchStatus;
@@ -318,6 +319,14 @@ impl Hub {
         let mut state = self.lock();
         state.sweeps.tick.get_or_insert_default();
         state.sweep(self.limits.slice_len, self.store.revision());
+    }
+
+    /// Starts a round of progress notifications for every watcher that has asked for them.
+    /// Returns the revision that they will report at least.
+    pub(super) fn notify_all(&self) -> Revision {
+        let mut state = self.lock();
+        state.sweeps.tick.insert(Tick::default()).notifies_all = true;
+        Revision(state.cursor.0 - 1)
     }
 
     /// Closes all current and future streams.

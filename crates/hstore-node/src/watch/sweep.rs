@@ -46,6 +46,8 @@ pub(super) struct Tick {
     /// The current stream, and whether it had read its control messages when the round reached it.
     /// If not, it gets nothing, which bounds its queue.
     stream: (u64, bool),
+    /// Whether the round also notifies the watchers that have had events since the last one.
+    pub(super) notifies_all: bool,
 }
 
 impl Sweeps {
@@ -170,7 +172,7 @@ impl State {
                 tick.stream = (key.stream, stream.outbox.control_len() == 0);
             }
             let is_current = watcher.status == Status::Live && watcher.from <= self.cursor;
-            if watcher.is_idle && is_current && tick.stream.1 {
+            if (watcher.is_idle || tick.notifies_all) && is_current && tick.stream.1 {
                 let id = Some(watcher.id);
                 stream
                     .outbox

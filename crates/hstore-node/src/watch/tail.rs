@@ -41,14 +41,24 @@ pub(crate) async fn run_tail(
     progress_interval: Duration,
 ) {
     let mut tick = pin!(sleep_until(Instant::now() + progress_interval));
-    let mut steps = 1;
+    let (mut steps, mut notified) = (1, history.store.compacted());
+    let mut has_watchers = false;
     loop {
         applied.mark_unchanged();
+        let compacted = history.store.compacted();
         let has_work = || hub.has_sweeps() || hub.next_tail_revision().is_some();
         while tail_step(&hub, &history).await && has_work() {
             tokio::task::yield_now().await;
         }
-        let has_watchers = hub.has_watchers();
+        if !has_watchers {
+            // Any watcher is newer than this compaction.
+            notified = compacted;
+        } else if compacted > notified {
+            // An idle client could no longer resume from the last revision that it has been told.
+            notified = hub.notify_all().max(compacted);
+            continue;
+        }
+        has_watchers = hub.has_watchers();
         let pause = PAUSE_PER_WATCHER * hub.take_fan_out() as u32;
         let mut held = None;
         let changed = async {

@@ -25,10 +25,10 @@ pub mod backup_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     #[derive(Debug, Clone)]
     pub struct BackupClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -67,14 +67,13 @@ pub mod backup_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             BackupClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -112,22 +111,13 @@ pub mod backup_client {
         pub async fn get_backup_status(
             &mut self,
             request: impl tonic::IntoRequest<super::GetBackupStatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetBackupStatusResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::GetBackupStatusResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Backup/GetBackupStatus",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Backup/GetBackupStatus");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Backup", "GetBackupStatus"));
@@ -142,7 +132,7 @@ pub mod backup_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with BackupServer.
@@ -151,10 +141,7 @@ pub mod backup_server {
         async fn get_backup_status(
             &self,
             request: tonic::Request<super::GetBackupStatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetBackupStatusResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::GetBackupStatusResponse>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct BackupServer<T> {
@@ -177,10 +164,7 @@ pub mod backup_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -235,15 +219,11 @@ pub mod backup_server {
                 "/hstore.v1.Backup/GetBackupStatus" => {
                     #[allow(non_camel_case_types)]
                     struct GetBackupStatusSvc<T: Backup>(pub Arc<T>);
-                    impl<
-                        T: Backup,
-                    > tonic::server::UnaryService<super::GetBackupStatusRequest>
-                    for GetBackupStatusSvc<T> {
+                    impl<T: Backup> tonic::server::UnaryService<super::GetBackupStatusRequest>
+                        for GetBackupStatusSvc<T>
+                    {
                         type Response = super::GetBackupStatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetBackupStatusRequest>,
@@ -277,25 +257,19 @@ pub mod backup_server {
                     };
                     Box::pin(fut)
                 }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(
+                        tonic::Status::GRPC_STATUS,
+                        (tonic::Code::Unimplemented as i32).into(),
+                    );
+                    headers.insert(
+                        http::header::CONTENT_TYPE,
+                        tonic::metadata::GRPC_CONTENT_TYPE,
+                    );
+                    Ok(response)
+                }),
             }
         }
     }
@@ -452,10 +426,10 @@ pub mod functions_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     #[derive(Debug, Clone)]
     pub struct FunctionsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -494,14 +468,13 @@ pub mod functions_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             FunctionsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -540,18 +513,11 @@ pub mod functions_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Functions/Change",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Functions/Change");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Functions", "Change"));
@@ -560,22 +526,13 @@ pub mod functions_client {
         pub async fn add_function(
             &mut self,
             request: impl tonic::IntoRequest<super::AddFunctionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AddFunctionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::AddFunctionResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Functions/AddFunction",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Functions/AddFunction");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Functions", "AddFunction"));
@@ -584,22 +541,13 @@ pub mod functions_client {
         pub async fn remove_function(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveFunctionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveFunctionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::RemoveFunctionResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Functions/RemoveFunction",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Functions/RemoveFunction");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Functions", "RemoveFunction"));
@@ -608,22 +556,13 @@ pub mod functions_client {
         pub async fn list_functions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListFunctionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListFunctionsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::ListFunctionsResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Functions/ListFunctions",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Functions/ListFunctions");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Functions", "ListFunctions"));
@@ -638,7 +577,7 @@ pub mod functions_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with FunctionsServer.
@@ -651,24 +590,15 @@ pub mod functions_server {
         async fn add_function(
             &self,
             request: tonic::Request<super::AddFunctionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AddFunctionResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::AddFunctionResponse>, tonic::Status>;
         async fn remove_function(
             &self,
             request: tonic::Request<super::RemoveFunctionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveFunctionResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::RemoveFunctionResponse>, tonic::Status>;
         async fn list_functions(
             &self,
             request: tonic::Request<super::ListFunctionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListFunctionsResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::ListFunctionsResponse>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct FunctionsServer<T> {
@@ -691,10 +621,7 @@ pub mod functions_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -749,21 +676,16 @@ pub mod functions_server {
                 "/hstore.v1.Functions/Change" => {
                     #[allow(non_camel_case_types)]
                     struct ChangeSvc<T: Functions>(pub Arc<T>);
-                    impl<T: Functions> tonic::server::UnaryService<super::ChangeRequest>
-                    for ChangeSvc<T> {
+                    impl<T: Functions> tonic::server::UnaryService<super::ChangeRequest> for ChangeSvc<T> {
                         type Response = super::ChangeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ChangeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Functions>::change(&inner, request).await
-                            };
+                            let fut =
+                                async move { <T as Functions>::change(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -792,15 +714,9 @@ pub mod functions_server {
                 "/hstore.v1.Functions/AddFunction" => {
                     #[allow(non_camel_case_types)]
                     struct AddFunctionSvc<T: Functions>(pub Arc<T>);
-                    impl<
-                        T: Functions,
-                    > tonic::server::UnaryService<super::AddFunctionRequest>
-                    for AddFunctionSvc<T> {
+                    impl<T: Functions> tonic::server::UnaryService<super::AddFunctionRequest> for AddFunctionSvc<T> {
                         type Response = super::AddFunctionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AddFunctionRequest>,
@@ -837,15 +753,11 @@ pub mod functions_server {
                 "/hstore.v1.Functions/RemoveFunction" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveFunctionSvc<T: Functions>(pub Arc<T>);
-                    impl<
-                        T: Functions,
-                    > tonic::server::UnaryService<super::RemoveFunctionRequest>
-                    for RemoveFunctionSvc<T> {
+                    impl<T: Functions> tonic::server::UnaryService<super::RemoveFunctionRequest>
+                        for RemoveFunctionSvc<T>
+                    {
                         type Response = super::RemoveFunctionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RemoveFunctionRequest>,
@@ -882,15 +794,11 @@ pub mod functions_server {
                 "/hstore.v1.Functions/ListFunctions" => {
                     #[allow(non_camel_case_types)]
                     struct ListFunctionsSvc<T: Functions>(pub Arc<T>);
-                    impl<
-                        T: Functions,
-                    > tonic::server::UnaryService<super::ListFunctionsRequest>
-                    for ListFunctionsSvc<T> {
+                    impl<T: Functions> tonic::server::UnaryService<super::ListFunctionsRequest>
+                        for ListFunctionsSvc<T>
+                    {
                         type Response = super::ListFunctionsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListFunctionsRequest>,
@@ -924,25 +832,19 @@ pub mod functions_server {
                     };
                     Box::pin(fut)
                 }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(
+                        tonic::Status::GRPC_STATUS,
+                        (tonic::Code::Unimplemented as i32).into(),
+                    );
+                    headers.insert(
+                        http::header::CONTENT_TYPE,
+                        tonic::metadata::GRPC_CONTENT_TYPE,
+                    );
+                    Ok(response)
+                }),
             }
         }
     }
@@ -1296,10 +1198,10 @@ pub mod cluster_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     #[derive(Debug, Clone)]
     pub struct ClusterClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1338,14 +1240,13 @@ pub mod cluster_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ClusterClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1387,18 +1288,11 @@ pub mod cluster_client {
             tonic::Response<tonic::codec::Streaming<super::ClusterDescription>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Cluster/Describe",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Cluster/Describe");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Cluster", "Describe"));
@@ -1407,22 +1301,13 @@ pub mod cluster_client {
         pub async fn allocate_node(
             &mut self,
             request: impl tonic::IntoRequest<super::AllocateNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AllocateNodeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::AllocateNodeResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Cluster/AllocateNode",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Cluster/AllocateNode");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Cluster", "AllocateNode"));
@@ -1435,18 +1320,11 @@ pub mod cluster_client {
             tonic::Response<tonic::codec::Streaming<super::AddMemberProgress>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Cluster/AddMember",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Cluster/AddMember");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Cluster", "AddMember"));
@@ -1455,22 +1333,13 @@ pub mod cluster_client {
         pub async fn remove_member(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveMemberRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveMemberResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::RemoveMemberResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Cluster/RemoveMember",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Cluster/RemoveMember");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Cluster", "RemoveMember"));
@@ -1479,22 +1348,13 @@ pub mod cluster_client {
         pub async fn transfer_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeaderRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TransferLeaderResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::TransferLeaderResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Cluster/TransferLeader",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Cluster/TransferLeader");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Cluster", "TransferLeader"));
@@ -1509,7 +1369,7 @@ pub mod cluster_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
@@ -1518,8 +1378,7 @@ pub mod cluster_server {
         /// Server streaming response type for the Describe method.
         type DescribeStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ClusterDescription, tonic::Status>,
-            >
-            + std::marker::Send
+            > + std::marker::Send
             + 'static;
         async fn describe(
             &self,
@@ -1528,15 +1387,11 @@ pub mod cluster_server {
         async fn allocate_node(
             &self,
             request: tonic::Request<super::AllocateNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AllocateNodeResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::AllocateNodeResponse>, tonic::Status>;
         /// Server streaming response type for the AddMember method.
         type AddMemberStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::AddMemberProgress, tonic::Status>,
-            >
-            + std::marker::Send
+            > + std::marker::Send
             + 'static;
         async fn add_member(
             &self,
@@ -1545,17 +1400,11 @@ pub mod cluster_server {
         async fn remove_member(
             &self,
             request: tonic::Request<super::RemoveMemberRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveMemberResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::RemoveMemberResponse>, tonic::Status>;
         async fn transfer_leader(
             &self,
             request: tonic::Request<super::TransferLeaderRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TransferLeaderResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::TransferLeaderResponse>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct ClusterServer<T> {
@@ -1578,10 +1427,7 @@ pub mod cluster_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1636,24 +1482,18 @@ pub mod cluster_server {
                 "/hstore.v1.Cluster/Describe" => {
                     #[allow(non_camel_case_types)]
                     struct DescribeSvc<T: Cluster>(pub Arc<T>);
-                    impl<
-                        T: Cluster,
-                    > tonic::server::ServerStreamingService<super::DescribeRequest>
-                    for DescribeSvc<T> {
+                    impl<T: Cluster> tonic::server::ServerStreamingService<super::DescribeRequest> for DescribeSvc<T> {
                         type Response = super::ClusterDescription;
                         type ResponseStream = T::DescribeStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
+                        type Future =
+                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DescribeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::describe(&inner, request).await
-                            };
+                            let fut =
+                                async move { <T as Cluster>::describe(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -1682,23 +1522,16 @@ pub mod cluster_server {
                 "/hstore.v1.Cluster/AllocateNode" => {
                     #[allow(non_camel_case_types)]
                     struct AllocateNodeSvc<T: Cluster>(pub Arc<T>);
-                    impl<
-                        T: Cluster,
-                    > tonic::server::UnaryService<super::AllocateNodeRequest>
-                    for AllocateNodeSvc<T> {
+                    impl<T: Cluster> tonic::server::UnaryService<super::AllocateNodeRequest> for AllocateNodeSvc<T> {
                         type Response = super::AllocateNodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AllocateNodeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::allocate_node(&inner, request).await
-                            };
+                            let fut =
+                                async move { <T as Cluster>::allocate_node(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -1727,24 +1560,20 @@ pub mod cluster_server {
                 "/hstore.v1.Cluster/AddMember" => {
                     #[allow(non_camel_case_types)]
                     struct AddMemberSvc<T: Cluster>(pub Arc<T>);
-                    impl<
-                        T: Cluster,
-                    > tonic::server::ServerStreamingService<super::AddMemberRequest>
-                    for AddMemberSvc<T> {
+                    impl<T: Cluster> tonic::server::ServerStreamingService<super::AddMemberRequest>
+                        for AddMemberSvc<T>
+                    {
                         type Response = super::AddMemberProgress;
                         type ResponseStream = T::AddMemberStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
+                        type Future =
+                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AddMemberRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::add_member(&inner, request).await
-                            };
+                            let fut =
+                                async move { <T as Cluster>::add_member(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -1773,23 +1602,16 @@ pub mod cluster_server {
                 "/hstore.v1.Cluster/RemoveMember" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveMemberSvc<T: Cluster>(pub Arc<T>);
-                    impl<
-                        T: Cluster,
-                    > tonic::server::UnaryService<super::RemoveMemberRequest>
-                    for RemoveMemberSvc<T> {
+                    impl<T: Cluster> tonic::server::UnaryService<super::RemoveMemberRequest> for RemoveMemberSvc<T> {
                         type Response = super::RemoveMemberResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RemoveMemberRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::remove_member(&inner, request).await
-                            };
+                            let fut =
+                                async move { <T as Cluster>::remove_member(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -1818,15 +1640,11 @@ pub mod cluster_server {
                 "/hstore.v1.Cluster/TransferLeader" => {
                     #[allow(non_camel_case_types)]
                     struct TransferLeaderSvc<T: Cluster>(pub Arc<T>);
-                    impl<
-                        T: Cluster,
-                    > tonic::server::UnaryService<super::TransferLeaderRequest>
-                    for TransferLeaderSvc<T> {
+                    impl<T: Cluster> tonic::server::UnaryService<super::TransferLeaderRequest>
+                        for TransferLeaderSvc<T>
+                    {
                         type Response = super::TransferLeaderResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TransferLeaderRequest>,
@@ -1860,25 +1678,19 @@ pub mod cluster_server {
                     };
                     Box::pin(fut)
                 }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(
+                        tonic::Status::GRPC_STATUS,
+                        (tonic::Code::Unimplemented as i32).into(),
+                    );
+                    headers.insert(
+                        http::header::CONTENT_TYPE,
+                        tonic::metadata::GRPC_CONTENT_TYPE,
+                    );
+                    Ok(response)
+                }),
             }
         }
     }
@@ -1907,10 +1719,10 @@ pub mod quorum_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     #[derive(Debug, Clone)]
     pub struct QuorumClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1949,14 +1761,13 @@ pub mod quorum_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             QuorumClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1994,22 +1805,12 @@ pub mod quorum_client {
         pub async fn check_stop(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckStopRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckStopResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::CheckStopResponse>, tonic::Status> {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Quorum/CheckStop",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Quorum/CheckStop");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Quorum", "CheckStop"));
@@ -2024,7 +1825,7 @@ pub mod quorum_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with QuorumServer.
@@ -2033,10 +1834,7 @@ pub mod quorum_server {
         async fn check_stop(
             &self,
             request: tonic::Request<super::CheckStopRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckStopResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::CheckStopResponse>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct QuorumServer<T> {
@@ -2059,10 +1857,7 @@ pub mod quorum_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -2117,21 +1912,16 @@ pub mod quorum_server {
                 "/hstore.v1.Quorum/CheckStop" => {
                     #[allow(non_camel_case_types)]
                     struct CheckStopSvc<T: Quorum>(pub Arc<T>);
-                    impl<T: Quorum> tonic::server::UnaryService<super::CheckStopRequest>
-                    for CheckStopSvc<T> {
+                    impl<T: Quorum> tonic::server::UnaryService<super::CheckStopRequest> for CheckStopSvc<T> {
                         type Response = super::CheckStopResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CheckStopRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Quorum>::check_stop(&inner, request).await
-                            };
+                            let fut =
+                                async move { <T as Quorum>::check_stop(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2157,25 +1947,19 @@ pub mod quorum_server {
                     };
                     Box::pin(fut)
                 }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(
+                        tonic::Status::GRPC_STATUS,
+                        (tonic::Code::Unimplemented as i32).into(),
+                    );
+                    headers.insert(
+                        http::header::CONTENT_TYPE,
+                        tonic::metadata::GRPC_CONTENT_TYPE,
+                    );
+                    Ok(response)
+                }),
             }
         }
     }
@@ -2337,10 +2121,10 @@ pub mod trust_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     #[derive(Debug, Clone)]
     pub struct TrustClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2379,14 +2163,13 @@ pub mod trust_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             TrustClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -2424,43 +2207,27 @@ pub mod trust_client {
         pub async fn get_trust(
             &mut self,
             request: impl tonic::IntoRequest<super::GetTrustRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetTrustResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::GetTrustResponse>, tonic::Status> {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Trust/GetTrust");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Trust", "GetTrust"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Trust", "GetTrust"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn change_trust(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeTrustRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ChangeTrustResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::ChangeTrustResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Trust/ChangeTrust",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Trust/ChangeTrust");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Trust", "ChangeTrust"));
@@ -2469,22 +2236,13 @@ pub mod trust_client {
         pub async fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateTokenResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Trust/CreateToken",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Trust/CreateToken");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Trust", "CreateToken"));
@@ -2493,22 +2251,13 @@ pub mod trust_client {
         pub async fn revoke_token(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RevokeTokenResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::RevokeTokenResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Trust/RevokeToken",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Trust/RevokeToken");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Trust", "RevokeToken"));
@@ -2517,22 +2266,13 @@ pub mod trust_client {
         pub async fn issue_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::IssueCertificateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueCertificateResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::IssueCertificateResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Trust/IssueCertificate",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Trust/IssueCertificate");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Trust", "IssueCertificate"));
@@ -2547,7 +2287,7 @@ pub mod trust_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with TrustServer.
@@ -2556,38 +2296,23 @@ pub mod trust_server {
         async fn get_trust(
             &self,
             request: tonic::Request<super::GetTrustRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetTrustResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::GetTrustResponse>, tonic::Status>;
         async fn change_trust(
             &self,
             request: tonic::Request<super::ChangeTrustRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ChangeTrustResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::ChangeTrustResponse>, tonic::Status>;
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateTokenResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>;
         async fn revoke_token(
             &self,
             request: tonic::Request<super::RevokeTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RevokeTokenResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::RevokeTokenResponse>, tonic::Status>;
         async fn issue_certificate(
             &self,
             request: tonic::Request<super::IssueCertificateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueCertificateResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::IssueCertificateResponse>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct TrustServer<T> {
@@ -2610,10 +2335,7 @@ pub mod trust_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -2668,21 +2390,15 @@ pub mod trust_server {
                 "/hstore.v1.Trust/GetTrust" => {
                     #[allow(non_camel_case_types)]
                     struct GetTrustSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::GetTrustRequest>
-                    for GetTrustSvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::GetTrustRequest> for GetTrustSvc<T> {
                         type Response = super::GetTrustResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetTrustRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Trust>::get_trust(&inner, request).await
-                            };
+                            let fut = async move { <T as Trust>::get_trust(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2711,21 +2427,16 @@ pub mod trust_server {
                 "/hstore.v1.Trust/ChangeTrust" => {
                     #[allow(non_camel_case_types)]
                     struct ChangeTrustSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::ChangeTrustRequest>
-                    for ChangeTrustSvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::ChangeTrustRequest> for ChangeTrustSvc<T> {
                         type Response = super::ChangeTrustResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ChangeTrustRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Trust>::change_trust(&inner, request).await
-                            };
+                            let fut =
+                                async move { <T as Trust>::change_trust(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2754,21 +2465,16 @@ pub mod trust_server {
                 "/hstore.v1.Trust/CreateToken" => {
                     #[allow(non_camel_case_types)]
                     struct CreateTokenSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::CreateTokenRequest>
-                    for CreateTokenSvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::CreateTokenRequest> for CreateTokenSvc<T> {
                         type Response = super::CreateTokenResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateTokenRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Trust>::create_token(&inner, request).await
-                            };
+                            let fut =
+                                async move { <T as Trust>::create_token(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2797,21 +2503,16 @@ pub mod trust_server {
                 "/hstore.v1.Trust/RevokeToken" => {
                     #[allow(non_camel_case_types)]
                     struct RevokeTokenSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::RevokeTokenRequest>
-                    for RevokeTokenSvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::RevokeTokenRequest> for RevokeTokenSvc<T> {
                         type Response = super::RevokeTokenResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RevokeTokenRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Trust>::revoke_token(&inner, request).await
-                            };
+                            let fut =
+                                async move { <T as Trust>::revoke_token(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -2840,15 +2541,11 @@ pub mod trust_server {
                 "/hstore.v1.Trust/IssueCertificate" => {
                     #[allow(non_camel_case_types)]
                     struct IssueCertificateSvc<T: Trust>(pub Arc<T>);
-                    impl<
-                        T: Trust,
-                    > tonic::server::UnaryService<super::IssueCertificateRequest>
-                    for IssueCertificateSvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::IssueCertificateRequest>
+                        for IssueCertificateSvc<T>
+                    {
                         type Response = super::IssueCertificateResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::IssueCertificateRequest>,
@@ -2882,25 +2579,19 @@ pub mod trust_server {
                     };
                     Box::pin(fut)
                 }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(
+                        tonic::Status::GRPC_STATUS,
+                        (tonic::Code::Unimplemented as i32).into(),
+                    );
+                    headers.insert(
+                        http::header::CONTENT_TYPE,
+                        tonic::metadata::GRPC_CONTENT_TYPE,
+                    );
+                    Ok(response)
+                }),
             }
         }
     }
@@ -3002,10 +2693,10 @@ pub mod credentials_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     #[derive(Debug, Clone)]
     pub struct CredentialsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3044,14 +2735,13 @@ pub mod credentials_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             CredentialsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -3089,22 +2779,14 @@ pub mod credentials_client {
         pub async fn issue_credentials(
             &mut self,
             request: impl tonic::IntoRequest<super::IssueCredentialsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueCredentialsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::IssueCredentialsResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Credentials/IssueCredentials",
-            );
+            let path =
+                http::uri::PathAndQuery::from_static("/hstore.v1.Credentials/IssueCredentials");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Credentials", "IssueCredentials"));
@@ -3113,22 +2795,14 @@ pub mod credentials_client {
         pub async fn list_credentials(
             &mut self,
             request: impl tonic::IntoRequest<super::ListCredentialsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCredentialsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::ListCredentialsResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Credentials/ListCredentials",
-            );
+            let path =
+                http::uri::PathAndQuery::from_static("/hstore.v1.Credentials/ListCredentials");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Credentials", "ListCredentials"));
@@ -3137,46 +2811,32 @@ pub mod credentials_client {
         pub async fn revoke_credentials(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeCredentialsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RevokeCredentialsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::RevokeCredentialsResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Credentials/RevokeCredentials",
-            );
+            let path =
+                http::uri::PathAndQuery::from_static("/hstore.v1.Credentials/RevokeCredentials");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Credentials", "RevokeCredentials"));
+            req.extensions_mut().insert(GrpcMethod::new(
+                "hstore.v1.Credentials",
+                "RevokeCredentials",
+            ));
             self.inner.unary(req, path, codec).await
         }
         pub async fn rotate_signing_key(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateSigningKeyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RotateSigningKeyResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::RotateSigningKeyResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Credentials/RotateSigningKey",
-            );
+            let path =
+                http::uri::PathAndQuery::from_static("/hstore.v1.Credentials/RotateSigningKey");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Credentials", "RotateSigningKey"));
@@ -3185,51 +2845,37 @@ pub mod credentials_client {
         pub async fn create_single_use_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateTokenResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Credentials/CreateSingleUseToken",
-            );
+            let path =
+                http::uri::PathAndQuery::from_static("/hstore.v1.Credentials/CreateSingleUseToken");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("hstore.v1.Credentials", "CreateSingleUseToken"),
-                );
+            req.extensions_mut().insert(GrpcMethod::new(
+                "hstore.v1.Credentials",
+                "CreateSingleUseToken",
+            ));
             self.inner.unary(req, path, codec).await
         }
         pub async fn get_security_status(
             &mut self,
             request: impl tonic::IntoRequest<super::GetSecurityStatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetSecurityStatusResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::GetSecurityStatusResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Credentials/GetSecurityStatus",
-            );
+            let path =
+                http::uri::PathAndQuery::from_static("/hstore.v1.Credentials/GetSecurityStatus");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Credentials", "GetSecurityStatus"));
+            req.extensions_mut().insert(GrpcMethod::new(
+                "hstore.v1.Credentials",
+                "GetSecurityStatus",
+            ));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -3241,7 +2887,7 @@ pub mod credentials_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with CredentialsServer.
@@ -3250,45 +2896,27 @@ pub mod credentials_server {
         async fn issue_credentials(
             &self,
             request: tonic::Request<super::IssueCredentialsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueCredentialsResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::IssueCredentialsResponse>, tonic::Status>;
         async fn list_credentials(
             &self,
             request: tonic::Request<super::ListCredentialsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCredentialsResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::ListCredentialsResponse>, tonic::Status>;
         async fn revoke_credentials(
             &self,
             request: tonic::Request<super::RevokeCredentialsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RevokeCredentialsResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::RevokeCredentialsResponse>, tonic::Status>;
         async fn rotate_signing_key(
             &self,
             request: tonic::Request<super::RotateSigningKeyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RotateSigningKeyResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::RotateSigningKeyResponse>, tonic::Status>;
         async fn create_single_use_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateTokenResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>;
         async fn get_security_status(
             &self,
             request: tonic::Request<super::GetSecurityStatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetSecurityStatusResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::GetSecurityStatusResponse>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct CredentialsServer<T> {
@@ -3311,10 +2939,7 @@ pub mod credentials_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3369,15 +2994,11 @@ pub mod credentials_server {
                 "/hstore.v1.Credentials/IssueCredentials" => {
                     #[allow(non_camel_case_types)]
                     struct IssueCredentialsSvc<T: Credentials>(pub Arc<T>);
-                    impl<
-                        T: Credentials,
-                    > tonic::server::UnaryService<super::IssueCredentialsRequest>
-                    for IssueCredentialsSvc<T> {
+                    impl<T: Credentials> tonic::server::UnaryService<super::IssueCredentialsRequest>
+                        for IssueCredentialsSvc<T>
+                    {
                         type Response = super::IssueCredentialsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::IssueCredentialsRequest>,
@@ -3414,15 +3035,11 @@ pub mod credentials_server {
                 "/hstore.v1.Credentials/ListCredentials" => {
                     #[allow(non_camel_case_types)]
                     struct ListCredentialsSvc<T: Credentials>(pub Arc<T>);
-                    impl<
-                        T: Credentials,
-                    > tonic::server::UnaryService<super::ListCredentialsRequest>
-                    for ListCredentialsSvc<T> {
+                    impl<T: Credentials> tonic::server::UnaryService<super::ListCredentialsRequest>
+                        for ListCredentialsSvc<T>
+                    {
                         type Response = super::ListCredentialsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListCredentialsRequest>,
@@ -3459,23 +3076,19 @@ pub mod credentials_server {
                 "/hstore.v1.Credentials/RevokeCredentials" => {
                     #[allow(non_camel_case_types)]
                     struct RevokeCredentialsSvc<T: Credentials>(pub Arc<T>);
-                    impl<
-                        T: Credentials,
-                    > tonic::server::UnaryService<super::RevokeCredentialsRequest>
-                    for RevokeCredentialsSvc<T> {
+                    impl<T: Credentials>
+                        tonic::server::UnaryService<super::RevokeCredentialsRequest>
+                        for RevokeCredentialsSvc<T>
+                    {
                         type Response = super::RevokeCredentialsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RevokeCredentialsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Credentials>::revoke_credentials(&inner, request)
-                                    .await
+                                <T as Credentials>::revoke_credentials(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -3505,23 +3118,18 @@ pub mod credentials_server {
                 "/hstore.v1.Credentials/RotateSigningKey" => {
                     #[allow(non_camel_case_types)]
                     struct RotateSigningKeySvc<T: Credentials>(pub Arc<T>);
-                    impl<
-                        T: Credentials,
-                    > tonic::server::UnaryService<super::RotateSigningKeyRequest>
-                    for RotateSigningKeySvc<T> {
+                    impl<T: Credentials> tonic::server::UnaryService<super::RotateSigningKeyRequest>
+                        for RotateSigningKeySvc<T>
+                    {
                         type Response = super::RotateSigningKeyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RotateSigningKeyRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Credentials>::rotate_signing_key(&inner, request)
-                                    .await
+                                <T as Credentials>::rotate_signing_key(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -3551,23 +3159,18 @@ pub mod credentials_server {
                 "/hstore.v1.Credentials/CreateSingleUseToken" => {
                     #[allow(non_camel_case_types)]
                     struct CreateSingleUseTokenSvc<T: Credentials>(pub Arc<T>);
-                    impl<
-                        T: Credentials,
-                    > tonic::server::UnaryService<super::CreateTokenRequest>
-                    for CreateSingleUseTokenSvc<T> {
+                    impl<T: Credentials> tonic::server::UnaryService<super::CreateTokenRequest>
+                        for CreateSingleUseTokenSvc<T>
+                    {
                         type Response = super::CreateTokenResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateTokenRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Credentials>::create_single_use_token(&inner, request)
-                                    .await
+                                <T as Credentials>::create_single_use_token(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -3597,23 +3200,19 @@ pub mod credentials_server {
                 "/hstore.v1.Credentials/GetSecurityStatus" => {
                     #[allow(non_camel_case_types)]
                     struct GetSecurityStatusSvc<T: Credentials>(pub Arc<T>);
-                    impl<
-                        T: Credentials,
-                    > tonic::server::UnaryService<super::GetSecurityStatusRequest>
-                    for GetSecurityStatusSvc<T> {
+                    impl<T: Credentials>
+                        tonic::server::UnaryService<super::GetSecurityStatusRequest>
+                        for GetSecurityStatusSvc<T>
+                    {
                         type Response = super::GetSecurityStatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetSecurityStatusRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Credentials>::get_security_status(&inner, request)
-                                    .await
+                                <T as Credentials>::get_security_status(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -3640,25 +3239,19 @@ pub mod credentials_server {
                     };
                     Box::pin(fut)
                 }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(
+                        tonic::Status::GRPC_STATUS,
+                        (tonic::Code::Unimplemented as i32).into(),
+                    );
+                    headers.insert(
+                        http::header::CONTENT_TYPE,
+                        tonic::metadata::GRPC_CONTENT_TYPE,
+                    );
+                    Ok(response)
+                }),
             }
         }
     }
@@ -3728,10 +3321,10 @@ pub mod discovery_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     #[derive(Debug, Clone)]
     pub struct DiscoveryClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3770,14 +3363,13 @@ pub mod discovery_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             DiscoveryClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -3816,38 +3408,25 @@ pub mod discovery_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ProbeRequest>,
         ) -> std::result::Result<tonic::Response<super::ProbeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Discovery/Probe",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Discovery/Probe");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Discovery", "Probe"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Discovery", "Probe"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn enroll(
             &mut self,
             request: impl tonic::IntoRequest<super::EnrollRequest>,
         ) -> std::result::Result<tonic::Response<super::EnrollResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Discovery/Enroll",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Discovery/Enroll");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Discovery", "Enroll"));
@@ -3862,7 +3441,7 @@ pub mod discovery_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with DiscoveryServer.
@@ -3898,10 +3477,7 @@ pub mod discovery_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3956,21 +3532,15 @@ pub mod discovery_server {
                 "/hstore.v1.Discovery/Probe" => {
                     #[allow(non_camel_case_types)]
                     struct ProbeSvc<T: Discovery>(pub Arc<T>);
-                    impl<T: Discovery> tonic::server::UnaryService<super::ProbeRequest>
-                    for ProbeSvc<T> {
+                    impl<T: Discovery> tonic::server::UnaryService<super::ProbeRequest> for ProbeSvc<T> {
                         type Response = super::ProbeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ProbeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Discovery>::probe(&inner, request).await
-                            };
+                            let fut = async move { <T as Discovery>::probe(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -3999,21 +3569,16 @@ pub mod discovery_server {
                 "/hstore.v1.Discovery/Enroll" => {
                     #[allow(non_camel_case_types)]
                     struct EnrollSvc<T: Discovery>(pub Arc<T>);
-                    impl<T: Discovery> tonic::server::UnaryService<super::EnrollRequest>
-                    for EnrollSvc<T> {
+                    impl<T: Discovery> tonic::server::UnaryService<super::EnrollRequest> for EnrollSvc<T> {
                         type Response = super::EnrollResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::EnrollRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Discovery>::enroll(&inner, request).await
-                            };
+                            let fut =
+                                async move { <T as Discovery>::enroll(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -4039,25 +3604,19 @@ pub mod discovery_server {
                     };
                     Box::pin(fut)
                 }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(
+                        tonic::Status::GRPC_STATUS,
+                        (tonic::Code::Unimplemented as i32).into(),
+                    );
+                    headers.insert(
+                        http::header::CONTENT_TYPE,
+                        tonic::metadata::GRPC_CONTENT_TYPE,
+                    );
+                    Ok(response)
+                }),
             }
         }
     }
@@ -4114,6 +3673,46 @@ pub struct HistoryRecord {
     #[prost(bool, tag = "6")]
     pub deleted: bool,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetStampsRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<KeyChange>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyChange {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetStampsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub stamps: ::prost::alloc::vec::Vec<Stamp>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Stamp {
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub lease_ended: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindRevisionRequest {
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    #[prost(bool, tag = "2")]
+    pub is_age: bool,
+    #[prost(bool, tag = "3")]
+    pub serializable: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindRevisionResponse {
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+}
 /// Generated client implementations.
 pub mod kv_client {
     #![allow(
@@ -4121,10 +3720,10 @@ pub mod kv_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     #[derive(Debug, Clone)]
     pub struct KvClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4155,22 +3754,18 @@ pub mod kv_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> KvClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> KvClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             KvClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -4208,22 +3803,15 @@ pub mod kv_client {
         pub async fn history(
             &mut self,
             request: impl tonic::IntoRequest<super::HistoryRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::HistoryResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::HistoryResponse>, tonic::Status> {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Kv/History");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Kv", "History"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Kv", "History"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -4235,7 +3823,7 @@ pub mod kv_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with KvServer.
@@ -4267,10 +3855,7 @@ pub mod kv_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -4325,21 +3910,15 @@ pub mod kv_server {
                 "/hstore.v1.Kv/History" => {
                     #[allow(non_camel_case_types)]
                     struct HistorySvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::HistoryRequest>
-                    for HistorySvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::HistoryRequest> for HistorySvc<T> {
                         type Response = super::HistoryResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::HistoryRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::history(&inner, request).await
-                            };
+                            let fut = async move { <T as Kv>::history(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -4365,25 +3944,19 @@ pub mod kv_server {
                     };
                     Box::pin(fut)
                 }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(
+                        tonic::Status::GRPC_STATUS,
+                        (tonic::Code::Unimplemented as i32).into(),
+                    );
+                    headers.insert(
+                        http::header::CONTENT_TYPE,
+                        tonic::metadata::GRPC_CONTENT_TYPE,
+                    );
+                    Ok(response)
+                }),
             }
         }
     }
@@ -4402,6 +3975,333 @@ pub mod kv_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "hstore.v1.Kv";
     impl<T> tonic::server::NamedService for KvServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod revisions_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value
+    )]
+    use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
+    #[derive(Debug, Clone)]
+    pub struct RevisionsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl RevisionsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> RevisionsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RevisionsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
+                >,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            RevisionsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        pub async fn get_stamps(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetStampsRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetStampsResponse>, tonic::Status> {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Revisions/GetStamps");
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Revisions", "GetStamps"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn find_revision(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FindRevisionRequest>,
+        ) -> std::result::Result<tonic::Response<super::FindRevisionResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Revisions/FindRevision");
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Revisions", "FindRevision"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod revisions_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with RevisionsServer.
+    #[async_trait]
+    pub trait Revisions: std::marker::Send + std::marker::Sync + 'static {
+        async fn get_stamps(
+            &self,
+            request: tonic::Request<super::GetStampsRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetStampsResponse>, tonic::Status>;
+        async fn find_revision(
+            &self,
+            request: tonic::Request<super::FindRevisionRequest>,
+        ) -> std::result::Result<tonic::Response<super::FindRevisionResponse>, tonic::Status>;
+    }
+    #[derive(Debug)]
+    pub struct RevisionsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> RevisionsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for RevisionsServer<T>
+    where
+        T: Revisions,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/hstore.v1.Revisions/GetStamps" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetStampsSvc<T: Revisions>(pub Arc<T>);
+                    impl<T: Revisions> tonic::server::UnaryService<super::GetStampsRequest> for GetStampsSvc<T> {
+                        type Response = super::GetStampsResponse;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetStampsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut =
+                                async move { <T as Revisions>::get_stamps(&inner, request).await };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetStampsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hstore.v1.Revisions/FindRevision" => {
+                    #[allow(non_camel_case_types)]
+                    struct FindRevisionSvc<T: Revisions>(pub Arc<T>);
+                    impl<T: Revisions> tonic::server::UnaryService<super::FindRevisionRequest> for FindRevisionSvc<T> {
+                        type Response = super::FindRevisionResponse;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FindRevisionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Revisions>::find_revision(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FindRevisionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(
+                        tonic::Status::GRPC_STATUS,
+                        (tonic::Code::Unimplemented as i32).into(),
+                    );
+                    headers.insert(
+                        http::header::CONTENT_TYPE,
+                        tonic::metadata::GRPC_CONTENT_TYPE,
+                    );
+                    Ok(response)
+                }),
+            }
+        }
+    }
+    impl<T> Clone for RevisionsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "hstore.v1.Revisions";
+    impl<T> tonic::server::NamedService for RevisionsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
@@ -4440,10 +4340,10 @@ pub mod load_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     #[derive(Debug, Clone)]
     pub struct LoadClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4474,22 +4374,18 @@ pub mod load_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> LoadClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> LoadClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             LoadClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -4528,18 +4424,14 @@ pub mod load_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetLoadRequest>,
         ) -> std::result::Result<tonic::Response<super::LoadReport>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Load/GetLoad");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Load", "GetLoad"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Load", "GetLoad"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -4551,7 +4443,7 @@ pub mod load_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with LoadServer.
@@ -4583,10 +4475,7 @@ pub mod load_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -4641,21 +4530,15 @@ pub mod load_server {
                 "/hstore.v1.Load/GetLoad" => {
                     #[allow(non_camel_case_types)]
                     struct GetLoadSvc<T: Load>(pub Arc<T>);
-                    impl<T: Load> tonic::server::UnaryService<super::GetLoadRequest>
-                    for GetLoadSvc<T> {
+                    impl<T: Load> tonic::server::UnaryService<super::GetLoadRequest> for GetLoadSvc<T> {
                         type Response = super::LoadReport;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetLoadRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Load>::get_load(&inner, request).await
-                            };
+                            let fut = async move { <T as Load>::get_load(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -4681,25 +4564,19 @@ pub mod load_server {
                     };
                     Box::pin(fut)
                 }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(
+                        tonic::Status::GRPC_STATUS,
+                        (tonic::Code::Unimplemented as i32).into(),
+                    );
+                    headers.insert(
+                        http::header::CONTENT_TYPE,
+                        tonic::metadata::GRPC_CONTENT_TYPE,
+                    );
+                    Ok(response)
+                }),
             }
         }
     }
@@ -4933,10 +4810,10 @@ pub mod node_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     #[derive(Debug, Clone)]
     pub struct NodeClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4967,22 +4844,18 @@ pub mod node_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> NodeClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> NodeClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             NodeClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -5020,154 +4893,114 @@ pub mod node_client {
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::NodeStatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::NodeStatusResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::NodeStatusResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Status");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Status"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Node", "Status"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn examine(
             &mut self,
             request: impl tonic::IntoRequest<super::ExamineRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExamineResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::ExamineResponse>, tonic::Status> {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Examine");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Examine"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Node", "Examine"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn stop(
             &mut self,
             request: impl tonic::IntoRequest<super::StopRequest>,
         ) -> std::result::Result<tonic::Response<super::StopResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Stop");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Stop"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Node", "Stop"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn kill(
             &mut self,
             request: impl tonic::IntoRequest<super::KillRequest>,
         ) -> std::result::Result<tonic::Response<super::KillResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Kill");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Kill"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Node", "Kill"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn restart(
             &mut self,
             request: impl tonic::IntoRequest<super::RestartRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RestartResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::RestartResponse>, tonic::Status> {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Restart");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Restart"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Node", "Restart"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn start(
             &mut self,
             request: impl tonic::IntoRequest<super::StartRequest>,
         ) -> std::result::Result<tonic::Response<super::StartResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Start");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Start"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Node", "Start"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn logs(
             &mut self,
             request: impl tonic::IntoRequest<super::LogsRequest>,
         ) -> std::result::Result<tonic::Response<super::LogsResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Logs");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Logs"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Node", "Logs"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn past(
             &mut self,
             request: impl tonic::IntoRequest<super::PastRequest>,
         ) -> std::result::Result<tonic::Response<super::PastResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Past");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Past"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Node", "Past"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -5179,7 +5012,7 @@ pub mod node_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with NodeServer.
@@ -5188,10 +5021,7 @@ pub mod node_server {
         async fn status(
             &self,
             request: tonic::Request<super::NodeStatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::NodeStatusResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::NodeStatusResponse>, tonic::Status>;
         async fn examine(
             &self,
             request: tonic::Request<super::ExamineRequest>,
@@ -5242,10 +5072,7 @@ pub mod node_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -5300,21 +5127,15 @@ pub mod node_server {
                 "/hstore.v1.Node/Status" => {
                     #[allow(non_camel_case_types)]
                     struct StatusSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::NodeStatusRequest>
-                    for StatusSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::NodeStatusRequest> for StatusSvc<T> {
                         type Response = super::NodeStatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::NodeStatusRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Node>::status(&inner, request).await
-                            };
+                            let fut = async move { <T as Node>::status(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -5343,21 +5164,15 @@ pub mod node_server {
                 "/hstore.v1.Node/Examine" => {
                     #[allow(non_camel_case_types)]
                     struct ExamineSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::ExamineRequest>
-                    for ExamineSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::ExamineRequest> for ExamineSvc<T> {
                         type Response = super::ExamineResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ExamineRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Node>::examine(&inner, request).await
-                            };
+                            let fut = async move { <T as Node>::examine(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -5386,21 +5201,15 @@ pub mod node_server {
                 "/hstore.v1.Node/Stop" => {
                     #[allow(non_camel_case_types)]
                     struct StopSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::StopRequest>
-                    for StopSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::StopRequest> for StopSvc<T> {
                         type Response = super::StopResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StopRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Node>::stop(&inner, request).await
-                            };
+                            let fut = async move { <T as Node>::stop(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -5429,21 +5238,15 @@ pub mod node_server {
                 "/hstore.v1.Node/Kill" => {
                     #[allow(non_camel_case_types)]
                     struct KillSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::KillRequest>
-                    for KillSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::KillRequest> for KillSvc<T> {
                         type Response = super::KillResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::KillRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Node>::kill(&inner, request).await
-                            };
+                            let fut = async move { <T as Node>::kill(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -5472,21 +5275,15 @@ pub mod node_server {
                 "/hstore.v1.Node/Restart" => {
                     #[allow(non_camel_case_types)]
                     struct RestartSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::RestartRequest>
-                    for RestartSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::RestartRequest> for RestartSvc<T> {
                         type Response = super::RestartResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RestartRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Node>::restart(&inner, request).await
-                            };
+                            let fut = async move { <T as Node>::restart(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -5515,21 +5312,15 @@ pub mod node_server {
                 "/hstore.v1.Node/Start" => {
                     #[allow(non_camel_case_types)]
                     struct StartSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::StartRequest>
-                    for StartSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::StartRequest> for StartSvc<T> {
                         type Response = super::StartResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StartRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Node>::start(&inner, request).await
-                            };
+                            let fut = async move { <T as Node>::start(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -5558,21 +5349,15 @@ pub mod node_server {
                 "/hstore.v1.Node/Logs" => {
                     #[allow(non_camel_case_types)]
                     struct LogsSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::LogsRequest>
-                    for LogsSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::LogsRequest> for LogsSvc<T> {
                         type Response = super::LogsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LogsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Node>::logs(&inner, request).await
-                            };
+                            let fut = async move { <T as Node>::logs(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -5601,21 +5386,15 @@ pub mod node_server {
                 "/hstore.v1.Node/Past" => {
                     #[allow(non_camel_case_types)]
                     struct PastSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::PastRequest>
-                    for PastSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::PastRequest> for PastSvc<T> {
                         type Response = super::PastResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PastRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Node>::past(&inner, request).await
-                            };
+                            let fut = async move { <T as Node>::past(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -5641,25 +5420,19 @@ pub mod node_server {
                     };
                     Box::pin(fut)
                 }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(
+                        tonic::Status::GRPC_STATUS,
+                        (tonic::Code::Unimplemented as i32).into(),
+                    );
+                    headers.insert(
+                        http::header::CONTENT_TYPE,
+                        tonic::metadata::GRPC_CONTENT_TYPE,
+                    );
+                    Ok(response)
+                }),
             }
         }
     }
@@ -5718,10 +5491,10 @@ pub mod scrub_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     #[derive(Debug, Clone)]
     pub struct ScrubClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5760,14 +5533,13 @@ pub mod scrub_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ScrubClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -5806,18 +5578,11 @@ pub mod scrub_client {
             &mut self,
             request: impl tonic::IntoRequest<super::StartScrubRequest>,
         ) -> std::result::Result<tonic::Response<super::ScrubStatus>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Scrub/StartScrub",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Scrub/StartScrub");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Scrub", "StartScrub"));
@@ -5827,18 +5592,14 @@ pub mod scrub_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetScrubRequest>,
         ) -> std::result::Result<tonic::Response<super::ScrubStatus>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Scrub/GetScrub");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Scrub", "GetScrub"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Scrub", "GetScrub"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -5850,7 +5611,7 @@ pub mod scrub_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ScrubServer.
@@ -5886,10 +5647,7 @@ pub mod scrub_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -5944,21 +5702,16 @@ pub mod scrub_server {
                 "/hstore.v1.Scrub/StartScrub" => {
                     #[allow(non_camel_case_types)]
                     struct StartScrubSvc<T: Scrub>(pub Arc<T>);
-                    impl<T: Scrub> tonic::server::UnaryService<super::StartScrubRequest>
-                    for StartScrubSvc<T> {
+                    impl<T: Scrub> tonic::server::UnaryService<super::StartScrubRequest> for StartScrubSvc<T> {
                         type Response = super::ScrubStatus;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StartScrubRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Scrub>::start_scrub(&inner, request).await
-                            };
+                            let fut =
+                                async move { <T as Scrub>::start_scrub(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -5987,21 +5740,15 @@ pub mod scrub_server {
                 "/hstore.v1.Scrub/GetScrub" => {
                     #[allow(non_camel_case_types)]
                     struct GetScrubSvc<T: Scrub>(pub Arc<T>);
-                    impl<T: Scrub> tonic::server::UnaryService<super::GetScrubRequest>
-                    for GetScrubSvc<T> {
+                    impl<T: Scrub> tonic::server::UnaryService<super::GetScrubRequest> for GetScrubSvc<T> {
                         type Response = super::ScrubStatus;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetScrubRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Scrub>::get_scrub(&inner, request).await
-                            };
+                            let fut = async move { <T as Scrub>::get_scrub(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -6027,25 +5774,19 @@ pub mod scrub_server {
                     };
                     Box::pin(fut)
                 }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(
+                        tonic::Status::GRPC_STATUS,
+                        (tonic::Code::Unimplemented as i32).into(),
+                    );
+                    headers.insert(
+                        http::header::CONTENT_TYPE,
+                        tonic::metadata::GRPC_CONTENT_TYPE,
+                    );
+                    Ok(response)
+                }),
             }
         }
     }
@@ -6165,10 +5906,10 @@ pub mod settings_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     #[derive(Debug, Clone)]
     pub struct SettingsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -6207,14 +5948,13 @@ pub mod settings_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             SettingsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -6252,45 +5992,31 @@ pub mod settings_client {
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetSettingsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetSettingsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::GetSettingsResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Settings/Get");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Settings", "Get"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Settings", "Get"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn change(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeSettingsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ChangeSettingsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::ChangeSettingsResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Settings/Change",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Settings/Change");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Settings", "Change"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Settings", "Change"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -6302,7 +6028,7 @@ pub mod settings_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with SettingsServer.
@@ -6311,17 +6037,11 @@ pub mod settings_server {
         async fn get(
             &self,
             request: tonic::Request<super::GetSettingsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetSettingsResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::GetSettingsResponse>, tonic::Status>;
         async fn change(
             &self,
             request: tonic::Request<super::ChangeSettingsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ChangeSettingsResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::ChangeSettingsResponse>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct SettingsServer<T> {
@@ -6344,10 +6064,7 @@ pub mod settings_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -6402,23 +6119,15 @@ pub mod settings_server {
                 "/hstore.v1.Settings/Get" => {
                     #[allow(non_camel_case_types)]
                     struct GetSvc<T: Settings>(pub Arc<T>);
-                    impl<
-                        T: Settings,
-                    > tonic::server::UnaryService<super::GetSettingsRequest>
-                    for GetSvc<T> {
+                    impl<T: Settings> tonic::server::UnaryService<super::GetSettingsRequest> for GetSvc<T> {
                         type Response = super::GetSettingsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetSettingsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Settings>::get(&inner, request).await
-                            };
+                            let fut = async move { <T as Settings>::get(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -6447,23 +6156,15 @@ pub mod settings_server {
                 "/hstore.v1.Settings/Change" => {
                     #[allow(non_camel_case_types)]
                     struct ChangeSvc<T: Settings>(pub Arc<T>);
-                    impl<
-                        T: Settings,
-                    > tonic::server::UnaryService<super::ChangeSettingsRequest>
-                    for ChangeSvc<T> {
+                    impl<T: Settings> tonic::server::UnaryService<super::ChangeSettingsRequest> for ChangeSvc<T> {
                         type Response = super::ChangeSettingsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ChangeSettingsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Settings>::change(&inner, request).await
-                            };
+                            let fut = async move { <T as Settings>::change(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -6489,25 +6190,19 @@ pub mod settings_server {
                     };
                     Box::pin(fut)
                 }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(
+                        tonic::Status::GRPC_STATUS,
+                        (tonic::Code::Unimplemented as i32).into(),
+                    );
+                    headers.insert(
+                        http::header::CONTENT_TYPE,
+                        tonic::metadata::GRPC_CONTENT_TYPE,
+                    );
+                    Ok(response)
+                }),
             }
         }
     }
@@ -6569,10 +6264,10 @@ pub mod standby_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     #[derive(Debug, Clone)]
     pub struct StandbyClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -6611,14 +6306,13 @@ pub mod standby_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             StandbyClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -6656,22 +6350,13 @@ pub mod standby_client {
         pub async fn enter_standby(
             &mut self,
             request: impl tonic::IntoRequest<super::EnterStandbyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::EnterStandbyResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::EnterStandbyResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Standby/EnterStandby",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Standby/EnterStandby");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Standby", "EnterStandby"));
@@ -6680,22 +6365,13 @@ pub mod standby_client {
         pub async fn get_standby(
             &mut self,
             request: impl tonic::IntoRequest<super::GetStandbyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetStandbyResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+        ) -> std::result::Result<tonic::Response<super::GetStandbyResponse>, tonic::Status>
+        {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Standby/GetStandby",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Standby/GetStandby");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Standby", "GetStandby"));
@@ -6708,18 +6384,11 @@ pub mod standby_client {
             tonic::Response<tonic::codec::Streaming<super::FollowClusterResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/hstore.v1.Standby/FollowCluster",
-            );
+            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Standby/FollowCluster");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Standby", "FollowCluster"));
@@ -6734,7 +6403,7 @@ pub mod standby_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with StandbyServer.
@@ -6743,30 +6412,20 @@ pub mod standby_server {
         async fn enter_standby(
             &self,
             request: tonic::Request<super::EnterStandbyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::EnterStandbyResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::EnterStandbyResponse>, tonic::Status>;
         async fn get_standby(
             &self,
             request: tonic::Request<super::GetStandbyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetStandbyResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::GetStandbyResponse>, tonic::Status>;
         /// Server streaming response type for the FollowCluster method.
         type FollowClusterStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::FollowClusterResponse, tonic::Status>,
-            >
-            + std::marker::Send
+            > + std::marker::Send
             + 'static;
         async fn follow_cluster(
             &self,
             request: tonic::Request<super::FollowClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::FollowClusterStream>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<Self::FollowClusterStream>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct StandbyServer<T> {
@@ -6789,10 +6448,7 @@ pub mod standby_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -6847,23 +6503,16 @@ pub mod standby_server {
                 "/hstore.v1.Standby/EnterStandby" => {
                     #[allow(non_camel_case_types)]
                     struct EnterStandbySvc<T: Standby>(pub Arc<T>);
-                    impl<
-                        T: Standby,
-                    > tonic::server::UnaryService<super::EnterStandbyRequest>
-                    for EnterStandbySvc<T> {
+                    impl<T: Standby> tonic::server::UnaryService<super::EnterStandbyRequest> for EnterStandbySvc<T> {
                         type Response = super::EnterStandbyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::EnterStandbyRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Standby>::enter_standby(&inner, request).await
-                            };
+                            let fut =
+                                async move { <T as Standby>::enter_standby(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -6892,23 +6541,16 @@ pub mod standby_server {
                 "/hstore.v1.Standby/GetStandby" => {
                     #[allow(non_camel_case_types)]
                     struct GetStandbySvc<T: Standby>(pub Arc<T>);
-                    impl<
-                        T: Standby,
-                    > tonic::server::UnaryService<super::GetStandbyRequest>
-                    for GetStandbySvc<T> {
+                    impl<T: Standby> tonic::server::UnaryService<super::GetStandbyRequest> for GetStandbySvc<T> {
                         type Response = super::GetStandbyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetStandbyRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Standby>::get_standby(&inner, request).await
-                            };
+                            let fut =
+                                async move { <T as Standby>::get_standby(&inner, request).await };
                             Box::pin(fut)
                         }
                     }
@@ -6937,16 +6579,14 @@ pub mod standby_server {
                 "/hstore.v1.Standby/FollowCluster" => {
                     #[allow(non_camel_case_types)]
                     struct FollowClusterSvc<T: Standby>(pub Arc<T>);
-                    impl<
-                        T: Standby,
-                    > tonic::server::ServerStreamingService<super::FollowClusterRequest>
-                    for FollowClusterSvc<T> {
+                    impl<T: Standby>
+                        tonic::server::ServerStreamingService<super::FollowClusterRequest>
+                        for FollowClusterSvc<T>
+                    {
                         type Response = super::FollowClusterResponse;
                         type ResponseStream = T::FollowClusterStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
+                        type Future =
+                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::FollowClusterRequest>,
@@ -6980,25 +6620,19 @@ pub mod standby_server {
                     };
                     Box::pin(fut)
                 }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(
+                        tonic::Status::GRPC_STATUS,
+                        (tonic::Code::Unimplemented as i32).into(),
+                    );
+                    headers.insert(
+                        http::header::CONTENT_TYPE,
+                        tonic::metadata::GRPC_CONTENT_TYPE,
+                    );
+                    Ok(response)
+                }),
             }
         }
     }

@@ -10,7 +10,9 @@ use prost::encoding::decode_varint;
 use hstore_core::id::Revision;
 use hstore_core::record::{Meta, Position};
 
-use super::{BODY_BYTES_MAX, BlockError, HEADER_BYTES, LZ4, PLAIN, verify};
+use super::{
+    BODY_BYTES_MAX, BlockError, HEADER_BYTES, LZ4, PLAIN, Stamps, VERSION_WITH_STAMPS, verify,
+};
 
 /// A record's metadata and the byte ranges of its key and value in the body.
 #[derive(Clone, Debug)]
@@ -70,6 +72,7 @@ impl Header {
 pub(crate) struct Body {
     pub(super) bytes: Bytes,
     records: u32,
+    has_stamps: bool,
 }
 
 impl Body {
@@ -100,6 +103,7 @@ impl Body {
         Ok(Body {
             bytes: body,
             records: header.records,
+            has_stamps: bytes[0] == VERSION_WITH_STAMPS,
         })
     }
 
@@ -116,18 +120,18 @@ impl Body {
         Ok(None)
     }
 
-    /// Decodes all entries. A block without records is an error.
-    pub(super) fn all_entries(&self) -> Result<Vec<Entry>, BlockError> {
+    /// Decodes all entries and their stamps. A block without records is an error.
+    pub(crate) fn decode(&self) -> Result<(Vec<Entry>, Stamps), BlockError> {
         // Bound the allocation by the body size, since the header's count may be wrong.
         let mut entries = Vec::with_capacity((self.records as usize).min(self.bytes.len() / 8));
         let mut cursor = Cursor::new(self);
         for _ in 0..self.records {
             entries.push(cursor.next()?);
         }
-        if cursor.rest.is_empty() && !entries.is_empty() {
-            Ok(entries)
-        } else {
-            Err(BlockError::Record)
+        let first = entries.first().ok_or(BlockError::Record)?.meta.mod_revision;
+        match Stamps::decode(first, entries.len(), cursor.rest) {
+            Some(stamps) if stamps.is_empty() != self.has_stamps => Ok((entries, stamps)),
+            _ => Err(BlockError::Record),
         }
     }
 }
@@ -141,7 +145,7 @@ struct ValueLocation {
 /// A block body in the cache.
 #[derive(Debug)]
 pub(crate) struct CachedBlock {
-    body: Body,
+    pub(crate) body: Body,
     /// Built on the first cache hit, since keys that are read together rarely share a block.
     offsets: OnceLock<Vec<ValueLocation>>,
 }
@@ -168,7 +172,7 @@ impl CachedBlock {
         if let Some(offsets) = self.offsets.get() {
             return Ok(offsets);
         }
-        let entries = self.body.all_entries()?;
+        let (entries, _stamps) = self.body.decode()?;
         let offsets = entries.iter().map(|entry| ValueLocation {
             position: entry.meta.position(),
             // A body is far shorter than 4 GiB.

@@ -13,8 +13,10 @@
 
 mod body;
 mod info;
+mod stamps;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use hstore_core::stamp::Stamp;
 use prost::encoding::encode_varint;
 
 use hstore_core::id::Revision;
@@ -22,9 +24,11 @@ use hstore_core::record::{Meta, Position, Record};
 
 pub(crate) use self::body::{Body, CachedBlock, Entry, Header};
 pub(crate) use self::info::{BlockInfo, Location};
+pub(crate) use self::stamps::Stamps;
 
-/// The current format version.
 const VERSION: u8 = 1;
+/// The version of a block in which stamps follow the records.
+const VERSION_WITH_STAMPS: u8 = 2;
 
 const PLAIN: u8 = 0;
 const LZ4: u8 = 1;
@@ -93,6 +97,7 @@ pub(crate) struct Packer {
     block_bytes: usize,
     pub(crate) compresses: bool,
     body: Vec<u8>,
+    stamps: Stamps,
     records: u32,
     first: Position,
     last: Position,
@@ -105,6 +110,7 @@ impl Packer {
             block_bytes,
             compresses: true,
             body: Vec::new(),
+            stamps: Stamps::default(),
             records: 0,
             first: Position::default(),
             last: Position::default(),
@@ -114,6 +120,20 @@ impl Packer {
     /// Adds a record. If it does not fit, finishes and returns the current block.
     pub(crate) fn push(&mut self, record: &Record) -> Option<PackedBlock> {
         self.push_parts(&record.key, &record.value, &record.meta)
+    }
+
+    /// Like `push_parts`, with the record's stamp.
+    #[inline]
+    pub(crate) fn push_stamped(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        meta: &Meta,
+        stamp: &Stamp,
+    ) -> Option<PackedBlock> {
+        let packed = self.push_parts(key, value, meta);
+        self.stamps.push(meta.mod_revision, stamp);
+        packed
     }
 
     /// Adds the `kept` records of `block`, which `bytes` encode, and returns the finished blocks. A
@@ -135,7 +155,14 @@ impl Packer {
         }
         let entries = block.entries().iter().zip(kept).filter(|(_, kept)| **kept);
         entries
-            .filter_map(|(it, _)| self.push_parts(block.key(it), block.value(it), &it.meta))
+            .filter_map(|(it, _)| {
+                self.push_stamped(
+                    block.key(it),
+                    block.value(it),
+                    &it.meta,
+                    block.stamps.get(it.meta.mod_revision),
+                )
+            })
             .collect()
     }
 
@@ -192,13 +219,20 @@ impl Packer {
         if self.records == 0 {
             return None;
         }
+        self.stamps.encode(self.first.revision, &mut self.body);
+        let version = if self.stamps.is_empty() {
+            VERSION
+        } else {
+            VERSION_WITH_STAMPS
+        };
         let packed = PackedBlock {
             first: self.first,
             last: self.last,
             records: self.records,
-            bytes: encode_block(&self.body, self.records, self.compresses),
+            bytes: encode_block(version, &self.body, self.records, self.compresses),
         };
         self.body.clear();
+        self.stamps.keep_from(None);
         self.records = 0;
         Some(packed)
     }
@@ -217,14 +251,14 @@ fn compress(body: &[u8]) -> Option<Vec<u8>> {
     try_compress(body, SAVING_MIN_DIVISOR)
 }
 
-fn encode_block(body: &[u8], records: u32, compresses: bool) -> Bytes {
+fn encode_block(version: u8, body: &[u8], records: u32, compresses: bool) -> Bytes {
     let compressed = compresses.then_some(body).and_then(compress);
     let (kind, stored) = match &compressed {
         Some(compressed) => (LZ4, &compressed[..]),
         None => (PLAIN, body),
     };
     let mut bytes = BytesMut::with_capacity(HEADER_BYTES + stored.len());
-    bytes.put_u8(VERSION);
+    bytes.put_u8(version);
     bytes.put_u8(kind);
     bytes.put_u32_le(records);
     bytes.put_u32_le(body.len() as u32);
@@ -239,6 +273,7 @@ fn encode_block(body: &[u8], records: u32, compresses: bool) -> Bytes {
 pub(crate) struct Block {
     body: Body,
     entries: Vec<Entry>,
+    pub(crate) stamps: Stamps,
 }
 
 impl Block {
@@ -250,8 +285,12 @@ impl Block {
     /// Decodes a block whose checksum is known to match.
     pub(crate) fn decode_verified(bytes: &Bytes) -> Result<Block, BlockError> {
         let body = Body::extract(bytes)?;
-        let entries = body.all_entries()?;
-        Ok(Block { body, entries })
+        let (entries, stamps) = body.decode()?;
+        Ok(Block {
+            body,
+            entries,
+            stamps,
+        })
     }
 
     /// Returns the entries in position order. There is at least one.
@@ -300,7 +339,7 @@ pub(crate) fn verify(bytes: &[u8]) -> Result<(), BlockError> {
     let Some((header, stored)) = bytes.split_at_checked(HEADER_BYTES) else {
         return Err(BlockError::Short);
     };
-    if header[0] != VERSION {
+    if ![VERSION, VERSION_WITH_STAMPS].contains(&header[0]) {
         return Err(BlockError::Version { found: header[0] });
     }
     let (covered, checksum) = header.split_at(HEADER_BYTES - 4);

@@ -124,8 +124,9 @@ fn bit_flips_and_truncation_are_detected() {
 
 #[test]
 fn malformed_block_with_valid_checksum_is_rejected() {
-    let decode =
-        |body: &[u8], records| Block::decode(&encode_block(body, records, true)).map(|_| ());
+    let decode = |body: &[u8], records| {
+        Block::decode(&encode_block(VERSION, body, records, true)).map(|_| ())
+    };
     let one = [2, 0, 2, 1, 0, 1, 0, b'k'];
     assert_eq!(decode(&one, 1), Ok(()));
     assert_eq!(decode(&one, 2), Err(BlockError::Record));
@@ -137,10 +138,16 @@ fn malformed_block_with_valid_checksum_is_rejected() {
     );
     let duplicate = [one, [0, 0, 2, 1, 0, 1, 0, b'k']].concat();
     assert_eq!(decode(&duplicate, 2), Err(BlockError::Order));
-    let newer = [&[VERSION + 1][..], &encode_block(&one, 1, true)[1..]].concat();
+    let newer = [
+        &[VERSION_WITH_STAMPS + 1][..],
+        &encode_block(VERSION, &one, 1, true)[1..],
+    ]
+    .concat();
     assert_eq!(
         Block::decode(&newer.into()).map(|_| ()),
-        Err(BlockError::Version { found: VERSION + 1 })
+        Err(BlockError::Version {
+            found: VERSION_WITH_STAMPS + 1
+        })
     );
 }
 
@@ -159,7 +166,13 @@ fn value_lookup_requires_exact_position() {
         let none = Ok(None);
         assert_eq!((body.value(position), cached.value(position)), (none, none));
     }
-    let malformed = Body::open(&encode_block(&[2, 0, 2, 1, 0, 1, 9, b'k'], 1, true)).unwrap();
+    let malformed = Body::open(&encode_block(
+        VERSION,
+        &[2, 0, 2, 1, 0, 1, 9, b'k'],
+        1,
+        true,
+    ))
+    .unwrap();
     let (position, error) = (Position::default(), Err(BlockError::Record));
     assert_eq!(malformed.value(position), error);
     assert_eq!(CachedBlock::new(malformed).value(position), error);

@@ -6,13 +6,15 @@
 //! - A fault during an entry fails the store. The state machine is then ahead of the visible state,
 //!   and only a restart can recover.
 
+use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use hstore_core::auth::Principal;
+use hstore_core::auth::{NAME_BYTES_MAX, Principal};
 use hstore_core::proposal::{Command, Proposal};
+use hstore_core::stamp::Stamp;
 
 use hstore_core::codec::Batch;
 use hstore_core::id::{LogId, LogIndex, Revision};
@@ -152,11 +154,8 @@ impl Store {
             }
             ApplyItem::Batch(bytes) => {
                 let mut slab = self.slab.lock().expect(NOT_POISONED);
-                let mut view = ApplyView {
-                    store: self,
-                    slab: &mut slab,
-                    writer,
-                };
+                let time_ms = Batch::wall_time_ms(&bytes).map(|it| machine.advance_stamp_clock(it));
+                let mut view = ApplyView::new(self, &mut slab, writer, time_ms);
                 outcomes = apply_batch(machine, &mut view, id.index, bytes)?;
                 self.check_healthy()?;
                 let loaded = machine.loaded_bytes(id.index);
@@ -181,6 +180,7 @@ impl Store {
         shared.lease_clock = machine.lease_clock();
         shared.lease_count = machine.lease_count();
         shared.least_memory = machine.least_memory();
+        shared.stamp_clock = machine.stamp_clock();
         shared.next_lease_end = machine.next_lease_end();
         if shared.notices_version != machine.notices_version() {
             shared.notices = Arc::new(machine.notices());
@@ -223,13 +223,36 @@ fn apply_batch(
 /// The state machine's view of the store. It sees its own writes immediately, at revisions not yet
 /// visible to readers.
 pub(super) struct ApplyView<'s> {
-    pub(super) store: &'s Store,
-    pub(super) slab: &'s mut Slab,
+    store: &'s Store,
+    slab: &'s mut Slab,
     /// If set, it receives the write buffer whenever that is full.
-    pub(super) writer: Option<&'s mut SegmentWriter>,
+    writer: Option<&'s mut SegmentWriter>,
+    /// The stamp of the current command.
+    stamp: Stamp,
+    /// Whether that command's tombstones are due to the end of a lease.
+    ends_lease: Cell<bool>,
 }
 
-impl ApplyView<'_> {
+impl<'s> ApplyView<'s> {
+    pub(super) fn new(
+        store: &'s Store,
+        slab: &'s mut Slab,
+        writer: Option<&'s mut SegmentWriter>,
+        time_ms: Option<u64>,
+    ) -> ApplyView<'s> {
+        let stamp = Stamp {
+            time_ms: time_ms.unwrap_or(0),
+            ..Stamp::default()
+        };
+        ApplyView {
+            store,
+            slab,
+            writer,
+            stamp,
+            ends_lease: Cell::default(),
+        }
+    }
+
     /// Returns false if the store has failed. The rest of the entry need not be applied then.
     fn make_room(&mut self) -> bool {
         let store = self.store;
@@ -282,7 +305,21 @@ impl View for ApplyView<'_> {
         self.store.attached_from(lease, from, limit)
     }
 
+    fn begin_command(&mut self, principal: &Principal) {
+        (self.ends_lease, self.stamp.is_lease_end) = Default::default();
+        self.stamp.user = match principal {
+            // No user has a longer name.
+            Principal::User(user)
+                if self.stamp.time_ms > 0 && user.name.len() <= NAME_BYTES_MAX =>
+            {
+                Some(user.name.clone())
+            }
+            _ => None,
+        };
+    }
+
     fn ends_lease(&self, lease: i64, revision: Revision, revoked_by: Option<&Principal>) {
+        self.ends_lease.set(self.stamp.time_ms > 0);
         if let Some(observer) = &*self.store.lease_observer.lock().expect(NOT_POISONED) {
             observer(
                 self.store,
@@ -315,6 +352,7 @@ impl View for ApplyView<'_> {
                     shared
                         .write_buffer
                         .push(Record { key, value, meta }, Some(replaced));
+                    shared.write_buffer.stamp(meta.mod_revision, &self.stamp);
                 });
         }
         Some(next)
@@ -331,5 +369,7 @@ impl View for ApplyView<'_> {
         shared
             .write_buffer
             .push(Record { key, value, meta }, replaced);
+        self.stamp.is_lease_end = meta.is_tombstone() && self.ends_lease.get();
+        shared.write_buffer.stamp(meta.mod_revision, &self.stamp);
     }
 }

@@ -18,7 +18,7 @@ use super::metadata::{COUNTS_KEY, SEGMENTS_KEY, STATE_KEY, encode_segments};
 use super::state_chunks::StoredChunks;
 use super::walk::CapturedState;
 use super::{ActiveEngine, MIN_POSITION, Store, StoreFault, end_of, fetch};
-use crate::blocks::{self, BlockInfo, Location, PackedBlock, Packer};
+use crate::blocks::{self, BlockInfo, Location, PackedBlock, Packer, Stamps};
 use crate::cache::LARGE_VALUE_BYTES;
 use crate::engine::WriteBatch;
 use crate::segment::{Segment, SegmentWriter};
@@ -185,12 +185,16 @@ impl Store {
         if let Some(tail) = step.replaced {
             let block = fetch::decode(&self.load_block(tail)?)?;
             step.records = block.entries().iter().map(|it| block.record(it)).collect();
+            step.stamps = block.stamps;
             batch.delete(blocks::engine_key(tail.last));
             counts.blocks -= 1;
             counts.records -= u64::from(tail.records);
         }
+        self.read()
+            .write_buffer
+            .copy_stamps(&buffered, &mut step.stamps);
         step.records.extend(buffered);
-        for packed in self.pack(&step.records, false) {
+        for packed in self.pack(&step.records, &step.stamps, false) {
             let info = BlockInfo::new(&packed.decode(), packed.bytes.len(), Location::in_engine());
             batch.put(blocks::engine_key(info.last), packed.bytes.clone());
             counts.blocks += 1;
@@ -218,7 +222,10 @@ impl Store {
                 .read()
                 .write_buffer
                 .copy(MIN_POSITION, until, STEP_BYTES);
-            for packed in self.pack(&step.records, more) {
+            self.read()
+                .write_buffer
+                .copy_stamps(&step.records, &mut step.stamps);
+            for packed in self.pack(&step.records, &step.stamps, more) {
                 let info = writer.append(&packed.bytes, &packed.decode())?;
                 step.blocks.push((info, packed.bytes));
             }
@@ -236,9 +243,12 @@ impl Store {
 
     /// Packs records into blocks. If there are `more`, a partial block is left for the next step,
     /// unless this step would make no progress.
-    pub(super) fn pack(&self, records: &[Record], more: bool) -> Vec<PackedBlock> {
+    pub(super) fn pack(&self, records: &[Record], stamps: &Stamps, more: bool) -> Vec<PackedBlock> {
         let mut packer = self.packer();
-        let mut blocks: Vec<_> = records.iter().filter_map(|it| packer.push(it)).collect();
+        let push = |Record { key, value, meta }: &Record| {
+            packer.push_stamped(key, value, meta, stamps.get(meta.mod_revision))
+        };
+        let mut blocks: Vec<_> = records.iter().filter_map(push).collect();
         if !more || blocks.is_empty() || packer.is_full() {
             blocks.extend(packer.finish());
         }
@@ -296,6 +306,7 @@ struct FlushStep {
     replaced: Option<BlockInfo>,
     /// The records of `replaced`, then buffered ones. The last few may be left for the next step.
     records: Vec<Record>,
+    stamps: Stamps,
     blocks: Vec<(BlockInfo, Bytes)>,
     segments: Vec<Segment>,
 }

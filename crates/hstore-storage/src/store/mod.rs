@@ -56,6 +56,7 @@ mod scan;
 mod scrub;
 mod snapshot_parts;
 mod snapshot_stream;
+mod stamps;
 mod state_chunks;
 mod types;
 mod walk;
@@ -78,6 +79,7 @@ use hstore_core::membership::Membership;
 use hstore_core::options::Options;
 use hstore_core::record::Position;
 use hstore_core::settings::Settings;
+use hstore_core::stamp::StampClock;
 use hstore_core::topology::Topology;
 use hstore_core::trust::TrustDocument;
 use hstore_core::version::ClusterVersion;
@@ -93,6 +95,8 @@ use compaction::Compactor;
 use block_directory::BlockDirectory;
 use marker::{CleanShutdown, Marker};
 
+#[doc(hidden)]
+pub use self::stamps::TimeRefusal;
 pub use crate::deprecated::in_store::*;
 pub use crate::slab::detach;
 pub use checkpoint::resolve_manifest;
@@ -182,6 +186,7 @@ struct Shared {
     index: Index,
     /// Records not yet flushed to a block.
     write_buffer: WriteBuffer,
+    stamp_clock: Option<StampClock>,
     directory: BlockDirectory,
     /// `None` once the store is closed.
     engine: Option<ActiveEngine>,

@@ -47,16 +47,25 @@ impl Store {
         batch: Batch,
         last: Revision,
     ) -> Result<ControlFlow<()>, StoreFault> {
+        self.apply_stamped_until(id, batch, None, last)
+    }
+
+    /// Like [`Store::apply_until`], with the batch's [`Batch::wall_time_ms`].
+    #[doc(hidden)]
+    pub fn apply_stamped_until(
+        &self,
+        id: LogId,
+        batch: Batch,
+        time_ms: Option<u64>,
+        last: Revision,
+    ) -> Result<ControlFlow<()>, StoreFault> {
         self.check_healthy()?;
         self.check_order(id)?;
         let applied = {
             let mut machine = self.lock_machine();
             let mut slab = self.slab.lock().expect(NOT_POISONED);
-            let mut view = ApplyView {
-                store: self,
-                slab: &mut slab,
-                writer: None,
-            };
+            let time_ms = time_ms.map(|it| machine.advance_stamp_clock(it));
+            let mut view = ApplyView::new(self, &mut slab, None, time_ms);
             apply_proposals(&mut machine, &mut view, id.index, batch, last)
         };
         let flow = self.record_failure(applied)?;

@@ -189,6 +189,7 @@ impl Shared {
         }
         Shared {
             index: loaded.catalog.index,
+            stamp_clock: state.machine.stamp_clock(),
             write_buffer: WriteBuffer::after(end_of(state.machine.revision())),
             directory: loaded.catalog.directory,
             engine: Some(loaded.active),

@@ -50,6 +50,14 @@ async fn call_key_methods(world: &World, token: &str) -> Vec<(&'static str, Opti
     rpc!("/etcdserverpb.KV/Txn", request);
     let request = HistoryRequest::default().with(|r| r.key = text("secret"));
     rpc!("/hstore.v1.Kv/History", request);
+    let changes = vec![hstore_proto::hstore::v1::KeyChange {
+        key: text("secret"),
+        revision: 2,
+    }];
+    rpc!(
+        "/hstore.v1.Revisions/GetStamps",
+        hstore_proto::hstore::v1::GetStampsRequest { changes }
+    );
     let request = ChangeRequest {
         key: text("secret"),
         function: Some(Function::Append(text("x"))),

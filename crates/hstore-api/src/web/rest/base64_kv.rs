@@ -70,7 +70,7 @@ pub(super) async fn get(ctx: RequestContext) -> HttpResult {
         "create_revision": pair.create_revision,
         "version": pair.version,
     });
-    Ok(read::with_etag(json_response(&output), &pair, revision))
+    Ok(read::with_validators(&ctx, json_response(&output), &pair, revision).await)
 }
 
 /// Handles `DELETE /v0/kv/key/{key}`.

@@ -29,11 +29,7 @@ pub(super) async fn get(ctx: RequestContext) -> HttpResult {
     if etag::is_not_modified(&ctx.headers, pair.mod_revision)? {
         return Ok(not_modified(&pair, revision));
     }
-    Ok(read::with_etag(
-        ok_response(JSON, pair.value.clone()),
-        &pair,
-        revision,
-    ))
+    Ok(read::with_validators(&ctx, ok_response(JSON, pair.value.clone()), &pair, revision).await)
 }
 
 /// Handles `PUT /api/{key}`.

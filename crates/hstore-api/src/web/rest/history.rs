@@ -2,12 +2,20 @@
 //!
 //! Invariant: records are fetched one page at a time, and pages shrink when records are large.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
+use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
+use hstore_core::id::Revision;
+use hstore_core::stamp::Stamp;
+use hstore_node::Node;
 use hstore_proto::hstore::v1::{HistoryRecord, HistoryRequest, HistoryResponse};
+use hstore_term::timestamp;
 use hyper::body::Frame;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::entry::set_bytes;
@@ -23,6 +31,7 @@ const RECORDS_DEFAULT: u64 = 100;
 /// Records in the first page, which is small because their size is not yet known.
 const PAGE_FIRST: u64 = 1;
 const PAGE_MAX: u64 = 256;
+const STAMPS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Target limit on the total value size of a page.
 const PAGE_BYTES: usize = 1024 * 1024;
@@ -36,6 +45,8 @@ pub(super) async fn history(ctx: RequestContext) -> HttpResult {
     let mut pager = HistoryPager {
         service: ctx.service.clone(),
         key: ctx.key(),
+        node: ctx.node().clone(),
+        stamps: Vec::new(),
         before: ctx.params.number("before").unwrap_or_default(),
         remaining: limit,
         page_size: PAGE_FIRST,
@@ -43,7 +54,7 @@ pub(super) async fn history(ctx: RequestContext) -> HttpResult {
     let first = pager.next().await?;
     let revision = first.revision;
     let preamble = render_preamble(&ctx.key(), &first);
-    let opening = Frame::data(render_page(&first, Some(preamble), pager.remaining == 0));
+    let opening = Frame::data(render_page(&first, Some(preamble), &pager));
     let rest = stream::try_unfold(pager, async |mut pager| {
         if pager.remaining == 0 {
             return Ok(None);
@@ -53,10 +64,7 @@ pub(super) async fn history(ctx: RequestContext) -> HttpResult {
             .next()
             .await
             .map_err(|problem| Status::aborted(problem.detail))?;
-        Ok(Some((
-            Frame::data(render_page(&page, None, pager.remaining == 0)),
-            pager,
-        )))
+        Ok(Some((Frame::data(render_page(&page, None, &pager)), pager)))
     });
     let chunks = stream::iter([Ok(opening)]).chain(rest);
     let mut response = stream_response(JSON, chunks);
@@ -66,6 +74,9 @@ pub(super) async fn history(ctx: RequestContext) -> HttpResult {
 
 struct HistoryPager {
     service: LocalService,
+    node: Node,
+    /// Those of the last page.
+    stamps: Vec<Stamp>,
     key: Bytes,
     /// Fetch only records older than this revision. 0 starts at the newest.
     before: i64,
@@ -91,6 +102,20 @@ impl HistoryPager {
                 page => break page?,
             }
         };
+        let changes = page
+            .records
+            .iter()
+            .map(|it| (self.key.clone(), Revision(it.mod_revision)));
+        // The call has checked the permission.
+        let stamps = self
+            .node
+            .stamps(
+                &Principal::Node,
+                changes.collect(),
+                Instant::now() + STAMPS_TIMEOUT,
+            )
+            .await;
+        self.stamps = stamps.map_err(|error| Problem::new(error.code(), error.to_string()))?;
         self.remaining = if page.more {
             self.remaining.saturating_sub(page.records.len() as u64)
         } else {
@@ -123,24 +148,25 @@ fn render_preamble(key: &[u8], page: &HistoryResponse) -> Vec<u8> {
     text
 }
 
-fn render_page(page: &HistoryResponse, preamble: Option<Vec<u8>>, is_last: bool) -> Bytes {
+fn render_page(page: &HistoryResponse, preamble: Option<Vec<u8>>, pager: &HistoryPager) -> Bytes {
     let mut needs_comma = preamble.is_none();
     let mut text = preamble.unwrap_or_default();
-    for record in &page.records {
+    for (record, stamp) in page.records.iter().zip(&pager.stamps) {
         if needs_comma {
             text.extend_from_slice(b",\n");
         }
         needs_comma = true;
-        text.extend_from_slice(record_json(record).to_string().as_bytes());
+        text.extend_from_slice(record_json(record, stamp).to_string().as_bytes());
     }
-    if is_last {
+    if pager.remaining == 0 {
         text.extend_from_slice(format!("],\"more\":{}}}\n", page.more).as_bytes());
     }
     Bytes::from(text)
 }
 
-fn record_json(record: &HistoryRecord) -> Value {
+fn record_json(record: &HistoryRecord, stamp: &Stamp) -> Value {
     let mut object = json!({"revision": record.mod_revision, "deleted": record.deleted});
+    timestamp::add_stamp(&mut object, stamp);
     if record.deleted {
         return object;
     }

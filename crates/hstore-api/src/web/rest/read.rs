@@ -2,13 +2,18 @@
 //!
 //! Invariant: only one chunk of a range is buffered at a time.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
+use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
+use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_proto::convert::keys;
 use hstore_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use hstore_proto::mvccpb::KeyValue;
+use hstore_term::timestamp;
 use hyper::body::Frame;
 use hyper::header::{self, HeaderValue};
 use hyper::{HeaderMap, Response, StatusCode};
@@ -56,7 +61,7 @@ pub(super) async fn one(ctx: RequestContext) -> HttpResult {
         };
         ok_response(kind, pair.value.clone())
     };
-    Ok(with_etag(body, &pair, revision))
+    Ok(with_validators(&ctx, body, &pair, revision).await)
 }
 
 /// Handles `GET /read`.
@@ -115,12 +120,32 @@ pub(super) fn revision_of(response: &RangeResponse) -> i64 {
     response.header.as_ref().map_or(0, |header| header.revision)
 }
 
-/// Adds the key's entity tag and the store revision to a response.
-pub(super) fn with_etag(
+/// Like `with_etag`, and adds `Last-Modified` if the time of the value is known.
+pub(super) async fn with_validators(
+    ctx: &RequestContext,
     mut response: Response<Body>,
     pair: &KeyValue,
     revision: i64,
 ) -> Response<Body> {
+    // The read of the value has checked the permission.
+    let change = (pair.key.clone(), Revision(pair.mod_revision));
+    let stamps = ctx
+        .node()
+        .stamps(&Principal::Node, vec![change], ctx.deadline)
+        .await;
+    if let Ok([stamp]) = stamps.as_deref()
+        && stamp.time_ms > 0
+    {
+        // RFC 9110, 8.8.2.1 forbids a time in the future.
+        let time = UNIX_EPOCH + Duration::from_millis(stamp.time_ms.min(timestamp::now() / 1000));
+        let value = HeaderValue::try_from(httpdate::fmt_http_date(time)).expect("a date is ASCII");
+        response.headers_mut().insert(header::LAST_MODIFIED, value);
+    }
+    with_etag(response, pair, revision)
+}
+
+/// Adds the key's entity tag and the store revision to a response.
+fn with_etag(mut response: Response<Body>, pair: &KeyValue, revision: i64) -> Response<Body> {
     let headers = response.headers_mut();
     headers.insert(header::ETAG, etag::tag(pair.mod_revision));
     headers.insert(REVISION, HeaderValue::from(revision));

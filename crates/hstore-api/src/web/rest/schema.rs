@@ -233,6 +233,9 @@ pub(super) fn history() -> Value {
                 "properties": {
                     "revision": {"type": "integer"},
                     "deleted": {"type": "boolean"},
+                    "time": {"type": "string", "format": "date-time"},
+                    "user": {"type": "string"},
+                    "lease_ended": {"type": "boolean"},
                     "create_revision": {"type": "integer"},
                     "version": {"type": "integer"},
                     "value": {"type": "string"},

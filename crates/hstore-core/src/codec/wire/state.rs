@@ -5,6 +5,7 @@ use prost::Message;
 
 use super::{Alarm, Auth, Settings};
 use crate::codec::{FunctionsMessage, LeaderIdMessage, TrustMessage};
+use crate::stamp::StampClock;
 use crate::topology::Topology;
 
 #[derive(Clone, PartialEq, Message)]
@@ -63,6 +64,8 @@ pub(crate) struct State {
     /// Absent if it is empty.
     #[prost(message, optional, tag = "48")]
     pub(crate) topology: Option<Topology>,
+    #[prost(message, optional, tag = "49")]
+    pub(crate) stamp_clock: Option<StampClock>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

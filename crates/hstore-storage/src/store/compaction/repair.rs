@@ -12,9 +12,10 @@ use hstore_core::record::{Position, Record};
 
 use super::plan::KEEP_TOMBSTONES;
 use super::segment_rewrite::SegmentRewrite;
-use crate::blocks::{Block, BlockInfo, PackedBlock, Packer};
+use crate::blocks::{Block, BlockInfo, PackedBlock, Packer, Stamps};
 use crate::snapshot::SnapshotError;
 use crate::store::block_directory::SegmentEntry;
+use crate::store::stamps::StampReader;
 use crate::store::{Progress, Store, StoreFault, end_of};
 
 /// The records of one block are far smaller, unless the replica lags too much to help.
@@ -121,11 +122,16 @@ impl Store {
             None => end_of(Revision(revision.0.saturating_sub(1))),
         };
         let mut packer = Packer::new(EXPORT_BYTES_MAX);
-        let mut full = None;
+        let (mut full, mut stamps) = (None, StampReader::new(self));
         while full.is_none()
             && let Some((chunk, next)) = self.walk_step(&capture, cursor, range.last())?
         {
-            chunk.for_each(|record| full = full.take().or_else(|| packer.push(record)))?;
+            let mut records = Vec::new();
+            chunk.for_each(|record| records.push(record.clone()))?;
+            for Record { key, value, meta } in records {
+                let stamp = stamps.read(meta.position())?;
+                full = full.or_else(|| packer.push_stamped(&key, &value, &meta, &stamp));
+            }
             cursor = next;
         }
         Ok(full
@@ -159,7 +165,7 @@ impl Store {
         }
         damaged
             .provided
-            .insert(info.last, self.pack(&records, false));
+            .insert(info.last, self.pack(&records, &block.stamps, false));
         damaged.missing.retain(|it| it != range);
         true
     }
@@ -207,12 +213,17 @@ impl Store {
             }
             if let Some(info) = blocks.next_if(|it| it.last == meta.position()) {
                 let provided = damaged.provided.entry(info.last).or_default();
+                let mut stamps = Stamps::default();
                 for block in provided.iter().map(PackedBlock::decode) {
+                    stamps.copy_from(
+                        &block.stamps,
+                        [block.first().revision, block.last().revision],
+                    );
                     let values = block.entries().iter().filter(|it| !it.meta.is_tombstone());
                     records.extend(values.map(|entry| block.record(entry)));
                 }
                 records.sort_by_key(|record| record.meta.position());
-                *provided = self.pack(&std::mem::take(&mut records), false);
+                *provided = self.pack(&std::mem::take(&mut records), &stamps, false);
             }
         })?;
         Ok(true)

@@ -1,5 +1,7 @@
 //! A reference model of the store: the state machine over a view that retains every record.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use hstore_core::codec::Batch;
 use hstore_core::id::{LogId, Revision};
@@ -19,6 +21,8 @@ pub(super) struct Model {
     pub(super) machine: Machine,
     pub(super) applied: Option<LogId>,
     pub(super) membership: Membership,
+    /// The time of each revision that has one.
+    pub(super) times_ms: BTreeMap<Revision, u64>,
 }
 
 impl Model {
@@ -39,11 +43,18 @@ impl Model {
                     Err(_malformed) => vec![Bytes::new()],
                 };
                 let mut outcomes = Vec::new();
+                let time_ms =
+                    Batch::wall_time_ms(bytes).map(|it| self.machine.advance_stamp_clock(it));
+                let first = self.machine.revision().0 + 1;
                 for proposal in &proposals {
                     let Ok(outcome) =
                         self.machine
                             .apply_proposal(&mut self.view, id.index, proposal);
                     outcomes.push(outcome);
+                }
+                for revision in first..=self.machine.revision().0 {
+                    self.times_ms
+                        .extend(time_ms.map(|it| (Revision(revision), it)));
                 }
                 outcomes
             }

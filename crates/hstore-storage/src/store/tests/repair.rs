@@ -139,7 +139,7 @@ fn incomplete_or_wrong_records_are_refused() {
     let wrong = edits.map(|edit| {
         let mut records = block.entries().iter().map(|it| block.record(it)).collect();
         edit(&mut records);
-        store.pack(&records, false).remove(0).bytes
+        store.pack(&records, &block.stamps, false).remove(0).bytes
     });
     for records in wrong.iter().chain(&[Bytes::new(), bytes.slice(..20)]) {
         assert!(!store.provide_records(&mut damaged, &range, records));

@@ -259,12 +259,28 @@ impl World {
     /// Appends an entry to the log and applies it to the store and the model.
     pub(super) fn apply(&mut self, item: ApplyItem) -> Vec<Outcome> {
         let id = log_id(1 + self.log.len() as u64 / 10, self.log.len() as u64);
+        let item = self.with_time(item);
         self.log.push((id, item.clone()));
         let expected = self.model.apply(id, &item);
         let outcomes = self.store().apply_broad_entry(id, item).unwrap();
         assert_eq!(outcomes, expected);
         self.outcomes.push(expected.clone());
         expected
+    }
+
+    /// With manifests, all but the first batches have the time of a clock that also steps back.
+    fn with_time(&self, item: ApplyItem) -> ApplyItem {
+        let index = self.log.len() as u64;
+        if let ApplyItem::Batch(bytes) = &item
+            && let Ok(batch) = Batch::decode(bytes.clone())
+            && self.model.machine.cluster_version() == ClusterVersion::MANIFESTS
+            && index > 3
+        {
+            let mut timed = bytes::BytesMut::new();
+            batch.encode_at(Some(100 * index + 150 * (index % 3)), &mut timed);
+            return ApplyItem::Batch(timed.freeze());
+        }
+        item
     }
 
     pub(super) fn run(&mut self, commands: impl IntoIterator<Item = Command>) -> Vec<Outcome> {
@@ -413,6 +429,19 @@ pub(super) fn assert_matches_model(store: &Store, model: &Model) {
         }
     }
     super::history::assert_history_matches(store, model);
+    assert!(model.times_ms.values().is_sorted());
+    for (_, time_ms) in model
+        .times_ms
+        .range(machine.compacted()..)
+        .step_by(5)
+        .take(8)
+    {
+        let (expected, _) = model.times_ms.iter().rfind(|it| it.1 == time_ms).unwrap();
+        assert_eq!(
+            store.revision_at(*time_ms, u64::MAX).unwrap(),
+            Ok(*expected)
+        );
+    }
     let all = model.range(&Range::new(KeyRange::all())).unwrap();
     assert_eq!(store.stats().keys, all.count);
 
@@ -420,6 +449,18 @@ pub(super) fn assert_matches_model(store: &Store, model: &Model) {
     for key in records.iter().map(|r| &r.key).collect::<BTreeSet<_>>() {
         let history = model.history(key, Revision(i64::MAX));
         assert_eq!(store.history(key, 0, Revision(0)).unwrap(), history);
+        let changes: Vec<_> = history
+            .iter()
+            .map(|it| (key.clone(), it.meta.mod_revision))
+            .collect();
+        for ((_, revision), stamp) in changes.iter().zip(store.stamps(&changes).unwrap()) {
+            assert_eq!(
+                stamp.time_ms,
+                model.times_ms.get(revision).copied().unwrap_or(0),
+                "{revision}"
+            );
+            assert!(store.try_stamp(key, *revision).is_none_or(|it| it == stamp));
+        }
         let before = Revision(current / 2 + 1);
         let mut older = model.history(key, before);
         older.truncate(2);

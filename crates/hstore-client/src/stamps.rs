@@ -1,0 +1,47 @@
+//! Reads when revisions were made, and by whom.
+
+use hstore_core::error::ErrorCode;
+use hstore_core::id::Revision;
+use hstore_core::stamp::Stamp;
+use hstore_proto::hstore::v1::revisions_client::RevisionsClient;
+use hstore_proto::hstore::v1::{FindRevisionRequest, GetStampsRequest, KeyChange};
+
+use crate::client::{Client, rpc};
+use crate::error::Error;
+use crate::retry::Kind;
+
+/// The node's limit.
+const CHANGES_MAX: usize = 128;
+/// Keeps a request with long keys within any limit on its size.
+const KEY_BYTES_MAX: usize = 32 * 1024;
+
+#[doc(hidden)]
+impl Client {
+    /// Returns the stamp of each change. It is empty if the cluster has none.
+    pub async fn stamps(&self, changes: &[KeyChange]) -> Result<Vec<Stamp>, Error> {
+        let longest = changes.iter().map(|it| it.key.len()).fold(1, usize::max);
+        let mut stamps = Vec::new();
+        for part in changes.chunks((KEY_BYTES_MAX / longest).clamp(1, CHANGES_MAX)) {
+            let request = GetStampsRequest {
+                changes: part.to_vec(),
+            };
+            let response = match rpc!(self, Kind::Read, RevisionsClient::get_stamps(request)) {
+                Err(error) if error.code() == ErrorCode::Unsupported => break,
+                response => response?,
+            };
+            stamps.extend(response.stamps.into_iter().map(|it| Stamp {
+                time_ms: it.time_ms,
+                user: (!it.user.is_empty()).then(|| it.user.into()),
+                is_lease_end: it.lease_ended,
+            }));
+        }
+        stamps.resize(changes.len(), Stamp::default());
+        Ok(stamps)
+    }
+
+    /// Returns the revision that was current at a time.
+    pub async fn find_revision(&self, request: FindRevisionRequest) -> Result<Revision, Error> {
+        let response = rpc!(self, Kind::Read, RevisionsClient::find_revision(request))?;
+        Ok(Revision(response.revision))
+    }
+}

@@ -1,0 +1,39 @@
+//! When a revision was made, and by whom (ADR 0038).
+
+use std::sync::Arc;
+
+use crate::id::Revision;
+
+/// The time and the author of one revision.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Stamp {
+    /// The leader's time in milliseconds since the Unix epoch, or 0 if nothing was recorded.
+    pub time_ms: u64,
+    /// The authenticated user, if any.
+    pub user: Option<Arc<str>>,
+    /// Whether the revision deleted the keys of a lease that expired or was revoked.
+    pub is_lease_end: bool,
+}
+
+/// The replicated clock from which stamps get their time. Nothing else depends on it.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct StampClock {
+    /// The highest time of any applied entry.
+    #[prost(uint64, tag = "1")]
+    pub now_ms: u64,
+    /// The time at which this cluster began to stamp revisions, or 0 if it has not.
+    #[prost(uint64, tag = "2")]
+    pub since_ms: u64,
+    /// The revision that was current then.
+    #[prost(int64, tag = "3")]
+    pub since_revision: i64,
+}
+
+impl StampClock {
+    pub(crate) fn advance(&mut self, time_ms: u64, revision: Revision) {
+        self.now_ms = self.now_ms.max(time_ms);
+        if self.since_ms == 0 {
+            (self.since_ms, self.since_revision) = (self.now_ms, revision.0);
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Parses and formats points in time, as microseconds since the Unix epoch.
+//!
+//! Invariant: nothing is guessed. A time without a UTC offset, and a date whose day and month could
+//! be swapped, are rejected.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use hstore_core::stamp::Stamp;
+use time::{Date, Month, OffsetDateTime, Time, UtcOffset};
+
+use crate::units::parse_duration;
+
+const MONTHS: &str =
+    "january february march april may june july august september october november december";
+const WEEKDAYS: &str = "monday tuesday wednesday thursday friday saturday sunday";
+
+/// The reason why a text is not a point in time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TimestampError {
+    /// The text has no known format, or is not a valid date since 1970.
+    #[error("expected a time such as 2030-05-17T14:30:00Z, '2030-05-17 16:30 +02:00' or '10m ago'")]
+    Invalid,
+    /// The text has no UTC offset.
+    #[error("the time zone is missing or ambiguous; append Z for UTC, or an offset such as +02:00")]
+    NoOffset,
+}
+
+/// Returns the current time.
+pub fn now() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    since.map_or(0, |since| since.as_micros() as u64)
+}
+
+/// Formats a time as RFC 3339 in UTC.
+pub fn format(time_us: u64) -> String {
+    let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_us) * 1000) else {
+        return format!("@{}", time_us / 1_000_000);
+    };
+    let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
+    let (hour, minute, second, micros) = time.to_hms_micro();
+    format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z")
+}
+
+/// Formats milliseconds since the Unix epoch as RFC 3339 in UTC.
+pub fn format_millis(time_ms: u64) -> String {
+    format(time_ms.saturating_mul(1000)).replace("000Z", "Z")
+}
+
+/// Adds the fields `time`, `user` and `lease_ended` to a JSON object, as far as they apply.
+pub fn add_stamp(object: &mut serde_json::Value, stamp: &Stamp) {
+    if stamp.time_ms > 0 {
+        object["time"] = format_millis(stamp.time_ms).into();
+    }
+    if let Some(user) = stamp.user.as_deref() {
+        object["user"] = user.into();
+    }
+    if stamp.is_lease_end {
+        object["lease_ended"] = true.into();
+    }
+}
+
+/// Parses a date and time with a UTC offset, `@SECONDS`, or a duration before `now_us` such as
+/// `10m ago`.
+pub fn parse(text: &str, now_us: u64) -> Result<u64, TimestampError> {
+    let text = text
+        .trim()
+        .trim_matches(['"', '[', ']'])
+        .to_ascii_lowercase();
+    let time_us = if let Some(duration) = text.strip_suffix("ago") {
+        parse_age(duration).and_then(|age_us| now_us.checked_sub(age_us))
+    } else if let Some(seconds) = text.strip_prefix('@') {
+        parse_seconds(seconds)
+    } else {
+        return parse_date_time(&text);
+    };
+    time_us.ok_or(TimestampError::Invalid)
+}
+
+fn parse_age(text: &str) -> Option<u64> {
+    let mut text = text.to_owned();
+    let units = ["second", "sec", "minute", "min", "hour", "hr", "day"];
+    for unit in units {
+        let letter = &unit[..1];
+        text = text
+            .replace(&format!("{unit}s"), letter)
+            .replace(unit, letter);
+    }
+    Some(parse_duration(&text)?.as_micros() as u64)
+}
+
+/// Parses decimal seconds into microseconds, and drops further digits.
+fn parse_seconds(text: &str) -> Option<u64> {
+    let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, ""));
+    if whole.is_empty() || !is_digits(whole) || !is_digits(fraction) {
+        return None;
+    }
+    format!("{whole}{fraction:0<6.6}").parse().ok()
+}
+
+fn is_digits(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+fn parse_date_time(text: &str) -> Result<u64, TimestampError> {
+    let (before, clock, after) = split_at_clock(text).ok_or(TimestampError::Invalid)?;
+    let mut date: Vec<&str> = before.split(['-', '/', ',', ' ']).collect();
+    let (mut offset, mut is_afternoon, mut has_zone_name) = (None, None, false);
+    for word in after.split_whitespace() {
+        let number = word.trim_start_matches("utc").trim_start_matches("gmt");
+        if matches!(word, "am" | "pm") {
+            is_afternoon = Some(word == "pm");
+        } else if number.starts_with(['+', '-']) && offset.is_none() {
+            offset = Some(parse_offset(number).ok_or(TimestampError::Invalid)?);
+        } else if matches!(number, "" | "z") && offset.is_none_or(UtcOffset::is_utc) {
+            offset = Some(UtcOffset::UTC);
+        } else if is_digits(word) {
+            date.push(word);
+        } else if word.bytes().all(|byte| byte.is_ascii_lowercase()) && !has_zone_name {
+            // Zone names are ambiguous: CST is used in America and in China.
+            has_zone_name = true;
+        } else {
+            return Err(TimestampError::Invalid);
+        }
+    }
+    let local = parse_date(&date).zip(parse_clock(clock, is_afternoon));
+    let (date, time) = local.ok_or(TimestampError::Invalid)?;
+    let offset = offset.ok_or(TimestampError::NoOffset)?;
+    let nanos = date
+        .with_time(time)
+        .assume_offset(offset)
+        .unix_timestamp_nanos();
+    u64::try_from(nanos / 1000).map_err(|_before_1970| TimestampError::Invalid)
+}
+
+/// Returns the text before the time of day, the time of day, and the text after it.
+fn split_at_clock(text: &str) -> Option<(&str, &str, &str)> {
+    let hour_start = |colon: usize| text[..colon].trim_end_matches(char::is_numeric).len();
+    // In web server logs, a colon also follows the year.
+    let mut colons = text.match_indices(':').map(|(colon, _)| colon);
+    let start = hour_start(colons.find(|colon| colon - hour_start(*colon) <= 2)?);
+    let (before, rest) = text.split_at(start);
+    let after = rest.trim_start_matches(|c: char| c.is_ascii_digit() || ":.,".contains(c));
+    let before = before.strip_suffix(['t', ':']).unwrap_or(before);
+    Some((before, &rest[..rest.len() - after.len()], after))
+}
+
+fn parse_date(words: &[&str]) -> Option<Date> {
+    let find = |names: &str, word: &str| {
+        let mut names = names.split(' ');
+        names.position(|name| word.len() >= 3 && name.starts_with(word))
+    };
+    let is_part = |word: &&str| !word.is_empty() && find(WEEKDAYS, word).is_none();
+    let words: Vec<&str> = words.iter().copied().filter(is_part).collect();
+    let (year, month, day) = match words[..] {
+        [year, month, day] if year.len() == 4 && is_digits(year) => {
+            (year, month.parse().ok()?, day)
+        }
+        [day, month, year] if is_digits(day) => (year, find(MONTHS, month)? as u8 + 1, day),
+        [month, day, year] => (year, find(MONTHS, month)? as u8 + 1, day),
+        _ => return None,
+    };
+    let month = Month::try_from(month).ok()?;
+    Date::from_calendar_date(year.parse().ok()?, month, day.parse().ok()?).ok()
+}
+
+fn parse_clock(text: &str, is_afternoon: Option<bool>) -> Option<Time> {
+    let (hour, rest) = text.split_once(':')?;
+    let (minute, seconds) = rest.split_once(':').unwrap_or((rest, "0"));
+    let hour = match (hour.parse().ok()?, is_afternoon) {
+        (hour, None) => hour,
+        (hour @ 1..=12, Some(is_afternoon)) => hour % 12 + 12 * u8::from(is_afternoon),
+        (_, Some(_)) => return None,
+    };
+    let micros = parse_seconds(seconds)?;
+    let (second, micros) = ((micros / 1_000_000).try_into().ok()?, micros % 1_000_000);
+    Time::from_hms_micro(hour, minute.parse().ok()?, second, micros as u32).ok()
+}
+
+/// Parses `+02:00`, `+0200`, `+02` or `+2`.
+fn parse_offset(text: &str) -> Option<UtcOffset> {
+    let (sign, digits) = text.split_at(1);
+    let digits = digits.replacen(':', "", 1);
+    let (hours, minutes) = match digits.len() {
+        _ if !is_digits(&digits) => return None,
+        1 | 2 => (&digits[..], "0"),
+        length => digits.split_at(length.checked_sub(2)?),
+    };
+    let sign = if sign == "-" { -1 } else { 1 };
+    let (hours, minutes): (i8, i8) = (hours.parse().ok()?, minutes.parse().ok()?);
+    UtcOffset::from_hms(sign * hours, sign * minutes, 0).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// 2030-05-17T14:30:00Z
+    const TIME_US: u64 = 1_905_258_600_000_000;
+
+    #[test]
+    fn common_formats_are_accepted() {
+        for text in [
+            "2030-05-17T14:30:00Z",
+            "2030-05-17t14:30z",
+            " \"2030-05-17T16:30:00.000+0200\" ",
+            "2030-05-17 16:30 +02:00",
+            "2030-05-17T09:00:00,000000999-05:30",
+            "2030-05-17 16:30:00+02",
+            "2030/05/17 14:30:00 UTC",
+            "2030-05-17 16:30:00 +0200 CEST",
+            "2030-05-17 14:30:00 +0000 UTC",
+            "2030-05-17 16:30 UTC+2",
+            "Fri May 17 14:30:00 UTC 2030",
+            "Fri May 17 02:30:00 PM UTC 2030",
+            "Fri May 17 16:30:00 2030 +0200",
+            "Fri, 17 May 2030 14:30:00 GMT",
+            "[17/May/2030:14:30:00 +0000]",
+            "@1905258600",
+            "90m ago",
+            "1h30m ago",
+            "1 hour 30 minutes ago",
+            "5400 secs ago",
+        ] {
+            assert_eq!(parse(text, TIME_US + 5_400_000_000), Ok(TIME_US), "{text}");
+        }
+    }
+
+    #[test]
+    fn formatted_time_is_parsed_to_the_microsecond() {
+        let text = format(TIME_US + 1_000_020);
+        assert_eq!(text, "2030-05-17T14:30:01.000020Z");
+        assert_eq!(parse(&text, 0), Ok(TIME_US + 1_000_020));
+    }
+
+    #[test]
+    fn time_zone_is_never_guessed() {
+        for text in [
+            "2030-05-17 14:30",
+            "2030-05-17T14:30:00",
+            "2030-05-17 14:30 CST",
+        ] {
+            assert_eq!(parse(text, 0), Err(TimestampError::NoOffset), "{text}");
+        }
+    }
+
+    #[test]
+    fn invalid_and_ambiguous_times_are_rejected() {
+        for text in [
+            "",
+            "ago",
+            "10m",
+            "10 ago",
+            "9 months ago",
+            "14:30Z",
+            "2030-05-17",
+            "05/06/2030 14:30Z",
+            "2030-02-30T14:30Z",
+            "2030-05-17T24:30Z",
+            "2030-05-17 14:30 PM Z",
+            "2030-05-17 14:30 +",
+            "2030-05-17 14:30 +01 +02",
+            "2030-05-17 ٣:30Z",
+            "1969-12-31T00:00Z",
+            "@99999999999999999999",
+        ] {
+            assert_eq!(parse(text, TIME_US), Err(TimestampError::Invalid), "{text}");
+        }
+    }
+}
