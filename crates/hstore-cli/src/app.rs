@@ -326,7 +326,10 @@ fn interrupted(command: &Command) -> Failure {
     );
     let message = if is_write {
         "interrupted; the outcome of the write is unknown and it may still be applied"
-    } else if matches!(command, Command::Revert(_) | Command::Import(_)) {
+    } else if matches!(
+        command,
+        Command::Revert(_) | Command::Import(_) | Command::Cp(_) | Command::Mv(_)
+    ) {
         "interrupted; --dry-run lists the changes that have not been made"
     } else {
         "interrupted"

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use signal_hook::low_level::emulate_default_handler;
 
 use crate::app::App;
-use crate::args::{Cli, first_paragraph, missing_subcommand, print_help, usage};
+use crate::args::{Cli, Command, first_paragraph, missing_subcommand, print_help, usage};
 use crate::failure::Failure;
 use crate::repl;
 use crate::run::signals;
@@ -35,6 +35,9 @@ async fn main(arguments: Vec<OsString>) -> ExitCode {
     let app = App { global: cli.global };
     app.global.notes.iter().for_each(|note| app.note(note));
     match cli.command {
+        Some(Command::Shell { keep_going }) => {
+            repl::run(&app, keep_going || cli.keep_going).await.into()
+        }
         Some(command) => match app.run_once(&command).await {
             Ok(()) => Exit::Ok.into(),
             // The child process has already reported its own error.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::past::Past;
 use crate::completion::SETTINGS;
 
 /// Subcommands of `snapshot`.
@@ -127,8 +128,8 @@ pub(crate) enum Alarm {
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Compact {
     /// Oldest revision to keep readable [default: the current revision]
-    #[arg(value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
-    pub(crate) revision: Option<i64>,
+    #[arg(value_name = "REVISION|TIME")]
+    pub(crate) revision: Option<Past>,
     /// Wait until the connected node has freed the space
     #[arg(long)]
     pub(crate) wait: bool,
@@ -138,8 +139,8 @@ pub(crate) struct Compact {
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Hash {
     /// Compare at this revision [default: the current revision]
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
-    pub(crate) rev: Option<i64>,
+    #[arg(long, value_name = "REVISION|TIME")]
+    pub(crate) rev: Option<Past>,
 }
 /// Subcommands of `config`.
 #[derive(Clone, Debug, Subcommand)]

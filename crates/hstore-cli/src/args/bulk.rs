@@ -59,6 +59,9 @@ pub(crate) struct Import {
     /// Write only the differences, and delete the other keys under --prefix
     #[arg(long, requires = "prefix", conflicts_with_all = ["from_line", "skip_failed", "keep_ttl", "batch", "in_flight"])]
     pub(crate) sync: bool,
+    /// Show how --sync would change each value
+    #[arg(long, requires_all = ["sync", "dry_run"])]
+    pub(crate) diff: bool,
     /// Skip the confirmation prompt of --sync
     #[arg(short, long)]
     pub(crate) yes: bool,
@@ -136,6 +139,32 @@ pub(crate) struct Export {
     pub(crate) skip_leased: bool,
     #[command(flatten)]
     pub(crate) consistency: Consistency,
+    #[command(flatten)]
+    pub(crate) directory: ExportDirectory,
+}
+
+/// Arguments for `export --dir`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ExportDirectory {
+    /// Write each key as a file in this directory, and remove the files of deleted keys
+    #[arg(long, conflicts_with_all = ["file", "format"])]
+    pub(crate) dir: Option<PathBuf>,
+    /// Permissions of those files, in octal [default: 600]
+    #[arg(long, requires = "dir", value_parser = file_mode)]
+    pub(crate) mode: Option<u32>,
+    /// Keep the directory current until Ctrl-C
+    #[arg(long, requires = "dir", conflicts_with_all = ["rev", "serializable"])]
+    pub(crate) watch: bool,
+    /// Command to run at the start of --watch, and after each burst of changes
+    #[arg(value_name = "COMMAND", requires = "watch")]
+    pub(crate) command: Vec<OsString>,
+}
+
+fn file_mode(text: &str) -> Result<u32, &'static str> {
+    let mode = u32::from_str_radix(text, 8)
+        .ok()
+        .filter(|mode| (0o400..=0o777).contains(mode));
+    mode.ok_or("use three octal digits that let the owner read, such as 640")
 }
 
 /// The formats that `export` writes.

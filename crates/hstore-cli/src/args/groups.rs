@@ -6,10 +6,10 @@ use clap::Command;
 
 /// Each heading with its commands.
 const GROUPS: [(&str, &str); 9] = [
-    ("Read keys", "get mget read scan keys exists watch"),
+    ("Read keys", "get mget read scan keys ls exists watch"),
     (
         "Write keys",
-        "set update edit delete cas txn incr decr append patch change function",
+        "set update edit delete cp mv cas txn incr decr append patch change function",
     ),
     ("Review and undo", "history diff revert"),
     (
@@ -26,7 +26,7 @@ const GROUPS: [(&str, &str); 9] = [
         "member leader config alarm compact scrub",
     ),
     ("Control access", "auth user role"),
-    ("Other commands", "context completion man clear exit"),
+    ("Other commands", "shell context completion man clear exit"),
 ];
 
 pub(super) fn with_groups(grammar: Command) -> Command {

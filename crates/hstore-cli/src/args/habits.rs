@@ -12,12 +12,11 @@ use clap::{Arg, Command};
 use super::hints;
 
 /// A parent command, another tool's name for one of its subcommands, and hstore's name.
-const RENAMES: [(&str, &str, &str); 16] = [
+const RENAMES: [(&str, &str, &str); 15] = [
     ("", "compaction", "compact"),
     ("", "decrby", "decr"),
     ("", "incrby", "incr"),
     ("", "info", "status"),
-    ("", "list", "nodes"),
     ("", "ping", "status"),
     ("", "unlink", "delete"),
     ("", "version", "--version"),
@@ -136,7 +135,7 @@ impl Line {
 
     /// Returns whether `--` may introduce a command to run, and must keep its position.
     fn runs_command(&self) -> bool {
-        matches!(self.command(), "lock" | "register")
+        matches!(self.command(), "lock" | "register" | "export")
     }
 
     fn has(&self, name: &str) -> bool {
@@ -397,7 +396,6 @@ mod tests {
                 "role grant-permission r readwrite k --prefix",
                 "role grant r both k --prefix",
             ),
-            ("list --json", "nodes --json"),
         ] {
             let parsed = |line| format!("{:?}", parse(line).expect(line));
             assert_eq!(parsed(foreign), parsed(native));

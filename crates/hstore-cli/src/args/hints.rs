@@ -18,12 +18,14 @@ const COMMANDS: &[(&str, &str)] = &[
     ("pttl|expiretime", "use `ttl KEY`"),
     ("persist", "set the key again without --ttl"),
     (
-        "mset|msetnx|multi|exec|discard|rename|renamenx|copy|getdel",
+        "mset|msetnx|multi|exec|discard|getdel",
         "use `txn`, as in txn 'then set a 1' 'then set b 2'",
     ),
     ("flushall|flushdb", "use `delete '' --prefix`"),
     ("dbsize", "`status` shows the number of keys"),
-    ("ls|randomkey", "use `keys` for keys, or `nodes` for nodes"),
+    ("rename|renamenx|move", "use `mv FROM TO`"),
+    ("copy", "use `cp FROM TO`"),
+    ("randomkey|dir", "use `ls` or `keys`"),
     ("rm", "use `delete KEY`"),
     (
         "select",

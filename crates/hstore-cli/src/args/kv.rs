@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
+use super::past::Past;
 use super::{lease_id, parse_ttl};
 
 /// Read consistency options.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct Consistency {
-    /// Read at this revision
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
-    pub(crate) rev: Option<i64>,
+    /// Read at this revision, or at a time such as '10m ago'
+    #[arg(long, value_name = "REVISION|TIME")]
+    pub(crate) rev: Option<Past>,
     /// Read the node's local, possibly stale state (the default is linearizable)
     #[arg(long)]
     pub(crate) serializable: bool,
@@ -198,9 +199,9 @@ pub(crate) struct History {
     /// Maximum number of versions to print
     #[arg(long, value_name = "COUNT", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) limit: u64,
-    /// Print only versions older than this revision
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
-    pub(crate) before: Option<i64>,
+    /// Print only versions older than this revision or time
+    #[arg(long, value_name = "REVISION|TIME")]
+    pub(crate) before: Option<Past>,
 }
 
 /// Arguments for `diff`.
@@ -211,28 +212,56 @@ pub(crate) struct Diff {
     /// Compare all keys that start with KEY
     #[arg(long)]
     pub(crate) prefix: bool,
-    /// Revision of the old state
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
-    pub(crate) from: i64,
-    /// Revision of the new state [default: the current one]
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
-    pub(crate) to: Option<i64>,
+    /// Revision of the old state, or its time, such as '10m ago'
+    #[arg(long, value_name = "REVISION|TIME")]
+    pub(crate) from: Past,
+    /// Revision or time of the new state [default: the current one]
+    #[arg(long, value_name = "REVISION|TIME")]
+    pub(crate) to: Option<Past>,
 }
 
 /// Arguments for `revert`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Revert {
-    /// Key to revert
-    pub(crate) key: OsString,
+    /// Keys to revert
+    #[arg(required = true)]
+    pub(crate) key: Vec<OsString>,
     /// Revert all keys that start with KEY, and delete those created later
     #[arg(long)]
     pub(crate) prefix: bool,
-    /// Revision to return to
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
-    pub(crate) to: i64,
+    /// Revision to return to, or a time such as '10m ago'
+    #[arg(long, value_name = "REVISION|TIME")]
+    pub(crate) to: Past,
+    /// Undo only the changes up to this point, and keep the keys that were written later
+    #[arg(long, value_name = "REVISION|TIME")]
+    pub(crate) until: Option<Past>,
+    #[command(flatten)]
+    pub(crate) plan: PlanOptions,
+}
+
+/// Arguments for `cp` and `mv`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Transfer {
+    /// Existing key
+    pub(crate) from: OsString,
+    /// New key, which is replaced if it exists
+    pub(crate) to: OsString,
+    /// Take all keys that start with FROM, and replace that part with TO
+    #[arg(long)]
+    pub(crate) prefix: bool,
+    #[command(flatten)]
+    pub(crate) plan: PlanOptions,
+}
+
+/// Options of the commands that preview their changes.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct PlanOptions {
     /// List the changes without making them
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Show how each value would change
+    #[arg(long, requires = "dry_run")]
+    pub(crate) diff: bool,
     /// Skip the confirmation prompt
     #[arg(short, long)]
     pub(crate) yes: bool,
@@ -251,9 +280,9 @@ pub(crate) struct Watch {
     /// Watch all keys that start with KEY
     #[arg(long)]
     pub(crate) prefix: bool,
-    /// Start at this revision [default: the next revision]
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
-    pub(crate) rev: Option<i64>,
+    /// Start at this revision or time [default: the next revision]
+    #[arg(long, value_name = "REVISION|TIME")]
+    pub(crate) rev: Option<Past>,
     /// Also print the previous value
     #[arg(long)]
     pub(crate) prev: bool,

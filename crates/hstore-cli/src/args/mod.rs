@@ -12,6 +12,7 @@ mod habits;
 mod hints;
 mod kv;
 mod lock;
+mod past;
 mod txn;
 mod usages;
 
@@ -35,10 +36,11 @@ use change::AFTER_CHANGE_HELP;
 pub(crate) use change::{Append, Bounds, Change, Count, Functions, Patch, QueryKind, QueryOptions};
 pub(crate) use context::Contexts;
 pub(crate) use kv::{
-    Cas, ChangeKind, Consistency, Delete, Diff, Get, History, Lease, ListOptions, ReadAll, Revert,
-    Scan, Set, Update, Watch,
+    Cas, ChangeKind, Consistency, Delete, Diff, Get, History, Lease, ListOptions, PlanOptions,
+    ReadAll, Revert, Scan, Set, Transfer, Update, Watch,
 };
 pub(crate) use lock::{Elect, Lock, Register};
+pub(crate) use past::Past;
 pub(crate) use txn::{Clause, CompareOp, Condition, Operation, Txn};
 pub(crate) use usages::{first_paragraph, missing_subcommand, print_help, subcommand_names, usage};
 
@@ -88,7 +90,7 @@ pub(crate) struct ShellLine {
     #[command(flatten)]
     pub(crate) global: Global,
     #[command(subcommand)]
-    pub(crate) command: ShellCommand,
+    pub(crate) command: Command,
 }
 
 /// Options accepted by every command.
@@ -259,6 +261,17 @@ pub(crate) enum Command {
         /// Pattern with *, ? and [a-z] [default: all keys]
         pattern: Option<OsString>,
     },
+    /// List one level of the keys, like a directory
+    Ls {
+        /// Key prefix, such as app/ [default: the top level]
+        prefix: Option<OsString>,
+        #[command(flatten)]
+        consistency: Consistency,
+    },
+    /// Copy a key or prefix
+    Cp(Transfer),
+    /// Rename a key or prefix
+    Mv(Transfer),
     /// Print the values of several keys at one revision
     Mget {
         /// Keys to read
@@ -304,7 +317,7 @@ pub(crate) enum Command {
     History(History),
     /// Show how a key or prefix differs between two revisions
     Diff(Diff),
-    /// Return a key or prefix to an earlier revision
+    /// Return a key or prefix to an earlier revision or time
     Revert(Revert),
     /// Change a key's value in $VISUAL or $EDITOR
     Edit {
@@ -364,7 +377,7 @@ pub(crate) enum Command {
     Status,
     /// Import key-value pairs from JSON, YAML, TOML, INI, CSV, .env and other files
     Import(Import),
-    /// Export key-value pairs as JSON, YAML, CSV or .env, without leases or history
+    /// Export key-value pairs as JSON, YAML, CSV, .env or files, without leases or history
     Export(Export),
     /// Save or inspect a snapshot of the cluster
     #[command(subcommand)]
@@ -392,13 +405,12 @@ pub(crate) enum Command {
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
     },
-}
-
-/// A command accepted by the shell.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum ShellCommand {
-    #[command(flatten)]
-    Common(Command),
+    /// Open the interactive shell
+    Shell {
+        /// Continue after a failed command when reading commands from standard input
+        #[arg(long)]
+        keep_going: bool,
+    },
     /// List the cluster's nodes and their health
     List {
         /// Kind of item to list

@@ -188,7 +188,7 @@ fn invalid_arguments_are_usage_errors() {
         "get foo --timeout 5y",
         "get foo --timeout",
         "get foo --output xml",
-        "list nodes",
+        "list keys",
         "exit",
         "--nonsense",
         "delete",

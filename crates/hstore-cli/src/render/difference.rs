@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
-use hstore_client::Revision;
 use hstore_term::escape;
 use serde_json::json;
 use similar::TextDiff;
@@ -11,7 +10,7 @@ use similar::TextDiff;
 use super::view::with_bytes;
 use super::{Escaping, View, raw};
 use crate::args::Format;
-use crate::report::Difference;
+use crate::report::{Difference, Skip};
 use crate::text::{DIM, GREEN, RED, paint};
 
 /// After this time, the diff of a value is still correct but no longer minimal.
@@ -20,13 +19,21 @@ const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) fn planned(out: &mut dyn Write, view: View, difference: &Difference) -> io::Result<()> {
     let out = &mut Escaping::new(out, view);
     let (action, key) = (difference.action().name(), &difference.key);
+    let reason = difference.skip.map(Skip::reason);
     match view.format {
-        Format::Table => writeln!(out, "{action:<6}  {}", view.text(key)),
-        Format::Json => writeln!(
+        Format::Table => writeln!(
             out,
-            "{}",
-            with_bytes(json!({"action": action}), view, "key", key)
+            "{action:<6}  {}{}",
+            view.text(key),
+            reason.map_or(String::new(), |it| format!("  ({it})"))
         ),
+        Format::Json => {
+            let mut object = with_bytes(json!({"action": action}), view, "key", key);
+            if let Some(reason) = reason {
+                object["reason"] = reason.into();
+            }
+            writeln!(out, "{object}")
+        }
         Format::Raw => {
             write!(out, "{action}\t")?;
             raw::bytes(out, view, key)?;
@@ -40,15 +47,15 @@ pub(crate) fn diff(
     out: &mut dyn Write,
     view: View,
     difference: &Difference,
-    [from, to]: [Revision; 2],
+    [from, to]: &[String; 2],
 ) -> io::Result<()> {
     let sides = [&difference.old, &difference.new];
     let [old, new] = sides.map(|pair| pair.as_ref().map(|pair| &pair.value[..]));
     if old == new {
         return Ok(());
     }
-    let label = |value: Option<_>, revision| match value {
-        Some(_) => format!("{}\trev {revision}", view.text(&difference.key)),
+    let label = |value: Option<_>, state| match value {
+        Some(_) => format!("{}\t{state}", view.text(&difference.key)),
         None => "/dev/null".to_owned(),
     };
     let hunks = match [old, new].map(|value| str::from_utf8(value.unwrap_or_default())) {

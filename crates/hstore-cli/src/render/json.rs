@@ -4,6 +4,8 @@
 use std::io::{self, Write};
 
 use hstore_client::{Change, History, KeyValue, Lease};
+use hstore_core::stamp::Stamp;
+use hstore_term::timestamp::add_stamp;
 use serde_json::{Value, json};
 
 use super::view::{View, with_bytes};
@@ -49,7 +51,7 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
         Data::Change(data) => super::change::json(view, data),
         Data::Auth(data) => super::auth::json(view, data),
         Data::Context(data) => super::context::json(data),
-        Data::History(history) => self::history(view, history),
+        Data::History(history, stamps) => self::history(view, history, stamps),
         Data::Nodes(cluster) => nodes::json(cluster),
         Data::Members(members) => members::json(members),
         Data::Settings(data) => settings::json(data),
@@ -86,7 +88,12 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
     writeln!(out, "{value}")
 }
 
-pub(super) fn change(out: &mut dyn Write, view: View, change: &Change) -> io::Result<()> {
+pub(super) fn change(
+    out: &mut dyn Write,
+    view: View,
+    change: &Change,
+    stamp: &Stamp,
+) -> io::Result<()> {
     let mut value = if change.deleted {
         let value = json!({"mod_revision": change.pair.mod_revision.0});
         with_bytes(value, view, "key", &change.pair.key)
@@ -94,6 +101,7 @@ pub(super) fn change(out: &mut dyn Write, view: View, change: &Change) -> io::Re
         object(view, &change.pair, false)
     };
     value["type"] = super::kind(change).into();
+    add_stamp(&mut value, stamp);
     if let Some(previous) = &change.previous {
         value["previous"] = object(view, previous, false);
     }
@@ -149,14 +157,15 @@ fn txn(view: View, report: &TxnReport) -> Value {
     })
 }
 
-fn history(view: View, history: &History) -> Value {
-    let records = history.records.iter().map(|record| {
-        let value = json!({
+fn history(view: View, history: &History, stamps: &[Stamp]) -> Value {
+    let records = history.records.iter().zip(stamps).map(|(record, stamp)| {
+        let mut value = json!({
             "mod_revision": record.mod_revision.0,
             "create_revision": record.create_revision.0,
             "version": record.version,
             "deleted": record.value.is_none(),
         });
+        add_stamp(&mut value, stamp);
         match &record.value {
             Some(bytes) => with_bytes(value, view, "value", bytes),
             None => value,

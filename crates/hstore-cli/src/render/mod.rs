@@ -19,6 +19,7 @@ mod view;
 use std::io::{self, Write};
 
 use hstore_client::{Change, KeyValue};
+use hstore_core::stamp::Stamp;
 use hstore_term::Table;
 use hstore_term::output::eprint_line;
 
@@ -59,10 +60,52 @@ pub(crate) fn note(format: Format, note: &str) {
 pub(crate) fn change(out: &mut dyn Write, view: View, change: &Change) -> io::Result<()> {
     let out = &mut Escaping::new(out, view);
     match view.format {
-        Format::Table => table::change(out, view, change),
-        Format::Json => json::change(out, view, change),
+        Format::Table => table::change(out, view, change, ""),
+        Format::Json => json::change(out, view, change, &Stamp::default()),
         Format::Raw => raw::change(out, view, change),
     }
+}
+
+/// Like [`change`], for past changes with their times and authors.
+pub(crate) fn stamped_changes<'a>(
+    out: &mut dyn Write,
+    view: View,
+    mut changes: impl Iterator<Item = (&'a Change, &'a Stamp)> + Clone,
+) -> io::Result<()> {
+    let out = &mut Escaping::new(out, view);
+    let width = changes
+        .clone()
+        .map(|(_, it)| table::stamp(it)[1].chars().count())
+        .max()
+        .unwrap_or(0);
+    changes.try_for_each(|(change, stamp)| match view.format {
+        Format::Table => {
+            let [time, user] = table::stamp(stamp);
+            table::change(out, view, change, &format!("{time:<24}  {user:<width$}  "))
+        }
+        Format::Json => json::change(out, view, change, stamp),
+        Format::Raw => raw::change(out, view, change),
+    })
+}
+
+/// Writes a line of `ls`.
+pub(crate) fn name(out: &mut dyn Write, view: View, key: &[u8], is_prefix: bool) -> io::Result<()> {
+    let out = &mut Escaping::new(out, view);
+    match view.format {
+        Format::Table => write!(out, "{}", view.text(key))?,
+        Format::Json => write!(
+            out,
+            "{}",
+            view::with_bytes(
+                serde_json::json!({"is_prefix": is_prefix}),
+                view,
+                "key",
+                key
+            )
+        )?,
+        Format::Raw => raw::bytes(out, view, key)?,
+    }
+    writeln!(out)
 }
 
 fn kind(change: &Change) -> &'static str {

@@ -44,7 +44,7 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
         Data::Change(data) => super::change::raw(out, view, data),
         Data::Auth(data) => super::auth::raw(out, view, data),
         Data::Context(data) => super::context::raw(out, data),
-        Data::History(history) => history.records.iter().try_for_each(|record| {
+        Data::History(history, _stamps) => history.records.iter().try_for_each(|record| {
             write!(out, "{}\t{}\t", record.mod_revision, record.version)?;
             bytes(out, view, record.value.as_deref().unwrap_or_default())?;
             out.write_all(b"\n")

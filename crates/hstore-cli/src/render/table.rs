@@ -4,6 +4,8 @@
 use std::io::{self, Write};
 
 use hstore_client::{Change, History, Lease};
+use hstore_core::stamp::Stamp;
+use hstore_term::timestamp::format_millis;
 
 use super::{View, members, nodes, settings};
 use crate::report::{Data, OpResult, TxnReport};
@@ -47,7 +49,7 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
         Data::Change(data) => super::change::table(out, view, data),
         Data::Auth(data) => super::auth::table(out, view, data),
         Data::Context(data) => super::context::table(out, view, data),
-        Data::History(history) => self::history(out, view, history),
+        Data::History(history, stamps) => self::history(out, view, history, stamps),
         Data::Nodes(cluster) => nodes::table(out, view, cluster),
         Data::Members(members) => members::table(out, view, members),
         Data::Settings(data) => settings::table(out, view, data),
@@ -107,11 +109,20 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
 
 /// Writes a watch event's revision, type, key and value. Column widths are fixed because events are
 /// streamed.
-pub(super) fn change(out: &mut dyn Write, view: View, change: &Change) -> io::Result<()> {
+pub(super) fn change(
+    out: &mut dyn Write,
+    view: View,
+    change: &Change,
+    stamp: &str,
+) -> io::Result<()> {
     let style = if change.deleted { RED } else { GREEN };
     let label = paint(view.color, style, format!("{:<6}", super::kind(change)));
     let key = view.text(&change.pair.key);
-    write!(out, "{:>8}  {label}  {key}", change.pair.mod_revision.0)?;
+    write!(
+        out,
+        "{:>8}  {stamp}{label}  {key}",
+        change.pair.mod_revision.0
+    )?;
     if !change.deleted {
         write!(out, "  {}", view.text(&change.pair.value))?;
     }
@@ -147,13 +158,49 @@ fn lease(out: &mut dyn Write, view: View, lease: &Lease) -> io::Result<()> {
     writeln!(out, "lease {:x}  {remaining} of {ttl} s{keys}", lease.id)
 }
 
-fn history(out: &mut dyn Write, view: View, history: &History) -> io::Result<()> {
-    let rows = history.records.iter().map(|record| {
-        let revision = record.mod_revision.to_string();
-        match &record.value {
-            Some(value) => vec![revision, record.version.to_string(), view.text(value)],
-            None => vec![revision, String::new(), "(deleted)".to_owned()],
-        }
-    });
-    view.write_table(out, &["REV", "VERSION", "VALUE"], rows, &[0, 1], |_| false)
+/// Returns the cells for the time and the author.
+pub(super) fn stamp(stamp: &Stamp) -> [String; 2] {
+    let user = stamp
+        .user
+        .as_ref()
+        .map(|name| text::escape(name.as_bytes()));
+    let author = match (user, stamp.is_lease_end) {
+        (Some(user), true) => format!("{user} (lease ended)"),
+        (None, true) => "(lease ended)".to_owned(),
+        (user, false) => user.unwrap_or_else(|| "-".to_owned()),
+    };
+    let time = if stamp.time_ms == 0 {
+        "-".to_owned()
+    } else {
+        format_millis(stamp.time_ms)
+    };
+    [time, author]
+}
+
+fn history(out: &mut dyn Write, view: View, history: &History, stamps: &[Stamp]) -> io::Result<()> {
+    let rows =
+        history
+            .records
+            .iter()
+            .zip(stamps.iter().map(stamp))
+            .map(|(record, [time, user])| {
+                let revision = record.mod_revision.to_string();
+                match &record.value {
+                    Some(value) => vec![
+                        revision,
+                        record.version.to_string(),
+                        time,
+                        user,
+                        view.text(value),
+                    ],
+                    None => vec![revision, String::new(), time, user, "(deleted)".to_owned()],
+                }
+            });
+    view.write_table(
+        out,
+        &["REV", "VERSION", "TIME", "USER", "VALUE"],
+        rows,
+        &[0, 1],
+        |_| false,
+    )
 }

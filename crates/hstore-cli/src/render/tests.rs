@@ -3,6 +3,7 @@
 use hstore_client::etcdserverpb::{AlarmMember, AlarmType, Member};
 use hstore_client::v1::{NodeStatusResponse, Role};
 use hstore_client::{Access, History, HistoryEntry, KeyRange, Permission, Revision};
+use hstore_core::stamp::Stamp;
 use serde_json::{Value, json};
 
 use super::*;
@@ -108,15 +109,29 @@ fn history_includes_deletions() {
         value,
         lease: 0,
     };
-    let history = Data::History(History {
-        revision: Revision(9),
-        compacted: Revision(1),
-        records: vec![entry(9, 0, 0, None), entry(4, 2, 12, Some("a\n".into()))],
-        more: true,
-    });
-    let table = "REV  VERSION  VALUE\n  9           (deleted)\n  4       12  a\\n\n";
+    let history = Data::History(
+        History {
+            revision: Revision(9),
+            compacted: Revision(1),
+            records: vec![entry(9, 0, 0, None), entry(4, 2, 12, Some("a\n".into()))],
+            more: true,
+        },
+        vec![
+            Stamp {
+                time_ms: 1_700_000_000_250,
+                user: Some("a\x1b".into()),
+                is_lease_end: true,
+            },
+            Stamp::default(),
+        ],
+    );
+    let table = r"REV  VERSION  TIME                      USER                 VALUE
+  9           2023-11-14T22:13:20.250Z  a\x1b (lease ended)  (deleted)
+  4       12  -                         -                    a\n
+";
     let expected = json!({"compacted_revision": 1, "more": true, "revision": 9, "records": [
-        {"create_revision": 0, "deleted": true, "mod_revision": 9, "version": 0},
+        {"create_revision": 0, "deleted": true, "mod_revision": 9, "version": 0,
+         "time": "2023-11-14T22:13:20.250Z", "user": "a\x1b", "lease_ended": true},
         {"create_revision": 2, "deleted": false, "mod_revision": 4, "value": "a\n", "version": 12},
     ]});
     let json = assert_text(&history, table, "9\t0\t\n4\t12\ta\n\n");

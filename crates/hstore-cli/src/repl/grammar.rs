@@ -139,7 +139,7 @@ fn complete_value(argument: &Arg) -> Completion {
             Completion::OneOf(SETTINGS.iter().map(|name| (*name).to_owned()).collect())
         }
         "node" => Completion::Node,
-        "key" | "prefix" if argument.is_positional() => Completion::Key,
+        "key" | "prefix" | "from" | "to" if argument.is_positional() => Completion::Key,
         // `change` takes a function after its key, and `function remove` takes one first.
         "function" => Completion::Function {
             with_built_ins: argument.get_index() != Some(1),

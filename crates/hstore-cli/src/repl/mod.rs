@@ -32,9 +32,7 @@ use self::keys::KeyCompleter;
 use self::monitor::ClusterMonitor;
 use self::notices::ConnectionState;
 use crate::app::App;
-use crate::args::{
-    Command, Global, ShellCommand, ShellLine, missing_subcommand, print_help, usage,
-};
+use crate::args::{Command, Global, ShellLine, missing_subcommand, print_help, usage};
 use crate::failure::Failure;
 use crate::input::PROMPTS;
 use crate::run::signals;
@@ -79,12 +77,9 @@ fn parse(line: &str) -> Result<ParsedLine, Failure> {
         }) => {
             global.notes.extend(words::notes(line));
             Ok(match command {
-                ShellCommand::Clear => ParsedLine::Clear,
-                ShellCommand::Exit => ParsedLine::Exit,
-                ShellCommand::List { .. } => {
-                    ParsedLine::Command(Box::new((global, Command::Nodes)))
-                }
-                ShellCommand::Common(command) => ParsedLine::Command(Box::new((global, command))),
+                Command::Clear => ParsedLine::Clear,
+                Command::Exit => ParsedLine::Exit,
+                command => ParsedLine::Command(Box::new((global, command))),
             })
         }
         Err(error) if !error.use_stderr() => Ok(ParsedLine::Help(error)),
@@ -256,7 +251,10 @@ mod tests {
             let Ok(ParsedLine::Command(command)) = parse(line) else {
                 panic!("{line}")
             };
-            assert!(matches!(command.1, Command::Nodes), "{line}");
+            assert!(
+                matches!(command.1, Command::Nodes | Command::List { .. }),
+                "{line}"
+            );
         }
         for line in ["set 'a", "nonsense", "get", "set a b c", "set a \\q"] {
             let Err(failure) = parse(line) else {

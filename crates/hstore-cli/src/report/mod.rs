@@ -14,11 +14,12 @@ use hstore_client::change::Changed;
 use hstore_client::etcdserverpb::{AlarmMember, Member};
 use hstore_client::v1::{ClusterDescription, FunctionInfo, NodeStatusResponse};
 use hstore_client::{AuthStatus, History, KeyValue, Lease, Permission};
+use hstore_core::stamp::Stamp;
 use hstore_doctor::{Diagnosis, Takeover};
 
 pub(crate) use bench::BenchReport;
 pub(crate) use import::ImportReport;
-pub(crate) use plan::{Action, Difference, PlanReport};
+pub(crate) use plan::{Action, Difference, PlanReport, Skip};
 pub(crate) use snapshot::{BackupContents, BackupReport, SaveReport};
 use top::TopState;
 
@@ -63,7 +64,8 @@ pub(crate) enum Data {
         count: u64,
         revision: i64,
     },
-    History(History),
+    /// The records, and the stamp of each.
+    History(History, Vec<Stamp>),
     Change(ChangeData),
     Auth(AuthData),
     Context(ContextData),

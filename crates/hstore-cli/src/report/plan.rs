@@ -9,9 +9,64 @@ pub(crate) struct Difference {
     pub(crate) key: Bytes,
     pub(crate) old: Option<KeyValue>,
     pub(crate) new: Option<KeyValue>,
+    /// Whether the same transaction deletes the key that `new` was read from.
+    pub(crate) is_move: bool,
+    pub(crate) skip: Option<Skip>,
+}
+
+/// The reason that a plan leaves a key as it is. The dashboard's undo has the same ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Skip {
+    Lock,
+    LeaseEnded,
+    LeaseDenied,
+    Leased,
+    WrittenAgain,
+}
+
+impl Skip {
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            Skip::Lock => "part of a lock or election",
+            Skip::LeaseEnded => "the lease has ended",
+            Skip::LeaseDenied => "no permission to use the lease",
+            Skip::Leased => "it ends with its lease",
+            Skip::WrittenAgain => "written again since",
+        }
+    }
 }
 
 impl Difference {
+    pub(crate) fn new(key: Bytes, old: Option<KeyValue>, new: Option<KeyValue>) -> Difference {
+        Difference {
+            key,
+            old,
+            new,
+            is_move: false,
+            skip: None,
+        }
+    }
+
+    /// Returns whether the key's existence, value or lease differs.
+    pub(crate) fn differs(&self) -> bool {
+        let [old, new] =
+            [&self.old, &self.new].map(|it| it.as_ref().map(|it| (&it.value, it.lease)));
+        old != new
+    }
+
+    /// Returns the deletion that completes a move.
+    pub(crate) fn removal(&self) -> Option<Difference> {
+        let source = self
+            .new
+            .as_ref()
+            .filter(|_| self.is_move && self.skip.is_none())?;
+        Some(Difference::new(
+            source.key.clone(),
+            Some(source.clone()),
+            None,
+        ))
+    }
+
     /// Returns how the value has changed.
     pub(crate) fn change(&self) -> Action {
         match (&self.old, &self.new) {
@@ -23,8 +78,7 @@ impl Difference {
 
     /// Returns what a plan does with the key.
     pub(crate) fn action(&self) -> Action {
-        let is_leased = self.old.iter().chain(&self.new).any(|it| it.lease != 0);
-        if is_leased {
+        if self.skip.is_some() {
             Action::Skip
         } else {
             self.change()
@@ -82,7 +136,7 @@ impl PlanReport {
             (self.created, "to create", "created"),
             (self.updated, "to update", "updated"),
             (self.deleted, "to delete", "deleted"),
-            (self.skipped, "with a lease to skip", "with a lease skipped"),
+            (self.skipped, "to skip", "skipped"),
         ];
         let parts = rows.into_iter().filter(|row| row.0 > 0);
         let parts: Vec<_> = parts

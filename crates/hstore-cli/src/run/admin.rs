@@ -179,9 +179,12 @@ async fn fetch_hash(
     }
 }
 
-async fn revision_or_current(client: &Client, revision: Option<i64>) -> Result<Revision, Failure> {
+async fn revision_or_current(
+    client: &Client,
+    revision: Option<args::Past>,
+) -> Result<Revision, Failure> {
     if let Some(revision) = revision {
-        return Ok(Revision(revision));
+        return super::past::revision(client, revision).await;
     }
     let any_key = KeyRange::One(vec![0].into());
     Ok(client.count(any_key, Read::default()).await?.revision)

@@ -11,10 +11,13 @@ use std::process::Stdio;
 use bytes::Bytes;
 use hstore_client::txn::{self, Relation, Target};
 use hstore_client::{KeyValue, Read};
+use serde::de::IgnoredAny;
 
+use super::signals::Signals;
 use super::{Context, ttl};
 use crate::failure::Failure;
-use crate::input::read_bounded;
+use crate::input::{confirm, read_bounded};
+use crate::render;
 use crate::report::Data;
 use crate::target::variable;
 
@@ -90,6 +93,18 @@ async fn edit(
     if new == old.value {
         return Ok(Data::Unchanged(since));
     }
+    if is_json_document(&old.value)
+        && let Err(error) = serde_json::from_slice::<IgnoredAny>(&new)
+    {
+        let problem = format!("the value is no longer valid JSON: {error}");
+        if !context.interactive {
+            render::note(context.view.format, &problem);
+        } else if !confirm_unless_interrupted(&format!("warning: {problem}. Store it anyway?"))
+            .await?
+        {
+            return Err(Failure::interrupted("canceled; nothing was stored"));
+        }
+    }
     let is_current = txn::compare(old.key.clone(), Relation::Equal, Target::ModRevision(since));
     let pair = (old.key.clone(), new);
     match ttl::put_if(&context.client, vec![is_current], pair, old.lease).await? {
@@ -102,11 +117,27 @@ async fn edit(
     }
 }
 
+/// A number or a word is valid JSON too, but rarely meant as such.
+fn is_json_document(value: &[u8]) -> bool {
+    matches!(value.trim_ascii_start(), [b'{' | b'[', ..])
+        && serde_json::from_slice::<IgnoredAny>(value).is_ok()
+}
+
+async fn confirm_unless_interrupted(question: &str) -> Result<bool, Failure> {
+    Signals::ctrl_c()?
+        .interrupt("interrupted; nothing was stored", confirm(question))
+        .await
+}
+
 /// Reads the file, without the final newline that an editor adds to a value that had none.
 fn read(path: &Path, old: &[u8]) -> Result<Bytes, Failure> {
     let file = fs::File::open(path).map_err(|error| Failure::file(path, error))?;
     let new = read_bounded(file, &path.display().to_string())?;
-    Ok(match new.strip_suffix(b"\n") {
+    // An editor ends a file whose lines end in CRLF with both bytes.
+    let without_crlf = new
+        .strip_suffix(b"\r\n")
+        .filter(|text| !old.ends_with(b"\r") || text.ends_with(b"\r"));
+    Ok(match without_crlf.or(new.strip_suffix(b"\n")) {
         Some(text) if old.is_empty() && text.contains(&b'\n') => new,
         Some(text) if !old.ends_with(b"\n") => new.slice_ref(text),
         _ => new,

@@ -3,11 +3,15 @@
 use std::collections::VecDeque;
 use std::io::Write as _;
 
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use hstore_client::v1::KeyChange;
 use hstore_client::{Change, Error, KeyRange, Read, Revision};
+use hstore_core::stamp::Stamp;
 
 use super::kv::not_found;
-use super::plan::{Differences, stored, suggest_prefix};
-use super::{Context, output};
+use super::plan::{differences, stored, suggest_prefix};
+use super::{Context, output, past};
 use crate::args::{Diff, History};
 use crate::failure::Failure;
 use crate::render;
@@ -25,7 +29,7 @@ pub(super) async fn diff(context: &Context, args: &Diff) -> Result<Data, Failure
     );
     suggest_prefix(context, &keys);
     let to = match args.to {
-        Some(revision) => Revision(revision),
+        Some(to) => past::revision(client, to).await?,
         None => {
             client
                 .get(keys.start().clone(), Read::default())
@@ -33,24 +37,26 @@ pub(super) async fn diff(context: &Context, args: &Diff) -> Result<Data, Failure
                 .revision
         }
     };
-    let revisions = [Revision(args.from), to];
+    let revisions = [past::revision(client, args.from).await?, to];
     let [old, new] = revisions.map(|revision| stored(client, &keys, revision));
-    let mut differences = Differences::new(old, new);
-    while let Some(difference) = differences.next().await? {
+    let mut differences = differences(old, new);
+    let labels = revisions.map(|it| format!("rev {it}"));
+    while let Some(difference) = differences.try_next().await? {
         let mut out = output();
-        render::diff(&mut out, context.view, &difference, revisions)?;
+        render::diff(&mut out, context.view, &difference, &labels)?;
         out.flush()?;
     }
     Ok(Data::Nothing)
 }
 
 pub(super) async fn history(context: &Context, args: &History) -> Result<Data, Failure> {
+    let before = past::boundary(&context.client, args.before).await?;
     if args.prefix {
-        return of_prefix(context, args).await;
+        return of_prefix(context, args, before).await;
     }
     let key = context.input.key(&args.key)?;
     let fetch = |limit, before| context.client.history(key.clone(), limit, before);
-    let mut history = fetch(args.limit, Revision(args.before.unwrap_or(0))).await?;
+    let mut history = fetch(args.limit, before).await?;
     // The server may return fewer records than requested.
     loop {
         let Some(oldest) = history.records.last() else {
@@ -58,7 +64,12 @@ pub(super) async fn history(context: &Context, args: &History) -> Result<Data, F
         };
         let remaining = args.limit.saturating_sub(history.records.len() as u64);
         if !history.more || remaining == 0 {
-            return Ok(Data::History(history));
+            let stamps = stamps(
+                context,
+                history.records.iter().map(|it| (&key, it.mod_revision)),
+            )
+            .await?;
+            return Ok(Data::History(history, stamps));
         }
         let next = fetch(remaining, oldest.mod_revision).await?;
         history.more = next.more && !next.records.is_empty();
@@ -66,21 +77,41 @@ pub(super) async fn history(context: &Context, args: &History) -> Result<Data, F
     }
 }
 
-async fn of_prefix(context: &Context, args: &History) -> Result<Data, Failure> {
+async fn stamps(
+    context: &Context,
+    changes: impl Iterator<Item = (&Bytes, Revision)>,
+) -> Result<Vec<Stamp>, Error> {
+    let changes = changes.map(|(key, Revision(revision))| KeyChange {
+        key: key.clone(),
+        revision,
+    });
+    context.client.stamps(&changes.collect::<Vec<_>>()).await
+}
+
+async fn of_prefix(context: &Context, args: &History, before: Revision) -> Result<Data, Failure> {
     let (client, keys) = (&context.client, context.input.range(&args.key, true)?);
     let bounds = client.history(keys.start().clone(), 1, Revision(0)).await?;
     let oldest = bounds.compacted.0.max(1);
-    let mut last = bounds.revision.0.min(args.before.unwrap_or(i64::MAX) - 1);
+    let mut last = if before.0 > 0 {
+        bounds.revision.0.min(before.0 - 1)
+    } else {
+        bounds.revision.0
+    };
     let (mut remaining, mut span) = (args.limit, SPAN_GROWTH);
     while last >= oldest {
         span = span.saturating_mul(SPAN_GROWTH);
         let first = oldest.max(last - span);
         let revisions = [first, last].map(Revision);
         let (changes, omitted) = newest_changes(context, &keys, revisions, remaining).await?;
+        let stamps = stamps(
+            context,
+            changes
+                .iter()
+                .map(|it| (&it.pair.key, it.pair.mod_revision)),
+        )
+        .await?;
         let mut out = output();
-        for change in changes.iter().rev() {
-            render::change(&mut out, context.view, change)?;
-        }
+        render::stamped_changes(&mut out, context.view, changes.iter().zip(&stamps).rev())?;
         out.flush()?;
         if let Some(omitted) = omitted {
             let note = if changes

@@ -9,7 +9,7 @@ use hstore_client::etcdserverpb::{PutRequest, TxnRequest};
 use hstore_client::txn::{self, Relation, Target};
 use hstore_client::{KeyRange, KeyValue, Read};
 
-use super::kv::not_found;
+use super::kv::{needs_escapes, not_found, note_escapes};
 use super::{Context, output};
 use crate::failure::Failure;
 use crate::glob::Glob;
@@ -48,9 +48,11 @@ pub(super) async fn exists(context: &Context, keys: &[OsString]) -> Result<Data,
 }
 
 pub(super) async fn mget(context: &Context, keys: &[OsString]) -> Result<Data, Failure> {
-    Ok(Data::Values(
-        read_each(context, keys, Read::default()).await?,
-    ))
+    let rows = read_each(context, keys, Read::default()).await?;
+    note_escapes(context.view, || {
+        rows.iter().flat_map(|row| &row.1).any(needs_escapes)
+    });
+    Ok(Data::Values(rows))
 }
 
 /// Reads all keys at the revision of the first read. A transaction would limit their number.

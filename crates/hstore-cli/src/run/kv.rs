@@ -6,12 +6,13 @@ use std::io::Write as _;
 
 use hstore_client::etcdserverpb::TxnRequest;
 use hstore_client::etcdserverpb::response_op::Response;
-use hstore_client::{ErrorCode, KeyRange, Read, Revision, txn};
+use hstore_client::{ErrorCode, KeyRange, KeyValue, Read, Revision, txn};
 
-use super::{Context, output, read_options, undo};
-use crate::args::{Consistency, Delete, ListOptions, Scan};
+use super::{Context, output, past, undo};
+use crate::args::{Consistency, Delete, Format, ListOptions, Scan};
 use crate::failure::Failure;
 use crate::input::confirm;
+use crate::render::View;
 use crate::report::Data;
 use crate::{render, text};
 
@@ -21,8 +22,17 @@ pub(super) async fn get(
     mode: Consistency,
 ) -> Result<Data, Failure> {
     let key = context.input.key(key)?;
-    let response = context.client.get(key.clone(), read_options(mode)).await?;
+    let response = context
+        .client
+        .get(
+            key.clone(),
+            past::read_options(&context.client, mode).await?,
+        )
+        .await?;
     let pair = response.value.ok_or_else(|| not_found(context, &key))?;
+    note_escapes(context.view, || {
+        text::display_value(&pair.value) != pair.value
+    });
     Ok(Data::Value(pair))
 }
 
@@ -40,20 +50,40 @@ pub(super) async fn list(
     args: ListOptions,
     mut if_empty: Option<&str>,
 ) -> Result<Data, Failure> {
-    let mut options = read_options(args.consistency);
+    let mut options = past::read_options(&context.client, args.consistency).await?;
     options.keys_only = args.keys_only;
     let mut pages = context.client.pages(keys, options, args.limit);
     let mut listing = render::Listing::new(context.view, args.keys_only);
+    let mut has_noted = false;
     while let Some(page) = pages.next().await? {
         let mut out = output();
         listing.write_page(&mut out, &page.pairs)?;
         out.flush()?;
+        has_noted =
+            has_noted || note_escapes(context.view, || page.pairs.iter().any(needs_escapes));
         if_empty = if_empty.filter(|_| page.pairs.is_empty());
     }
     if let Some(note) = if_empty {
         render::note(context.view.format, note);
     }
     Ok(Data::Nothing)
+}
+
+pub(super) fn needs_escapes(pair: &KeyValue) -> bool {
+    text::escape(&pair.value) != pair.value
+}
+
+/// Warns if a file or a pipe receives other bytes than are stored, and returns whether it did.
+pub(super) fn note_escapes(view: View, has_escapes: impl FnOnce() -> bool) -> bool {
+    let applies =
+        view.format == Format::Table && !view.base64 && !view.is_terminal && has_escapes();
+    if applies {
+        render::note(
+            view.format,
+            "the output has escapes; for the stored bytes, pass --output raw",
+        );
+    }
+    applies
 }
 
 pub(super) async fn delete(context: &Context, args: &Delete) -> Result<Data, Failure> {
@@ -82,7 +112,12 @@ pub(super) async fn delete(context: &Context, args: &Delete) -> Result<Data, Fai
     if let Some((id, _)) = cluster
         && count > 0
     {
-        undo::print_command(context, id, &keys, Revision(revision - 1));
+        undo::print_command(
+            context,
+            id,
+            std::slice::from_ref(&keys),
+            [revision - 1, revision].map(Revision),
+        );
     }
     match keys {
         KeyRange::One(key) if count == 0 => Err(not_found(context, &key)),

@@ -58,6 +58,7 @@ async fn hold(
         input: None,
         grace,
         may_leave_processes: true,
+        runs_alone: context.input.stdin,
     };
     let lost = async {
         tokio::select! {

@@ -20,9 +20,11 @@ mod keys;
 mod kv;
 mod lease;
 mod lock;
+mod ls;
 mod manual;
 mod module;
 mod nodes;
+mod past;
 mod plan;
 mod progress;
 mod react;
@@ -32,6 +34,7 @@ mod session;
 pub(crate) mod signals;
 mod snapshot;
 mod top;
+mod transfer;
 mod ttl;
 mod txn;
 mod undo;
@@ -41,10 +44,10 @@ mod write;
 use std::io::{self, BufWriter, Write};
 use std::time::Duration;
 
-use hstore_client::{Client, KeyRange, Read, Revision};
+use hstore_client::{Client, KeyRange};
 use hstore_core::id::ClusterId;
 
-use crate::args::{Command, Consistency, Snapshot};
+use crate::args::{Command, Snapshot};
 use crate::contexts::Settings;
 use crate::failure::Failure;
 use crate::input::Input;
@@ -106,6 +109,12 @@ pub(crate) async fn command(context: &Context, command: &Command) -> Result<Data
         },
         Command::Scan(args) => kv::scan(context, args).await,
         Command::Keys { pattern } => keys::matching(context, pattern.as_deref()).await,
+        Command::Ls {
+            prefix,
+            consistency,
+        } => ls::run(context, prefix.as_deref(), *consistency).await,
+        Command::Cp(args) => transfer::run(context, args, false).await,
+        Command::Mv(args) => transfer::run(context, args, true).await,
         Command::Mget { key } => keys::mget(context, key).await,
         Command::Exists { key } => keys::exists(context, key).await,
         Command::Ttl { key } => keys::ttl(context, key).await,
@@ -137,7 +146,7 @@ pub(crate) async fn command(context: &Context, command: &Command) -> Result<Data
         Command::Compact(args) => admin::compact(context, args).await,
         Command::Hash(args) => admin::hash(context, args).await,
         Command::Scrub { status } => scrub::run(context, *status).await,
-        Command::Nodes => nodes::list(context).await,
+        Command::Nodes | Command::List { .. } => nodes::list(context).await,
         Command::Status => nodes::status(context).await,
         Command::Import(args) => import::run(context, args).await,
         Command::Export(args) => export::run(context, args).await,
@@ -148,6 +157,12 @@ pub(crate) async fn command(context: &Context, command: &Command) -> Result<Data
         Command::Context(command) => context::run(&context.flags, command),
         Command::Completion { shell } => Ok(manual::completion(*shell).await),
         Command::Man { dir } => manual::man(dir.as_deref()),
+        Command::Clear if context.view.is_terminal => {
+            io::stdout().write_all(b"\x1b[H\x1b[2J")?;
+            Ok(Data::Nothing)
+        }
+        // These need the shell to be open, or not open yet.
+        Command::Clear | Command::Exit | Command::Shell { .. } => Ok(Data::Nothing),
     }
 }
 
@@ -156,6 +171,9 @@ pub(crate) fn needs_cluster(command: &Command) -> bool {
         command,
         Command::Completion { .. }
             | Command::Context(_)
+            | Command::Clear
+            | Command::Exit
+            | Command::Shell { .. }
             | Command::Import(crate::args::Import {
                 dry_run: true,
                 sync: false,
@@ -177,15 +195,7 @@ pub(crate) fn handles_interrupts(command: &Command) -> bool {
             | Command::Watch(_)
             | Command::Lock(_)
             | Command::Elect(_)
-    )
-}
-
-fn read_options(consistency: Consistency) -> Read {
-    Read {
-        revision: Revision(consistency.rev.unwrap_or(0)),
-        serializable: consistency.serializable,
-        keys_only: false,
-    }
+    ) || matches!(command, Command::Export(args) if args.directory.watch)
 }
 
 /// Returns buffered stdout for streaming output.

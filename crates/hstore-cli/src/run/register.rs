@@ -46,6 +46,7 @@ pub(super) async fn run(context: &Context, args: &Register) -> Result<Data, Fail
             input: None,
             grace: GRACE,
             may_leave_processes: false,
+            runs_alone: context.input.stdin,
         };
         supervise(job, &mut stop, registration.maintain(revision)).await
     };

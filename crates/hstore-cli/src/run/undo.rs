@@ -1,57 +1,85 @@
 //! `revert`, and the note that shows how to undo a change with it.
 
+use futures::future::OptionFuture;
+use futures::{StreamExt as _, stream};
 use hstore_client::{KeyRange, Revision};
 use hstore_core::id::ClusterId;
 
-use super::Context;
-use super::plan::{Plan, stored};
+use super::plan::{Plan, converge, differences, rebase, require_disjoint, stored};
+use super::{Context, past};
 use crate::args::Revert;
 use crate::failure::Failure;
 use crate::report::Data;
 use crate::{render, text};
 
 pub(super) async fn revert(context: &Context, args: &Revert) -> Result<Data, Failure> {
-    let keys = context.input.range(&args.key, args.prefix)?;
-    if args.key.is_empty() && !(args.yes || args.dry_run || context.interactive) {
+    let (client, options) = (&context.client, args.plan);
+    let ranges = args
+        .key
+        .iter()
+        .map(|key| context.input.range(key, args.prefix));
+    let ranges = &ranges.collect::<Result<Vec<_>, _>>()?;
+    require_disjoint(ranges)?;
+    if ranges[0] == KeyRange::all() && !(options.yes || options.dry_run || context.interactive) {
         return Err(Failure::usage(
             "an empty prefix reverts every key; pass --yes to confirm",
         ));
     }
-    let plan = Plan {
-        keys: keys.clone(),
-        desired: &|| stored(&context.client, &keys, Revision(args.to)),
-        is_dry_run: args.dry_run,
-        is_confirmed: args.yes,
+    let to = past::revision(client, args.to).await?;
+    let until = OptionFuture::from(args.until.map(|it| past::revision(client, it)))
+        .await
+        .transpose()?;
+    if until.is_some_and(|until| until < to) {
+        return Err(Failure::usage("--until must not be earlier than --to"));
+    }
+    let changes = |base| {
+        let of_range = move |keys| {
+            let at = |revision| stored(client, keys, revision);
+            match until {
+                Some(until) => rebase(differences(at(until), at(to)), at(base), true),
+                None => converge(at(base), at(to)),
+            }
+        };
+        stream::iter(ranges).flat_map(of_range).boxed_local()
     };
-    plan.run(context).await
+    Plan {
+        ranges,
+        changes: &changes,
+        options,
+    }
+    .run(context)
+    .await
 }
 
-/// Prints the command that returns `keys`, which are one key or a prefix, to `revision`.
+/// Prints the command that undoes the changes to `ranges` after `to`, up to `until`.
 pub(super) fn print_command(
     context: &Context,
     cluster: ClusterId,
-    keys: &KeyRange,
-    revision: Revision,
+    ranges: &[KeyRange],
+    [to, until]: [Revision; 2],
 ) {
     let mut words = Vec::from_iter(context.input.stdin.then(|| "hstore-cli".to_owned()));
 
     words.extend(context.connection.iter().map(|word| quote(word)));
-    let key: &[u8] = if *keys == KeyRange::all() {
-        b""
-    } else {
-        keys.start()
-    };
-    let shown = text::escape(key);
-    words.push(
-        if shown.as_bytes() == key && !shown.starts_with('-') && !context.input.base64 {
-            format!("revert {}", quote(&shown))
+    let keys = ranges.iter().map(|it| {
+        if *it == KeyRange::all() {
+            &[]
         } else {
-            format!("revert --base64 {}", quote(&text::to_base64(key)))
-        },
-    );
-    words.extend((!keys.is_one()).then(|| "--prefix".to_owned()));
+            &it.start()[..]
+        }
+    });
+    let is_plain = |key: &[u8]| text::escape(key).as_bytes() == key && !key.starts_with(b"-");
+    let (command, encode): (_, fn(&[u8]) -> String) =
+        if keys.clone().all(is_plain) && !context.input.base64 {
+            ("revert", text::escape)
+        } else {
+            ("revert --base64", text::to_base64)
+        };
+    words.push(command.to_owned());
+    words.extend(keys.map(|key| quote(&encode(key))));
+    words.extend((!ranges[0].is_one()).then(|| "--prefix".to_owned()));
     let note = format!(
-        "to undo: {} --to {revision} --cluster-id {cluster}",
+        "to undo: {} --to {to} --until {until} --cluster-id {cluster}",
         words.join(" ")
     );
     render::note(context.view.format, &note);

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use hstore_client::{Batch, Change, Error, Revision};
+use hstore_client::{Batch, Change, Error};
 use hstore_term::output::eprint_line;
 
 use super::react;
@@ -44,10 +44,10 @@ async fn stream_changes(
     signals: &mut Signals,
 ) -> Result<Data, Failure> {
     let keys = context.input.range(&args.key, args.prefix)?;
-    let mut options = context
-        .client
-        .watch(keys)
-        .from(Revision(args.rev.unwrap_or(0)));
+    let start = signals
+        .interrupt("", super::past::boundary(&context.client, args.rev))
+        .await?;
+    let mut options = context.client.watch(keys).from(start);
     if args.prev {
         options = options.previous();
     }

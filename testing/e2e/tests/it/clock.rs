@@ -13,7 +13,12 @@ use crate::harness::*;
 
 const YEAR_S: i64 = 365 * 86_400;
 
-fn shifted(world: &World, library: &Path, mut command: Command, seconds: i64) -> Command {
+pub(crate) fn shifted(
+    world: &World,
+    library: &Path,
+    mut command: Command,
+    seconds: i64,
+) -> Command {
     let file = world.file("shift", &seconds.to_ne_bytes());
     command
         .env("LD_PRELOAD", library)
@@ -21,7 +26,7 @@ fn shifted(world: &World, library: &Path, mut command: Command, seconds: i64) ->
     command
 }
 
-fn correct(world: &World) {
+pub(crate) fn correct(world: &World) {
     // The file is mapped, so it must not be truncated.
     let file = fs::File::options().write(true).open(world.path("shift"));
     file.unwrap().write_all_at(&[0; 8], 0).unwrap();

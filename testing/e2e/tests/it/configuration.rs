@@ -5,7 +5,7 @@ use std::io::Write as _;
 
 use crate::harness::*;
 
-fn script(node: &Node, lines: &str) -> CommandOutput {
+pub(crate) fn script(node: &Node, lines: &str) -> CommandOutput {
     let output = node.cli_with_input("", &lines.replace("; ", "\n"));
     assert_eq!(output.code, 0, "{output:?}");
     output
@@ -16,7 +16,7 @@ fn has_ttl(node: &Node, key: &str) -> bool {
 }
 
 #[test]
-fn revert_restores_a_prefix_atomically_and_leaves_leased_keys_alone() {
+fn revert_restores_a_prefix_atomically_and_keeps_new_registrations() {
     let world = World::new();
     let node = world.start("n1", "");
     script(
@@ -29,16 +29,16 @@ fn revert_restores_a_prefix_atomically_and_leaves_leased_keys_alone() {
     );
     assert_eq!(
         node.cli("revert a/ --prefix --to 5 --dry-run -o raw").ok(),
-        "update\ta/1\ncreate\ta/2\ndelete\ta/4\nskip\ta/gone\nskip\ta/live\n"
+        "update\ta/1\ncreate\ta/2\ndelete\ta/4\ncreate\ta/gone\nskip\ta/live\n"
     );
     for _run in 0..2 {
         let output = node.cli("revert a/ --prefix --to 5 --json");
-        output.stderr_has("skipping a/gone");
+        output.stderr_has("skipping a/live");
         assert_eq!(output.json()["revision"], 11);
     }
     assert_eq!(
         node.cli("read -o raw").ok(),
-        "a/1\tx\na/2\tx\na/3\tx\na/live\ty\nb\ty\n"
+        "a/1\tx\na/2\tx\na/3\tx\na/gone\tx\na/live\ty\nb\ty\n"
     );
     node.cli(&["revert", "", "--prefix", "--to=1"])
         .failed(2, "--yes");
@@ -116,11 +116,21 @@ fn sync_writes_only_differences_and_nothing_from_a_doubtful_source() {
         sync("repo").failed(2, "link is neither");
         fs::remove_file(world.path("repo/link")).unwrap();
     }
+    let large = world.file("repo/z", &vec![b'x'; 2 << 20]);
+    sync("repo").stderr_has("request_too_large");
+    assert_eq!(node.scan(b"app/").len(), 1);
+    fs::remove_file(large).unwrap();
     let first = sync("repo").json();
     assert!(first["created"] == 200 && first["deleted"] == 1 && first["atomic"] == false);
     assert_eq!(node.get("app/db/7"), &b"\xff\r\n"[..]);
     assert_eq!(sync("repo").json()["revision"], first["revision"]);
     world.file("app.yaml", b"z: 1\ndb/7: 2\n");
+    assert_contains(
+        &node
+            .cli("import app.yaml --prefix app/ --sync --dry-run --diff")
+            .ok(),
+        "+++ app/z\tplanned\n",
+    );
     sync("app.yaml").ok();
     assert_eq!(
         node.cli("read -o raw").ok(),
@@ -185,6 +195,9 @@ fn edit_keeps_the_lease_and_the_text_of_a_conflict() {
     assert_eq!(fs::read_to_string(path.trim()).unwrap(), "mine\n");
     edit("false >").failed(1, "nothing was stored");
     assert_eq!(node.get("k"), "theirs");
+    node.put("k", "a\r\nb");
+    edit(r"printf 'a\r\nc\r\n' >").ok();
+    assert_eq!(node.get("k"), "a\r\nc");
 }
 
 #[test]
@@ -214,4 +227,143 @@ fn no_write_removes_a_ttl_silently() {
         .failed(4, "different value");
     node.cli("update none x --keep-ttl").failed(3, "not found");
     script(&node, "txn 'then set k v'").stderr_has("had a TTL");
+}
+
+/// Runs the undo command that a change has printed.
+pub(crate) fn undo(world: &World, change: &CommandOutput) -> CommandOutput {
+    let (_, arguments) = change.stderr.split_once("to undo: hstore-cli ").unwrap();
+    world.cli(arguments.trim())
+}
+
+#[test]
+fn undo_follows_the_table_that_the_dashboard_is_tested_with() {
+    let cases = parse_json(include_str!(
+        "../../../interop/clients/page/undo-cases.json"
+    ));
+    let world = World::new();
+    let node = world.start("n1", "");
+    for id in [1, 2] {
+        assert_eq!(
+            http(
+                &node.address(),
+                "POST /v3/lease/grant",
+                &format!(r#"{{"ID":{id},"TTL":600}}"#)
+            )
+            .0,
+            200
+        );
+    }
+    // Returns the key, the text and the lease of each case that has the column.
+    let column = |name: &'static str| {
+        cases.as_array().unwrap().iter().filter_map(move |case| {
+            let key = format!("undo/{}", case["key"].as_str()?.replace("LEASE", "1"));
+            let lease = case["lease"].as_str().map(|it| {
+                if it == "alive" {
+                    "--lease 1"
+                } else {
+                    "--lease 2"
+                }
+            });
+            Some((key, case[name].as_str()?, lease.unwrap_or_default()))
+        })
+    };
+    for (key, value, lease) in column("before") {
+        node.cli(format!("set {key} {value} {lease}")).ok();
+    }
+    let deletion = node.cli("delete undo/ --prefix");
+    node.cli("lease revoke 2").ok();
+    for (key, value, _) in column("later") {
+        node.put(key, value.to_owned());
+    }
+    let output = undo(&world, &deletion);
+    for (key, reason, _) in column("skip") {
+        output.stderr_has(&format!("skipping {key}: {reason}"));
+    }
+    for (key, value, lease) in column("after") {
+        assert!(
+            node.get(&key) == value && has_ttl(&node, &key) != lease.is_empty(),
+            "{key}"
+        );
+    }
+    assert_eq!(node.scan(b"undo/").len(), column("after").count());
+}
+
+#[test]
+fn edit_asks_before_it_makes_json_invalid() {
+    require!(probe("script --version"));
+    let world = World::new();
+    let node = world.start("n1", "");
+    node.put("k", "[1]");
+    let line = format!(
+        "TMPDIR=. 'VISUAL=sed -i s/]//' {} edit k",
+        cli_binary().display()
+    );
+    for (answer, stored) in [("n\r", "[1]"), ("y\r", "[1")] {
+        let (mut terminal, mut keyboard) = world.terminal_of("env".as_ref(), &line);
+        terminal.await_output("[y/N]");
+        keyboard.write_all(answer.as_bytes()).unwrap();
+        terminal.await_exit();
+        assert_eq!(node.get("k"), stored);
+    }
+}
+
+#[test]
+fn output_of_a_killed_export_deletes_nothing() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    for n in 0..30 {
+        node.kv()
+            .txn(txn((0..100)
+                .map(|m| put_op(format!("a/k{n}_{m}"), [b'v'; 100]))
+                .collect()))
+            .unwrap();
+    }
+    for format in ["jsonl", "json", "yaml", "csv", "env"] {
+        let mut command = node.cli_command(format!("export a/ --strip-prefix --format {format}"));
+        let mut export = command
+            .stdout(std::process::Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut pipe = std::io::BufReader::new(export.stdout.take().unwrap());
+        std::io::BufRead::fill_buf(&mut pipe).unwrap();
+        export.kill().unwrap();
+        export.wait().unwrap();
+        let import = node.cli_with_input(
+            "import - --prefix a/ --sync",
+            &std::io::read_to_string(pipe).unwrap(),
+        );
+        assert_eq!(
+            (import.code, node.kv().count().unwrap()),
+            (2, 3000),
+            "{format}"
+        );
+    }
+    let pipeline = format!(
+        "echo a=1 | {} import - --prefix b/ --sync",
+        cli_binary().display()
+    );
+    world
+        .run(&mut world.command("sh", &["-c", &pipeline]))
+        .stderr_has("use JSON");
+}
+
+#[test]
+fn escapes_in_a_pipe_are_announced() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    node.put("k", "a\x1b");
+    node.cli("get k").stderr_has("--output raw");
+    node.cli("get k --print-value-only")
+        .stderr_has("--output raw");
+    node.put("k", "a\nb");
+    assert_eq!(node.cli("get k").stderr, "");
+}
+
+#[test]
+fn shell_lines_work_as_arguments() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    node.cli_with_input("shell", "set k v\n").ok();
+    assert_eq!(node.cli("GET k").ok(), "v\n");
+    assert_contains(&node.cli("list nodes").ok(), "leader");
 }

@@ -23,6 +23,7 @@ fn whole_job_ends_before_the_next_holder_runs() {
     let world = World::new();
     let node = world.start("n1", "");
     let stubborn = format!("trap '' TERM; {JOB}");
+    let under = |wrapper| format!("{wrapper} sh -c '{JOB}'; sleep 600");
     let cases = [
         ("term", JOB, Some(Signal::TERM)),
         ("int", JOB, Some(Signal::INT)),
@@ -30,6 +31,9 @@ fn whole_job_ends_before_the_next_holder_runs() {
         ("kill", JOB, Some(Signal::KILL)),
         ("stubborn", &stubborn, Some(Signal::INT)),
         ("lost", JOB, None),
+        ("timeout", &under("timeout 600"), None),
+        ("setsid", &under("setsid"), Some(Signal::KILL)),
+        ("daemon", &under("env -i setsid -f"), Some(Signal::TERM)),
     ];
     concurrently(&cases, |&(name, job, signal)| {
         let args = ["lock", name, "--ttl", "8", "--", "sh", "-c", job];
@@ -55,10 +59,11 @@ fn whole_job_ends_before_the_next_holder_runs() {
 fn only_a_successful_job_keeps_its_background_processes() {
     let world = World::new();
     let node = world.start("n1", "");
-    for exit in [0, 1] {
+    node.put("k", "");
+    for (command, exit) in [("lock l", 0), ("lock l", 1), ("watch k --rev 1 -n 1", 0)] {
         let job = format!("sleep 60 >&- 2>&- & echo $!; exit {exit}");
-        let output = node.cli(&["lock", "l", "--", "sh", "-c", &job]);
-        let pid: u32 = output.stdout.trim().parse().unwrap();
+        let output = world.run(node.cli_command(command).args(["--", "sh", "-c", &job]));
+        let pid: u32 = output.stdout.lines().last().unwrap().parse().unwrap();
         let check = format!(
             "{} || {{ kill {pid}; echo running; }}",
             has_ended(&pid.to_string())

@@ -19,9 +19,8 @@ use crate::lifecycle::DetachedGuard;
 const TUTORIAL: &str = "docs/guide/getting-started.md";
 
 /// The pages of `docs/guide` that assume a new node.
-const RECIPES: [&str; 10] = [
+const RECIPES: [&str; 9] = [
     "change-functions",
-    "configuration",
     "cron",
     "data-model",
     "http",
@@ -32,14 +31,21 @@ const RECIPES: [&str; 10] = [
     "transactions",
 ];
 
-/// The `hstore-cli` commands that only read. They are repeated until they show what a reader, who
+/// The commands that only read. They are repeated until they show what a reader, who
 /// types more slowly, would see.
-const POLLED: [&str; 4] = ["doctor", "keys", "nodes", "scan"];
+const POLLED: [&str; 5] = [
+    "hstore-cli doctor",
+    "hstore-cli keys",
+    "hstore-cli nodes",
+    "hstore-cli scan",
+    "tail",
+];
 
 /// Output that differs between runs, and its replacement on both sides of a comparison.
-const VARIABLE: [(&str, &str); 9] = [
+const VARIABLE: [(&str, &str); 10] = [
     (r"[ \t]+", " "),
     (r"\b[0-9a-f]{12,16}\b", "ID"),
+    (r"\b[0-9-]{10}T[0-9:.]{12}Z", "DATE"),
     (r"\b[0-9.]+ (ms|s|pairs/s)\b", "TIME"),
     (r"process \d+( on \S+)?", "process PID"),
     (r"(?m) \d+\.\d+\.\d+( |$)", " VERSION$1"),
@@ -134,9 +140,7 @@ fn follow(page: &str, text: &str, mut run: impl FnMut(&str) -> (bool, String)) {
     let steps = steps(text);
     assert!(!steps.is_empty(), "{page} has no console block");
     for (command, shown) in steps {
-        let is_polled = POLLED
-            .iter()
-            .any(|name| command.starts_with(&format!("hstore-cli {name}")));
+        let is_polled = POLLED.iter().any(|name| command.starts_with(name));
         let must_fail = shown.contains("error[") || shown.contains("problem[");
         let expected = normalize(shown);
         let expected: Vec<_> = expected.lines().collect();
@@ -211,4 +215,38 @@ fn recipes_work_as_printed() {
         assert!(shell.run("hstore-server start --detach").0);
         shell.follow(&format!("docs/guide/{name}.md"));
     }
+}
+
+/// The node's clock is an hour behind until the page lets time pass.
+#[test]
+fn configuration_guide_works_as_printed() {
+    require!(probe("git --version"));
+    let host = require!(Host::isolated());
+    let library = require!(hstore_harness::clock::compile_shim(host.world.dir()));
+    let shift = host.world.file("shift", &(-3600_i64).to_ne_bytes());
+    let mut shell = Shell::open(&host);
+    let start = format!(
+        "LD_PRELOAD={} CLOCK_SHIFT_FILE={} hstore-server start --detach",
+        library.display(),
+        shift.display()
+    );
+    for command in [
+        &start,
+        "git config --global user.name test",
+        "git config --global user.email test@example.com",
+    ] {
+        assert!(
+            shell
+                .run(&format!(
+                    "export GIT_CONFIG_GLOBAL=$PWD/gitconfig; {command}"
+                ))
+                .0
+        );
+    }
+    let page = "docs/guide/configuration.md";
+    let text = read(page);
+    let (before, after) = text.split_once("An hour later").unwrap();
+    follow(page, before, |command| shell.run(command));
+    crate::clock::correct(&host.world);
+    follow(page, after, |command| shell.run(command));
 }

@@ -194,3 +194,18 @@ fn cli_watch_fails_instead_of_resuming_on_a_restored_cluster() {
     assert_ne!(watcher.process.await_exit(), 0);
     assert_contains(&watcher.process.output(), "cluster_mismatch");
 }
+
+#[test]
+fn idle_watch_survives_a_compaction_and_a_restart() {
+    let world = World::new();
+    let mut node = world.start("n1", "");
+    node.put("k", "first");
+    let mut watch = world.spawn("watch", &mut node.cli_command("watch k --rev 1"));
+    watch.await_output("first");
+    let revision = (0..5).map(|_| node.put("other", "")).max().unwrap();
+    node.kv().compact(revision).unwrap();
+    node.stop();
+    node.restart();
+    node.put("k", "second");
+    watch.await_output("second");
+}

@@ -1,10 +1,12 @@
-//! Supervises the commands of `lock`, `register` and `watch`.
+//! Supervises the commands of `lock`, `register`, `watch` and `export --watch`.
 //!
-//! Invariant: a command runs in its own process group, which ends before [`supervise`] returns, or
+//! Invariant: a command ends with all its descendants before [`supervise`] returns, or
 //! at once if this process is killed. The only exception is [`Job::may_leave_processes`].
 
+mod descendants;
 mod terminal;
 
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::process::ExitStatusExt as _;
 use std::pin::pin;
@@ -13,12 +15,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rustix::process::{
-    Pid, Signal, WaitOptions, kill_process_group, test_kill_process_group, waitpgid,
+    Pid, Signal, WaitOptions, getpgid, kill_process, kill_process_group, test_kill_process_group,
+    waitpgid,
 };
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
-use tokio::time::{sleep, timeout};
+use tokio::signal::unix::{self, SignalKind};
+use tokio::time::{Instant, sleep};
 
+use self::descendants::Descendants;
 use self::terminal::Terminal;
 use super::signals::{self, Signals};
 use crate::failure::Failure;
@@ -40,6 +45,8 @@ pub(super) struct Job<'a> {
     pub(super) grace: Duration,
     /// Whether a command that succeeds without a signal keeps its background processes.
     pub(super) may_leave_processes: bool,
+    /// Whether this process runs no other job, so that every orphan is from this one.
+    pub(super) runs_alone: bool,
 }
 
 /// Runs `job` and passes `signals` on to it. Ends it early if `abort` completes.
@@ -62,6 +69,8 @@ pub(super) async fn supervise(
     }
     let mut abort = pin!(abort);
     let mut is_signaled = false;
+    let mut exits =
+        unix::signal(SignalKind::child()).map_err(|error| Failure::io("signal handler", error))?;
     let result = loop {
         tokio::select! {
             // The command's exit takes precedence over a simultaneous abort.
@@ -76,6 +85,7 @@ pub(super) async fn supervise(
                 group.signal(signal);
             }
             () = terminal.resume_stopped() => {}
+            Some(()) = exits.recv(), if job.runs_alone => drop(group.descendants.reap()),
         }
     };
     let cause = group
@@ -97,13 +107,16 @@ pub(super) async fn supervise(
 struct Group {
     id: Pid,
     child: Child,
+    descendants: Descendants,
     /// Kills the group if its input is closed, which happens however this process ends.
     watchdog: Option<Child>,
 }
 
 impl Group {
     fn spawn(program: &OsStr, arguments: &[OsString], job: &Job<'_>) -> Result<Group, Failure> {
+        let mut descendants = Descendants::new(job.runs_alone);
         let mut command = Command::new(program);
+        command.env(&descendants.variable, "1");
         command.args(arguments).envs(job.env.clone());
         if job.input.is_some() {
             command.stdin(Stdio::piped());
@@ -115,13 +128,19 @@ impl Group {
         })?;
         let id = child.id().expect("the child has not been awaited");
         let watchdog = Command::new("/bin/sh")
-            .args(["-c", &format!("read _; kill -KILL -{id}")])
+            .args([
+                "-c",
+                &format!("read _; kill -KILL -{id}; {}", descendants.kill_script()),
+            ])
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .process_group(0)
             .spawn();
+        descendants.add_child(Some(id));
+        descendants.add_child(watchdog.as_ref().ok().and_then(Child::id));
         Ok(Group {
+            descendants,
             id: Pid::from_raw(id.cast_signed()).expect("a process ID is positive"),
             child,
             // A minimal container has no shell.
@@ -137,12 +156,33 @@ impl Group {
     }
 
     async fn end(&mut self, grace: Duration) {
+        let mut running = self.child.id().into_iter().collect();
         for (signal, wait) in [(Signal::TERM, grace), (Signal::KILL, KILL_WAIT)] {
-            self.signal(signal);
-            if timeout(wait, self.wait_until_empty()).await.is_ok() {
-                break;
+            let (deadline, mut is_first) = (Instant::now() + wait, true);
+            while is_first || Instant::now() < deadline {
+                running = self.descendants.find(&running);
+                // A process that starts after SIGTERM may be part of the cleanup.
+                if std::mem::take(&mut is_first) || signal == Signal::KILL {
+                    self.signal_all(signal, &running);
+                }
+                if self.is_empty() && running.is_empty() {
+                    return;
+                }
+                sleep(POLL).await;
             }
         }
+    }
+
+    /// Signals each process once, whether or not it is in the group.
+    fn signal_all(&self, signal: Signal, processes: &BTreeSet<u32>) {
+        let ids = processes
+            .iter()
+            .filter_map(|id| Pid::from_raw(id.cast_signed()));
+        for id in ids.filter(|id| getpgid(Some(*id)) != Ok(self.id)) {
+            let _may_have_exited =
+                kill_process(id, signal).and_then(|()| kill_process(id, Signal::CONT));
+        }
+        self.signal(signal);
     }
 
     async fn stop_watchdog(mut self) {
@@ -151,13 +191,13 @@ impl Group {
         }
     }
 
-    async fn wait_until_empty(&mut self) {
-        let _status = self.child.wait().await;
-        while test_kill_process_group(self.id) != Err(rustix::io::Errno::SRCH) {
-            // The first process of a container inherits the orphans.
-            let _reaped = waitpgid(self.id, WaitOptions::NOHANG);
-            sleep(POLL).await;
+    fn is_empty(&mut self) -> bool {
+        if matches!(self.child.try_wait(), Ok(None)) {
+            return false;
         }
+        // The first process of a container inherits the orphans.
+        let _reaped = waitpgid(self.id, WaitOptions::NOHANG);
+        test_kill_process_group(self.id) == Err(rustix::io::Errno::SRCH)
     }
 }
 

@@ -3,8 +3,10 @@
 //! Invariants:
 //! - `import` reads the same pairs back, without options. A pair for which it would not is an error.
 //! - A spreadsheet finds no formula in the CSV, and a shell that reads the `.env` runs no command.
+//! - Every write but the last ends within a record, so `import` rejects the output of a failed export.
 
 use std::fmt::Write as _;
+use std::ops::RangeInclusive;
 
 use hstore_term::escape::is_unprintable;
 
@@ -17,6 +19,9 @@ use crate::text::{self, to_base64};
 
 /// Leaves room for the lookahead of the readers.
 const ENCODED_BYTES_MAX: usize = RECORD_BYTES_MAX - 512 * 1024;
+/// A pipe takes a write of this size whole, or not at all if the process is killed.
+const ATOMIC_BYTES_MAX: usize = if cfg!(target_os = "linux") { 4096 } else { 512 };
+
 /// YAML needs a `?` before a key of more than 1024 characters.
 const SIMPLE_KEY_BYTES_MAX: usize = 1000;
 /// Variables that sh or bash evaluates as arithmetic, a prompt or a command, even if they are quoted.
@@ -29,7 +34,9 @@ pub(in crate::run) struct Encoder {
     /// The first variable that dotenv libraries read differently from a shell, and their number.
     unportable: Option<(String, u64)>,
     /// The output that the caller has not taken yet.
-    pub(in crate::run) buffer: Vec<u8>,
+    buffer: Vec<u8>,
+    /// For each record, the lengths at which `buffer` is invalid input.
+    cuts: Vec<RangeInclusive<usize>>,
 }
 
 impl Encoder {
@@ -46,17 +53,20 @@ impl Encoder {
             is_empty: true,
             unportable: None,
             buffer: start.into(),
+            cuts: Vec::new(),
         }
     }
 
     /// Appends a pair, or returns why the format cannot hold it.
     pub(in crate::run) fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
+        let start = self.buffer.len();
         let record = match self.format {
             _ if key.is_empty() => {
                 return Err("it is empty without the prefix; omit --strip-prefix");
             }
             ExportFormat::Jsonl => {
                 jsonl::write(&mut self.buffer, key, value);
+                self.cuts.push(start + 1..=self.buffer.len() - 2);
                 return Ok(());
             }
             ExportFormat::Json => json(key, value, self.is_empty),
@@ -75,7 +85,40 @@ impl Encoder {
             return Err("it is too large to be imported from this format; use --format jsonl");
         }
         self.buffer.extend_from_slice(&record);
+        if self.format == ExportFormat::Json {
+            self.cuts.push(start + 1..=self.buffer.len());
+        } else if let Some(open) = memchr::memchr2(b'"', b'\'', &record) {
+            let len = memchr::memchr(record[open], &record[open + 1..]).unwrap_or(0);
+            self.cuts.push(start + open + 1..=start + open + 1 + len);
+        } else {
+            // Two cells of base64, of which a single character is invalid.
+            self.cuts.push(start + 3..=start + 3);
+        }
         self.is_empty = false;
+        Ok(())
+    }
+
+    /// Passes the output to `write`, except for the end of the last record.
+    pub(in crate::run) fn drain<E>(
+        &mut self,
+        mut write: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (mut written, mut end) = (0, 0);
+        for cut in self.cuts.drain(..) {
+            while end < *cut.end() {
+                let limit = written + ATOMIC_BYTES_MAX;
+                if end > written && (end >= limit || *cut.start() > limit) {
+                    write(&self.buffer[written..end])?;
+                    written = end;
+                } else {
+                    end = limit.clamp(*cut.start(), *cut.end());
+                }
+            }
+        }
+        if end > written {
+            write(&self.buffer[written..end])?;
+        }
+        self.buffer.drain(..end);
         Ok(())
     }
 
@@ -87,6 +130,12 @@ impl Encoder {
              shell, or use --format json",
             text::count(*count, "value")
         ))
+    }
+
+    /// Removes and returns all output so far.
+    pub(in crate::run) fn take(&mut self) -> Vec<u8> {
+        self.cuts.clear();
+        std::mem::take(&mut self.buffer)
     }
 
     /// Returns the rest of the output.

@@ -1,9 +1,13 @@
 //! `export`: writes key-value pairs in key order and at a single revision.
 
+mod directory;
 pub(super) mod encode;
+mod mirror;
+mod tree;
 
 use std::fs;
 use std::io::{self, IsTerminal as _, Write};
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
@@ -19,7 +23,7 @@ use crate::input::blocking;
 use crate::render::{self, Escaping};
 use crate::report::Data;
 use crate::run::progress::Progress;
-use crate::run::{Context, output, read_options};
+use crate::run::{Context, output, past};
 use crate::text;
 
 /// Owner-only, because the file holds the values of all keys.
@@ -30,6 +34,10 @@ pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failur
         Some(prefix) => context.input.bytes(prefix)?,
         None => Bytes::new(),
     };
+    if let Some(dir) = &args.directory.dir {
+        return directory::run(context, args, prefix, dir).await;
+    }
+    let read = past::read_options(&context.client, args.consistency).await?;
     let keys = KeyRange::prefix(&prefix);
     let stripped = if args.strip_prefix { prefix.len() } else { 0 };
     let mut file = match args.file.clone() {
@@ -37,9 +45,7 @@ pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failur
         Some(path) => Some(blocking(move || AtomicFile::create(&path, mode(&path))).await?),
         None => None,
     };
-    let mut pages = context
-        .client
-        .pages(keys, read_options(args.consistency), None);
+    let mut pages = context.client.pages(keys, read, None);
     if context.progress {
         pages = pages.counted();
     }
@@ -57,8 +63,14 @@ pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failur
                 Failure::Usage(format!("cannot export the key {key}: {reason}"))
             })?;
         }
-        write(file.as_mut(), &encoder.buffer)?;
-        encoder.buffer.clear();
+        if file
+            .as_ref()
+            .map_or(context.view.is_terminal, AtomicFile::is_atomic)
+        {
+            write(file.as_mut(), &encoder.take())?;
+        } else {
+            encoder.drain(|bytes| write(file.as_mut(), bytes))?;
+        }
         pairs += page.pairs.len() as u64;
         revision = page.revision.0;
         progress
@@ -105,8 +117,15 @@ fn write(file: Option<&mut AtomicFile>, buffer: &[u8]) -> Result<(), Failure> {
     if let Some(file) = file {
         return file.write(buffer);
     }
-    let mut out = output();
-    let (out, is_enabled) = (&mut out, io::stdout().is_terminal());
-    Escaping { out, is_enabled }.write_all(buffer)?;
+    if !io::stdout().is_terminal() {
+        // The standard library's buffer would split the write after a line.
+        return Ok(fs::File::from(io::stdout().as_fd().try_clone_to_owned()?).write_all(buffer)?);
+    }
+    let out = &mut output();
+    Escaping {
+        out,
+        is_enabled: true,
+    }
+    .write_all(buffer)?;
     Ok(out.flush()?)
 }

@@ -51,6 +51,7 @@ use crate::run::Context;
 use crate::run::progress::Progress;
 use crate::text;
 
+pub(super) use self::directory::is_ignored;
 pub(super) use self::json::looks_encoded;
 pub(super) use self::reader::{CSV_HEADER, ENV_HEADER, YAML_HEADER, extension};
 pub(super) use self::source::RECORD_BYTES_MAX;

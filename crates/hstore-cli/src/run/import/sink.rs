@@ -227,8 +227,13 @@ impl<'a> Sink<'a> {
         }
         if let Some((line, key, count)) = &self.nulls {
             let keys = text::count(*count, "key");
+            let verb = if self.args.sync {
+                "--sync deletes"
+            } else {
+                "skipped"
+            };
             let warning = format!(
-                "line {line}: skipped {keys} with a null value, starting with {key}; write \"\" to \
+                "line {line}: {verb} {keys} with a null value, starting with {key}; write \"\" to \
                  store an empty value"
             );
             (self.emit)(Item::Warning(warning));

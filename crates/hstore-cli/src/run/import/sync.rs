@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
@@ -14,12 +15,12 @@ use tokio::sync::mpsc;
 
 use super::preview;
 use super::sink::{Item, Pair};
-use crate::args::Import;
+use crate::args::{Import, PlanOptions};
 use crate::failure::Failure;
 use crate::render;
 use crate::report::Data;
 use crate::run::Context;
-use crate::run::plan::{Pairs, Plan};
+use crate::run::plan::{Pairs, Plan, converge, stored};
 
 /// The memory for the keys of the input, each with `ENTRY_BYTES` of overhead.
 const INDEX_BYTES_MAX: usize = 256 << 20;
@@ -44,6 +45,12 @@ pub(super) async fn run(
             Item::Batch(batch) => {
                 preview::check_size(&batch.pairs, &mut warnings);
                 batch.pairs.iter().try_for_each(|pair| input.insert(pair))?;
+            }
+            Item::Format(name) if !name.contains("JSON") && is_pipe(&args.file) => {
+                warnings.push(format!(
+                    "{name} from a pipe may look complete after its writer has failed, and --sync \
+                 then deletes the missing keys; use JSON, as from `export --format json`"
+                ));
             }
             Item::Format(_) => {}
             Item::Warning(warning) => warnings.push(warning),
@@ -78,13 +85,26 @@ pub(super) async fn run(
     for warning in warnings {
         render::note(context.view.format, &warning);
     }
+    let ranges = &[KeyRange::prefix(prefix)];
     let plan = Plan {
-        keys: KeyRange::prefix(prefix),
-        desired: &|| input.pairs(),
-        is_dry_run: args.dry_run,
-        is_confirmed: args.yes,
+        ranges,
+        changes: &|base| converge(stored(&context.client, &ranges[0], base), input.pairs()),
+        options: PlanOptions {
+            dry_run: args.dry_run,
+            diff: args.diff,
+            yes: args.yes,
+        },
     };
     plan.run(context).await
+}
+
+fn is_pipe(path: &Path) -> bool {
+    let path = if path == Path::new("-") {
+        Path::new("/dev/stdin")
+    } else {
+        path
+    };
+    !path.is_file() && !path.is_dir()
 }
 
 /// The input in key order, with its values in a private temporary file.

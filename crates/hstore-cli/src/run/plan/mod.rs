@@ -1,49 +1,77 @@
-//! Brings a range of keys to a desired state, for `revert` and `import --sync`.
+//! Previews and writes a set of changes, for `revert`, `cp`, `mv` and `import --sync`.
 //!
 //! Invariants:
 //! - The preview and the writes come from the same revision. A key that changed later is not written.
-//! - A key with a lease, in either state, belongs to a running program and is not written.
+//! - A key is written with the lease that it had, or not at all.
+//! - The key of a lock is never written. It would block the queue for a client that no longer waits.
 
 mod apply;
 mod compare;
 
 use std::io::Write as _;
 
-use hstore_client::{KeyRange, Read};
+use futures::{StreamExt as _, TryStreamExt as _};
+use hstore_client::{Client, ErrorCode, KeyRange, Read, Revision};
+use hstore_core::concurrency::is_contender;
 use hstore_term::output::eprint_line;
 
-pub(super) use self::compare::{Differences, Pairs, stored};
+use self::apply::Sizes;
+pub(super) use self::compare::{Differences, Pairs, converge, differences, rebase, stored};
 use super::{Context, output, undo};
+use crate::args::PlanOptions;
 use crate::failure::Failure;
 use crate::input::confirm;
-use crate::render;
-use crate::report::{Action, Data, PlanReport};
+use crate::render::{self, View};
+use crate::report::{Data, Difference, PlanReport, Skip};
 
 /// The number of keys that a prompt lists, and of skipped keys that are named.
 const LISTED_MAX: u64 = 20;
 
+/// The number of leases that are looked up at a time. Each holds its key's values in memory.
+const LOOKUPS_MAX: usize = 16;
+
 pub(super) struct Plan<'a> {
-    pub(super) keys: KeyRange,
-    /// Reads the desired state, which must be the same each time.
-    pub(super) desired: &'a dyn Fn() -> Pairs<'a>,
-    pub(super) is_dry_run: bool,
-    pub(super) is_confirmed: bool,
+    /// The keys that may be written: single keys or prefixes, which do not overlap.
+    pub(super) ranges: &'a [KeyRange],
+    /// Returns the changes to the state at a revision, which must be the same each time.
+    pub(super) changes: &'a dyn Fn(Revision) -> Differences<'a>,
+    pub(super) options: PlanOptions,
 }
 
 impl Plan<'_> {
     pub(super) async fn run(&self, context: &Context) -> Result<Data, Failure> {
         let client = &context.client;
-        suggest_prefix(context, &self.keys);
+        suggest_prefix(context, &self.ranges[0]);
         let (cluster_id, cluster) = context.cluster().await?;
         let base = client
-            .get(self.keys.start().clone(), Read::default())
+            .get(self.ranges[0].start().clone(), Read::default())
             .await?
             .revision;
-        let differences = || Differences::new(stored(client, &self.keys, base), (self.desired)());
-        let asks = context.interactive && !self.is_confirmed;
-        let mut report = self.preview(context, differences(), asks).await?;
-        report.revision = base.0;
-        if self.is_dry_run || report.changes() == 0 {
+        let changes = || {
+            (self.changes)(base)
+                .map_ok(|it| check_lease(client, it))
+                .try_buffered(LOOKUPS_MAX)
+                .boxed_local()
+        };
+        let asks = context.interactive && !self.options.yes;
+        let mut report = PlanReport {
+            is_dry_run: self.options.dry_run,
+            revision: base.0,
+            ..PlanReport::default()
+        };
+        let (mut preview, mut sizes) = (changes(), Sizes::default());
+        while let Some(change) = preview.try_next().await? {
+            sizes.add(&change);
+            for difference in [&change].into_iter().chain(&change.removal()) {
+                report.count(difference.action());
+                self.show(context.view, difference, &report, asks)?;
+            }
+        }
+        report.is_atomic = sizes.fit_one_transaction();
+        if !report.is_atomic {
+            render::note(context.view.format, apply::NOT_ATOMIC);
+        }
+        if self.options.dry_run || report.changes() == 0 {
             return Ok(Data::Planned(report));
         }
         if asks
@@ -55,56 +83,91 @@ impl Plan<'_> {
         {
             return Err(Failure::interrupted("canceled; no keys were changed"));
         }
-        let (report, previous) = apply::run(context, differences(), &report).await?;
-        undo::print_command(context, cluster_id, &self.keys, previous);
+        let (report, previous) = apply::run(context, changes(), &report, sizes).await?;
+        if let Some(previous) = previous {
+            undo::print_command(
+                context,
+                cluster_id,
+                self.ranges,
+                [previous, Revision(report.revision)],
+            );
+        }
         Ok(Data::Planned(report))
     }
 
-    async fn preview(
+    /// Shows the last difference that `report` counts.
+    fn show(
         &self,
-        context: &Context,
-        mut differences: Differences<'_>,
+        view: View,
+        difference: &Difference,
+        report: &PlanReport,
         asks: bool,
-    ) -> Result<PlanReport, Failure> {
-        let (view, mut bytes) = (context.view, 0);
-        let mut report = PlanReport {
-            is_dry_run: self.is_dry_run,
-            ..PlanReport::default()
-        };
-        while let Some(difference) = differences.next().await? {
-            let (action, key) = (difference.action(), view.text(&difference.key));
-            report.count(action);
-            if action != Action::Skip {
-                bytes += apply::request_bytes(&difference);
+    ) -> Result<(), Failure> {
+        if self.options.dry_run {
+            let mut out = output();
+            if self.options.diff && difference.skip.is_none() {
+                render::diff(
+                    &mut out,
+                    view,
+                    difference,
+                    &[format!("rev {}", report.revision), "planned".to_owned()],
+                )?;
+            } else {
+                render::planned(&mut out, view, difference)?;
             }
-            let (count, line) = match action {
-                _ if self.is_dry_run => {
-                    let mut out = output();
-                    render::planned(&mut out, view, &difference)?;
-                    out.flush()?;
-                    continue;
-                }
-                Action::Skip => (
-                    report.skipped,
-                    format!("skipping {key}, which has or had a lease"),
-                ),
-                _ if asks => (report.changes(), format!("{}  {key}", action.name())),
-                _ => continue,
-            };
-            if count == LISTED_MAX + 1 {
+            return Ok(out.flush()?);
+        }
+        let key = view.text(&difference.key);
+        match (
+            difference.skip,
+            difference.skip.map_or(report.changes(), |_| report.skipped),
+        ) {
+            (None, _) if !asks => {}
+            (None, ..=LISTED_MAX) => eprint_line(format!("{}  {key}", difference.action().name())),
+            (Some(skip), ..=LISTED_MAX) => {
+                render::note(view.format, &format!("skipping {key}: {}", skip.reason()));
+            }
+            (_, count) if count == LISTED_MAX + 1 => {
                 render::note(view.format, "--dry-run lists the other keys");
-            } else if count <= LISTED_MAX && action == Action::Skip {
-                render::note(view.format, &line);
-            } else if count <= LISTED_MAX {
-                eprint_line(line);
             }
+            _ => {}
         }
-        report.is_atomic = apply::fits(report.changes() as usize, bytes);
-        if !report.is_atomic {
-            render::note(view.format, apply::NOT_ATOMIC);
-        }
-        Ok(report)
+        Ok(())
     }
+}
+
+async fn check_lease(client: &Client, mut change: Difference) -> Result<Difference, Failure> {
+    let lease = change.new.as_ref().map_or(0, |it| it.lease);
+    if change
+        .old
+        .iter()
+        .chain(&change.new)
+        .any(|it| is_contender(&it.key, it.lease))
+    {
+        change.skip = Some(Skip::Lock);
+    } else if lease != 0 && change.skip.is_none() {
+        change.skip = match client.lease(lease, false).await {
+            Err(error) if error.code() == ErrorCode::PermissionDenied => Some(Skip::LeaseDenied),
+            found => found?.is_none().then_some(Skip::LeaseEnded),
+        };
+    }
+    Ok(change)
+}
+
+/// Fails if a key is in two of the ranges, which are single keys or prefixes.
+pub(super) fn require_disjoint(ranges: &[KeyRange]) -> Result<(), Failure> {
+    if ranges.iter().any(|range| {
+        ranges
+            .iter()
+            .filter(|it| it.contains(range.start()))
+            .count()
+            > 1
+    }) {
+        return Err(Failure::usage(
+            "the keys overlap; choose names that differ, and no prefix that starts with another",
+        ));
+    }
+    Ok(())
 }
 
 /// Without the flag, a prefix would seem to have no differences.

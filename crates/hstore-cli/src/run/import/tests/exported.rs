@@ -66,6 +66,22 @@ proptest! {
     }
 
     #[test]
+    fn unfinished_output_is_invalid_after_every_write(values in vec((bytes(), 1..900_usize), 1..5)) {
+        for format in [Jsonl, Json, Yaml, Csv, Env] {
+            let (mut encoder, mut file) = (Encoder::new(format), Vec::new());
+            for (n, (value, times)) in values.iter().enumerate() {
+                let _may_be_refused = encoder.push(format!("k{n}").as_bytes(), &value.repeat(*times));
+            }
+            encoder.drain(|part| {
+                file.extend_from_slice(part);
+                let records = import(&file, "").records;
+                prop_assert!(records.iter().any(|it| it.starts_with('!')), "{format:?}: {records:?}");
+                Ok(())
+            })?;
+        }
+    }
+
+    #[test]
     fn variables_round_trip_or_are_refused(name in "sep|export|[a-c_][A0]?", text in text(), key in bytes(), value in bytes()) {
         assert_round_trip(Env, &one(&name, text));
         for pairs in [one(&name, value), [(key, Vec::new())].into()] {
@@ -156,7 +172,7 @@ fn values_that_dotenv_libraries_misread_are_reported() {
         assert_eq!(encoder.warning().is_some(), is_reported, "{value}");
         assert!(
             encoder
-                .buffer
+                .take()
                 .ends_with(format!("A={written}\n").as_bytes()),
             "{value}"
         );

@@ -1,0 +1,69 @@
+//! `cp` and `mv`. A moved key is written and deleted in one transaction, so it is never lost.
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use hstore_client::{ErrorCode, KeyValue, Read};
+
+use super::Context;
+use super::kv::not_found;
+use super::plan::{Plan, rebase, require_disjoint, stored, suggest_prefix};
+use crate::args::Transfer;
+use crate::failure::Failure;
+use crate::report::{Data, Difference};
+
+pub(super) async fn run(
+    context: &Context,
+    args: &Transfer,
+    is_move: bool,
+) -> Result<Data, Failure> {
+    let Context { client, input, .. } = context;
+    let ranges = [
+        input.range(&args.from, args.prefix)?,
+        input.range(&args.to, args.prefix)?,
+    ];
+    require_disjoint(&ranges)?;
+    let [from, to] = &ranges;
+    if client.count(from.clone(), Read::default()).await?.value == 0 {
+        suggest_prefix(context, from);
+        return Err(if args.prefix {
+            Failure::with_code(
+                ErrorCode::KeyNotFound,
+                format!("no key starts with {}", context.view.text(from.start())),
+            )
+        } else {
+            not_found(context, from.start())
+        });
+    }
+    if from.start().ends_with(b"/") != to.start().ends_with(b"/") && !args.plan.yes {
+        return Err(Failure::usage(
+            "only one of the names ends with a slash, and TO replaces FROM exactly; correct \
+             them, or pass --yes",
+        ));
+    }
+    let rename = move |pair: KeyValue| {
+        let key = [
+            to.start(),
+            pair.key.get(from.start().len()..).unwrap_or_default(),
+        ]
+        .concat();
+        Difference {
+            is_move,
+            ..Difference::new(key.into(), None, Some(pair))
+        }
+    };
+    let changes = |base| {
+        rebase(
+            stored(client, from, base).map_ok(rename).boxed_local(),
+            stored(client, to, base),
+            false,
+        )
+    };
+    // The undo restores the source before it removes the copy.
+    let ranges = if is_move { &ranges } else { &ranges[1..] };
+    Plan {
+        ranges,
+        changes: &changes,
+        options: args.plan,
+    }
+    .run(context)
+    .await
+}
