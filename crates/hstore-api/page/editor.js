@@ -4,10 +4,10 @@
 // - A save replaces only a revision that the user has seen.
 // - A key loses its lease only if the user chooses another expiry.
 
-import { notice } from "./dialog.js";
+import { confirmed, notice } from "./dialog.js";
 import { h, put, say } from "./dom.js";
 import { hasCode, read, write } from "./store.js";
-import { bytesOf, count, formatJson, fromBase64, show, size, textOf, toBase64 } from "./text.js";
+import { bytesOf, count, formatJson, fromBase64, plain, show, size, textOf, toBase64 } from "./text.js";
 import { button, hint, messageOf } from "./view.js";
 
 /**
@@ -17,6 +17,8 @@ import { button, hint, messageOf } from "./view.js";
 
 /** Longer text is not parsed at every keystroke. */
 const CHECKED_BYTES_MAX = 1024 * 1024;
+
+const JSON_START = /^\s*[[{]/;
 
 /**
  * A text area turns every line ending into LF, so `toText` returns null for a value that would change.
@@ -54,6 +56,7 @@ export function editor({ key, base, draft, onClose }) {
     if (isSaving || !bytes || !seconds.reportValidity()) return;
     const kept = replaced ? { ignore_lease: true } : { lease: draft.lease };
     const chosen = expiry.value === "keep" ? kept : expiry.value === "ttl" ? { ttl: seconds.valueAsNumber } : {};
+    if (!(await confirmJson(replaced?.value, bytes))) return;
     isSaving = true;
     try {
       const revision = await write(key, bytes, replaced?.revision ?? 0, chosen);
@@ -95,6 +98,13 @@ export function editor({ key, base, draft, onClose }) {
   return { panel, changed, area: value.area };
 }
 
+/** Asks before a valid JSON object or array becomes invalid. @type {(old: Bytes | undefined, value: Bytes) => Promise<boolean>} */
+async function confirmJson(old, value) {
+  const before = (old && textOf(old)) ?? "";
+  const problem = JSON_START.test(before) && !jsonProblem(before) && jsonProblem(textOf(value) ?? "");
+  return !problem || confirmed({ title: "Save invalid JSON?", text: plain(`The value is no longer valid JSON: ${problem}`), yes: "Save anyway", danger: true, typed: null });
+}
+
 /** @param {Bytes} initial */
 function valueField(initial) {
   const names = Object.keys(ENCODINGS);
@@ -133,10 +143,16 @@ function valueField(initial) {
 
 /** @param {string} text */
 function jsonStatus(text) {
+  const problem = jsonProblem(text);
+  return !problem ? ", ✓ JSON" : JSON_START.test(text) ? `, not JSON: ${problem}` : "";
+}
+
+/** @param {string} text */
+function jsonProblem(text) {
   try {
     JSON.parse(text);
-    return ", ✓ JSON";
+    return "";
   } catch (error) {
-    return /^\s*[[{]/.test(text) ? `, not JSON: ${messageOf(error)}` : "";
+    return messageOf(error);
   }
 }

@@ -4,10 +4,10 @@ import { get } from "./api.js";
 import { diff } from "./diff.js";
 import { h, put } from "./dom.js";
 import { bytesField } from "./store.js";
-import { bytesOf, count, formatJson, inPath, show, size, textOf } from "./text.js";
+import { bytesOf, count, formatJson, inPath, plain, show, size, textOf } from "./text.js";
 import { button, failure, hint } from "./view.js";
 
-/** @typedef {{ revision: number, deleted: boolean, version: number, lease?: string }} HistoryRecord */
+/** @typedef {{ revision: number, deleted: boolean, version: number, lease?: string, time?: string, user?: string, lease_ended?: boolean }} HistoryRecord */
 
 const PAGE_RECORDS = 20;
 const PAGE_LINES = 500;
@@ -44,9 +44,9 @@ export function historyPanel(key, { isRaw, current, restore }) {
   /** @type {(record: HistoryRecord, previous?: HistoryRecord) => HTMLElement} */
   function row(record, previous) {
     const { revision, version, lease } = record;
-    if (record.deleted) return h("p", { class: "deleted" }, `revision ${count(revision)}, deleted`);
+    if (record.deleted) return h("p", { class: "deleted" }, `revision ${count(revision)}, deleted`, stamp(record));
     const value = bytesField(record, "value");
-    const summary = h("summary", {}, `revision ${count(revision)}, version ${count(version)}, ${size(value.length)}`, lease && ", leased");
+    const summary = h("summary", {}, `revision ${count(revision)}, version ${count(version)}, ${size(value.length)}`, lease && ", leased", stamp(record));
     const content = () => h("div", {},
       !previous && version > 1 && hint("Earlier revisions are compacted, so this is the whole value."),
       showDiff(previous && !previous.deleted ? [bytesField(previous, "value"), value] : [value], isRaw()),
@@ -68,6 +68,10 @@ export function historyPanel(key, { isRaw, current, restore }) {
 
   return { panel, open, changed };
 }
+
+/** Shows the local time and the author. Older revisions have neither. @param {HistoryRecord} record */
+const stamp = ({ time, user, lease_ended: hasLeaseEnded }) => time && h("span", { class: "quiet" },
+  " · ", h("time", { datetime: time, title: time }, new Date(time).toLocaleString("sv")), user && [" by ", plain(user)], hasLeaseEnded && " (lease ended)");
 
 /** Returns the lines of each value. Long lines are split, so that no change is far from a line's start. @type {(values: Uint8Array[], isRaw: boolean) => string[][]} */
 function linesOf(values, isRaw) {

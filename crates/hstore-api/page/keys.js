@@ -10,6 +10,7 @@ import { hex, readTtl, timeLeft } from "./lease.js";
 import { poller } from "./poll.js";
 import { hasCode, read, remove, write } from "./store.js";
 import { bytesOf, clock, count, formatJson, fromBase64, outOfPath, show, showJson, size, textOf, toBase64 } from "./text.js";
+import { exportPrefix, importFile, renameKey, renamePrefix } from "./transfer.js";
 import { beginTree, closeTree, currentPrefix, openTree, refreshTree, reveal } from "./tree.js";
 import { button, hint, messageOf, prompt } from "./view.js";
 
@@ -101,7 +102,7 @@ function draw(shown, hasChanged) {
     ...showValue(entry, hasChanged),
     h("div", { class: "row wrap" },
       h("button", { type: "button", class: "primary", onclick: () => edit(shown, entry), disabled: entry.value.length > EDIT_BYTES_MAX }, "Edit"),
-      past, button("Download", () => download(new Blob([entry.value]), "value")),
+      past, button("Rename", () => renameKey(shown.key, refresh)), button("Download", () => download(new Blob([entry.value]), "value")),
       h("button", { type: "button", class: "danger last", onclick: () => erase(shown.key, entry) }, "Delete")),
   ] : [
     hasChanged ? h("p", { class: "warn" }, "This key was deleted or has expired.") : hint("Key not found."),
@@ -202,5 +203,8 @@ export function closeKeys() {
 export function beginKeys() {
   beginTree(choose);
   $("new-key").addEventListener("click", create);
+  $("import-keys").addEventListener("click", () => importFile(refresh));
+  $("export-keys").addEventListener("click", () => exportPrefix(currentPrefix));
+  $("rename-prefix").addEventListener("click", () => renamePrefix(currentPrefix, refresh));
   $("delete-prefix").addEventListener("click", () => deletePrefix(currentPrefix, refresh));
 }

@@ -1,5 +1,7 @@
 // Checks the Keys view: freshness, TTLs, search, diffs, deleting a prefix, and restricted users.
 
+import fs from "node:fs";
+
 import { base64, call, capture, MARKUP, shows, submit } from "./keyboard.mjs";
 
 /** @typedef {import("playwright-core").Page} Page */
@@ -148,7 +150,7 @@ export async function checkKeys(helpers) {
     await submit(page);
     await shows(page, "#dialog h2", "Delete 136 keys");
     await submit(page, "136");
-    await shows(page, ".deletion", String.raw`hstore-cli revert 'jan'\''s jobs/' --prefix --to ${before.at(-1).revision} --cluster-id`);
+    await shows(page, ".undo", String.raw`hstore-cli revert 'jan'\''s jobs/' --prefix --to ${before.at(-1).revision} --until ${before.at(-1).revision + 1} --cluster-id`);
     same("the remaining keys", (await read("jan")).map(({ value }) => value), ["outside"]);
     await capture(helpers, page, "deleted");
 
@@ -161,9 +163,9 @@ export async function checkKeys(helpers) {
       await (attempt === 1 ? route.abort() : route.continue());
     });
     await click(page, "Undo");
-    await shows(page, ".deletion", "stopped after 128 of 136");
+    await shows(page, ".undo", "stopped after 128 keys");
     await click(page, "Undo");
-    for (const text of ["133 keys restored", "1 key skipped: written again", "1 key skipped: the lease", "1 key skipped: part of a lock"]) await shows(page, ".deletion", text);
+    for (const text of ["133 keys restored", "1 key skipped: written again", "1 key skipped: the lease", "1 key skipped: part of a lock"]) await shows(page, ".undo", text);
     const content = (entry) => [entry.key, entry.value ?? entry.value_base64, entry.lease];
     before.at(-2).value = "theirs";
     same("the keys", (await read(prefix)).map(content), before.filter(({ key }) => !/ended|lock/.test(key)).map(content));
@@ -171,10 +173,112 @@ export async function checkKeys(helpers) {
 
     await preview(page, `${prefix}alive`, "Delete 1 key");
     await submit(page);
-    await shows(page, ".deletion", "Deleted 1 key");
+    await shows(page, ".undo", "Deleted 1 key");
     await post("/v3/kv/compaction", { revision: (await post("/v3/lease/revoke", { ID: alive })).header.revision });
     await click(page, "Undo");
-    await shows(page, ".deletion", "from a backup");
+    await shows(page, ".undo", "from a backup");
+  });
+
+  await check("keys: an undo follows the table that the CLI is tested with", async () => {
+    const cases = JSON.parse(fs.readFileSync(new URL("undo-cases.json", import.meta.url), "utf8"));
+    const leases = { alive: await grant(), ended: await grant() };
+    const keyOf = ({ key }) => `undo/${key.replace("LEASE", BigInt(leases.alive).toString(16))}`;
+    for (const row of cases) if (row.before) await put(keyOf(row), row.before, leases[row.lease]);
+    const page = await open(browser, `${nodes[0]}/#keys`, { expected: ["/v3/kv/txn", "/read"] });
+    await preview(page, "undo/", "Delete");
+    await submit(page);
+    await shows(page, ".undo", "Deleted");
+    await post("/v3/lease/revoke", { ID: leases.ended });
+    for (const row of cases) if (row.later) await put(keyOf(row), row.later);
+    await click(page, "Undo");
+    for (const row of cases) if (row.skip) await shows(page, ".undo", `${row.skip} (${keyOf(row)})`);
+    same("the keys", (await read("undo/")).map(({ key, value, lease }) => [key, value, lease]), cases.filter((row) => row.after).map((row) => [keyOf(row), row.after, leases[row.lease]]));
+  });
+
+  await check("keys: a rename loses no concurrent write, keeps leases, and can be undone", async () => {
+    const lease = await grant();
+    await Promise.all(Array.from({ length: 70 }, (_, at) => put(`move/from/${at + 10}`, "v", lease)));
+    for (const name of ["10", "other"]) await put(`move/to/${name}`, "theirs");
+    const content = async (prefix) => (await read(prefix)).map((entry) => [entry.key, entry.value, entry.lease]);
+    const page = await open(browser, address("move/to/other"), { expected: ["/read"] });
+    const rename = async (to) => {
+      await page.getByLabel("Prefix", { exact: true }).fill("move/from/");
+      await page.getByLabel("New prefix").fill(to);
+      await submit(page);
+    };
+    await click(page, "Rename a prefix");
+    await rename("move/");
+    await shows(page, "#dialog .bad", "overlap");
+    await rename("move/to/");
+    await shows(page, "#dialog", "This overwrites 1 key");
+    await capture(helpers, page, "rename-preview");
+    await put("move/from/79", "concurrent");
+    const before = await content("move/");
+    await submit(page);
+    for (const text of ["Renamed 64 keys", "written after the preview"]) await shows(page, ".undo", text);
+    same("the replaced key", await content("move/to/10"), [["move/to/10", "v", lease]]);
+    same("the keys that are left", (await content("move/from/")).length, 6);
+    await capture(helpers, page, "renamed");
+    await click(page, "Undo");
+    await shows(page, ".undo", "65 keys restored63 keys removed");
+    same("the keys after the undo", await content("move/"), before);
+
+    await click(page, "Rename");
+    await page.getByLabel("New name").fill(`move/to/other${MARKUP}`);
+    await submit(page);
+    await shows(page, "#dialog h2", "Rename 1 key");
+    await submit(page);
+    await shows(page, ".undo", "Renamed 1 key");
+    same("the renamed key", await content("move/to/o"), [[`move/to/other${MARKUP}`, "theirs", undefined]]);
+  });
+
+  await check("keys: an export is imported exactly, and a bad file changes nothing", async () => {
+    for (const [name, value] of [["binary", Buffer.from([0xff, 0])], ["empty", ""], ["é/text", "\ufeffa\r\n"]]) await put(`source/${name}`, value);
+    const page = await open(browser, `${nodes[0]}/#keys`, { expected: ["/v3/kv/txn", "/read"] });
+    await click(page, "Export");
+    await page.getByLabel("Prefix", { exact: true }).fill("source/");
+    await page.getByLabel("Key names").selectOption("relative");
+    const [saved] = await Promise.all([page.waitForEvent("download"), submit(page)]);
+    const file = fs.readFileSync(await saved.path(), "utf8");
+    same("the first record", file.split("\n")[0], '{"key":"binary","value_b64":"/wA="}');
+    const upload = async (text) => {
+      await page.getByLabel("File", { exact: true }).setInputFiles({ name: "keys.jsonl", mimeType: "text/plain", buffer: Buffer.from(text) });
+      await page.getByLabel("Prefix to add").fill("copy/");
+      await submit(page);
+    };
+    await click(page, "Import");
+    for (const [text, error] of [
+      [file.slice(0, -3), "record 3 is incomplete"],
+      [file + file, "repeats a key"],
+      ['[{"key":"a","flags":0,"value":"Yg=="}]', "nothing else"],
+      [file + JSON.stringify({ key: "ü", value: "x".repeat(1600000) }), /too large|exceeds/],
+    ]) {
+      await upload(text);
+      await shows(page, "#dialog .bad", error);
+    }
+    same("the keys of bad files", await read("copy/"), []);
+    await upload(file);
+    await shows(page, "#dialog h2", "Import 3 keys");
+    await submit(page);
+    await shows(page, ".undo", "hstore-cli revert copy/ --prefix");
+    const relative = async (prefix) => (await read(prefix)).map((entry) => [entry.key.slice(prefix.length), entry.value ?? entry.value_base64]);
+    same("the imported keys", await relative("copy/"), await relative("source/"));
+    await click(page, "Undo");
+    await shows(page, ".undo", "3 keys removed");
+  });
+
+  await check("keys: the editor asks before it makes JSON invalid", async () => {
+    await put("document", "{}");
+    const page = await open(browser, address("document"));
+    await click(page, "Edit");
+    await page.getByLabel("New value").fill("{");
+    await click(page, "Save");
+    await shows(page, "#dialog", "no longer valid JSON");
+    await page.keyboard.press("Escape");
+    same("the value", (await read("document"))[0].value, "{}");
+    await click(page, "Save");
+    await click(page, "Save anyway");
+    await shows(page, "#notice", "Saved");
   });
 
   await check("keys: a restricted user browses, searches, edits and undoes on a phone", async () => {
@@ -206,12 +310,15 @@ export async function checkKeys(helpers) {
     await click(page, "Edit");
     await click(page, "Save");
     await shows(page, "#notice", "Saved");
+    await click(page, "History");
+    for (const author of [/· \d{4}-\d\d-\d\d [\d:]{8} by kim/, "by admin"]) await shows(page, "#past", author);
+    await page.screenshot({ path: `${OUT}/authors.png`, fullPage: true });
     truth("the list is beside the key", await page.locator("#tree").isHidden());
     await page.getByRole("link", { name: "Back to the list" }).click();
     await preview(page, "team/a", "Delete 1 key");
     await submit(page);
     await shows(page, "#tree-status", "2 found in 3 keys");
     await click(page, "Undo");
-    await shows(page, ".deletion", "1 key restored");
+    await shows(page, ".undo", "1 key restored");
   });
 }
