@@ -89,19 +89,13 @@ impl QueueEntry {
         if self.first {
             return Ok(());
         }
-        let mut has_changed = false;
         loop {
-            // Any revision in which the key is the oldest proves the grant, without a quorum read.
-            if has_changed && matches!(self.position(client, true).await, Ok(Position::First(_))) {
-                return Ok(());
-            }
-            let result = match self.position(client, false).await {
+            let result = match self.position(client).await {
                 Ok(Position::First(_as_of)) => return Ok(()),
                 Ok(Position::Absent) => return Err(Error::LockLost),
                 Ok(Position::Behind(ahead, as_of)) => self.until_change(client, ahead, as_of).await,
                 Err(error) => Err(error),
             };
-            has_changed = result.is_ok();
             match result {
                 Ok(()) | Err(Error::Compacted { .. }) => {}
                 Err(error) if error.code().is_retryable() => sleep(RETRY_DELAY).await,
@@ -113,7 +107,7 @@ impl QueueEntry {
     /// Waits until the key has been deleted, even if it was then recreated.
     pub(super) async fn wait_deleted(&self, client: &Client) -> Result<(), Error> {
         loop {
-            let result = match self.position(client, false).await {
+            let result = match self.position(client).await {
                 Ok(Position::Absent) => return Ok(()),
                 // Watch from the read's revision, since earlier history may have been compacted.
                 Ok(Position::First(as_of) | Position::Behind(_, as_of)) => {
@@ -140,14 +134,13 @@ impl QueueEntry {
         }
     }
 
-    /// Finds this entry and its predecessor in a single read.
-    async fn position(&self, client: &Client, serializable: bool) -> Result<Position, Error> {
+    /// Finds this entry and its predecessor in a single linearizable read.
+    async fn position(&self, client: &Client) -> Result<Position, Error> {
         let request = RangeRequest {
             sort_order: SortOrder::Descend.into(),
             sort_target: SortTarget::Create.into(),
             max_create_revision: self.fence.token().0,
             keys_only: true,
-            serializable,
             ..range_request(concurrency::queue_range(&self.name), Read::default(), 2)
         };
         let response = client.range(request).await?;

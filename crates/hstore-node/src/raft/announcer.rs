@@ -17,6 +17,12 @@ use crate::sync::Mutex;
 /// How long the announcements continue after a follower has needed them.
 const DEMAND_TIME: Duration = Duration::from_secs(1);
 
+/// Reads wait for an announced entry. If its acknowledgment takes over two round trips and this
+/// margin, the announcements pause for `PAUSE_FACTOR` times that delay.
+const LATE_MARGIN: Duration = Duration::from_millis(5);
+const PAUSE_FACTOR: u32 = 20;
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
 /// The state that all append streams share with the reads.
 #[derive(Default)]
 pub(super) struct Announcements {
@@ -51,6 +57,10 @@ pub(super) struct Announcer {
     sent: Option<RaftLogId>,
     /// The last entry that it has been told is synced or committed.
     announced: Option<RaftLogId>,
+    acknowledged: Option<RaftLogId>,
+    /// An announced entry that it has not acknowledged, and the time of the announcement.
+    awaited: Option<(RaftLogId, Instant)>,
+    paused_until: Option<Instant>,
 }
 
 impl Announcer {
@@ -64,6 +74,22 @@ impl Announcer {
             is_active: false,
             sent: None,
             announced: None,
+            acknowledged: None,
+            awaited: None,
+            paused_until: None,
+        }
+    }
+
+    pub(super) fn on_ack(
+        &mut self,
+        matching: Option<RaftLogId>,
+        round_trip: impl FnOnce() -> Duration,
+    ) {
+        self.acknowledged = matching;
+        if let Some((_id, at)) = self.awaited.take_if(|(id, _)| Some(*id) <= matching)
+            && at.elapsed() > 2 * round_trip() + LATE_MARGIN
+        {
+            self.paused_until = Some(Instant::now() + PAUSE_MAX.min(PAUSE_FACTOR * at.elapsed()));
         }
     }
 
@@ -78,6 +104,7 @@ impl Announcer {
             self.shared.demand();
         }
         self.is_active = self.commits_early
+            && self.paused_until.is_none_or(|at| at <= Instant::now())
             && self
                 .shared
                 .demanded_at
@@ -108,6 +135,9 @@ impl Announcer {
             return None;
         }
         self.announced = id;
+        if self.awaited.is_none() && id > self.acknowledged {
+            self.awaited = id.zip(Some(Instant::now()));
+        }
         let mut highest = self.shared.highest.lock();
         *highest = id.max(*highest);
         id

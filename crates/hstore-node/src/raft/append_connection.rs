@@ -8,6 +8,7 @@
 //! - Sending never waits, so the leader always reads receipts and the two ends cannot deadlock.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use hstore_core::id::NodeId;
@@ -75,6 +76,10 @@ impl AppendConnection {
 
     pub(super) fn is_closed(&self) -> bool {
         self.duplex.tx.is_closed()
+    }
+
+    pub(super) fn round_trip(&self) -> Duration {
+        self.rpc.round_trip(self.follower).unwrap_or_default()
     }
 
     pub(super) fn has_receipts(&self) -> bool {

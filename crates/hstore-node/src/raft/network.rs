@@ -301,6 +301,10 @@ where
                     self.waiting_since = None;
                     let latency = self.in_flight.sync_latency();
                     self.pacer.on_ack(latency, is_unwatched);
+                    if let Ok(matching) = response {
+                        self.announcer
+                            .on_ack(matching, || self.connection.round_trip());
+                    }
                     self.announcer.on_response(commits_early, !is_unwatched);
                     match response
                         .as_ref()

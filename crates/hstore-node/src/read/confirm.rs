@@ -179,9 +179,12 @@ impl Confirmer {
             if let Some(round_trip) = round_trip.filter(|_| !late.contains(&voter)) {
                 selection.quorum.push(voter);
                 if view.is_quorum(&selection.quorum) {
-                    let to_leader = self.rpc.round_trip(view.leader.node).unwrap_or_default();
-                    selection.timeout =
-                        2 * round_trip.max(to_leader).max(*self.latency.lock()) + LATE_MARGIN;
+                    let to_leader = self.rpc.round_trip(view.leader.node).unwrap_or(round_trip);
+                    // A much nearer leader may be faster by itself, so the fallback is not delayed.
+                    if round_trip <= 2 * to_leader + LATE_MARGIN {
+                        selection.timeout =
+                            2 * round_trip.max(to_leader).max(*self.latency.lock()) + LATE_MARGIN;
+                    }
                     return selection;
                 }
             }

@@ -135,3 +135,42 @@ fn waiter_is_rejected_when_permission_is_revoked() {
         wait_for_empty_queue(node).await;
     });
 }
+
+/// The release that a follower has applied may be arbitrarily old.
+#[test]
+fn only_the_leader_hands_a_lock_over_without_a_round_trip() {
+    run(65, async |world| {
+        let nodes = crate::round_trips::distant_cluster(&world, 3).await;
+        for lease in 1..=3 {
+            grant_lease(&nodes[0], lease, 600).await;
+        }
+        let first = enqueue(&nodes[0], 1, None).await.wait().await.unwrap();
+        let (second, third) = (
+            enqueue(&nodes[0], 2, None).await,
+            enqueue(&nodes[1], 3, None).await,
+        );
+        sleep(Duration::from_secs(1)).await;
+        nodes[0]
+            .resign(&Principal::Nobody, &first.key, first.token, soon())
+            .await
+            .unwrap();
+        let second = timeout(Duration::from_millis(20), second.wait())
+            .await
+            .unwrap()
+            .unwrap();
+
+        world.net.add_rule(hstore_sim::net::Rule::Clog {
+            from: world.address(1),
+            to: world.address(0),
+        });
+        nodes[0]
+            .resign(&Principal::Nobody, &second.key, second.token, soon())
+            .await
+            .unwrap();
+        assert!(timeout(Duration::from_secs(1), third.wait()).await.is_err());
+        assert_eq!(
+            nodes[1].status().store.revision,
+            nodes[0].status().store.revision
+        );
+    });
+}

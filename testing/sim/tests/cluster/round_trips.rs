@@ -7,7 +7,7 @@ use crate::support::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 
-async fn distant_cluster(world: &World, voters: usize) -> Vec<Node> {
+pub(crate) async fn distant_cluster(world: &World, voters: usize) -> Vec<Node> {
     let nodes = world.cluster(voters).await;
     world.net.add_round_trip(ROUND_TRIP);
     sleep(Duration::from_secs(3)).await;
@@ -119,5 +119,43 @@ fn read_ends_when_the_announced_entries_are_discarded() {
             result.is_ok() && last < announced,
             "{result:?} at {last:?} of {announced:?}"
         );
+    });
+}
+
+#[test]
+fn follower_does_not_wait_for_witnesses_that_the_leader_reaches_sooner() {
+    run(5, async |world| {
+        let nodes = world.cluster(5).await;
+        for host in 2..5 {
+            world
+                .net
+                .set_latency(world.address(1), world.address(host), ROUND_TRIP);
+        }
+        sleep(Duration::from_secs(10)).await;
+        assert!(tenths(async || nodes[1].caught_up(soon()).await.unwrap()).await < 5);
+    });
+}
+
+#[test]
+fn reads_do_not_wait_for_the_slow_disk_of_the_only_follower() {
+    run(6, async |world| {
+        let nodes = distant_cluster(&world, 3).await;
+        world.crash(2).await;
+        world.disk_latency(1).slow(2 * ROUND_TRIP, 2 * ROUND_TRIP);
+        let writing = async {
+            loop {
+                write(&nodes[1], "k", "v").await.unwrap();
+            }
+        };
+        let reading = async {
+            sleep(Duration::from_secs(2)).await;
+            tenths(async || nodes[0].caught_up(soon()).await.unwrap()).await
+        };
+        tokio::select! {
+            biased;
+            read = reading => assert!(read <= 12, "{read}"),
+            () = writing => {}
+        }
+        world.disk_latency(1).fast();
     });
 }
