@@ -31,7 +31,7 @@ export const deletePrefix = (suggestion, onChange) => prompt({
     if (!hasCode(error, "outcome_unknown", "timeout", "unreachable")) throw error;
     throw new Error(`The keys may have been deleted (${messageOf(error)}). To get them back, run: ${revertCommand(span)}`);
   });
-  if (deleted) offerUndo({ title: [`Deleted ${keyCount(deleted)} under `, plain(prefix)], total: deleted }, { ...span, to: revision - 1, until: revision }, onChange);
+  if (deleted) offerUndo({ title: [`Deleted ${keyCount(deleted)} under `, plain(prefix)], total: deleted }, { ...span, to: revision - 1, until: revision, except: [] }, onChange);
   else notice("The keys were already deleted.");
   onChange();
 });

@@ -6,7 +6,7 @@ import { apply, check, compare, differences, isLock, KEYS_MAX, sizeOf, stored } 
 import { formatRecord, readRecords } from "./records.js";
 import { hasCode, range } from "./store.js";
 import { bytesOf, count, keyCount, show, size, textOf, toBase64 } from "./text.js";
-import { offerUndo, revertCommand, skipTally } from "./undo.js";
+import { excludeOthers, offerUndo, revertCommand, skipTally } from "./undo.js";
 import { failure, messageOf, prompt } from "./view.js";
 
 /**
@@ -127,11 +127,14 @@ async function preview({ verbs: [verb], command, changes }, revision) {
 async function run(plan, onChange) {
   const { revision } = await range({ key: toBase64(plan.keys[0]) || "AA==", keys_only: true });
   if (!(await preview(plan, revision))) return;
-  const [span, skips] = [{ keys: plan.keys, isPrefix: plan.isPrefix, to: revision, until: revision }, skipTally()];
+  const [span, skips] = [{ keys: plan.keys, isPrefix: plan.isPrefix, to: revision, until: revision, except: [] }, skipTally()];
+  /** @type {number[]} */
+  const revisions = [];
   let total = 0;
   /** @type {import("./plan.js").Listener["written"]} */
   function written(batch, until) {
-    Object.assign(span, { to: total ? span.to : until - 1, until });
+    revisions.push(until);
+    Object.assign(span, { to: revisions[0] - 1, until });
     notice(`${plan.verbs[1]} ${keyCount((total += batch.length))} so far. Keep this tab open.`);
   }
   const problem = await apply(plan.changes(revision), { written, skipped: skips.add, skipsConflicts: false }).then(() => "", (error) => {
@@ -142,5 +145,7 @@ async function run(plan, onChange) {
   notice("");
   onChange();
   if (!total && problem) throw new Error(problem);
-  offerUndo({ title: `${plan.verbs[1]} ${keyCount(total)}`, total, notes: [...skips.report(), problem && failure(problem)] }, span, onChange);
+  const isExact = await excludeOthers(span, revisions, plan.command === "mv" ? total : 0).catch(() => false);
+  const notes = [...skips.report(), problem && failure(problem), !isExact && failure("An undo may also revert what other clients changed meanwhile.")];
+  offerUndo({ title: `${plan.verbs[1]} ${keyCount(total)}`, total, notes }, span, onChange);
 }

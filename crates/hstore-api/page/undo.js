@@ -8,16 +8,16 @@ import { bytesOf, count, keyCount, show, textOf, toBase64 } from "./text.js";
 import { button, failure, hint, messageOf } from "./view.js";
 
 /**
- * The changes to `keys` after revision `to`, up to revision `until`.
- * @typedef {{ keys: import("./store.js").Bytes[], isPrefix: boolean, to: number, until?: number }} Span
+ * The changes to `keys` after revision `to`, up to revision `until`, without the values written at the revisions in `except`.
+ * @typedef {{ keys: import("./store.js").Bytes[], isPrefix: boolean, to: number, until?: number, except?: number[] }} Span
  */
 
 /** @param {Span} span */
-export function revertCommand({ keys, isPrefix, to, until }) {
+export function revertCommand({ keys, isPrefix, to, until, except }) {
   const texts = keys.map((key) => textOf(key) ?? "\0");
   const isPlain = !texts.some((text) => /^-|[\p{C}\\]/u.test(text));
   const words = (isPlain ? texts : ["--base64", ...keys.map(toBase64)]).map((word) => (/^[\w/.-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`));
-  return ["hstore-cli revert", ...words, isPrefix && "--prefix", `--to ${to}`, until && `--until ${until}`, `--cluster-id ${clusterId()}`].filter(Boolean).join(" ");
+  return ["hstore-cli revert", ...words, isPrefix && "--prefix", except?.length && `--except ${except}`, `--to ${to}`, until && `--until ${until}`, `--cluster-id ${clusterId()}`].filter(Boolean).join(" ");
 }
 
 /** Counts the skipped keys by reason. */
@@ -36,10 +36,25 @@ export function skipTally() {
 }
 
 /** Omits the first `handled` changes. @type {(span: Required<Span>, handled: number) => AsyncGenerator<import("./plan.js").Change>} */
-async function* reversed({ keys, isPrefix, to, until }, handled) {
+async function* reversed({ keys, isPrefix, to, until, except }, handled) {
   for (const key of keys) {
-    for await (const change of differences(stored(key, isPrefix, until), stored(key, isPrefix, to))) if ((handled -= 1) < 0) yield change;
+    for await (const change of differences(stored(key, isPrefix, until), stored(key, isPrefix, to))) {
+      if (!except.includes(change.old?.revision ?? 0) && (handled -= 1) < 0) yield change;
+    }
   }
+}
+
+/**
+ * Adds to `except` what other clients wrote between a plan's `revisions`. Returns whether that covers all their changes.
+ * @type {(span: Required<Span>, revisions: number[], deleted: number) => Promise<boolean>}
+ */
+export async function excludeOthers(span, revisions, deleted) {
+  if (span.until - span.to === revisions.length) return true;
+  for await (const { old } of reversed(span, 0)) {
+    if (!old) deleted -= 1;
+    else if (!revisions.includes(old.revision)) span.except.push(old.revision);
+  }
+  return deleted >= 0;
 }
 
 /** @type {(done: { title: unknown, total: number, notes?: unknown[] }, span: Required<Span>, onChange: () => void) => void} */

@@ -7,11 +7,11 @@ use hstore_proto::hstore::v1::revisions_server::Revisions;
 use hstore_proto::hstore::v1::{
     FindRevisionRequest, FindRevisionResponse, GetStampsRequest, GetStampsResponse, Stamp,
 };
-use hstore_proto::status::failure;
+use hstore_proto::status::{self, failure};
 use hstore_term::timestamp::{self, format_millis};
 use tonic::{Request, Response, Status};
 
-use crate::errors::node_error;
+use crate::errors::{node_error, with_remedy};
 use crate::pipeline::call::{CallContext, RpcResult};
 
 /// Each change can cost a block read.
@@ -123,5 +123,5 @@ fn explain(refusal: TimeRefusal, time_ms: u64, now_ms: u64) -> Status {
             ),
         ),
     };
-    failure(code, message)
+    with_remedy(code, status::text(code), message)
 }

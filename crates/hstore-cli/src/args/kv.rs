@@ -235,6 +235,14 @@ pub(crate) struct Revert {
     /// Undo only the changes up to this point, and keep the keys that were written later
     #[arg(long, value_name = "REVISION|TIME")]
     pub(crate) until: Option<Past>,
+    /// Keep the values that these revisions wrote
+    #[arg(
+        long,
+        value_name = "REVISION,...",
+        value_delimiter = ',',
+        requires = "until"
+    )]
+    pub(crate) except: Vec<i64>,
     #[command(flatten)]
     pub(crate) plan: PlanOptions,
 }

@@ -117,6 +117,7 @@ pub(super) async fn delete(context: &Context, args: &Delete) -> Result<Data, Fai
             id,
             std::slice::from_ref(&keys),
             [revision - 1, revision].map(Revision),
+            &[],
         );
     }
     match keys {

@@ -11,11 +11,14 @@ pub(super) async fn revision(client: &Client, past: Past) -> Result<Revision, Fa
     find(client, past, false).await
 }
 
-/// Returns a revision as it is, the first one after a time, or 0 for `None`.
+/// Returns a revision as it is, the first one from a time on, or 0 for `None`.
 pub(super) async fn boundary(client: &Client, past: Option<Past>) -> Result<Revision, Failure> {
     Ok(match past {
         None => Revision(0),
         Some(Past::Revision(revision)) => Revision(revision),
+        Some(Past::Time(time_ms)) => revision(client, Past::Time(time_ms.saturating_sub(1)))
+            .await?
+            .next(),
         Some(time) => revision(client, time).await?.next(),
     })
 }

@@ -83,6 +83,7 @@ fn plan_never_overwrites_a_write_after_its_preview_and_can_run_again() {
         keyboard.write_all(b"y\r").unwrap();
         assert_eq!(terminal.await_exit(), exit);
         terminal.await_output("several transactions");
+        assert_eq!(terminal.output().contains("to undo"), exit == 8);
         assert_eq!(node.get(key), "concurrent");
     }
     node.cli(revert).ok();

@@ -60,6 +60,35 @@ fn cp_and_mv_keep_leases_and_can_be_undone() {
 }
 
 #[test]
+fn undo_spares_the_writes_between_the_transactions_of_a_plan() {
+    let world = World::new();
+    let node = world.start("n1", "--max-txn-ops 2");
+    for n in 0..40 {
+        node.put(format!("a/{n}"), "");
+    }
+    until("a write falls between the transactions", || {
+        let mut copy = world.spawn("cp", &mut node.cli_command("cp a/ b/ --prefix"));
+        let mut others = node.scan(b"b/other").len();
+        while !copy.has_exited() && node.scan(b"b/").len() < others + 10 {
+            others += 1;
+            node.put(format!("b/other{others}"), "");
+        }
+        assert_eq!(copy.await_exit(), 0);
+        let output = copy.output();
+        let command = output
+            .rsplit_once("to undo: hstore-cli ")
+            .unwrap()
+            .1
+            .lines()
+            .next()
+            .unwrap();
+        world.cli(command).ok();
+        assert_eq!(node.scan(b"b/").len(), others);
+        command.contains("--except").then_some(())
+    });
+}
+
+#[test]
 fn mv_loses_no_write_after_its_preview() {
     require!(probe("script --version"));
     let world = World::new();
@@ -119,7 +148,19 @@ fn exported_directory_is_private_and_loses_only_its_own_files() {
         &node,
         "del a/sub/gone a/edited; set a/changed 2; set a/sub 2",
     );
-    node.cli("export a/ --dir out --mode 640").ok();
+    world.file("out/taken", b"precious");
+    node.put("a/taken", "2");
+    let output = node.cli("export a/ --dir out --mode 640");
+    output
+        .stderr_has("keeping edited")
+        .stderr_has("cannot enter out");
+    assert_eq!(
+        read(
+            &world,
+            output.stderr.split_once("saved as ").unwrap().1.trim()
+        ),
+        "precious"
+    );
     assert_eq!(std::io::read_to_string(opened).unwrap(), "1");
     assert_eq!(
         ["out/changed", "out/sub", "out/edited", "out/other"].map(|it| read(&world, it)),
@@ -206,6 +247,13 @@ fn watched_directory_follows_bursts_across_a_failover_a_compaction_and_an_outage
     restart_all(&mut nodes);
     deploy(&nodes[0], "4");
     await_runs("1 3 4");
+
+    world.file("out/7", b"drift\n");
+    nodes[0].put("a/new", "4\n");
+    await_runs("1 3 4 4");
+    fs::remove_dir_all(world.path("out")).unwrap();
+    nodes[0].put("a/new", "4\n");
+    await_runs("1 3 4 4 4");
     export.signal(Signal::TERM).unwrap();
     export.await_exit();
     assert_eq!(read(&world, "out/7"), "4\n");

@@ -26,7 +26,12 @@ fn stamps_are_equal_on_all_members_and_survive_restarts_backups_and_compaction()
     let expected = until("the lease ends", || {
         Some(changes(&nodes[0])).filter(|it| it.len() == 4)
     });
-    let field = |name: &str| Vec::from_iter(expected.iter().map(|it| it[name].as_str()));
+    let field = |name: &str| {
+        expected
+            .iter()
+            .map(|it| it[name].as_str())
+            .collect::<Vec<_>>()
+    };
     assert_eq!(field("user"), [None, Some("app"), Some("root"), None]);
     assert!(field("time")[0].is_some() && field("time").is_sorted());
     assert!(expected[3]["lease_ended"] == true && expected[2]["lease_ended"].is_null());
@@ -82,6 +87,10 @@ fn commands_take_a_time_and_name_the_oldest_one() {
     };
     let time = newest(&node);
     assert_eq!(node.cli(format!("get k --rev {time}")).ok(), "new\n");
+    assert_eq!(
+        node.cli(format!("history k --before {time} -o raw")).ok(),
+        "2\t1\told\n"
+    );
     let url = format!("http://{}/read/k", node.address());
     let head = world.run(&mut world.command("curl", &["-si", &url])).ok();
     let header = head

@@ -223,6 +223,19 @@ export async function checkKeys(helpers) {
     await shows(page, ".undo", "65 keys restored63 keys removed");
     same("the keys after the undo", await content("move/"), before);
 
+    // Another client writes before each transaction.
+    let others = 0;
+    await page.route("**/v3/kv/txn", (route) => put(`move/new/x${(others += 1)}`, "").then(() => route.continue()));
+    await click(page, "Rename a prefix");
+    await rename("move/new/");
+    await shows(page, "#dialog h2", "Rename 70 keys");
+    await submit(page);
+    await shows(page, ".undo", "--except");
+    await page.unroute("**/v3/kv/txn");
+    await click(page, "Undo");
+    await shows(page, ".undo", "70 keys removed");
+    same("the other client's keys", (await read("move/new/")).length, others);
+
     await click(page, "Rename");
     await page.getByLabel("New name").fill(`move/to/other${MARKUP}`);
     await submit(page);

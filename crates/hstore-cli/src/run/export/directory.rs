@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use hstore_client::Client;
 
 use hstore_client::{ErrorCode, KeyRange, Read, Revision};
 use tokio::time::{sleep, timeout};
@@ -26,6 +27,7 @@ use crate::{render, text};
 /// A burst ends after this time without a change, or after `BURST_TIME_MAX`.
 const QUIET_TIME: Duration = Duration::from_millis(500);
 const BURST_TIME_MAX: Duration = Duration::from_secs(10);
+const TIMEOUT_MAX: Duration = Duration::from_mins(5);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The memory for the names, of which there are a few copies with `ENTRY_BYTES` of overhead each.
@@ -48,8 +50,10 @@ pub(super) async fn run(
     prefix: Bytes,
     dir: &Path,
 ) -> Result<Data, Failure> {
-    let mirror = Mirror::open(dir, &prefix, args.directory.mode.unwrap_or(0o600))
-        .map_err(|error| Failure::file(dir, error))?;
+    if dir.starts_with("~") {
+        return Err(Failure::usage("~ is not expanded here; give the full path"));
+    }
+    let mirror = open(dir, &prefix, args)?;
     let mut exporter = Exporter {
         context,
         args,
@@ -64,7 +68,7 @@ pub(super) async fn run(
             Err(failure) => Err(failure),
         };
     }
-    let (Revision(revision), _has_changed) = exporter.update().await?;
+    let (Revision(revision), _has_changed) = exporter.update(&context.client).await?;
     match (exporter.mirror.file_count(), exporter.skipped.len()) {
         (pairs, 0) => Ok(Data::Exported { pairs, revision }),
         (pairs, skipped) => Err(Failure::Partial {
@@ -75,6 +79,11 @@ pub(super) async fn run(
             details: serde_json::json!({"pairs": pairs, "skipped": skipped, "revision": revision}),
         }),
     }
+}
+
+fn open(dir: &Path, prefix: &[u8], args: &Export) -> Result<Mirror, Failure> {
+    Mirror::open(dir, prefix, args.directory.mode.unwrap_or(0o600))
+        .map_err(|error| Failure::file(dir, error))
 }
 
 impl Exporter<'_> {
@@ -100,24 +109,41 @@ impl Exporter<'_> {
     }
 
     async fn update_with_retries(&mut self) -> Result<(Revision, bool), Failure> {
-        let mut is_reported = false;
+        let (mut client, mut reported) = (self.context.client.clone(), None);
+        // A failed commit may have replaced some files.
+        let mut has_file_error = false;
         loop {
+            let started_at = Instant::now();
             // Another cluster at the same address must not empty the directory.
             match async {
                 self.context.cluster().await?;
-                self.update().await
+                self.update(&client).await
             }
             .await
             {
                 Err(failure)
-                    if failure.code().is_retryable() || failure.code() == ErrorCode::Compacted =>
+                    if failure.code().is_retryable()
+                        || matches!(
+                            failure.code(),
+                            ErrorCode::Compacted | ErrorCode::FileUnusable
+                        ) =>
                 {
-                    if !std::mem::replace(&mut is_reported, true) {
+                    let code = failure.code();
+                    if reported.replace(code) != Some(code) {
                         self.note(&format!("keeping the files, and trying again: {failure}"));
+                    }
+                    has_file_error |= code == ErrorCode::FileUnusable;
+                    if code == ErrorCode::Timeout {
+                        // The link may be too slow for a large value.
+                        let elapsed = started_at.elapsed();
+                        client = client.with_timeout((2 * elapsed).min(TIMEOUT_MAX));
                     }
                     sleep(RETRY_PAUSE).await;
                 }
-                result => return result,
+                result => {
+                    return result
+                        .map(|(revision, has_changed)| (revision, has_changed || has_file_error));
+                }
             }
         }
     }
@@ -168,8 +194,11 @@ impl Exporter<'_> {
     }
 
     /// Brings the directory to one revision. Returns that, and whether any file has changed.
-    async fn update(&mut self) -> Result<(Revision, bool), Failure> {
-        let (client, dir, start) = (&self.context.client, self.dir, self.prefix.len());
+    async fn update(&mut self, client: &Client) -> Result<(Revision, bool), Failure> {
+        let (dir, start) = (self.dir, self.prefix.len());
+        if !self.mirror.is_in_place() {
+            self.mirror = open(dir, &self.prefix, self.args)?;
+        }
         let file_error = |error| Failure::file(dir, error);
         let read = Read {
             keys_only: true,
@@ -232,6 +261,9 @@ impl Exporter<'_> {
         for (name, reason) in skipped.difference(&self.skipped).take(20) {
             let key = self.context.view.text(&[&self.prefix, &name[..]].concat());
             self.note(&format!("skipping {}: {reason}", text::excerpt(&key, 200)));
+        }
+        for note in std::mem::take(&mut self.mirror.notes) {
+            self.note(&note);
         }
         self.skipped = skipped;
         Ok((revision, has_changed))

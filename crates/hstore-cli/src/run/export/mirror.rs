@@ -3,19 +3,23 @@
 //! Invariants:
 //! - No file changes before [`Mirror::commit`].
 //! - The manifest lists a file's name and digest before the file appears, even after a crash.
-//! - Only a file with a listed name and digest is removed.
+//! - Only a file with a listed name and digest is removed. Any other is saved before it is replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fmt::Write as _;
 use std::fs::{DirBuilder, File};
 use std::io::{self, BufRead as _, BufReader, ErrorKind};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 
 use super::tree::{self, Tree};
 use crate::input::read_bounded;
+use crate::text::escape;
 use crate::text::{from_base64, to_base64};
 
 /// Each line has the base64 of a digest and a name. Other lines are ignored.
@@ -27,6 +31,7 @@ pub(super) struct Mirror {
     root: Tree,
     /// A private, locked directory for the manifest and the staged files of one prefix.
     state: Tree,
+    state_path: PathBuf,
     mode: u32,
     manifest: BTreeSet<(Vec<u8>, Digest)>,
     /// The files of the last commit, with their keys' revisions.
@@ -35,6 +40,8 @@ pub(super) struct Mirror {
     next: BTreeMap<Vec<u8>, (i64, Digest)>,
     /// The destinations of the staged files, which are named by their positions.
     staged: Vec<Vec<u8>>,
+    /// What the user has yet to be told.
+    pub(super) notes: BTreeSet<String>,
 }
 
 impl Mirror {
@@ -44,16 +51,17 @@ impl Mirror {
             .mode(directory_mode(mode))
             .create(dir)?;
         let root = Tree(File::open(dir)?);
-        let id = digest(prefix)
-            .first_chunk()
-            .map_or(0, |it| u64::from_be_bytes(*it));
-        let state = root.child(format!("..hstore-{id:016x}").as_bytes(), Some(0o700))?;
+        let state_name = format!("..hstore-{}", short_id(prefix));
+        let (state, state_path) = (
+            root.child(state_name.as_bytes(), Some(0o700))?,
+            dir.join(state_name),
+        );
         if let Err(std::fs::TryLockError::WouldBlock) = state.0.try_lock() {
             return Err(io::Error::other(
                 "another process exports this prefix to it; stop that first",
             ));
         }
-        let mut manifest = BTreeSet::new();
+        let (mut manifest, mut notes) = (BTreeSet::new(), BTreeSet::new());
         match state.open(MANIFEST) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             file => {
@@ -62,6 +70,12 @@ impl Mirror {
                     let entry = entry
                         .split_first_chunk()
                         .filter(|(_, name)| tree::is_valid(name));
+                    notes.extend(entry.is_none().then(|| {
+                        format!(
+                            "{}/files is damaged; remove the files of deleted keys yourself",
+                            state_path.display()
+                        )
+                    }));
                     manifest.extend(entry.map(|(digest, name)| (name.to_vec(), *digest)));
                 }
             }
@@ -69,12 +83,21 @@ impl Mirror {
         Ok(Mirror {
             root,
             state,
+            state_path,
+            notes,
             mode,
             manifest,
             current: BTreeMap::new(),
             next: BTreeMap::new(),
             staged: Vec::new(),
         })
+    }
+
+    /// Returns whether the directory has been neither removed nor moved.
+    pub(super) fn is_in_place(&self) -> bool {
+        let [opened, named] = [self.state.0.metadata(), self.state_path.metadata()]
+            .map(|it| it.ok().map(|it| (it.dev(), it.ino())));
+        opened == named
     }
 
     /// Discards what has been added since the last commit, also by an earlier process.
@@ -88,9 +111,11 @@ impl Mirror {
         Ok(())
     }
 
-    /// Adds a file if it was last written from the same revision, and returns whether it was.
+    /// Adds a file if it still has the value of the same revision, and returns whether it has.
     pub(super) fn keep(&mut self, name: &[u8], revision: i64) -> bool {
-        let entry = self.current.get(name).filter(|it| it.0 == revision);
+        let entry = self.current.get(name).filter(|it| {
+            it.0 == revision && self.inspect(name).is_some_and(|found| found.0 == it.1)
+        });
         self.next.extend(entry.map(|it| (name.to_vec(), *it)));
         entry.is_some()
     }
@@ -100,12 +125,61 @@ impl Mirror {
         if !self.manifest.contains(&(name.clone(), digest))
             || self.inspect(&name) != Some((digest, self.mode))
         {
+            self.save_foreign(&name, digest)?;
             self.state
                 .create(self.staged.len().to_string().as_bytes(), value, self.mode)?;
             self.staged.push(name.clone());
         }
         self.next.insert(name, (revision, digest));
         Ok(())
+    }
+
+    /// Copies a file that is about to be replaced, unless its contents came from the store.
+    fn save_foreign(&mut self, name: &[u8], new: Digest) -> io::Result<()> {
+        let is_own = self.inspect(name).is_some_and(|(found, _)| {
+            found == new || self.manifest.contains(&(name.to_vec(), found))
+        });
+        if !is_own
+            && let Ok(file) = self.root.open(name)
+            && file.metadata()?.is_file()
+        {
+            let mut listed = self.manifest.range((name.to_vec(), Digest::default())..);
+            let kind = if listed.next().is_some_and(|it| it.0 == name) {
+                "edited"
+            } else {
+                "original"
+            };
+            let copy = format!("{kind}-{}", short_id(name));
+            self.state.create(copy.as_bytes(), file, 0o600)?;
+            self.notes.insert(format!(
+                "replacing {}, which is saved as {}",
+                escape(name),
+                self.state_path.join(copy).display()
+            ));
+        }
+        Ok(())
+    }
+
+    /// Names the directories that hide the staged files from their readers. They may hold other files,
+    /// so they are not changed.
+    fn check_directories(&mut self) {
+        let needed = directory_mode(self.mode) & 0o011;
+        let paths = self
+            .staged
+            .iter()
+            .map(|it| Path::new(OsStr::from_bytes(it)));
+        for parent in paths
+            .flat_map(|it| it.ancestors().skip(1))
+            .collect::<BTreeSet<_>>()
+        {
+            let path = self.state_path.with_file_name(parent);
+            if path.metadata().is_ok_and(|it| it.mode() & needed != needed) {
+                self.notes.insert(format!(
+                    "other users cannot enter {}; change that with chmod",
+                    escape(path.as_os_str().as_bytes())
+                ));
+            }
+        }
     }
 
     /// Makes the added files the current ones, and returns whether that has changed anything.
@@ -120,10 +194,20 @@ impl Mirror {
         )?;
         let mut has_changed = false;
         for (name, digest) in &self.manifest {
-            if !self.next.contains_key(name) && self.inspect(name).is_some_and(|it| it.0 == *digest)
+            match (!self.next.contains_key(name))
+                .then(|| self.inspect(name))
+                .flatten()
             {
-                self.root.remove(name)?;
-                has_changed = true;
+                Some((found, _)) if found == *digest => {
+                    has_changed = self.root.remove(name).map(|()| true)?;
+                }
+                Some((found, _)) if !self.manifest.contains(&(name.clone(), found)) => {
+                    self.notes.insert(format!(
+                        "keeping {} without its key, because it was edited",
+                        escape(name)
+                    ));
+                }
+                _ => {}
             }
         }
         for (number, name) in self.staged.iter().enumerate() {
@@ -145,6 +229,7 @@ impl Mirror {
             }
         }
         self.root.0.sync_all()?;
+        self.check_directories();
         self.save(self.entries().collect())?;
         self.current = std::mem::take(&mut self.next);
         self.reset().map(|()| has_changed)
@@ -188,6 +273,15 @@ impl Mirror {
 
 fn digest(bytes: &[u8]) -> Digest {
     Sha256::digest(bytes).into()
+}
+
+fn short_id(bytes: &[u8]) -> String {
+    format!(
+        "{:016x}",
+        digest(bytes)
+            .first_chunk()
+            .map_or(0, |it| u64::from_be_bytes(*it))
+    )
 }
 
 /// Everyone who may read the files may also reach them.

@@ -3,7 +3,7 @@
 //! Invariant: each name is opened relative to its parent's descriptor, and no link is followed.
 
 use std::fs::{File, Permissions};
-use std::io::{self, Write as _};
+use std::io::{self};
 use std::os::unix::fs::PermissionsExt as _;
 
 use rustix::fs::{AtFlags, Mode, OFlags, mkdirat, openat, renameat, unlinkat};
@@ -52,10 +52,15 @@ impl Tree {
     }
 
     /// Writes and syncs a new file in this directory.
-    pub(super) fn create(&self, name: &[u8], contents: &[u8], mode: u32) -> io::Result<()> {
+    pub(super) fn create(
+        &self,
+        name: &[u8],
+        mut contents: impl io::Read,
+        mode: u32,
+    ) -> io::Result<()> {
         let _may_be_absent = self.remove(name);
         let mut file = self.open_name(name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
-        file.write_all(contents)?;
+        io::copy(&mut contents, &mut file)?;
         file.set_permissions(Permissions::from_mode(mode))?;
         file.sync_all()
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::TryStreamExt as _;
 use hstore_client::etcdserverpb::{PutRequest, TxnRequest};
 use hstore_client::txn::{self, Relation, Target};
-use hstore_client::{Error, ErrorCode, KeyRange, Revision};
+use hstore_client::{Error, ErrorCode, KeyRange};
 
 use super::Differences;
 use crate::failure::Failure;
@@ -58,13 +58,20 @@ impl Sizes {
     }
 }
 
-/// Returns what was written, and the revision before the first write.
+/// What was written, even if the plan has stopped early.
+pub(super) struct Applied {
+    pub(super) report: PlanReport,
+    /// The revision of each transaction.
+    pub(super) revisions: Vec<i64>,
+    pub(super) result: Result<(), Failure>,
+}
+
 pub(super) async fn run(
     context: &Context,
     changes: Differences<'_>,
     planned: &PlanReport,
     sizes: Sizes,
-) -> Result<(PlanReport, Option<Revision>), Failure> {
+) -> Applied {
     let mut writer = Writer {
         context,
         report: PlanReport {
@@ -72,7 +79,7 @@ pub(super) async fn run(
             revision: planned.revision,
             ..PlanReport::default()
         },
-        previous: None,
+        revisions: Vec::new(),
         unchecked: sizes
             .extremes
             .into_iter()
@@ -86,18 +93,24 @@ pub(super) async fn run(
         ),
     };
     let result = writer.write_all(changes).await;
-    let report = writer.report;
-    match (result, writer.previous) {
-        (Ok(()), previous) => Ok((report, previous)),
-        (Err(failure), None) => Err(failure),
-        (Err(failure), Some(previous)) => Err(Failure::Partial {
+    let Writer {
+        report, revisions, ..
+    } = writer;
+    let result = result.map_err(|failure| match revisions.first().map(|it| it - 1) {
+        None => failure,
+        Some(previous) => Failure::Partial {
             summary: format!(
                 "stopped after {} of {} changes since rev {previous}: {failure}",
                 report.changes(),
                 planned.changes()
             ),
             details: report.json(),
-        }),
+        },
+    });
+    Applied {
+        report,
+        revisions,
+        result,
     }
 }
 
@@ -137,7 +150,7 @@ impl Step {
 struct Writer<'a> {
     context: &'a Context,
     report: PlanReport,
-    previous: Option<Revision>,
+    revisions: Vec<i64>,
     /// The steps that the server must accept before a part of the plan is written.
     unchecked: Vec<Step>,
     progress: Progress,
@@ -224,7 +237,7 @@ impl Writer<'_> {
 
     fn record(&mut self, written: &[Step], revision: i64) {
         self.report.revision = revision;
-        self.previous.get_or_insert(Revision(revision - 1));
+        self.revisions.push(revision);
         for step in written.iter().flat_map(Step::with_removal) {
             self.report.count(step.action);
         }

@@ -15,7 +15,7 @@ use hstore_client::{Client, ErrorCode, KeyRange, Read, Revision};
 use hstore_core::concurrency::is_contender;
 use hstore_term::output::eprint_line;
 
-use self::apply::Sizes;
+use self::apply::{Applied, Sizes};
 pub(super) use self::compare::{Differences, Pairs, converge, differences, rebase, stored};
 use super::{Context, output, undo};
 use crate::args::PlanOptions;
@@ -83,16 +83,13 @@ impl Plan<'_> {
         {
             return Err(Failure::interrupted("canceled; no keys were changed"));
         }
-        let (report, previous) = apply::run(context, changes(), &report, sizes).await?;
-        if let Some(previous) = previous {
-            undo::print_command(
-                context,
-                cluster_id,
-                self.ranges,
-                [previous, Revision(report.revision)],
-            );
-        }
-        Ok(Data::Planned(report))
+        let Applied {
+            report,
+            revisions,
+            result,
+        } = apply::run(context, changes(), &report, sizes).await;
+        undo::print_for_plan(context, cluster_id, self.ranges, &revisions, report.deleted).await;
+        result.map(|()| Data::Planned(report))
     }
 
     /// Shows the last difference that `report` counts.
