@@ -275,6 +275,17 @@ impl Sink {
         self.limit("read", Some(name), bytes, get).await
     }
 
+    /// Reads the end of an object of `bytes` by its range, as a restore does.
+    pub(super) async fn read_back(&self, name: ObjectName, bytes: u64) -> Result<(), ArchiveError> {
+        let (target, path) = (self.target().await?, path(name));
+        let get = target
+            .store()
+            .get_range(&path, bytes - MARKER_BYTES_MAX.min(bytes / 2)..bytes);
+        self.limit("restore from", Some(name), 0, get)
+            .await
+            .map(drop)
+    }
+
     pub(super) async fn list(&self) -> Result<Catalog, ArchiveError> {
         let prefix = ObjectPath::from(self.cluster.to_string());
         let mut listing = self.target().await?.store().list(Some(&prefix));

@@ -34,6 +34,9 @@ const SNAPSHOT_AGE_MAX: Duration = Duration::from_hours(6);
 /// How often the newest snapshot is checked to still exist.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How often a part of the newest snapshot is read.
+const READ_BACK_INTERVAL: Duration = Duration::from_mins(1);
+
 /// The archive is listed after `CHECK_INTERVAL` plus this time for each of its segments, which
 /// bounds the cost to one page of an S3 listing every two seconds.
 const LIST_INTERVAL_PER_SEGMENT: Duration = Duration::from_millis(2);
@@ -73,6 +76,9 @@ struct Maintenance<'a> {
     list_at: Instant,
     uploads: Backoff,
     deletes: Backoff,
+    reads: Backoff,
+    /// The snapshot that was read back last, and when.
+    read_back: Option<(SnapshotName, Instant)>,
 }
 
 /// The last failure of a step, until it succeeds.
@@ -111,6 +117,8 @@ pub(super) async fn maintain(node: &Node, sink: &Sink, report: &Report) {
         list_at: Instant::now(),
         uploads: Backoff::default(),
         deletes: Backoff::default(),
+        reads: Backoff::default(),
+        read_back: None,
     };
     let is_ready = |progress: &Progress| {
         let has_tried = progress.complete_at.is_some() || progress.log_error.is_some();
@@ -123,6 +131,7 @@ pub(super) async fn maintain(node: &Node, sink: &Sink, report: &Report) {
         }
         let error = maintenance.step().await.err().map(|it| it.to_string());
         let error = error.or_else(|| maintenance.uploads.error.clone());
+        let error = error.or_else(|| maintenance.reads.error.clone());
         let error = error.or_else(|| maintenance.deletes.error.clone());
         report.update(|progress| progress.snapshot_error = error);
         sleep(INTERVAL).await;
@@ -170,12 +179,28 @@ impl Maintenance<'_> {
             self.uploads.record(result);
             catalog = Some(self.refresh().await?);
         }
+        self.check_readable().await;
         if let Some(catalog) = catalog.filter(|_| self.may_delete()) {
             let expired = self.expired(&catalog).await?;
             let result = self.delete(expired).await.map_err(Box::new);
             self.deletes.record(result.map_err(ArchiveError::Retention));
         }
         Ok(())
+    }
+
+    /// A service can accept every upload, and still fail the requests of a restore.
+    async fn check_readable(&mut self) {
+        let Some(&Object { name, bytes }) = self.snapshots.last() else {
+            return;
+        };
+        let is_recent = self
+            .read_back
+            .is_some_and(|(last, at)| last == name && at.elapsed() < READ_BACK_INTERVAL);
+        if !is_recent && self.reads.is_ready() {
+            let result = self.sink.read_back(ObjectName::Snapshot(name), bytes).await;
+            self.read_back = result.is_ok().then(|| (name, Instant::now()));
+            self.reads.record(result);
+        }
     }
 
     /// Older objects are kept while the newest ones are in doubt.

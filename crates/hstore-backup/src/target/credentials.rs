@@ -1,4 +1,7 @@
-//! Reads S3 credentials from the environment, or from the file that it names.
+//! Selects the source of the S3 credentials that the environment names.
+//!
+//! Invariant: without a complete source, no client is built. `object_store` would ask the instance
+//! metadata service.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -7,14 +10,37 @@ use std::sync::Arc;
 
 use hstore_term::decode::Decoder;
 use object_store::StaticCredentialProvider;
-use object_store::aws::{AwsCredential, AwsCredentialProvider};
+use object_store::aws::AwsCredential;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 
 use super::{Environment, TargetError};
 
 /// Only this much of a credentials file is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-pub(super) fn load(variable: Environment<'_>) -> Result<AwsCredentialProvider, TargetError> {
+/// The variables of each source of a role: a web identity, an ECS task, and an EKS pod identity.
+const ROLES: [&[(&str, Key)]; 3] = [
+    &[
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", Key::WebIdentityTokenFile),
+        ("AWS_ROLE_ARN", Key::RoleArn),
+    ],
+    &[(
+        "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+        Key::ContainerCredentialsRelativeUri,
+    )],
+    &[
+        (
+            "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+            Key::ContainerCredentialsFullUri,
+        ),
+        (
+            "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+            Key::ContainerAuthorizationTokenFile,
+        ),
+    ],
+];
+
+pub(super) fn builder(variable: Environment<'_>) -> Result<AmazonS3Builder, TargetError> {
     let credential = match (keys(variable), variable("AWS_SHARED_CREDENTIALS_FILE")) {
         (Some(credential), _) => credential,
         (None, Some(path)) => {
@@ -25,7 +51,7 @@ pub(super) fn load(variable: Environment<'_>) -> Result<AwsCredentialProvider, T
                 TargetError::unusable(path, format!("add {keys} to its section [{profile}]"))
             })?
         }
-        (None, None) => return Err(TargetError::NoCredentials),
+        (None, None) => return with_role(variable).ok_or(TargetError::NoCredentials),
     };
     // The request signer panics on text that is not valid in a header.
     let is_valid = |text: &String| text.bytes().all(|byte| byte.is_ascii_graphic());
@@ -33,7 +59,40 @@ pub(super) fn load(variable: Environment<'_>) -> Result<AwsCredentialProvider, T
         let reason = "the key ID or the session token contains invalid characters";
         return Err(TargetError::unusable("the S3 credentials", reason));
     }
-    Ok(Arc::new(StaticCredentialProvider::new(credential)))
+    Ok(
+        AmazonS3Builder::new()
+            .with_credentials(Arc::new(StaticCredentialProvider::new(credential))),
+    )
+}
+
+fn with_role(variable: Environment<'_>) -> Option<AmazonS3Builder> {
+    // The region in the cluster's setting must not choose the host that receives the token.
+    let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
+    let sts = variable("AWS_ENDPOINT_URL_STS").unwrap_or_else(|| {
+        format!(
+            "https://sts.{}.amazonaws.com",
+            region.as_deref().unwrap_or("us-east-1")
+        )
+    });
+    let mut base = AmazonS3Builder::new().with_config(Key::StsEndpoint, sts);
+    for (name, key) in [
+        ("AWS_ROLE_SESSION_NAME", Key::RoleSessionName),
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", Key::MetadataEndpoint),
+    ] {
+        if let Some(value) = variable(name) {
+            base = base.with_config(key, value.trim_end_matches('/'));
+        }
+    }
+    let role = ROLES.iter().find_map(|source| {
+        source
+            .iter()
+            .try_fold(base.clone(), |builder, (name, key)| {
+                Some(builder.with_config(*key, variable(name)?))
+            })
+    });
+    let asks_instance =
+        variable("AWS_EC2_METADATA_DISABLED").is_some_and(|it| it.eq_ignore_ascii_case("false"));
+    role.or(asks_instance.then_some(base))
 }
 
 fn read_file(path: &str) -> io::Result<String> {

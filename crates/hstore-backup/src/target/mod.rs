@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A write is atomic, and durable when it returns.
-//! - S3 is only used with explicit credentials; no other service is asked for any.
+//! - No service is asked for credentials unless the environment says so.
 
 mod credentials;
 mod http;
@@ -30,7 +30,8 @@ pub enum TargetError {
     /// The environment has no credentials for S3.
     #[error(
         "no credentials for S3; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
-         AWS_SHARED_CREDENTIALS_FILE, in the environment of hstore-server"
+         AWS_SHARED_CREDENTIALS_FILE, in the environment of hstore-server. To use the role of an \
+         EC2 instance, set AWS_EC2_METADATA_DISABLED=false"
     )]
     NoCredentials,
     /// The directory, the bucket or the credentials file cannot be used.
@@ -167,10 +168,11 @@ fn open_bucket(location: S3Location, variable: Environment<'_>) -> Result<Target
         retry_timeout: Duration::from_secs(10),
         ..RetryConfig::default()
     };
-    // `from_env` would enable the credential providers that call other services.
-    let mut builder = AmazonS3Builder::new()
-        .with_credentials(credentials::load(variable)?)
-        .with_bucket_name(location.bucket)
+    let is_virtual = variable("AWS_VIRTUAL_HOSTED_STYLE_REQUEST")
+        .is_some_and(|it| it.eq_ignore_ascii_case("true"));
+    let mut builder = credentials::builder(variable)?
+        .with_virtual_hosted_style_request(is_virtual)
+        .with_bucket_name(&location.bucket)
         .with_http_connector(http::Connector)
         .with_retry(retry);
     let region = location.region;
@@ -186,7 +188,12 @@ fn open_bucket(location: S3Location, variable: Environment<'_>) -> Result<Target
         let reason = "its endpoint differs from AWS_ENDPOINT_URL; remove one of them";
         return Err(TargetError::unusable(name, reason));
     }
-    if let Some(endpoint) = own.or(location.endpoint) {
+    if let Some(mut endpoint) = own.or(location.endpoint) {
+        if is_virtual {
+            endpoint = virtual_host(&endpoint, &location.bucket).ok_or_else(|| {
+                TargetError::unusable(&name, "virtual-hosted addressing needs a host name")
+            })?;
+        }
         // The request signer panics on a URL that it cannot parse.
         if !http::is_endpoint(&endpoint) {
             let reason =
@@ -208,6 +215,24 @@ fn open_bucket(location: S3Location, variable: Environment<'_>) -> Result<Target
         name,
     })
 }
+
+/// Puts the bucket's name before the host of an endpoint, unless that is an IP address.
+fn virtual_host(endpoint: &str, bucket: &str) -> Option<String> {
+    let uri: ::http::Uri = endpoint.parse().ok()?;
+    let is_name = uri
+        .host()?
+        .trim_matches(['[', ']'])
+        .parse::<std::net::IpAddr>()
+        .is_err();
+    is_name.then(|| {
+        endpoint
+            .trim_end_matches('/')
+            .replacen("://", &format!("://{bucket}."), 1)
+    })
+}
+
+#[cfg(test)]
+mod role_tests;
 
 #[cfg(test)]
 pub(crate) mod tests {

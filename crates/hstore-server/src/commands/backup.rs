@@ -170,9 +170,15 @@ async fn verify(archive: &Archive, output: Output) -> Result<Exit, CommandError>
         return Ok(Exit::Ok);
     };
     let message = format!("{archive} has {}", count(problems.len(), "problem"));
-    Err(CommandError::new(first.code, message).hint(
-        "move damaged objects out of the archive; backup list then shows what can be restored",
-    ))
+    let hint = match problems.iter().find(|it| it.code != ErrorCode::DataCorrupt) {
+        None => {
+            "move damaged objects out of the archive; backup list then shows what can be restored"
+        }
+        Some(other) => other
+            .hint_text()
+            .unwrap_or("the objects may be intact; correct the cause, and verify again"),
+    };
+    Err(CommandError::new(first.code, message).hint(hint))
 }
 
 struct Totals {

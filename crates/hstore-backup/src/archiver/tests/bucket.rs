@@ -31,6 +31,7 @@ pub(super) struct Bucket {
     /// Makes the next writes fail. One with a delay takes effect after it nevertheless.
     pub(super) failing_writes: Mutex<Vec<Option<Duration>>>,
     pub(super) denies_deletes: AtomicBool,
+    pub(super) denies_ranges: AtomicBool,
 }
 
 impl Bucket {
@@ -105,6 +106,9 @@ impl ObjectStore for Bucket {
     }
 
     async fn get_opts(&self, name: &Path, options: GetOptions) -> Result<GetResult> {
+        if options.range.is_some() && self.denies_ranges.load(Ordering::Relaxed) {
+            return Err(injected());
+        }
         let result = self.objects.get_opts(name, options).await;
         sleep(LATENCY).await;
         result

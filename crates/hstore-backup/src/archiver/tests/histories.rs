@@ -198,3 +198,19 @@ fn snapshot_from_a_fast_clock_expires() {
         writer.assert_restorable(&bucket).await;
     });
 }
+
+#[test]
+fn backup_fails_while_a_restore_could_not_read_it() {
+    simulate(async |bucket, mut writer| {
+        writer.put_slowly(&["value"]).await;
+        for is_denied in [true, false] {
+            bucket.denies_ranges.store(is_denied, Ordering::Relaxed);
+            sleep(Duration::from_secs(70)).await;
+            let error = writer.status().error;
+            assert_eq!(
+                error.map(|it| it.starts_with("cannot restore from")),
+                is_denied.then_some(true)
+            );
+        }
+    });
+}
