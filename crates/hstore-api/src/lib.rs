@@ -45,6 +45,8 @@ pub use listener::{
 };
 pub use modes::forward::Forwarder;
 #[doc(hidden)]
+pub use modes::forward::FutureRefusals;
+#[doc(hidden)]
 pub use options::ApiConfig;
 pub use options::Keepalive;
 pub use services::context::ApiContext;

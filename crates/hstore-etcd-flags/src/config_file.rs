@@ -101,11 +101,27 @@ impl Reader<'_> {
 
     fn section(&mut self, section: &str, node: &Node) -> Result<(), Error> {
         for (key, (line, node)) in self.entries(node, section)? {
-            let nested = NESTED.iter().find(|row| row.0 == section && row.1 == key);
+            // Earlier samples of etcd's file had these two keys, which etcd ignores.
+            let is_alias = section == PEER && key == "peer-client-cert-auth" && !is_off(node);
+            let is_obsolete = key == "ca-file" && !is_off(node);
+            if is_alias || is_obsolete {
+                let effect = if is_alias {
+                    "is read as client-cert-auth"
+                } else {
+                    "is ignored, as in etcd; use trusted-ca-file to verify certificates"
+                };
+                self.options
+                    .warnings
+                    .push(format!("{section}.{key} in {}:{line} {effect}", self.path));
+            }
+            let nested = NESTED
+                .iter()
+                .find(|row| row.0 == section && key == if is_alias { row.2 } else { row.1 });
             let key = format!("{section}.{key}");
             self.line = Some(line);
             match nested.and_then(|row| Flag::find(row.2)) {
                 Some(flag) => self.set(flag, &key, node)?,
+                None if is_obsolete => {}
                 None if [CLIENT, PEER].contains(&section) && !is_off(node) => {
                     return Err(self.error(format!("{key} is not supported; correct or remove it")));
                 }

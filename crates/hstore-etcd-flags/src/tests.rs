@@ -381,3 +381,14 @@ fn guide_has_the_current_table() {
         assert!(guide == expected, "run this test with UPDATE_GOLDEN=1");
     }
 }
+
+#[test]
+fn keys_of_earlier_samples_are_accepted_with_warnings() {
+    let content = "peer-transport-security:\n  ca-file: ca.pem\n  peer-client-cert-auth: true";
+    let options = with_file(content, "").unwrap();
+    assert_settings(&options, "peer-client-cert-auth=true");
+    let warnings = options.warnings.join("\n");
+    assert!(
+        warnings.contains("read as client-cert-auth") && warnings.contains("use trusted-ca-file")
+    );
+}

@@ -169,6 +169,14 @@ impl Server {
             }
             shutdown = standby.close.clone();
         }
+        if let Service::Waiting(waiting) = &service
+            && let Some(forwarding) = &waiting.forwarding
+        {
+            if is_http2 && forwarding.cannot_serve() {
+                Box::pin(standby::await_request(&mut stream, &waiting.caller)).await?;
+            }
+            shutdown = forwarding.close.clone();
+        }
         if slot.is_surplus() {
             service = Service::Surplus(Box::new(service), Arc::clone(&slot));
         }

@@ -55,8 +55,8 @@ pub(crate) struct WaitingPort {
     security: Security,
     pub(super) is_for_clients: bool,
     pub(super) shutdown: CancellationToken,
-    pub(super) caller: Caller,
-    forwarding: Option<Arc<Forwarding>>,
+    pub(crate) caller: Caller,
+    pub(crate) forwarding: Option<Arc<Forwarding>>,
 }
 
 impl WaitingPort {

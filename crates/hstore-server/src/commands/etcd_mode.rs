@@ -96,6 +96,12 @@ fn run_node(options: &mut Options) -> Result<Exit, CommandError> {
     let cli = native_command(options, &translation, sources.flags)?;
     create_certificates(options, &translation, &settings).map_err(explain)?;
     let result = crate::execute(commands::run(cli)).map_err(explain);
+    if result
+        .as_ref()
+        .is_err_and(|it| it.code == hstore_core::error::ErrorCode::NodeRemoved)
+    {
+        output::eprint_line(serve::removal::ETCD_LOG_LINE);
+    }
     let urls = settings.urls.client.iter().chain(&settings.urls.metrics);
     for path in urls.filter_map(|url| url.socket.as_deref()) {
         // The next start replaces a socket that remains.

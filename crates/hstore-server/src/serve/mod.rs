@@ -26,7 +26,7 @@ mod options;
 mod plan;
 mod progress;
 pub(crate) mod recover;
-mod removal;
+pub(crate) mod removal;
 mod run;
 mod security;
 mod start;

@@ -12,11 +12,15 @@ use hstore_term::{CommandError, command_error};
 
 use super::run::shutdown::REJOIN_HINT;
 
+/// Entrypoint scripts search the log for this text.
+pub(crate) const ETCD_LOG_LINE: &str = "the member has been permanently removed from the cluster";
+
 fn path(data: &Path, identity: &Identity) -> PathBuf {
     data.join(format!("removed-{}-{}", identity.cluster, identity.node))
 }
 
 pub(super) fn record(data: &Path, identity: &Identity) {
+    tracing::warn!("{ETCD_LOG_LINE}");
     let created = File::create(path(data, identity)).and_then(|file| file.sync_all());
     if let Err(error) = created.and_then(|()| File::open(data)?.sync_all()) {
         tracing::error!(%error, "cannot record the removal; do not start this node again");

@@ -441,3 +441,70 @@ fn abort_returns_a_fenced_member_unless_a_cluster_may_depend_on_it() {
     abort("c").stderr_has("belongs to an hstore cluster");
     assert!(NAMES.iter().all(|name| is_fenced(&world, name)));
 }
+
+#[test]
+fn forwarding_member_is_down_for_users_of_certificates() {
+    require!(probe(ETCDCTL));
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
+    certificates(&world);
+    let cluster = Members {
+        scheme: "https",
+        flags: peer_flags("peer"),
+        ..Members::new(&world)
+    };
+    let [a, _b, _c] = NAMES.map(|name| cluster.start_etcd(&program, name));
+    let root = as_user("root");
+    enable_auth(&world, &cluster.url("a"));
+    await_published(|name| drop(cluster.etcdctl(name, &format!("{root} put ready v"))));
+    drop(a);
+    let mut a = cluster.start("a");
+    a.await_output("by forwarding them");
+    cluster.etcdctl("b", &format!("{root} put k v"));
+    world
+        .etcdctl(
+            &cluster.url("a"),
+            format!("{root} --command-timeout 2s put k v"),
+        )
+        .stderr_has("deadline exceeded");
+    for _ in 0..10 {
+        world
+            .etcdctl(
+                &format!("{},{}", cluster.url("a"), cluster.url("b")),
+                format!("{root} put k v"),
+            )
+            .ok();
+    }
+    assert_contains(
+        &world
+            .cli(format!("-h {} {root} status", cluster.url("a")))
+            .stdout,
+        "forwarding",
+    );
+}
+
+#[test]
+fn log_has_the_lines_that_entrypoints_wait_for() {
+    require!(probe(ETCDCTL));
+    let world = World::new();
+    let cluster = Members::new(&world);
+    let [_a, _b, mut c] = NAMES.map(|name| cluster.start(name));
+    c.await_output("established TCP streaming connection with remote peer");
+    wait_for("c is removed", || {
+        world
+            .server(format!("remove c --yes -h {}", cluster.url("a")))
+            .code
+            == 0
+    });
+    c.await_exit();
+    let removals = |it: &Process| {
+        it.output()
+            .matches("the member has been permanently removed from the cluster")
+            .count()
+    };
+    assert_eq!(removals(&c), 1);
+    drop(c);
+    let mut c = cluster.start("c");
+    c.await_exit();
+    assert!(removals(&c) > 0);
+}

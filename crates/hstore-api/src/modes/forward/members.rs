@@ -134,10 +134,24 @@ impl Members {
     /// Moves `link` to the connection with [`Windows::LARGE`], if there is one. It leads to the same
     /// member, so that a client's serializable reads see its writes.
     pub(super) fn widen(&self, link: &mut Link) {
-        let shared = self.all[link.position].state().shared.clone();
-        if let Some(shared) = shared.filter(Sender::is_open) {
+        if let Some(shared) = self.shared(link) {
             link.sender = shared;
         }
+    }
+
+    /// Returns the connection for checks to the member of `link`.
+    pub(super) fn shared(&self, link: &Link) -> Option<Sender> {
+        self.all[link.position]
+            .state()
+            .shared
+            .clone()
+            .filter(Sender::is_open)
+    }
+
+    /// Returns whether the last attempt to connect has failed, and no check succeeds.
+    pub(super) fn are_unreachable(&self) -> bool {
+        self.is_failing.load(Ordering::Relaxed)
+            && self.all.iter().all(|it| it.state().shared.is_none())
     }
 
     /// Checks all members until it is dropped.

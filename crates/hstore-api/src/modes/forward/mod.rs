@@ -3,10 +3,12 @@
 //! Invariants:
 //! - etcd never executes a request as the user in this node's certificate.
 //! - A request is sent at most once. If its response is lost, its outcome is unknown.
-//! - Every refusal is one after which clients try another member.
+//! - etcd's client does not retry a refused write, so the member appears to be down to a gRPC
+//!   client that it is known not to serve.
 
 mod member_status;
 mod members;
+mod refusals;
 mod upstream;
 
 use std::net::SocketAddr;
@@ -15,6 +17,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::{FutureExt as _, stream};
 use hstore_client::Address;
+use hstore_core::auth::Auth;
 use hstore_core::error::ErrorCode;
 use hstore_proto::{metadata, status};
 use hstore_tls::{Access, Security};
@@ -23,17 +26,19 @@ use http_body_util::{BodyExt as _, Limited, StreamBody};
 use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING, UPGRADE};
 use hyper::{HeaderMap, Request, Response, Uri};
 use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::body::Body;
 
 use self::members::{Link, Members};
+pub use self::refusals::FutureRefusals;
 use self::upstream::{RESPONSE_BYTES_MAX, Windows};
 use super::waiting::{WaitingPort, error_response};
 use crate::memory::{Account, Charge, Pools, Purpose, STREAM_BYTES, header_bytes};
 use crate::methods::{Audit, Cost, Method, Shape};
 use crate::pipeline::audit::ForwardedCall;
-use crate::pipeline::identify::identity::has_token;
+use crate::pipeline::identify::identity::{has_token, token_header};
 use crate::pipeline::stream_guard::error_trailers;
 use crate::request_body::RequestBody;
 use crate::web::gateway;
@@ -54,6 +59,9 @@ pub struct Forwarder {
     member_id: Option<u64>,
     /// Whether etcd is known to have authentication enabled.
     has_users: AtomicBool,
+    /// etcd's users when this member stopped.
+    users: Option<Arc<Auth>>,
+    refusals: FutureRefusals,
     pools: Pools,
     pub(crate) memory_bytes: Option<u64>,
 }
@@ -72,6 +80,8 @@ impl Forwarder {
             monitor: OnceLock::new(),
             member_id: None,
             has_users: has_users.into(),
+            users: None,
+            refusals: FutureRefusals::default(),
             pools: Pools::new(memory_bytes, 0),
             memory_bytes,
         }
@@ -82,6 +92,14 @@ impl Forwarder {
     #[must_use]
     pub fn with_member_id(mut self, member_id: u64) -> Forwarder {
         self.member_id = Some(member_id);
+        self
+    }
+
+    /// Sets etcd's users, and the counts of their requests that hstore will refuse.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_users(mut self, users: Arc<Auth>, refusals: FutureRefusals) -> Forwarder {
+        (self.users, self.refusals) = (Some(users), refusals);
         self
     }
 
@@ -102,6 +120,8 @@ pub(crate) struct Forwarding {
     pub(crate) account: Arc<Account>,
     /// The link that the client's gRPC calls share.
     link: Mutex<Option<Link>>,
+    /// Closes the connection after its requests in flight.
+    pub(crate) close: CancellationToken,
 }
 
 /// A forwarded request, until its response has ended.
@@ -126,12 +146,26 @@ impl Forwarding {
         account.trust();
         Forwarding {
             forwarder,
+            close: port.shutdown.child_token(),
             has_certificate: matches!(port.caller.access, Access::User(_)),
             port,
             remote,
             account,
             link: Mutex::default(),
         }
+    }
+
+    /// Returns whether this client's calls are expected to fail.
+    pub(crate) fn cannot_serve(&self) -> bool {
+        let Forwarder {
+            members,
+            has_users,
+            users,
+            ..
+        } = &*self.forwarder;
+        let is_user = matches!((&self.port.caller.access, users), (Access::User(name), Some(users)) if users.user(name).is_some());
+        self.port.is_for_clients
+            && (is_user && has_users.load(Ordering::Relaxed) || members.are_unreachable())
     }
 
     /// Returns whether etcd answers `path`. Its v2 API would use this node's certificate.
@@ -157,7 +191,10 @@ impl Forwarding {
         request: Request<RequestBody>,
         is_rpc: bool,
     ) -> Response<Body> {
-        let result = self.forward(request, is_rpc).await;
+        let result = Arc::clone(&self).forward(request, is_rpc).await;
+        if result.is_err() && self.cannot_serve() {
+            self.close.cancel();
+        }
         result.unwrap_or_else(|error| error_response(error, is_rpc))
     }
 
@@ -203,6 +240,7 @@ impl Forwarding {
         request
             .headers_mut()
             .insert(WITHOUT_CERTIFICATE, HeaderValue::from_static("*/*"));
+        let token = token_header(request.headers()).cloned();
         let response = call
             .wait(call.link.sender.send(request.map(Body::new)))
             .await?;
@@ -211,6 +249,7 @@ impl Forwarding {
         if let Some(reason) = self.reason_to_retry(&head.headers) {
             return Err(refused(reason));
         }
+        call.count_if_refused_later(method, token, &head).await;
         for name in [CONNECTION, TRANSFER_ENCODING] {
             head.headers.remove(name);
         }
@@ -306,6 +345,32 @@ impl Call {
             .flatten()
             .and_then(Result::ok)
             .ok_or_else(interrupted)
+    }
+
+    async fn count_if_refused_later(
+        &self,
+        path: &str,
+        token: Option<HeaderValue>,
+        response: &hyper::http::response::Parts,
+    ) {
+        let Forwarder {
+            members,
+            has_users,
+            refusals,
+            ..
+        } = &*self.client.forwarder;
+        if let Some(method) = Method::find(path)
+            && has_users.load(Ordering::Relaxed)
+            && response.status.is_success()
+            && !response.headers.contains_key(Status::GRPC_STATUS)
+        {
+            let etcd = if self.is_rpc {
+                Some(self.link.sender.clone())
+            } else {
+                members.shared(&self.link)
+            };
+            Box::pin(refusals.observe(method, token, self.client.remote.ip(), etcd)).await;
+        }
     }
 
     async fn rewrite_status(&self, body: Body, member_id: u64) -> Result<Body, Status> {

@@ -15,6 +15,7 @@ use hstore_tls::{Port, Security};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::{http1, http2};
+use hyper::header::HeaderValue;
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::http::uri::Authority;
 use hyper::{Request, Response, StatusCode, Version};
@@ -158,7 +159,7 @@ impl Sender {
     /// Asks for something that only hstore has.
     async fn is_etcd(&self, is_rpc: bool) -> Result<bool, Failure> {
         if is_rpc {
-            return Ok(self.call(PROBE).await?.code() == Code::Unimplemented);
+            return Ok(self.call(PROBE, None).await?.code() == Code::Unimplemented);
         }
         let response = self
             .send(Request::get("/openapi.json").body(Body::empty())?)
@@ -173,19 +174,30 @@ impl Sender {
     }
 
     pub(super) async fn has_leader(&self) -> Result<bool, Failure> {
-        match self.call(HEALTH_CHECK).await? {
+        match self.call(HEALTH_CHECK, None).await? {
             result if result.code() == Code::Ok => Ok(true),
             error if error.message() == status::text(ErrorCode::NoQuorum) => Ok(false),
             error => Err(error.into()),
         }
     }
 
+    /// Only etcd knows the user of a token, so this asks for something that only root may read.
+    pub(super) async fn lacks_root(&self, token: HeaderValue) -> bool {
+        let result = self.call("/etcdserverpb.Auth/RoleList", Some(token)).await;
+        result.is_ok_and(|it| it.code() == Code::PermissionDenied)
+    }
+
     /// Calls a method with an empty request. If etcd has the method, it requires a leader.
-    async fn call(&self, method: &str) -> Result<Status, Failure> {
-        let request = Request::post(method)
+    async fn call(&self, method: &str, token: Option<HeaderValue>) -> Result<Status, Failure> {
+        let mut request = Request::post(method)
             .header(CONTENT_TYPE, "application/grpc")
             .header(metadata::HAS_LEADER, "true")
             .body(Body::new(Full::new(Bytes::from_static(&[0; 5]))))?;
+        if let Some(token) = token {
+            let headers = request.headers_mut();
+            headers.insert("token", token);
+            headers.insert(super::WITHOUT_CERTIFICATE, HeaderValue::from_static("*/*"));
+        }
         let (head, body) = self.send(request).await?.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?;
         let status = Status::from_header_map(body.trailers().unwrap_or(&head.headers));

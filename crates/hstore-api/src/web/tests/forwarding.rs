@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::testing::*;
-use crate::{Forwarder, WaitingApi};
+use crate::{Forwarder, FutureRefusals, WaitingApi};
 
 /// Starts a member that responds to a call with its `name` and with the stream's window in KiB, and
 /// then keeps the stream open. Returns its address, and the switch that isolates it.
@@ -55,6 +55,10 @@ async fn respond(
         _ if is_isolated && request.headers().contains_key("hasleader") => {
             Status::unavailable("etcdserver: no leader")
         }
+        "/etcdserverpb.Auth/RoleList" => match request.headers().get("token") {
+            Some(token) if token == "root" => Status::ok(""),
+            _ => Status::permission_denied(""),
+        },
         path if path.starts_with("/grpc.health.") => Status::ok(""),
         _ => {
             let mut body = response.send_response(Response::new(()), false).unwrap();
@@ -70,10 +74,15 @@ async fn respond(
 
 /// Connects to a new forwarder with 256 MiB of memory.
 async fn connect(members: &[SocketAddr]) -> SendRequest<Bytes> {
+    connect_counting(members, FutureRefusals::default()).await
+}
+
+async fn connect_counting(members: &[SocketAddr], refusals: FutureRefusals) -> SendRequest<Bytes> {
     let urls = members
         .iter()
         .map(|it| format!("http://{it}").parse().unwrap());
-    let forwarder = Forwarder::new(urls.collect(), Security::default(), false, Some(256 << 20));
+    let forwarder = Forwarder::new(urls.collect(), Security::default(), true, Some(256 << 20))
+        .with_users(Arc::default(), refusals);
     let (_identity, published) = watch::channel(ProbeResponse::default());
     let api = WaitingApi::new(Security::default(), published).with_forwarder(forwarder, 8);
     let (listener, address) = bind().await;
@@ -128,4 +137,42 @@ async fn reads_get_large_windows_within_the_memory_budget() {
     assert_eq!(open(&client, "KV/Range").await.0, "a 64");
     drop(held);
     drop(large().await);
+}
+
+#[tokio::test]
+async fn only_accepted_requests_that_hstore_will_refuse_are_counted() {
+    let refusals = FutureRefusals::default();
+    let client = connect_counting(&[member("a").await.0], refusals.clone()).await;
+    for (method, token) in [
+        ("Cluster/MemberList", None),
+        ("Cluster/MemberList", None),
+        ("Cluster/MemberList", Some("app")),
+        ("Auth/Authenticate", None),
+        ("Auth/RoleList", None),
+        ("KV/Compact", Some("root")),
+        ("KV/Compact", Some("app")),
+    ] {
+        let request = Request::post(format!("http://localhost/etcdserverpb.{method}"))
+            .header("content-type", "application/grpc");
+        let request = token
+            .into_iter()
+            .fold(request, |it, token| it.header("token", token));
+        let mut client = client.clone().ready().await.unwrap();
+        within(
+            client
+                .send_request(request.body(()).unwrap(), true)
+                .unwrap()
+                .0,
+        )
+        .await
+        .unwrap();
+    }
+    let problem = refusals
+        .problem()
+        .unwrap()
+        .replace(" (last from 127.0.0.1)", "");
+    assert!(
+        problem.contains(": 2 MemberList without a login, 1 Compact without the root role;"),
+        "{problem}"
+    );
 }

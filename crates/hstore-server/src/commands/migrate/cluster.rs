@@ -17,6 +17,8 @@ pub(super) struct Cluster {
     pub(super) members: Vec<Member>,
     /// The healthy voters with their names, in the same order.
     healthy: Vec<(String, EtcdMember)>,
+    /// The versions of those voters.
+    pub(super) versions: Vec<String>,
 }
 
 type Probe = Result<(EtcdMember, StatusResponse), CommandError>;
@@ -54,7 +56,7 @@ impl Cluster {
         let probes = members
             .iter()
             .map(|it| check_health(dialer, &given, cluster_id, it));
-        let mut healthy = Vec::new();
+        let (mut healthy, mut versions) = (Vec::new(), Vec::new());
         for (member, probe) in members.iter().zip(join_all(probes).await) {
             let name = name(member);
             if member.is_learner {
@@ -65,6 +67,7 @@ impl Cluster {
             } else if let Some((client, status)) = report.require("health", probe) {
                 report.pass("health", format!("{name} runs etcd {}", status.version));
                 healthy.push((name, client));
+                versions.push(status.version);
             }
         }
         // Every member reports the alarms of all.
@@ -72,7 +75,11 @@ impl Cluster {
             let hint = "correct the cause, and run etcdctl alarm disarm";
             report.fail("health", format!("etcd reports {}", alarm.trim()), hint);
         }
-        let cluster = Cluster { members, healthy };
+        let cluster = Cluster {
+            members,
+            healthy,
+            versions,
+        };
         cluster.plan(report);
         if cluster.healthy.len() > 1
             && let Some(revision) = report.require("hashes", cluster.compare_hashes().await)

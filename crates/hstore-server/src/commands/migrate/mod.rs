@@ -6,6 +6,7 @@ mod files;
 mod local;
 mod rehearsal;
 mod report;
+mod upgrade;
 
 use std::path::Path;
 
@@ -102,6 +103,18 @@ async fn check_running(
             "rehearsal",
             "etcd's data, because no healthy voter was reached",
         );
+    }
+    if let Some(cluster) = &cluster {
+        let has_auth = report.rehearsal["auth_enabled"] != false;
+        upgrade::check(&cluster.versions, has_auth, &mut report);
+        let mut urls = cluster.members.iter().flat_map(|it| &it.client_ur_ls);
+        if has_auth && cluster.members.len() > 1 && urls.any(|it| it.starts_with("https")) {
+            report.warn(
+                "clients",
+                "until a majority is replaced, a replaced member is down for clients whose \
+                 certificate names a user; give them the URLs of all members",
+            );
+        }
     }
     let members = cluster.iter().flat_map(|it| &it.members);
     let others = members.filter(|it| local.as_ref().is_none_or(|own| own.name() != it.name));

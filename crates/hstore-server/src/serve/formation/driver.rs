@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hstore_api::FutureRefusals;
 use hstore_api::WaitingApi;
 use hstore_core::error::ErrorCode;
 use hstore_core::peer_url::host_port;
@@ -51,6 +52,7 @@ pub(in crate::serve) struct Formation<'a> {
     api: WaitingApi,
     listeners: WaitingListeners,
     serves_clients: bool,
+    refusals: FutureRefusals,
     /// The addresses at which hstore has responded more recently than etcd.
     replaced: BTreeSet<String>,
     /// Whether this member was found to differ from a majority of etcd's voters.
@@ -107,6 +109,7 @@ impl Formation<'_> {
             member,
             api,
             serves_clients: false,
+            refusals: FutureRefusals::default(),
             replaced: BTreeSet::new(),
             has_diverged: false,
             obstacle: (Obstacle::default(), Instant::now()),
@@ -255,14 +258,9 @@ impl Formation<'_> {
         self.replaced.retain(|url| !runs_etcd(url));
         self.replaced
             .extend(peers.iter().map(|it| it.address.clone()));
-        self.node.control.exchange.report(Some(report::waiting(
-            own,
-            peers,
-            listed,
-            &self.replaced,
-            runs_etcd,
-            obstacle,
-        )));
+        let mut takeover = report::waiting(own, peers, listed, &self.replaced, runs_etcd, obstacle);
+        report::add_refusals(&mut takeover, self.refusals.problem());
+        self.node.control.exchange.report(Some(takeover));
     }
 
     /// Describes a link to another voter that does not work in both directions.
@@ -344,7 +342,10 @@ impl Formation<'_> {
             .settings
             .memory_bytes
             .or(node.options.sources.memory_bytes);
-        if let Some(forwarder) = self.member.forwarder(node.security, memory_bytes) {
+        if let Some(forwarder) =
+            self.member
+                .forwarder(node.security, memory_bytes, self.refusals.clone())
+        {
             api = api.with_forwarder(forwarder, node.settings.connections_max);
             tracing::info!("ready to serve client requests, by forwarding them to etcd");
             node.supervisor.forwarding().await;

@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use hstore_core::auth::Auth;
 use hstore_core::auth::TokenKey;
 use hstore_core::id::LogIndex;
 use hstore_core::machine::Machine;
@@ -76,6 +78,12 @@ impl EtcdData {
         self.verified
             .as_ref()
             .map(|(snapshot, _)| snapshot.contents())
+    }
+
+    pub(super) fn users(&self) -> Option<Arc<Auth>> {
+        self.verified
+            .as_ref()
+            .map(|(_, machine)| Arc::clone(machine.auth()))
     }
 
     /// Checks that the members can take over together.

@@ -222,6 +222,7 @@ impl Member {
         &self,
         security: &Security,
         memory_bytes: Option<u64>,
+        refusals: hstore_api::FutureRefusals,
     ) -> Option<Forwarder> {
         let etcd = self
             .etcd
@@ -234,7 +235,8 @@ impl Member {
         let has_users = etcd.contents()?.is_auth_enabled;
         Some(
             Forwarder::new(urls, security.clone(), has_users, memory_bytes)
-                .with_member_id(etcd.summary.member_id),
+                .with_member_id(etcd.summary.member_id)
+                .with_users(etcd.users()?, refusals),
         )
     }
 

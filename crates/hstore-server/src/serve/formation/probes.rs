@@ -110,7 +110,13 @@ impl Exchange {
 
     /// Publishes the progress of the takeover, and logs it if it has changed.
     pub(super) fn report(&self, takeover: Option<Takeover>) {
-        if std::mem::replace(&mut self.lock().takeover, takeover.clone()) == takeover {
+        // The counts in a problem can change with every request.
+        let without_counts = |it: Takeover| Takeover {
+            problem: it.problem.map(|text| text.replace(char::is_numeric, "")),
+            ..it
+        };
+        let previous = std::mem::replace(&mut self.lock().takeover, takeover.clone());
+        if previous.map(without_counts) == takeover.clone().map(without_counts) {
             return;
         }
         let Some(Takeover {

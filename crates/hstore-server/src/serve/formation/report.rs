@@ -9,6 +9,8 @@ use super::agreement::Agreement;
 use super::election;
 use super::state::{Cluster, Listed, Peer, State};
 
+const RESOLVE_FIRST: &str = "resolve the problem before you replace another member";
+
 /// Describes a member without a cluster. `replaced` has the peer URLs at which hstore was seen last,
 /// and `runs_etcd` tells whether etcd responds at one.
 pub(super) fn waiting(
@@ -56,7 +58,7 @@ pub(super) fn waiting(
         _ if missing == 0 || has_founder => obstacle
             .reason
             .unwrap_or("wait for the other members".into()),
-        Some(_) if is_blocked => "resolve the problem before you replace another member".into(),
+        Some(_) if is_blocked => RESOLVE_FIRST.into(),
         Some(_) if missing == 1 => {
             "replace one more voter; writes then pause until hstore has taken over".into()
         }
@@ -73,6 +75,20 @@ pub(super) fn waiting(
         tolerated_failures: spare.unwrap_or(0),
         next_step,
         problem,
+    }
+}
+
+/// Adds the requests that hstore will refuse, while the operator can still go back.
+pub(super) fn add_refusals(takeover: &mut Takeover, refusals: Option<String>) {
+    if let Some(text) = refusals.filter(|_| takeover.phase == TakeoverPhase::Forwarding) {
+        takeover.problem = Some(
+            takeover
+                .problem
+                .take()
+                .map_or(String::new(), |it| it + "; ")
+                + &text,
+        );
+        takeover.next_step = RESOLVE_FIRST.into();
     }
 }
 

@@ -108,6 +108,10 @@ impl Supervisor {
             self.try_notify("STATUS=waiting for a leader");
             sleep(READ_RETRY_DELAY).await;
         }
+        if node.leader_state().borrow().membership.members.len() > 1 {
+            // Bitnami's entrypoint waits for this line, or for that of a removal.
+            tracing::info!("established TCP streaming connection with remote peer");
+        }
         tracing::info!("ready to serve client requests");
     }
 
