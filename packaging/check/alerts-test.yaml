@@ -21,6 +21,7 @@ tests:
       - {series: hstore_backup_failing, values: 0x60 0x60}
       - {series: hstore_backup_unready_followers, values: 0x60 1x60}
       - {series: hstore_certificate_expiry_timestamp_seconds, values: 1300000x60 1200000x60}
+      - {series: hstore_credentials_expiring, values: 0x60 1x60}
       - {series: hstore_certificates_not_yet_valid, values: 0x60 0x60}
       - {series: hstore_revocation_lists_unusable, values: 0x60 1x60}
       - {series: hstore_connection_limit_hits_total, values: 9x60 0+1x60}
@@ -32,7 +33,7 @@ tests:
       - {eval_time: 1h, expr: ALERTS, exp_samples: []}
       - eval_time: 2h
         expr: count(ALERTS{alertstate="firing", alertname!="HstoreClusterDown"})
-        exp_samples: [{value: 19}]
+        exp_samples: [{value: 20}]
       - eval_time: 3h
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="HstoreClusterDown"}', value: 1}]
@@ -42,13 +43,17 @@ tests:
       - {series: 'hstore_info{instance="voter"}', values: 1x60}
       - {series: 'hstore_has_quorum{instance="voter"}', values: 1x60}
       - {series: 'hstore_voters{instance="voter"}', values: 1x60}
+      - {series: 'hstore_learners{instance="voter"}', values: 1x60}
       - {series: 'etcd_server_is_learner{instance="voter"}', values: 0x60}
       - {series: 'hstore_info{instance="replica"}', values: 1x120}
-      - {series: 'hstore_has_quorum{instance="replica"}', values: 0x120}
+      - {series: 'hstore_has_quorum{instance="replica"}', values: 1x20 0x100}
       - {series: 'hstore_voters{instance="replica"}', values: 5x120}
       - {series: 'etcd_server_is_learner{instance="replica"}', values: 1x120}
     promql_expr_test:
-      - {eval_time: 1h, expr: ALERTS, exp_samples: []}
+      - {eval_time: 20m, expr: ALERTS, exp_samples: []}
+      - eval_time: 1h
+        expr: count by (alertname) (ALERTS)
+        exp_samples: [{labels: '{alertname="HstoreReplicaMissing"}', value: 1}]
       - eval_time: 2h
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples:

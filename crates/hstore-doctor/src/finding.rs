@@ -105,6 +105,8 @@ codes! {
     LeaderPriority = "leader_priority", "`leader-priority` names a node that is not a member.";
     SharedAddress = "shared_address", "Several members advertise the same client address.";
     LoopbackAddress = "loopback_address", "Other hosts cannot use a member's client address.";
+    Elections = "elections", "The leader keeps changing.";
+    CredentialExpiring = "credential_expiring", "A user's last credentials expire soon, or just have.";
 }
 
 /// A diagnosed problem and its suggested fix.

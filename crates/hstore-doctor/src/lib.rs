@@ -14,6 +14,8 @@ mod finding;
 mod gather;
 pub mod nodes;
 mod report;
+#[doc(hidden)]
+pub mod revocation;
 mod takeover;
 
 use hstore_term::phrase as text;
@@ -21,7 +23,7 @@ use hstore_term::phrase as text;
 #[doc(hidden)]
 pub use checks::slow_link::problem as slow_link_problem;
 #[doc(hidden)]
-pub use checks::{expiry as certificate_expiry, limit_problem};
+pub use checks::{expiry as certificate_expiry, limit_problem, reported};
 pub use facts::Facts;
 use facts::{ClockOffset, DiskFacts, Endpoint, Examination, NodeFacts, Probe, Process, median};
 pub use finding::{Code, Finding, Severity};

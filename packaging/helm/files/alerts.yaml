@@ -20,6 +20,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A voter of {{ $labels.job }} is down, isolated or not scraped. Start it, or remove the member."
+      - alert: HstoreReplicaMissing
+        expr: max by (job) (hstore_learners and hstore_has_quorum == 1) > sum by (job) (hstore_has_quorum * etcd_server_is_learner)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A replica of {{ $labels.job }} is down, isolated or not scraped. Start it, or remove the member."
       - alert: HstoreFrequentElections
         expr: increase(etcd_server_leader_changes_seen_total[15m]) > 5 and on (job, instance) hstore_info
         for: 5m
@@ -91,6 +97,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.role }} certificate of {{ $labels.instance }} expires within 14 days. Renew it."
+      - alert: HstoreCredentialExpiring
+        expr: max by (job) (hstore_credentials_expiring) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last credentials of a user of {{ $labels.job }} expire. hstore-cli doctor names the user."
       - alert: HstoreTlsUnusable
         expr: hstore_certificates_not_yet_valid + hstore_revocation_lists_unusable > 0
         for: 5m

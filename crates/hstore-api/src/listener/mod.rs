@@ -25,13 +25,11 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use hstore_core::capacity::{self, Usage};
-use hstore_node::{LeaderState, Node};
+use hstore_node::Node;
 use hstore_proto::hstore::v1::Vitals;
 use hstore_runtime::peer;
-use hstore_telemetry::metrics::LEADER_CHANGES;
 use hstore_tls::{Port, Security};
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::connections::Server;
@@ -159,7 +157,8 @@ impl Api {
     /// Samples statistics and follows the cluster for the dashboard. Run it once per `Api`. It
     /// never completes, so drop it when the node stops.
     pub fn run_background(&self) -> impl Future<Output = ()> + Send + use<> {
-        let counting = count_leader_changes(self.node.leader_state());
+        let (history, state) = (Arc::clone(&self.history), self.node.leader_state());
+        let counting = async move { history.elections.count(state).await };
         let observing = self.port.poll_cluster();
         let (node, history) = (self.node.clone(), Arc::clone(&self.history));
         let api = self.clone();
@@ -238,21 +237,6 @@ pub fn serve_clients(
             biased;
             () = serving => {}
             () = background => {}
-        }
-    }
-}
-
-/// Updates `LEADER_CHANGES`. Never returns.
-async fn count_leader_changes(mut leader_state: watch::Receiver<LeaderState>) {
-    let mut last = None;
-    loop {
-        let leader = leader_state.borrow_and_update().leader;
-        if leader.is_some() && leader != last {
-            last = leader;
-            LEADER_CHANGES.add_one();
-        }
-        if leader_state.changed().await.is_err() {
-            std::future::pending::<()>().await;
         }
     }
 }

@@ -38,7 +38,7 @@ implement!(
     impl v1::node_server::Node for NodeService {
         async fn status(
             &self,
-            _request: Request<NodeStatusRequest>,
+            request: Request<NodeStatusRequest>,
         ) -> RpcResult<NodeStatusResponse> {
             let status = self.node.status();
             let resident_bytes = Stat::read().map_or(0, |stat| stat.resident_bytes());
@@ -55,6 +55,14 @@ implement!(
             response
                 .problems
                 .extend(self.stats_history.limits.problems());
+            let (auth, call) = (self.node.auth(), CallContext::new(&request, &self.node));
+            let is_root = call.is_ok_and(|it| auth.check_root(&it.principal).is_ok());
+            response
+                .problems
+                .extend(stats::credentials::problem(&auth, is_root));
+            response
+                .problems
+                .extend(self.stats_history.elections.problem());
             response.vitals = stats::decode(&self.node.note());
             Ok(Response::new(response))
         }

@@ -24,6 +24,7 @@ pub(crate) const ROWS_MAX: usize = 200;
 pub(crate) struct StatsHistory {
     rows: Mutex<VecDeque<(Instant, PastRow)>>,
     pub(crate) day: DayHistory,
+    pub(crate) elections: super::elections::Elections,
     pub(crate) limits: super::Limits,
     pub(crate) timeline: Timeline,
 }

@@ -6,7 +6,9 @@
 //! - The report is bounded in its number of methods and peers and in the length of its strings.
 //! - Statistics never influence behavior.
 
+pub(crate) mod credentials;
 mod day;
+mod elections;
 mod history;
 mod limits;
 mod window;

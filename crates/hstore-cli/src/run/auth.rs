@@ -17,7 +17,7 @@ pub(super) async fn auth(context: &Context, command: &Auth) -> Result<Data, Fail
     match command {
         Auth::Enable => client.enable_auth().await?,
         Auth::Disable => client.disable_auth().await?,
-        Auth::RotateKey => client.rotate_signing_key().await?,
+        Auth::RotateKey => revoke(context, client.rotate_signing_key()).await?,
         Auth::Status => return Ok(Data::Auth(AuthData::Status(client.auth_status().await?))),
     }
     Ok(Data::Auth(AuthData::Done))
@@ -34,7 +34,7 @@ pub(super) async fn user(context: &Context, command: &User) -> Result<Data, Fail
             };
             client.add_user(name, password.as_deref()).await?;
         }
-        User::Delete { name } => client.delete_user(name).await?,
+        User::Delete { name } => revoke(context, client.delete_user(name)).await?,
         User::List => return Ok(Data::Auth(AuthData::Users(client.users().await?))),
         User::Show { name } => {
             let (name, roles) = (name.clone(), client.roles_of(name).await?);
@@ -42,10 +42,16 @@ pub(super) async fn user(context: &Context, command: &User) -> Result<Data, Fail
         }
         User::Password { name } => {
             let password = new_password(context, name).await?;
-            client.change_password(name, &password).await?;
+            let changing = client.change_password(name, &password);
+            // The caller's old password could not log in again.
+            if client.user().is_some_and(|it| it.name() == name) {
+                changing.await?;
+            } else {
+                revoke(context, changing).await?;
+            }
         }
         User::Grant { name, role } => client.grant_role(name, role).await?,
-        User::Revoke { name, role } => client.revoke_role(name, role).await?,
+        User::Revoke { name, role } => revoke(context, client.revoke_role(name, role)).await?,
     }
     Ok(Data::Auth(AuthData::Done))
 }
@@ -54,7 +60,7 @@ pub(super) async fn role(context: &Context, command: &Role) -> Result<Data, Fail
     let client = &context.client;
     match command {
         Role::Add { name } => client.add_role(name).await?,
-        Role::Delete { name } => client.delete_role(name).await?,
+        Role::Delete { name } => revoke(context, client.delete_role(name)).await?,
         Role::List => return Ok(Data::Auth(AuthData::Roles(client.roles().await?))),
         Role::Show { name } => {
             let permissions = client.permissions_of(name).await?;
@@ -85,7 +91,7 @@ pub(super) async fn role(context: &Context, command: &Role) -> Result<Data, Fail
         }
         Role::Revoke { name, keys } => {
             let keys = range(context, keys)?;
-            client.revoke_permission(name, keys).await?;
+            revoke(context, client.revoke_permission(name, keys)).await?;
         }
     }
     Ok(Data::Auth(AuthData::Done))
@@ -105,6 +111,19 @@ fn range(context: &Context, keys: &RangeArgs) -> Result<KeyRange, Failure> {
         None if keys.from => KeyRange::From(key),
         None => KeyRange::One(key),
     })
+}
+
+/// Withdraws some access, and names the members that have not applied that.
+async fn revoke(
+    context: &Context,
+    request: impl Future<Output = Result<(), hstore_client::Error>>,
+) -> Result<(), Failure> {
+    request.await?;
+    let describe = async || context.client.describe().await.ok();
+    if let Some(warning) = hstore_doctor::revocation::warning(describe).await {
+        crate::render::note(context.view.format, &warning);
+    }
+    Ok(())
 }
 
 /// Prompts twice for a new password, or reads one line from stdin if not interactive.

@@ -5,6 +5,7 @@ mod backup;
 mod disk_health;
 mod limits;
 mod priority;
+pub mod reported;
 mod resources;
 mod scrub;
 mod security;
@@ -53,6 +54,7 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
     limits::check(facts, &mut findings);
     priority::check(facts, &mut findings);
     backup::check(facts, &mut findings);
+    reported::check(facts, &mut findings);
     security::check(facts, &mut findings);
     if let Some(local) = &facts.local_disk {
         resources::check_local_disk(local, &mut findings);

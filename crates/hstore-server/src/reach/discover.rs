@@ -134,6 +134,14 @@ impl ClusterView {
         Ok(request(last).await?)
     }
 
+    /// Names the members that have not applied the revocation that was just acknowledged.
+    pub(crate) async fn confirm_revocation(&self) {
+        let describe = async || self.on_first_reachable(AdminClient::describe).await.ok();
+        if let Some(warning) = hstore_doctor::revocation::warning(describe).await {
+            hstore_term::output::eprint_line(format_args!("warning: {warning}"));
+        }
+    }
+
     /// Returns the current and original names of all members.
     pub(crate) fn member_names(&self) -> Vec<String> {
         let names = self

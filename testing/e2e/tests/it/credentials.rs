@@ -371,3 +371,95 @@ fn stream_other_than_a_watch_ends_with_its_token() {
     });
     assert_eq!(code_of(&ended.unwrap_err()).1, "invalid_auth_token");
 }
+
+#[test]
+fn last_credentials_of_a_user_are_reported_before_and_after_they_expire() {
+    let (world, metrics) = (World::new(), closed_address());
+    let library = require!(hstore_harness::clock::compile_shim(world.dir()));
+    let shifted = |days: i64| {
+        crate::clock::shifted(
+            &world,
+            &library,
+            world.command(server_binary(), ""),
+            days * 86_400,
+        )
+    };
+    let mut node = world.start("n1", "--tls");
+    issue(&world, "old", "--ttl 30d");
+    issue(&world, "new", "--ttl 60d");
+    for (days, text) in [
+        (28, "leader"),
+        (58, "1 user (app in "),
+        (62, "1 user (app 2 days"),
+    ] {
+        node.stop();
+        node = world
+            .launch_with(
+                "n1",
+                shifted(days),
+                format!("start --listen-metrics-urls http://{metrics}"),
+            )
+            .ready();
+        let mut doctor = world.command(cli_binary(), "doctor");
+        doctor
+            .env("LD_PRELOAD", &library)
+            .env("CLOCK_SHIFT_FILE", world.path("shift"));
+        let report = world.run(&mut doctor).stdout;
+        assert_eq!(
+            report.contains("credential_expiring"),
+            days > 30,
+            "{report}"
+        );
+        assert_contains(&report, text);
+        assert_eq!(
+            crate::descriptors::metric(&metrics, "hstore_credentials_expiring"),
+            Some((days > 30).into())
+        );
+    }
+}
+
+#[test]
+fn revocation_names_the_members_that_have_not_applied_it() {
+    let world = World::new();
+    let mut nodes = world.secure_cluster();
+    let revoke = |dir| world.server(format!("certificate revoke {}", issue(&world, dir, "")));
+    assert_eq!(revoke("first").stderr, "");
+    nodes[2].stop();
+    revoke("second").stderr_has("not yet applied on n3;");
+    nodes[0]
+        .cli("user delete app")
+        .stderr_has("not yet applied on n3;");
+}
+
+#[test]
+fn lost_root_password_is_replaced_as_the_recovery_guide_says() {
+    require!(probe("openssl version"));
+    let world = World::new();
+    let mut nodes = world.cluster(3, "");
+    nodes[0].enable_auth();
+    nodes[0].stop();
+    let guide = include_str!("../../../../docs/guide/recovery.md")
+        .split_once("## Reset the root password")
+        .unwrap()
+        .1
+        .replace("\\\n", "");
+    let arguments = |start: &str| {
+        guide
+            .lines()
+            .find_map(|it| it.strip_prefix(start))
+            .unwrap()
+            .replace("127.0.0.1:2379", &nodes[0].address())
+    };
+    world
+        .run(&mut world.command("openssl", arguments("openssl ")))
+        .ok();
+    let mut node = world.start("n1", &arguments("hstore-server start ... "));
+    world
+        .run_with_input(
+            &mut world.command(cli_binary(), arguments("hstore-cli ")),
+            "new",
+        )
+        .ok();
+    node.stop();
+    world.start("n1", "").cli("--user root:new user list").ok();
+}

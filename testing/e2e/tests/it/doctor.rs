@@ -6,8 +6,8 @@ use hstore_core::capacity;
 use serde_json::Value;
 
 use crate::harness::{
-    Disk, Node, STRACE, World, assert_contains, http, noise, parse_json, poll, probe, require,
-    server_binary,
+    Disk, Node, STRACE, World, assert_contains, await_leader, http, noise, parse_json, poll, probe,
+    require, server_binary, wait_for,
 };
 
 /// Maximum time from a fault until `doctor` reports it.
@@ -352,4 +352,24 @@ fn every_limit_is_measured_and_a_near_one_is_reported() {
     };
     assert_contains(message, "user_leases of the cluster is 80% used");
     assert_contains(help, "config set user-leases");
+}
+
+#[test]
+fn repeated_leader_changes_are_reported() {
+    let world = World::new();
+    let nodes = world.cluster(2, "");
+    let findings = || run_doctor(&world, &[&nodes[0]], &[]).findings("elections");
+    assert_eq!(findings(), []);
+    for change in 1..=5 {
+        let body = format!(r#"{{"targetID":{}}}"#, nodes[change % 2].record().node_id);
+        wait_for("the leader moves", || {
+            http(
+                &nodes[await_leader(&nodes)].address(),
+                "POST /v3/maintenance/transfer-leadership",
+                &body,
+            )
+            .0 == 200
+        });
+    }
+    assert_contains(&findings()[0].1, "5 leader changes");
 }

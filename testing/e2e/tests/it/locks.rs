@@ -1,6 +1,8 @@
 //! Locks, elections and transactions through `hstore-cli`, and interoperation with `etcdctl`.
 
-use crate::harness::{ETCDCTL, Node, Process, Signal, World, probe, require, until, wait_for};
+use crate::harness::{
+    ETCDCTL, Node, Process, Signal, World, http, probe, require, until, wait_for,
+};
 
 fn spawn_cli(world: &World, node: &Node, name: &str, line: &str) -> Process {
     world.spawn(name, &mut node.cli_command(format!("-o raw {line}")))
@@ -180,4 +182,21 @@ fn etcdctl_shares_lock_and_election_queues() {
     assert_eq!(ours.await_exit(), 0);
     theirs.await_output("host-b");
     observer.await_output("host-b");
+}
+
+#[test]
+fn wait_for_a_lock_does_not_count_as_a_slow_request() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    assert_eq!(
+        http(&node.address(), "POST /v3/lock/lock", r#"{"name":"bA=="}"#).0,
+        200
+    );
+    let (_, metrics) = http(&node.address(), "GET /metrics", "");
+    let has_lock = |name| {
+        metrics
+            .lines()
+            .any(|it| it.starts_with(name) && it.contains("\"Lock\""))
+    };
+    assert!(has_lock("hstore_lock_wait_seconds") && !has_lock("grpc_server_handling_seconds"));
 }

@@ -3,6 +3,7 @@
 use hstore_telemetry::metrics::versions::client_versions;
 
 use super::text::{Kind, TextEncoder};
+use crate::methods::Shape;
 use crate::methods::{METHODS, Method};
 use crate::pipeline::meter::call_metrics::{CALLS, CODES, MethodMetrics};
 
@@ -26,12 +27,25 @@ pub(super) fn write(text: &mut TextEncoder) {
             }
         }
     }
-    let name = "grpc_server_handling_seconds";
-    text.family(name, Kind::Histogram, "Latency of unary RPCs.");
-    for (method, metrics) in all().filter(|(method, _)| !method.streams_responses()) {
-        let latency = metrics.seconds.snapshot();
-        if latency.count > 0 {
-            text.histogram(name, &labels(method), &latency);
+    // etcd's alert rules take a long call in the first histogram for a slow server.
+    for (name, shape, help) in [
+        (
+            "grpc_server_handling_seconds",
+            Shape::Unary,
+            "Latency of unary RPCs, except Lock and Campaign.",
+        ),
+        (
+            "hstore_lock_wait_seconds",
+            Shape::Blocking,
+            "Duration of Lock and Campaign, which wait for other clients.",
+        ),
+    ] {
+        text.family(name, Kind::Histogram, help);
+        for (method, metrics) in all().filter(|(method, _)| method.shape == shape) {
+            let latency = metrics.seconds.snapshot();
+            if latency.count > 0 {
+                text.histogram(name, &labels(method), &latency);
+            }
         }
     }
     let name = "etcd_server_client_requests_total";

@@ -4,6 +4,7 @@
 use hstore_tls::Security;
 
 use super::text::{Kind, TextEncoder, escape};
+use crate::stats::credentials;
 
 const NAME: &str = "hstore_certificate_expiry_timestamp_seconds";
 
@@ -37,4 +38,22 @@ pub(super) fn write(security: &Security, text: &mut TextEncoder) {
         ];
         text.sample(NAME, &labels, certificate.expires_s);
     }
+}
+
+/// No user is named, because metrics need no login.
+pub(super) fn write_credentials(auth: &hstore_core::auth::Auth, text: &mut TextEncoder) {
+    text.gauge(
+        "hstore_credentials_expiring",
+        "Users whose last credentials expire soon, or just have.",
+        credentials::expiring(auth).len(),
+    );
+    let times = credentials::last(auth).map(|(_user, it)| it.expires);
+    text.gauge(
+        "hstore_credential_expiry_timestamp_seconds",
+        "The next Unix time at which a user's last credentials expire, or 0.",
+        times
+            .filter(|it| *it >= crate::clock::now_s() as u64)
+            .min()
+            .unwrap_or(0),
+    );
 }

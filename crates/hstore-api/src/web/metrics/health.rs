@@ -65,6 +65,11 @@ pub(super) fn write(node: &NodeStatus, stats: &HealthStats, text: &mut TextEncod
     let members = membership.members.keys();
     let voters = members.clone().filter(|id| membership.is_voter(**id));
     text.gauge(
+        "hstore_learners",
+        "Replicas and other learners in the member list.",
+        members.len() - voters.clone().count(),
+    );
+    text.gauge(
         "hstore_voters",
         "Voters in the member list.",
         voters.count(),

@@ -66,6 +66,7 @@ pub(super) fn metrics(
         backup::write(&status, &mut text);
     }
     scrub::write(node, &mut text);
+    certificates::write_credentials(&node.auth(), &mut text);
     clock::write(&mut text);
     finish(text, security, takeover)
 }

@@ -83,6 +83,7 @@ async fn revoke(
     let view = find_cluster(selector, None).await?;
     view.on_first_reachable(async |node| node.revoke_credentials(target.clone()).await)
         .await?;
+    view.confirm_revocation().await;
     let (field, value, text, remains) = match target {
         Target::Serial(serial) => ("serial", format_serial(serial), "certificate", None),
         Target::User(user) if user == ROOT_USER => (

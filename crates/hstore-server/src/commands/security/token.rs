@@ -90,6 +90,7 @@ async fn revoke(id: &str, selector: &ClusterSelector, output: Output) -> Result<
     let view = find_cluster(selector, None).await?;
     view.on_first_reachable(async |node| node.revoke_token(id).await)
         .await?;
+    view.confirm_revocation().await;
     if output.is_json() {
         output::print_line(json!({ "id": id, "result": "revoked" }));
     } else {
