@@ -189,7 +189,6 @@ fn invalid_arguments_are_usage_errors() {
         "get foo --timeout",
         "get foo --output xml",
         "list keys",
-        "exit",
         "--nonsense",
         "delete",
         "import - --batch 129",

@@ -25,10 +25,10 @@ pub mod backup_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct BackupClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -67,13 +67,14 @@ pub mod backup_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             BackupClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -111,13 +112,22 @@ pub mod backup_client {
         pub async fn get_backup_status(
             &mut self,
             request: impl tonic::IntoRequest<super::GetBackupStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetBackupStatusResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::GetBackupStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Backup/GetBackupStatus");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Backup/GetBackupStatus",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Backup", "GetBackupStatus"));
@@ -132,7 +142,7 @@ pub mod backup_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with BackupServer.
@@ -141,7 +151,10 @@ pub mod backup_server {
         async fn get_backup_status(
             &self,
             request: tonic::Request<super::GetBackupStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetBackupStatusResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetBackupStatusResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct BackupServer<T> {
@@ -164,7 +177,10 @@ pub mod backup_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -219,11 +235,15 @@ pub mod backup_server {
                 "/hstore.v1.Backup/GetBackupStatus" => {
                     #[allow(non_camel_case_types)]
                     struct GetBackupStatusSvc<T: Backup>(pub Arc<T>);
-                    impl<T: Backup> tonic::server::UnaryService<super::GetBackupStatusRequest>
-                        for GetBackupStatusSvc<T>
-                    {
+                    impl<
+                        T: Backup,
+                    > tonic::server::UnaryService<super::GetBackupStatusRequest>
+                    for GetBackupStatusSvc<T> {
                         type Response = super::GetBackupStatusResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetBackupStatusRequest>,
@@ -257,19 +277,25 @@ pub mod backup_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -426,10 +452,10 @@ pub mod functions_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct FunctionsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -468,13 +494,14 @@ pub mod functions_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             FunctionsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -513,11 +540,18 @@ pub mod functions_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Functions/Change");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Functions/Change",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Functions", "Change"));
@@ -526,13 +560,22 @@ pub mod functions_client {
         pub async fn add_function(
             &mut self,
             request: impl tonic::IntoRequest<super::AddFunctionRequest>,
-        ) -> std::result::Result<tonic::Response<super::AddFunctionResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AddFunctionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Functions/AddFunction");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Functions/AddFunction",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Functions", "AddFunction"));
@@ -541,13 +584,22 @@ pub mod functions_client {
         pub async fn remove_function(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveFunctionRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveFunctionResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveFunctionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Functions/RemoveFunction");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Functions/RemoveFunction",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Functions", "RemoveFunction"));
@@ -556,13 +608,22 @@ pub mod functions_client {
         pub async fn list_functions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListFunctionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListFunctionsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListFunctionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Functions/ListFunctions");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Functions/ListFunctions",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Functions", "ListFunctions"));
@@ -577,7 +638,7 @@ pub mod functions_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with FunctionsServer.
@@ -590,15 +651,24 @@ pub mod functions_server {
         async fn add_function(
             &self,
             request: tonic::Request<super::AddFunctionRequest>,
-        ) -> std::result::Result<tonic::Response<super::AddFunctionResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AddFunctionResponse>,
+            tonic::Status,
+        >;
         async fn remove_function(
             &self,
             request: tonic::Request<super::RemoveFunctionRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveFunctionResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveFunctionResponse>,
+            tonic::Status,
+        >;
         async fn list_functions(
             &self,
             request: tonic::Request<super::ListFunctionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListFunctionsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListFunctionsResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct FunctionsServer<T> {
@@ -621,7 +691,10 @@ pub mod functions_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -676,16 +749,21 @@ pub mod functions_server {
                 "/hstore.v1.Functions/Change" => {
                     #[allow(non_camel_case_types)]
                     struct ChangeSvc<T: Functions>(pub Arc<T>);
-                    impl<T: Functions> tonic::server::UnaryService<super::ChangeRequest> for ChangeSvc<T> {
+                    impl<T: Functions> tonic::server::UnaryService<super::ChangeRequest>
+                    for ChangeSvc<T> {
                         type Response = super::ChangeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ChangeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Functions>::change(&inner, request).await };
+                            let fut = async move {
+                                <T as Functions>::change(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -714,9 +792,15 @@ pub mod functions_server {
                 "/hstore.v1.Functions/AddFunction" => {
                     #[allow(non_camel_case_types)]
                     struct AddFunctionSvc<T: Functions>(pub Arc<T>);
-                    impl<T: Functions> tonic::server::UnaryService<super::AddFunctionRequest> for AddFunctionSvc<T> {
+                    impl<
+                        T: Functions,
+                    > tonic::server::UnaryService<super::AddFunctionRequest>
+                    for AddFunctionSvc<T> {
                         type Response = super::AddFunctionResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AddFunctionRequest>,
@@ -753,11 +837,15 @@ pub mod functions_server {
                 "/hstore.v1.Functions/RemoveFunction" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveFunctionSvc<T: Functions>(pub Arc<T>);
-                    impl<T: Functions> tonic::server::UnaryService<super::RemoveFunctionRequest>
-                        for RemoveFunctionSvc<T>
-                    {
+                    impl<
+                        T: Functions,
+                    > tonic::server::UnaryService<super::RemoveFunctionRequest>
+                    for RemoveFunctionSvc<T> {
                         type Response = super::RemoveFunctionResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RemoveFunctionRequest>,
@@ -794,11 +882,15 @@ pub mod functions_server {
                 "/hstore.v1.Functions/ListFunctions" => {
                     #[allow(non_camel_case_types)]
                     struct ListFunctionsSvc<T: Functions>(pub Arc<T>);
-                    impl<T: Functions> tonic::server::UnaryService<super::ListFunctionsRequest>
-                        for ListFunctionsSvc<T>
-                    {
+                    impl<
+                        T: Functions,
+                    > tonic::server::UnaryService<super::ListFunctionsRequest>
+                    for ListFunctionsSvc<T> {
                         type Response = super::ListFunctionsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListFunctionsRequest>,
@@ -832,19 +924,25 @@ pub mod functions_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -1198,10 +1296,10 @@ pub mod cluster_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct ClusterClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1240,13 +1338,14 @@ pub mod cluster_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ClusterClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1288,11 +1387,18 @@ pub mod cluster_client {
             tonic::Response<tonic::codec::Streaming<super::ClusterDescription>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Cluster/Describe");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Cluster/Describe",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Cluster", "Describe"));
@@ -1301,13 +1407,22 @@ pub mod cluster_client {
         pub async fn allocate_node(
             &mut self,
             request: impl tonic::IntoRequest<super::AllocateNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::AllocateNodeResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AllocateNodeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Cluster/AllocateNode");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Cluster/AllocateNode",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Cluster", "AllocateNode"));
@@ -1320,11 +1435,18 @@ pub mod cluster_client {
             tonic::Response<tonic::codec::Streaming<super::AddMemberProgress>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Cluster/AddMember");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Cluster/AddMember",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Cluster", "AddMember"));
@@ -1333,13 +1455,22 @@ pub mod cluster_client {
         pub async fn remove_member(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveMemberRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveMemberResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveMemberResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Cluster/RemoveMember");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Cluster/RemoveMember",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Cluster", "RemoveMember"));
@@ -1348,13 +1479,22 @@ pub mod cluster_client {
         pub async fn transfer_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeaderRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransferLeaderResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeaderResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Cluster/TransferLeader");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Cluster/TransferLeader",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Cluster", "TransferLeader"));
@@ -1369,7 +1509,7 @@ pub mod cluster_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
@@ -1378,7 +1518,8 @@ pub mod cluster_server {
         /// Server streaming response type for the Describe method.
         type DescribeStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ClusterDescription, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         async fn describe(
             &self,
@@ -1387,11 +1528,15 @@ pub mod cluster_server {
         async fn allocate_node(
             &self,
             request: tonic::Request<super::AllocateNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::AllocateNodeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AllocateNodeResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the AddMember method.
         type AddMemberStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::AddMemberProgress, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         async fn add_member(
             &self,
@@ -1400,11 +1545,17 @@ pub mod cluster_server {
         async fn remove_member(
             &self,
             request: tonic::Request<super::RemoveMemberRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveMemberResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveMemberResponse>,
+            tonic::Status,
+        >;
         async fn transfer_leader(
             &self,
             request: tonic::Request<super::TransferLeaderRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransferLeaderResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeaderResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct ClusterServer<T> {
@@ -1427,7 +1578,10 @@ pub mod cluster_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1482,18 +1636,24 @@ pub mod cluster_server {
                 "/hstore.v1.Cluster/Describe" => {
                     #[allow(non_camel_case_types)]
                     struct DescribeSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::ServerStreamingService<super::DescribeRequest> for DescribeSvc<T> {
+                    impl<
+                        T: Cluster,
+                    > tonic::server::ServerStreamingService<super::DescribeRequest>
+                    for DescribeSvc<T> {
                         type Response = super::ClusterDescription;
                         type ResponseStream = T::DescribeStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DescribeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Cluster>::describe(&inner, request).await };
+                            let fut = async move {
+                                <T as Cluster>::describe(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1522,16 +1682,23 @@ pub mod cluster_server {
                 "/hstore.v1.Cluster/AllocateNode" => {
                     #[allow(non_camel_case_types)]
                     struct AllocateNodeSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::AllocateNodeRequest> for AllocateNodeSvc<T> {
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::AllocateNodeRequest>
+                    for AllocateNodeSvc<T> {
                         type Response = super::AllocateNodeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AllocateNodeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Cluster>::allocate_node(&inner, request).await };
+                            let fut = async move {
+                                <T as Cluster>::allocate_node(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1560,20 +1727,24 @@ pub mod cluster_server {
                 "/hstore.v1.Cluster/AddMember" => {
                     #[allow(non_camel_case_types)]
                     struct AddMemberSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::ServerStreamingService<super::AddMemberRequest>
-                        for AddMemberSvc<T>
-                    {
+                    impl<
+                        T: Cluster,
+                    > tonic::server::ServerStreamingService<super::AddMemberRequest>
+                    for AddMemberSvc<T> {
                         type Response = super::AddMemberProgress;
                         type ResponseStream = T::AddMemberStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AddMemberRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Cluster>::add_member(&inner, request).await };
+                            let fut = async move {
+                                <T as Cluster>::add_member(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1602,16 +1773,23 @@ pub mod cluster_server {
                 "/hstore.v1.Cluster/RemoveMember" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveMemberSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::RemoveMemberRequest> for RemoveMemberSvc<T> {
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::RemoveMemberRequest>
+                    for RemoveMemberSvc<T> {
                         type Response = super::RemoveMemberResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RemoveMemberRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Cluster>::remove_member(&inner, request).await };
+                            let fut = async move {
+                                <T as Cluster>::remove_member(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1640,11 +1818,15 @@ pub mod cluster_server {
                 "/hstore.v1.Cluster/TransferLeader" => {
                     #[allow(non_camel_case_types)]
                     struct TransferLeaderSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::TransferLeaderRequest>
-                        for TransferLeaderSvc<T>
-                    {
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::TransferLeaderRequest>
+                    for TransferLeaderSvc<T> {
                         type Response = super::TransferLeaderResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TransferLeaderRequest>,
@@ -1678,19 +1860,25 @@ pub mod cluster_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -1719,10 +1907,10 @@ pub mod quorum_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct QuorumClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1761,13 +1949,14 @@ pub mod quorum_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             QuorumClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1805,12 +1994,22 @@ pub mod quorum_client {
         pub async fn check_stop(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckStopRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckStopResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CheckStopResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Quorum/CheckStop");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Quorum/CheckStop",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Quorum", "CheckStop"));
@@ -1825,7 +2024,7 @@ pub mod quorum_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with QuorumServer.
@@ -1834,7 +2033,10 @@ pub mod quorum_server {
         async fn check_stop(
             &self,
             request: tonic::Request<super::CheckStopRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckStopResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CheckStopResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct QuorumServer<T> {
@@ -1857,7 +2059,10 @@ pub mod quorum_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1912,16 +2117,21 @@ pub mod quorum_server {
                 "/hstore.v1.Quorum/CheckStop" => {
                     #[allow(non_camel_case_types)]
                     struct CheckStopSvc<T: Quorum>(pub Arc<T>);
-                    impl<T: Quorum> tonic::server::UnaryService<super::CheckStopRequest> for CheckStopSvc<T> {
+                    impl<T: Quorum> tonic::server::UnaryService<super::CheckStopRequest>
+                    for CheckStopSvc<T> {
                         type Response = super::CheckStopResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CheckStopRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Quorum>::check_stop(&inner, request).await };
+                            let fut = async move {
+                                <T as Quorum>::check_stop(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1947,19 +2157,25 @@ pub mod quorum_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -2121,10 +2337,10 @@ pub mod trust_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct TrustClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2163,13 +2379,14 @@ pub mod trust_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             TrustClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -2207,27 +2424,43 @@ pub mod trust_client {
         pub async fn get_trust(
             &mut self,
             request: impl tonic::IntoRequest<super::GetTrustRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetTrustResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::GetTrustResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Trust/GetTrust");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Trust", "GetTrust"));
+            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Trust", "GetTrust"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn change_trust(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeTrustRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeTrustResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeTrustResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Trust/ChangeTrust");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Trust/ChangeTrust",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Trust", "ChangeTrust"));
@@ -2236,13 +2469,22 @@ pub mod trust_client {
         pub async fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Trust/CreateToken");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Trust/CreateToken",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Trust", "CreateToken"));
@@ -2251,13 +2493,22 @@ pub mod trust_client {
         pub async fn revoke_token(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevokeTokenResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Trust/RevokeToken");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Trust/RevokeToken",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Trust", "RevokeToken"));
@@ -2266,13 +2517,22 @@ pub mod trust_client {
         pub async fn issue_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::IssueCertificateRequest>,
-        ) -> std::result::Result<tonic::Response<super::IssueCertificateResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::IssueCertificateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Trust/IssueCertificate");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Trust/IssueCertificate",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Trust", "IssueCertificate"));
@@ -2287,7 +2547,7 @@ pub mod trust_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with TrustServer.
@@ -2296,23 +2556,38 @@ pub mod trust_server {
         async fn get_trust(
             &self,
             request: tonic::Request<super::GetTrustRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetTrustResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetTrustResponse>,
+            tonic::Status,
+        >;
         async fn change_trust(
             &self,
             request: tonic::Request<super::ChangeTrustRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeTrustResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeTrustResponse>,
+            tonic::Status,
+        >;
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        >;
         async fn revoke_token(
             &self,
             request: tonic::Request<super::RevokeTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevokeTokenResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeTokenResponse>,
+            tonic::Status,
+        >;
         async fn issue_certificate(
             &self,
             request: tonic::Request<super::IssueCertificateRequest>,
-        ) -> std::result::Result<tonic::Response<super::IssueCertificateResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::IssueCertificateResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct TrustServer<T> {
@@ -2335,7 +2610,10 @@ pub mod trust_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -2390,15 +2668,21 @@ pub mod trust_server {
                 "/hstore.v1.Trust/GetTrust" => {
                     #[allow(non_camel_case_types)]
                     struct GetTrustSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::GetTrustRequest> for GetTrustSvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::GetTrustRequest>
+                    for GetTrustSvc<T> {
                         type Response = super::GetTrustResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetTrustRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Trust>::get_trust(&inner, request).await };
+                            let fut = async move {
+                                <T as Trust>::get_trust(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2427,16 +2711,21 @@ pub mod trust_server {
                 "/hstore.v1.Trust/ChangeTrust" => {
                     #[allow(non_camel_case_types)]
                     struct ChangeTrustSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::ChangeTrustRequest> for ChangeTrustSvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::ChangeTrustRequest>
+                    for ChangeTrustSvc<T> {
                         type Response = super::ChangeTrustResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ChangeTrustRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Trust>::change_trust(&inner, request).await };
+                            let fut = async move {
+                                <T as Trust>::change_trust(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2465,16 +2754,21 @@ pub mod trust_server {
                 "/hstore.v1.Trust/CreateToken" => {
                     #[allow(non_camel_case_types)]
                     struct CreateTokenSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::CreateTokenRequest> for CreateTokenSvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::CreateTokenRequest>
+                    for CreateTokenSvc<T> {
                         type Response = super::CreateTokenResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateTokenRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Trust>::create_token(&inner, request).await };
+                            let fut = async move {
+                                <T as Trust>::create_token(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2503,16 +2797,21 @@ pub mod trust_server {
                 "/hstore.v1.Trust/RevokeToken" => {
                     #[allow(non_camel_case_types)]
                     struct RevokeTokenSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::RevokeTokenRequest> for RevokeTokenSvc<T> {
+                    impl<T: Trust> tonic::server::UnaryService<super::RevokeTokenRequest>
+                    for RevokeTokenSvc<T> {
                         type Response = super::RevokeTokenResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RevokeTokenRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Trust>::revoke_token(&inner, request).await };
+                            let fut = async move {
+                                <T as Trust>::revoke_token(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2541,11 +2840,15 @@ pub mod trust_server {
                 "/hstore.v1.Trust/IssueCertificate" => {
                     #[allow(non_camel_case_types)]
                     struct IssueCertificateSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::IssueCertificateRequest>
-                        for IssueCertificateSvc<T>
-                    {
+                    impl<
+                        T: Trust,
+                    > tonic::server::UnaryService<super::IssueCertificateRequest>
+                    for IssueCertificateSvc<T> {
                         type Response = super::IssueCertificateResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::IssueCertificateRequest>,
@@ -2579,19 +2882,25 @@ pub mod trust_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -2693,10 +3002,10 @@ pub mod credentials_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct CredentialsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2735,13 +3044,14 @@ pub mod credentials_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             CredentialsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -2779,14 +3089,22 @@ pub mod credentials_client {
         pub async fn issue_credentials(
             &mut self,
             request: impl tonic::IntoRequest<super::IssueCredentialsRequest>,
-        ) -> std::result::Result<tonic::Response<super::IssueCredentialsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::IssueCredentialsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/hstore.v1.Credentials/IssueCredentials");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Credentials/IssueCredentials",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Credentials", "IssueCredentials"));
@@ -2795,14 +3113,22 @@ pub mod credentials_client {
         pub async fn list_credentials(
             &mut self,
             request: impl tonic::IntoRequest<super::ListCredentialsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListCredentialsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListCredentialsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/hstore.v1.Credentials/ListCredentials");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Credentials/ListCredentials",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Credentials", "ListCredentials"));
@@ -2811,32 +3137,46 @@ pub mod credentials_client {
         pub async fn revoke_credentials(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeCredentialsRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevokeCredentialsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeCredentialsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/hstore.v1.Credentials/RevokeCredentials");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Credentials/RevokeCredentials",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "hstore.v1.Credentials",
-                "RevokeCredentials",
-            ));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Credentials", "RevokeCredentials"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn rotate_signing_key(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateSigningKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::RotateSigningKeyResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RotateSigningKeyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/hstore.v1.Credentials/RotateSigningKey");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Credentials/RotateSigningKey",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Credentials", "RotateSigningKey"));
@@ -2845,37 +3185,51 @@ pub mod credentials_client {
         pub async fn create_single_use_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/hstore.v1.Credentials/CreateSingleUseToken");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Credentials/CreateSingleUseToken",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "hstore.v1.Credentials",
-                "CreateSingleUseToken",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("hstore.v1.Credentials", "CreateSingleUseToken"),
+                );
             self.inner.unary(req, path, codec).await
         }
         pub async fn get_security_status(
             &mut self,
             request: impl tonic::IntoRequest<super::GetSecurityStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetSecurityStatusResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::GetSecurityStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/hstore.v1.Credentials/GetSecurityStatus");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Credentials/GetSecurityStatus",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "hstore.v1.Credentials",
-                "GetSecurityStatus",
-            ));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hstore.v1.Credentials", "GetSecurityStatus"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -2887,7 +3241,7 @@ pub mod credentials_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with CredentialsServer.
@@ -2896,27 +3250,45 @@ pub mod credentials_server {
         async fn issue_credentials(
             &self,
             request: tonic::Request<super::IssueCredentialsRequest>,
-        ) -> std::result::Result<tonic::Response<super::IssueCredentialsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::IssueCredentialsResponse>,
+            tonic::Status,
+        >;
         async fn list_credentials(
             &self,
             request: tonic::Request<super::ListCredentialsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListCredentialsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListCredentialsResponse>,
+            tonic::Status,
+        >;
         async fn revoke_credentials(
             &self,
             request: tonic::Request<super::RevokeCredentialsRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevokeCredentialsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeCredentialsResponse>,
+            tonic::Status,
+        >;
         async fn rotate_signing_key(
             &self,
             request: tonic::Request<super::RotateSigningKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::RotateSigningKeyResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RotateSigningKeyResponse>,
+            tonic::Status,
+        >;
         async fn create_single_use_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        >;
         async fn get_security_status(
             &self,
             request: tonic::Request<super::GetSecurityStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetSecurityStatusResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetSecurityStatusResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct CredentialsServer<T> {
@@ -2939,7 +3311,10 @@ pub mod credentials_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -2994,11 +3369,15 @@ pub mod credentials_server {
                 "/hstore.v1.Credentials/IssueCredentials" => {
                     #[allow(non_camel_case_types)]
                     struct IssueCredentialsSvc<T: Credentials>(pub Arc<T>);
-                    impl<T: Credentials> tonic::server::UnaryService<super::IssueCredentialsRequest>
-                        for IssueCredentialsSvc<T>
-                    {
+                    impl<
+                        T: Credentials,
+                    > tonic::server::UnaryService<super::IssueCredentialsRequest>
+                    for IssueCredentialsSvc<T> {
                         type Response = super::IssueCredentialsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::IssueCredentialsRequest>,
@@ -3035,11 +3414,15 @@ pub mod credentials_server {
                 "/hstore.v1.Credentials/ListCredentials" => {
                     #[allow(non_camel_case_types)]
                     struct ListCredentialsSvc<T: Credentials>(pub Arc<T>);
-                    impl<T: Credentials> tonic::server::UnaryService<super::ListCredentialsRequest>
-                        for ListCredentialsSvc<T>
-                    {
+                    impl<
+                        T: Credentials,
+                    > tonic::server::UnaryService<super::ListCredentialsRequest>
+                    for ListCredentialsSvc<T> {
                         type Response = super::ListCredentialsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListCredentialsRequest>,
@@ -3076,19 +3459,23 @@ pub mod credentials_server {
                 "/hstore.v1.Credentials/RevokeCredentials" => {
                     #[allow(non_camel_case_types)]
                     struct RevokeCredentialsSvc<T: Credentials>(pub Arc<T>);
-                    impl<T: Credentials>
-                        tonic::server::UnaryService<super::RevokeCredentialsRequest>
-                        for RevokeCredentialsSvc<T>
-                    {
+                    impl<
+                        T: Credentials,
+                    > tonic::server::UnaryService<super::RevokeCredentialsRequest>
+                    for RevokeCredentialsSvc<T> {
                         type Response = super::RevokeCredentialsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RevokeCredentialsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Credentials>::revoke_credentials(&inner, request).await
+                                <T as Credentials>::revoke_credentials(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -3118,18 +3505,23 @@ pub mod credentials_server {
                 "/hstore.v1.Credentials/RotateSigningKey" => {
                     #[allow(non_camel_case_types)]
                     struct RotateSigningKeySvc<T: Credentials>(pub Arc<T>);
-                    impl<T: Credentials> tonic::server::UnaryService<super::RotateSigningKeyRequest>
-                        for RotateSigningKeySvc<T>
-                    {
+                    impl<
+                        T: Credentials,
+                    > tonic::server::UnaryService<super::RotateSigningKeyRequest>
+                    for RotateSigningKeySvc<T> {
                         type Response = super::RotateSigningKeyResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RotateSigningKeyRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Credentials>::rotate_signing_key(&inner, request).await
+                                <T as Credentials>::rotate_signing_key(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -3159,18 +3551,23 @@ pub mod credentials_server {
                 "/hstore.v1.Credentials/CreateSingleUseToken" => {
                     #[allow(non_camel_case_types)]
                     struct CreateSingleUseTokenSvc<T: Credentials>(pub Arc<T>);
-                    impl<T: Credentials> tonic::server::UnaryService<super::CreateTokenRequest>
-                        for CreateSingleUseTokenSvc<T>
-                    {
+                    impl<
+                        T: Credentials,
+                    > tonic::server::UnaryService<super::CreateTokenRequest>
+                    for CreateSingleUseTokenSvc<T> {
                         type Response = super::CreateTokenResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateTokenRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Credentials>::create_single_use_token(&inner, request).await
+                                <T as Credentials>::create_single_use_token(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -3200,19 +3597,23 @@ pub mod credentials_server {
                 "/hstore.v1.Credentials/GetSecurityStatus" => {
                     #[allow(non_camel_case_types)]
                     struct GetSecurityStatusSvc<T: Credentials>(pub Arc<T>);
-                    impl<T: Credentials>
-                        tonic::server::UnaryService<super::GetSecurityStatusRequest>
-                        for GetSecurityStatusSvc<T>
-                    {
+                    impl<
+                        T: Credentials,
+                    > tonic::server::UnaryService<super::GetSecurityStatusRequest>
+                    for GetSecurityStatusSvc<T> {
                         type Response = super::GetSecurityStatusResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetSecurityStatusRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Credentials>::get_security_status(&inner, request).await
+                                <T as Credentials>::get_security_status(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -3239,19 +3640,25 @@ pub mod credentials_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -3321,10 +3728,10 @@ pub mod discovery_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct DiscoveryClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3363,13 +3770,14 @@ pub mod discovery_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             DiscoveryClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -3408,25 +3816,38 @@ pub mod discovery_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ProbeRequest>,
         ) -> std::result::Result<tonic::Response<super::ProbeResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Discovery/Probe");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Discovery/Probe",
+            );
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Discovery", "Probe"));
+            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Discovery", "Probe"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn enroll(
             &mut self,
             request: impl tonic::IntoRequest<super::EnrollRequest>,
         ) -> std::result::Result<tonic::Response<super::EnrollResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Discovery/Enroll");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Discovery/Enroll",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Discovery", "Enroll"));
@@ -3441,7 +3862,7 @@ pub mod discovery_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with DiscoveryServer.
@@ -3477,7 +3898,10 @@ pub mod discovery_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3532,15 +3956,21 @@ pub mod discovery_server {
                 "/hstore.v1.Discovery/Probe" => {
                     #[allow(non_camel_case_types)]
                     struct ProbeSvc<T: Discovery>(pub Arc<T>);
-                    impl<T: Discovery> tonic::server::UnaryService<super::ProbeRequest> for ProbeSvc<T> {
+                    impl<T: Discovery> tonic::server::UnaryService<super::ProbeRequest>
+                    for ProbeSvc<T> {
                         type Response = super::ProbeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ProbeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Discovery>::probe(&inner, request).await };
+                            let fut = async move {
+                                <T as Discovery>::probe(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3569,16 +3999,21 @@ pub mod discovery_server {
                 "/hstore.v1.Discovery/Enroll" => {
                     #[allow(non_camel_case_types)]
                     struct EnrollSvc<T: Discovery>(pub Arc<T>);
-                    impl<T: Discovery> tonic::server::UnaryService<super::EnrollRequest> for EnrollSvc<T> {
+                    impl<T: Discovery> tonic::server::UnaryService<super::EnrollRequest>
+                    for EnrollSvc<T> {
                         type Response = super::EnrollResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::EnrollRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Discovery>::enroll(&inner, request).await };
+                            let fut = async move {
+                                <T as Discovery>::enroll(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3604,19 +4039,25 @@ pub mod discovery_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -3720,10 +4161,10 @@ pub mod kv_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct KvClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3754,18 +4195,22 @@ pub mod kv_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> KvClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> KvClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             KvClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -3803,15 +4248,22 @@ pub mod kv_client {
         pub async fn history(
             &mut self,
             request: impl tonic::IntoRequest<super::HistoryRequest>,
-        ) -> std::result::Result<tonic::Response<super::HistoryResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::HistoryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Kv/History");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Kv", "History"));
+            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Kv", "History"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -3823,7 +4275,7 @@ pub mod kv_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with KvServer.
@@ -3855,7 +4307,10 @@ pub mod kv_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3910,15 +4365,21 @@ pub mod kv_server {
                 "/hstore.v1.Kv/History" => {
                     #[allow(non_camel_case_types)]
                     struct HistorySvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::HistoryRequest> for HistorySvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::HistoryRequest>
+                    for HistorySvc<T> {
                         type Response = super::HistoryResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::HistoryRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::history(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::history(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3944,19 +4405,25 @@ pub mod kv_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -3985,10 +4452,10 @@ pub mod revisions_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct RevisionsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4027,13 +4494,14 @@ pub mod revisions_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             RevisionsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -4071,12 +4539,22 @@ pub mod revisions_client {
         pub async fn get_stamps(
             &mut self,
             request: impl tonic::IntoRequest<super::GetStampsRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetStampsResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::GetStampsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Revisions/GetStamps");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Revisions/GetStamps",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Revisions", "GetStamps"));
@@ -4085,13 +4563,22 @@ pub mod revisions_client {
         pub async fn find_revision(
             &mut self,
             request: impl tonic::IntoRequest<super::FindRevisionRequest>,
-        ) -> std::result::Result<tonic::Response<super::FindRevisionResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::FindRevisionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Revisions/FindRevision");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Revisions/FindRevision",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Revisions", "FindRevision"));
@@ -4106,7 +4593,7 @@ pub mod revisions_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with RevisionsServer.
@@ -4115,11 +4602,17 @@ pub mod revisions_server {
         async fn get_stamps(
             &self,
             request: tonic::Request<super::GetStampsRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetStampsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetStampsResponse>,
+            tonic::Status,
+        >;
         async fn find_revision(
             &self,
             request: tonic::Request<super::FindRevisionRequest>,
-        ) -> std::result::Result<tonic::Response<super::FindRevisionResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::FindRevisionResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct RevisionsServer<T> {
@@ -4142,7 +4635,10 @@ pub mod revisions_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -4197,16 +4693,23 @@ pub mod revisions_server {
                 "/hstore.v1.Revisions/GetStamps" => {
                     #[allow(non_camel_case_types)]
                     struct GetStampsSvc<T: Revisions>(pub Arc<T>);
-                    impl<T: Revisions> tonic::server::UnaryService<super::GetStampsRequest> for GetStampsSvc<T> {
+                    impl<
+                        T: Revisions,
+                    > tonic::server::UnaryService<super::GetStampsRequest>
+                    for GetStampsSvc<T> {
                         type Response = super::GetStampsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetStampsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Revisions>::get_stamps(&inner, request).await };
+                            let fut = async move {
+                                <T as Revisions>::get_stamps(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4235,9 +4738,15 @@ pub mod revisions_server {
                 "/hstore.v1.Revisions/FindRevision" => {
                     #[allow(non_camel_case_types)]
                     struct FindRevisionSvc<T: Revisions>(pub Arc<T>);
-                    impl<T: Revisions> tonic::server::UnaryService<super::FindRevisionRequest> for FindRevisionSvc<T> {
+                    impl<
+                        T: Revisions,
+                    > tonic::server::UnaryService<super::FindRevisionRequest>
+                    for FindRevisionSvc<T> {
                         type Response = super::FindRevisionResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::FindRevisionRequest>,
@@ -4271,19 +4780,25 @@ pub mod revisions_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -4340,10 +4855,10 @@ pub mod load_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct LoadClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4374,18 +4889,22 @@ pub mod load_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> LoadClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> LoadClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             LoadClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -4424,14 +4943,18 @@ pub mod load_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetLoadRequest>,
         ) -> std::result::Result<tonic::Response<super::LoadReport>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Load/GetLoad");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Load", "GetLoad"));
+            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Load", "GetLoad"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -4443,7 +4966,7 @@ pub mod load_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with LoadServer.
@@ -4475,7 +4998,10 @@ pub mod load_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -4530,15 +5056,21 @@ pub mod load_server {
                 "/hstore.v1.Load/GetLoad" => {
                     #[allow(non_camel_case_types)]
                     struct GetLoadSvc<T: Load>(pub Arc<T>);
-                    impl<T: Load> tonic::server::UnaryService<super::GetLoadRequest> for GetLoadSvc<T> {
+                    impl<T: Load> tonic::server::UnaryService<super::GetLoadRequest>
+                    for GetLoadSvc<T> {
                         type Response = super::LoadReport;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetLoadRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Load>::get_load(&inner, request).await };
+                            let fut = async move {
+                                <T as Load>::get_load(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4564,19 +5096,25 @@ pub mod load_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -4810,10 +5348,10 @@ pub mod node_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct NodeClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4844,18 +5382,22 @@ pub mod node_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> NodeClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> NodeClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             NodeClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -4893,114 +5435,154 @@ pub mod node_client {
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::NodeStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::NodeStatusResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::NodeStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Status");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Node", "Status"));
+            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Status"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn examine(
             &mut self,
             request: impl tonic::IntoRequest<super::ExamineRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExamineResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ExamineResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Examine");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Node", "Examine"));
+            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Examine"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn stop(
             &mut self,
             request: impl tonic::IntoRequest<super::StopRequest>,
         ) -> std::result::Result<tonic::Response<super::StopResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Stop");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Node", "Stop"));
+            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Stop"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn kill(
             &mut self,
             request: impl tonic::IntoRequest<super::KillRequest>,
         ) -> std::result::Result<tonic::Response<super::KillResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Kill");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Node", "Kill"));
+            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Kill"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn restart(
             &mut self,
             request: impl tonic::IntoRequest<super::RestartRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestartResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RestartResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Restart");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Node", "Restart"));
+            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Restart"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn start(
             &mut self,
             request: impl tonic::IntoRequest<super::StartRequest>,
         ) -> std::result::Result<tonic::Response<super::StartResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Start");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Node", "Start"));
+            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Start"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn logs(
             &mut self,
             request: impl tonic::IntoRequest<super::LogsRequest>,
         ) -> std::result::Result<tonic::Response<super::LogsResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Logs");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Node", "Logs"));
+            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Logs"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn past(
             &mut self,
             request: impl tonic::IntoRequest<super::PastRequest>,
         ) -> std::result::Result<tonic::Response<super::PastResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Node/Past");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Node", "Past"));
+            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Node", "Past"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -5012,7 +5594,7 @@ pub mod node_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with NodeServer.
@@ -5021,7 +5603,10 @@ pub mod node_server {
         async fn status(
             &self,
             request: tonic::Request<super::NodeStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::NodeStatusResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::NodeStatusResponse>,
+            tonic::Status,
+        >;
         async fn examine(
             &self,
             request: tonic::Request<super::ExamineRequest>,
@@ -5072,7 +5657,10 @@ pub mod node_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -5127,15 +5715,21 @@ pub mod node_server {
                 "/hstore.v1.Node/Status" => {
                     #[allow(non_camel_case_types)]
                     struct StatusSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::NodeStatusRequest> for StatusSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::NodeStatusRequest>
+                    for StatusSvc<T> {
                         type Response = super::NodeStatusResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::NodeStatusRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Node>::status(&inner, request).await };
+                            let fut = async move {
+                                <T as Node>::status(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5164,15 +5758,21 @@ pub mod node_server {
                 "/hstore.v1.Node/Examine" => {
                     #[allow(non_camel_case_types)]
                     struct ExamineSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::ExamineRequest> for ExamineSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::ExamineRequest>
+                    for ExamineSvc<T> {
                         type Response = super::ExamineResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ExamineRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Node>::examine(&inner, request).await };
+                            let fut = async move {
+                                <T as Node>::examine(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5201,15 +5801,21 @@ pub mod node_server {
                 "/hstore.v1.Node/Stop" => {
                     #[allow(non_camel_case_types)]
                     struct StopSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::StopRequest> for StopSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::StopRequest>
+                    for StopSvc<T> {
                         type Response = super::StopResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StopRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Node>::stop(&inner, request).await };
+                            let fut = async move {
+                                <T as Node>::stop(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5238,15 +5844,21 @@ pub mod node_server {
                 "/hstore.v1.Node/Kill" => {
                     #[allow(non_camel_case_types)]
                     struct KillSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::KillRequest> for KillSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::KillRequest>
+                    for KillSvc<T> {
                         type Response = super::KillResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::KillRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Node>::kill(&inner, request).await };
+                            let fut = async move {
+                                <T as Node>::kill(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5275,15 +5887,21 @@ pub mod node_server {
                 "/hstore.v1.Node/Restart" => {
                     #[allow(non_camel_case_types)]
                     struct RestartSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::RestartRequest> for RestartSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::RestartRequest>
+                    for RestartSvc<T> {
                         type Response = super::RestartResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RestartRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Node>::restart(&inner, request).await };
+                            let fut = async move {
+                                <T as Node>::restart(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5312,15 +5930,21 @@ pub mod node_server {
                 "/hstore.v1.Node/Start" => {
                     #[allow(non_camel_case_types)]
                     struct StartSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::StartRequest> for StartSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::StartRequest>
+                    for StartSvc<T> {
                         type Response = super::StartResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StartRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Node>::start(&inner, request).await };
+                            let fut = async move {
+                                <T as Node>::start(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5349,15 +5973,21 @@ pub mod node_server {
                 "/hstore.v1.Node/Logs" => {
                     #[allow(non_camel_case_types)]
                     struct LogsSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::LogsRequest> for LogsSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::LogsRequest>
+                    for LogsSvc<T> {
                         type Response = super::LogsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LogsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Node>::logs(&inner, request).await };
+                            let fut = async move {
+                                <T as Node>::logs(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5386,15 +6016,21 @@ pub mod node_server {
                 "/hstore.v1.Node/Past" => {
                     #[allow(non_camel_case_types)]
                     struct PastSvc<T: Node>(pub Arc<T>);
-                    impl<T: Node> tonic::server::UnaryService<super::PastRequest> for PastSvc<T> {
+                    impl<T: Node> tonic::server::UnaryService<super::PastRequest>
+                    for PastSvc<T> {
                         type Response = super::PastResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PastRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Node>::past(&inner, request).await };
+                            let fut = async move {
+                                <T as Node>::past(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5420,19 +6056,25 @@ pub mod node_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -5491,10 +6133,10 @@ pub mod scrub_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct ScrubClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5533,13 +6175,14 @@ pub mod scrub_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ScrubClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -5578,11 +6221,18 @@ pub mod scrub_client {
             &mut self,
             request: impl tonic::IntoRequest<super::StartScrubRequest>,
         ) -> std::result::Result<tonic::Response<super::ScrubStatus>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Scrub/StartScrub");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Scrub/StartScrub",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Scrub", "StartScrub"));
@@ -5592,14 +6242,18 @@ pub mod scrub_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetScrubRequest>,
         ) -> std::result::Result<tonic::Response<super::ScrubStatus>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Scrub/GetScrub");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Scrub", "GetScrub"));
+            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Scrub", "GetScrub"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -5611,7 +6265,7 @@ pub mod scrub_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ScrubServer.
@@ -5647,7 +6301,10 @@ pub mod scrub_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -5702,16 +6359,21 @@ pub mod scrub_server {
                 "/hstore.v1.Scrub/StartScrub" => {
                     #[allow(non_camel_case_types)]
                     struct StartScrubSvc<T: Scrub>(pub Arc<T>);
-                    impl<T: Scrub> tonic::server::UnaryService<super::StartScrubRequest> for StartScrubSvc<T> {
+                    impl<T: Scrub> tonic::server::UnaryService<super::StartScrubRequest>
+                    for StartScrubSvc<T> {
                         type Response = super::ScrubStatus;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StartScrubRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Scrub>::start_scrub(&inner, request).await };
+                            let fut = async move {
+                                <T as Scrub>::start_scrub(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5740,15 +6402,21 @@ pub mod scrub_server {
                 "/hstore.v1.Scrub/GetScrub" => {
                     #[allow(non_camel_case_types)]
                     struct GetScrubSvc<T: Scrub>(pub Arc<T>);
-                    impl<T: Scrub> tonic::server::UnaryService<super::GetScrubRequest> for GetScrubSvc<T> {
+                    impl<T: Scrub> tonic::server::UnaryService<super::GetScrubRequest>
+                    for GetScrubSvc<T> {
                         type Response = super::ScrubStatus;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetScrubRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Scrub>::get_scrub(&inner, request).await };
+                            let fut = async move {
+                                <T as Scrub>::get_scrub(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5774,19 +6442,25 @@ pub mod scrub_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -5906,10 +6580,10 @@ pub mod settings_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct SettingsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5948,13 +6622,14 @@ pub mod settings_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             SettingsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -5992,31 +6667,45 @@ pub mod settings_client {
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetSettingsRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetSettingsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::GetSettingsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hstore.v1.Settings/Get");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Settings", "Get"));
+            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Settings", "Get"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn change(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeSettingsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeSettingsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeSettingsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Settings/Change");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Settings/Change",
+            );
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hstore.v1.Settings", "Change"));
+            req.extensions_mut().insert(GrpcMethod::new("hstore.v1.Settings", "Change"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -6028,7 +6717,7 @@ pub mod settings_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with SettingsServer.
@@ -6037,11 +6726,17 @@ pub mod settings_server {
         async fn get(
             &self,
             request: tonic::Request<super::GetSettingsRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetSettingsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetSettingsResponse>,
+            tonic::Status,
+        >;
         async fn change(
             &self,
             request: tonic::Request<super::ChangeSettingsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeSettingsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeSettingsResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct SettingsServer<T> {
@@ -6064,7 +6759,10 @@ pub mod settings_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -6119,15 +6817,23 @@ pub mod settings_server {
                 "/hstore.v1.Settings/Get" => {
                     #[allow(non_camel_case_types)]
                     struct GetSvc<T: Settings>(pub Arc<T>);
-                    impl<T: Settings> tonic::server::UnaryService<super::GetSettingsRequest> for GetSvc<T> {
+                    impl<
+                        T: Settings,
+                    > tonic::server::UnaryService<super::GetSettingsRequest>
+                    for GetSvc<T> {
                         type Response = super::GetSettingsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetSettingsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Settings>::get(&inner, request).await };
+                            let fut = async move {
+                                <T as Settings>::get(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6156,15 +6862,23 @@ pub mod settings_server {
                 "/hstore.v1.Settings/Change" => {
                     #[allow(non_camel_case_types)]
                     struct ChangeSvc<T: Settings>(pub Arc<T>);
-                    impl<T: Settings> tonic::server::UnaryService<super::ChangeSettingsRequest> for ChangeSvc<T> {
+                    impl<
+                        T: Settings,
+                    > tonic::server::UnaryService<super::ChangeSettingsRequest>
+                    for ChangeSvc<T> {
                         type Response = super::ChangeSettingsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ChangeSettingsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Settings>::change(&inner, request).await };
+                            let fut = async move {
+                                <T as Settings>::change(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6190,19 +6904,25 @@ pub mod settings_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -6264,10 +6984,10 @@ pub mod standby_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct StandbyClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -6306,13 +7026,14 @@ pub mod standby_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             StandbyClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -6350,13 +7071,22 @@ pub mod standby_client {
         pub async fn enter_standby(
             &mut self,
             request: impl tonic::IntoRequest<super::EnterStandbyRequest>,
-        ) -> std::result::Result<tonic::Response<super::EnterStandbyResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::EnterStandbyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Standby/EnterStandby");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Standby/EnterStandby",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Standby", "EnterStandby"));
@@ -6365,13 +7095,22 @@ pub mod standby_client {
         pub async fn get_standby(
             &mut self,
             request: impl tonic::IntoRequest<super::GetStandbyRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetStandbyResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::GetStandbyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Standby/GetStandby");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Standby/GetStandby",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Standby", "GetStandby"));
@@ -6384,11 +7123,18 @@ pub mod standby_client {
             tonic::Response<tonic::codec::Streaming<super::FollowClusterResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hstore.v1.Standby/FollowCluster");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hstore.v1.Standby/FollowCluster",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hstore.v1.Standby", "FollowCluster"));
@@ -6403,7 +7149,7 @@ pub mod standby_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with StandbyServer.
@@ -6412,20 +7158,30 @@ pub mod standby_server {
         async fn enter_standby(
             &self,
             request: tonic::Request<super::EnterStandbyRequest>,
-        ) -> std::result::Result<tonic::Response<super::EnterStandbyResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::EnterStandbyResponse>,
+            tonic::Status,
+        >;
         async fn get_standby(
             &self,
             request: tonic::Request<super::GetStandbyRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetStandbyResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetStandbyResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the FollowCluster method.
         type FollowClusterStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::FollowClusterResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         async fn follow_cluster(
             &self,
             request: tonic::Request<super::FollowClusterRequest>,
-        ) -> std::result::Result<tonic::Response<Self::FollowClusterStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::FollowClusterStream>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct StandbyServer<T> {
@@ -6448,7 +7204,10 @@ pub mod standby_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -6503,16 +7262,23 @@ pub mod standby_server {
                 "/hstore.v1.Standby/EnterStandby" => {
                     #[allow(non_camel_case_types)]
                     struct EnterStandbySvc<T: Standby>(pub Arc<T>);
-                    impl<T: Standby> tonic::server::UnaryService<super::EnterStandbyRequest> for EnterStandbySvc<T> {
+                    impl<
+                        T: Standby,
+                    > tonic::server::UnaryService<super::EnterStandbyRequest>
+                    for EnterStandbySvc<T> {
                         type Response = super::EnterStandbyResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::EnterStandbyRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Standby>::enter_standby(&inner, request).await };
+                            let fut = async move {
+                                <T as Standby>::enter_standby(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6541,16 +7307,23 @@ pub mod standby_server {
                 "/hstore.v1.Standby/GetStandby" => {
                     #[allow(non_camel_case_types)]
                     struct GetStandbySvc<T: Standby>(pub Arc<T>);
-                    impl<T: Standby> tonic::server::UnaryService<super::GetStandbyRequest> for GetStandbySvc<T> {
+                    impl<
+                        T: Standby,
+                    > tonic::server::UnaryService<super::GetStandbyRequest>
+                    for GetStandbySvc<T> {
                         type Response = super::GetStandbyResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetStandbyRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Standby>::get_standby(&inner, request).await };
+                            let fut = async move {
+                                <T as Standby>::get_standby(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6579,14 +7352,16 @@ pub mod standby_server {
                 "/hstore.v1.Standby/FollowCluster" => {
                     #[allow(non_camel_case_types)]
                     struct FollowClusterSvc<T: Standby>(pub Arc<T>);
-                    impl<T: Standby>
-                        tonic::server::ServerStreamingService<super::FollowClusterRequest>
-                        for FollowClusterSvc<T>
-                    {
+                    impl<
+                        T: Standby,
+                    > tonic::server::ServerStreamingService<super::FollowClusterRequest>
+                    for FollowClusterSvc<T> {
                         type Response = super::FollowClusterResponse;
                         type ResponseStream = T::FollowClusterStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::FollowClusterRequest>,
@@ -6620,19 +7395,25 @@ pub mod standby_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

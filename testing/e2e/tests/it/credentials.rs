@@ -390,7 +390,7 @@ fn last_credentials_of_a_user_are_reported_before_and_after_they_expire() {
     for (days, text) in [
         (28, "leader"),
         (58, "1 user (app in "),
-        (62, "1 user (app 2 days"),
+        (62, "1 user (app 2 d 0 h ago"),
     ] {
         node.stop();
         node = world

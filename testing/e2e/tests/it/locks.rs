@@ -196,7 +196,7 @@ fn wait_for_a_lock_does_not_count_as_a_slow_request() {
     let has_lock = |name| {
         metrics
             .lines()
-            .any(|it| it.starts_with(name) && it.contains("\"Lock\""))
+            .any(|it| it.starts_with(name) && it.contains("\"Lock\"") && it.ends_with(" 1"))
     };
     assert!(has_lock("hstore_lock_wait_seconds") && !has_lock("grpc_server_handling_seconds"));
 }

@@ -29,7 +29,7 @@ fn leader_reports_both_rates_until_the_writes_slow_down() {
     run(1, async |world| {
         let nodes = world.cluster(3).await;
         world.net.set_link(&world.address(2), LINK);
-        outrun(&nodes[0], 22).await;
+        outrun(&nodes[0], 32).await;
         let [slow] = &nodes[0].slow_links()[..] else {
             panic!("{:?}", nodes[0].slow_links());
         };

@@ -43,7 +43,7 @@ pub(super) fn write(text: &mut TextEncoder) {
         text.family(name, Kind::Histogram, help);
         for (method, metrics) in all().filter(|(method, _)| method.shape == shape) {
             let latency = metrics.seconds.snapshot();
-            if latency.count > 0 {
+            if latency.count > 0 || shape == Shape::Blocking {
                 text.histogram(name, &labels(method), &latency);
             }
         }

@@ -529,7 +529,12 @@ async fn history_lists_records_newest_first() {
             {"revision": 2, "deleted": false, "create_revision": 2, "version": 1, "value": "1"},
         ],
     });
-    assert_eq!(reply.json(), records);
+    let mut found = reply.json();
+    for record in found["records"].as_array_mut().unwrap() {
+        let time = record.as_object_mut().unwrap().remove("time").unwrap();
+        assert!(time.as_str().unwrap().ends_with('Z'));
+    }
+    assert_eq!(found, records);
     for value in 0..40 {
         put(&world, "many", &vec![b'a' + value % 26; 3000]).await;
     }
