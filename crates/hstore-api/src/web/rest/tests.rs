@@ -515,6 +515,12 @@ async fn base64_api_round_trips_binary_data() {
 #[tokio::test]
 async fn history_lists_records_newest_first() {
     let world = world().await;
+    let deadline = tokio::time::Instant::now() + crate::testing::TEST_TIMEOUT;
+    world
+        .node
+        .await_cluster_version(hstore_core::version::ClusterVersion::SUPPORTED, deadline)
+        .await
+        .unwrap();
     put(&world, "k", b"1").await;
     put(&world, "other", b"1").await;
     call(&world, "DELETE", "/read/k", "").await;

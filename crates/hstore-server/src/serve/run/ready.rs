@@ -74,6 +74,13 @@ pub(super) async fn become_ready(
     if server.had_leader && server.identity.stage != Stage::Member {
         wait_for_identity(server).await;
     }
+    if server.had_leader && server.node.leader_state().borrow().membership.members.len() == 1 {
+        // A new cluster records the times of writes only once it has raised its version.
+        let raised = server
+            .node
+            .await_cluster_version(ClusterVersion::SUPPORTED, Instant::now() + LEADER_TIMEOUT);
+        let _serves_anyway = Box::pin(raised).await;
+    }
     if std::mem::take(&mut server.record.forming) {
         write_record(server);
     }
