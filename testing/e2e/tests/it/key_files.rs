@@ -215,7 +215,7 @@ fn watched_directory_follows_bursts_across_a_failover_a_compaction_and_an_outage
     let await_runs = |runs: &str| {
         wait_for(runs, || {
             read(&world, "runs").replace('\n', " ").trim() == runs
-        })
+        });
     };
     deploy(&nodes[0], "1");
     let args = [
