@@ -171,8 +171,9 @@ fn slow_disk(runner: &Runner, system: System, sync_ms: u32) -> Result<TempDir> {
         system.program(&runner.binaries),
         script.with_extension("real"),
     )?;
+    // strace stops a new thread at every call until its first traced one. Each begins with sigaltstack.
     let text = format!(
-        "#!/bin/sh\nexec strace -D -f -qq -o /dev/null --seccomp-bpf -e trace=fdatasync,fsync \
+        "#!/bin/sh\nexec strace -D -f -qq -o /dev/null --seccomp-bpf -e trace=sigaltstack,fdatasync,fsync \
          -e inject=fdatasync,fsync:delay_enter={sync_ms}ms \"$0.real\" \"$@\"\n"
     );
     fs::write(&script, text)?;
