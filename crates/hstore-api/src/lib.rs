@@ -45,7 +45,7 @@ pub use listener::{
 };
 pub use modes::forward::Forwarder;
 #[doc(hidden)]
-pub use modes::forward::FutureRefusals;
+pub use modes::forward::{FutureRefusals, watch_etcd};
 #[doc(hidden)]
 pub use options::ApiConfig;
 pub use options::Keepalive;

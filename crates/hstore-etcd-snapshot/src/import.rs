@@ -360,7 +360,7 @@ fn for_each_record(
 
 /// Checks the schema version and returns the compaction revision. etcd rejects reads below a
 /// compaction as soon as it is scheduled, and may have removed any of that history.
-fn read_compacted(database: &Database) -> Result<Revision, Error> {
+pub(crate) fn read_compacted(database: &Database) -> Result<Revision, Error> {
     let source = &database.source;
     let mut compacted = Revision(0);
     let exists = database.for_each(schema::META, |key, value| {

@@ -17,7 +17,7 @@ mod schema;
 mod tests;
 
 #[doc(hidden)]
-pub use directory::{Checksums, Fingerprint};
+pub use directory::{Checksums, Fingerprint, RecentWrites};
 pub use directory::{EtcdDirectory, Member, PendingChange, Summary, is_etcd_directory};
 pub use error::Error;
 pub use export::{EtcdStream, Export};

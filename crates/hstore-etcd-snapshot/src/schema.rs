@@ -40,7 +40,7 @@ pub(crate) const AUTH_REVISION: &str = "authRevision";
 const SEPARATOR: u8 = b'_';
 const POSITION_BYTES: usize = 17;
 /// The suffix of a tombstone's position.
-const TOMBSTONE: u8 = b't';
+pub(crate) const TOMBSTONE: u8 = b't';
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Lease {

@@ -14,6 +14,7 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use super::groups::Groups;
+use super::recent::RecentWrites;
 use crate::{EtcdSnapshot, schema};
 
 /// How many revisions before the committed one a fingerprint has samples, for members that lag.
@@ -60,6 +61,29 @@ pub struct Fingerprint {
     groups: Groups,
 }
 
+impl Fingerprint {
+    /// Returns the revision up to which a match confirms the records of a later member, which has
+    /// compacted up to `compacted`.
+    pub fn covers_until(&self, compacted: i64) -> Option<i64> {
+        let (first, ..) = *self.samples.first()?;
+        // After different compactions, a match confirms only the values that were live at the end.
+        let until = if first == compacted {
+            self.revision
+        } else {
+            compacted
+        };
+        (first <= compacted && compacted <= self.revision).then_some(until)
+    }
+}
+
+pub(super) fn crc(position: &[u8], stored: &[u8]) -> u32 {
+    !crc32c_append(crc32c_append(!0, position), stored)
+}
+
+pub(super) fn combine(crcs: impl Iterator<Item = u32>) -> u64 {
+    crcs.fold(0, |sum, crc| sum.wrapping_mul(31).wrapping_add(crc.into()))
+}
+
 impl Checksums {
     /// Adds the next record, which etcd stores under the key `position` with the value `stored`.
     pub(super) fn push(&mut self, record: &Record, position: &[u8], stored: &[u8]) {
@@ -79,7 +103,7 @@ impl Checksums {
             revision,
             ended,
             len: (position.len() + stored.len()) as u32,
-            crc: !crc32c_append(crc32c_append(!0, position), stored),
+            crc: crc(position, stored),
         });
     }
 
@@ -145,6 +169,27 @@ impl Checksums {
         samples.find_map(|&(first, last, digest)| Some(self.digest(first, last)? == digest))
     }
 
+    /// Returns whether every committed record is the same in `recent`, or in all of `earlier`.
+    pub fn is_confirmed_by(&self, earlier: &[Fingerprint], recent: &RecentWrites) -> bool {
+        let confirms = |it: &Fingerprint| {
+            it.revision <= self.committed
+                && it.covers_until(self.compacted) >= Some(recent.after)
+                && self.matches(it) == Some(true)
+        };
+        let start = self
+            .records
+            .partition_point(|it| it.revision <= recent.after);
+        let revisions = self.records[start..].chunk_by(|one, other| one.revision == other.revision);
+        let own = revisions.map(|all| (all[0].revision, combine(all.iter().map(|it| it.crc))));
+        let theirs = recent
+            .digests
+            .iter()
+            .map(|(revision, digest)| (*revision, *digest));
+        recent.revision() >= self.committed
+            && own.take(theirs.len()).eq(theirs)
+            && earlier.iter().all(confirms)
+    }
+
     /// Returns whether etcd's `HashKV` of this data would be `hash`, or `None` if that is unknown.
     pub fn matches_etcd(&self, compacted: i64, revision: i64, hash: u32) -> Option<bool> {
         static ZEROS: [u8; 4096] = [0; 4096];
@@ -171,11 +216,8 @@ impl Checksums {
 
     fn digest(&self, first: i64, last: i64) -> Option<u64> {
         let readable = self.up_to(last).filter(|record| record.ended > first);
-        (first >= self.compacted && (1..=self.committed).contains(&last)).then(|| {
-            readable.fold(0, |sum: u64, it| {
-                sum.wrapping_mul(31).wrapping_add(it.crc.into())
-            })
-        })
+        (first >= self.compacted && (1..=self.committed).contains(&last))
+            .then(|| combine(readable.map(|it| it.crc)))
     }
 
     fn up_to(&self, revision: i64) -> impl Iterator<Item = &Checksum> {

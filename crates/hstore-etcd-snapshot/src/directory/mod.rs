@@ -12,6 +12,7 @@ mod checksums;
 mod cluster;
 mod groups;
 mod keys;
+mod recent;
 mod replay;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ use prost::Message as _;
 pub use self::checksums::{Checksums, Fingerprint};
 use self::cluster::Cluster;
 pub use self::cluster::{Member, PendingChange};
+pub use self::recent::RecentWrites;
 use self::wal::{Log, Wal};
 use self::wire::{LogId, SnapFile};
 use crate::bbolt::{Database, Source, io_error};
@@ -95,6 +97,12 @@ impl EtcdDirectory {
     /// Returns the member's identity, membership and log position.
     pub fn summary(&self) -> &Summary {
         &self.summary
+    }
+
+    /// Returns the database's compaction revision. The log may have a later one.
+    #[doc(hidden)]
+    pub fn compacted(&self) -> Result<i64, Error> {
+        Ok(crate::import::read_compacted(&self.database)?.0)
     }
 
     /// Verifies the database and applies the rest of the log in memory. That includes the entries

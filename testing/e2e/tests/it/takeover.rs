@@ -325,6 +325,34 @@ fn diverged_member_is_left_out_and_reported_until_its_files_are_moved() {
 }
 
 #[test]
+fn recent_writes_are_compared_without_a_hash() {
+    require!(probe(ETCDCTL));
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
+    let (cluster, [a, b, _c]) = start_with_marker(&world, &program);
+    drop(a);
+    let mut a = cluster.start("a");
+    for key in ["recent", "x1", "x2"] {
+        put(&world, "a", key);
+    }
+    cluster.etcdctl("b", "del x --prefix");
+    cluster.etcdctl("b", "compact 2 --physical");
+    for name in ["b", "c"] {
+        put(&world, name, "k");
+    }
+    drop(b);
+    rename_key(&world, "b", b"recent", b"broken");
+    let b = cluster.start("b");
+    a.await_output("disagree about etcd's data");
+    assert!(!is_fenced(&world, "a") && !is_fenced(&world, "b"));
+    drop(b);
+    rename_key(&world, "b", b"broken", b"recent");
+    let mut b = cluster.start("b");
+    b.await_output("etcd confirmed the recent writes");
+    await_value(&world, "a", "recent");
+}
+
+#[test]
 fn running_etcd_and_late_member_are_compared_after_a_compaction() {
     require!(probe(ETCDCTL));
     let program = require!(tools::find("etcd", "etcd"));

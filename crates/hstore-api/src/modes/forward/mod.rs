@@ -6,6 +6,7 @@
 //! - etcd's client does not retry a refused write, so the member appears to be down to a gRPC
 //!   client that it is known not to serve.
 
+mod events;
 mod member_status;
 mod members;
 mod refusals;
@@ -31,6 +32,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::body::Body;
 
+pub use self::events::watch_etcd;
 use self::members::{Link, Members};
 pub use self::refusals::FutureRefusals;
 use self::upstream::{RESPONSE_BYTES_MAX, Windows};

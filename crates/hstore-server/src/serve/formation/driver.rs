@@ -14,6 +14,7 @@ use hstore_term::{CommandError, command_error};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::EtcdStart;
 use super::election::{self, Step};
@@ -21,6 +22,7 @@ use super::etcd_data::removed_member;
 use super::etcd_peers::{EtcdPeers, Hash};
 use super::member::Member;
 use super::probes::{self, Probes};
+use super::recent_writes::Confirmation;
 use super::report::{self, Obstacle};
 use super::state::{Peer, Source, State};
 use crate::ports::Purpose;
@@ -220,10 +222,35 @@ impl Formation<'_> {
         let replaced = states.filter(|it| own.etcd.voters.contains(&it.etcd.member));
         // A hash blocks etcd's writes, so it is requested only once etcd has lost its quorum.
         let is_stopped = own.listed_voters.saturating_sub(replaced.count()) < own.majority();
-        let hashes = is_stopped.then(|| self.etcd_peers.current_hashes());
+        let evidence = self
+            .member
+            .etcd
+            .as_ref()
+            .filter(|_| is_stopped)
+            .map(|etcd| {
+                let confirmation = Confirmation::collect(own, peers, etcd, self.node.security);
+                let hashes = self.etcd_peers.current_hashes();
+                AbortOnDropHandle::new(tokio::spawn(async {
+                    match futures::future::OptionFuture::from(confirmation)
+                        .await
+                        .flatten()
+                    {
+                        None => (None, hashes.await),
+                        confirmation => (confirmation, BTreeMap::new()),
+                    }
+                }))
+            });
         block_in_place(|| self.member.verify(self.start))?;
-        if let Some(hashes) = hashes {
-            self.compare(&hashes.await.unwrap_or_default()).await;
+        if let Some(evidence) = evidence {
+            let (confirmation, hashes) = evidence.await.unwrap_or_default();
+            let Member { etcd, state, .. } = &mut self.member;
+            let checksums = etcd.as_ref().and_then(|it| it.checksums.as_ref());
+            if !confirmation
+                .zip(checksums)
+                .is_some_and(|(it, own)| it.confirms(own, &mut state.etcd))
+            {
+                self.compare(&hashes).await;
+            }
         }
         Ok(())
     }

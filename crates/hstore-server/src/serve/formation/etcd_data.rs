@@ -80,6 +80,11 @@ impl EtcdData {
             .map(|(snapshot, _)| snapshot.contents())
     }
 
+    /// Returns the database's compaction revision, until it is verified.
+    pub(super) fn compacted(&self) -> Option<i64> {
+        self.directory.as_ref()?.compacted().ok()
+    }
+
     pub(super) fn users(&self) -> Option<Arc<Auth>> {
         self.verified
             .as_ref()

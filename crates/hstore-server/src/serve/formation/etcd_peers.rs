@@ -93,17 +93,15 @@ impl EtcdPeers {
         is_up.then_some(at)
     }
 
-    /// Starts asking for the hashes at the current revisions, by member ID.
-    pub(super) fn current_hashes(&self) -> AbortOnDropHandle<BTreeMap<u64, Hash>> {
+    /// Asks for the hashes at the current revisions, by member ID.
+    pub(super) fn current_hashes(&self) -> impl Future<Output = BTreeMap<u64, Hash>> + use<> {
         let hashes = self
             .voters
             .iter()
             .cloned()
             .map(|it| async move { Some((it.id, it.hash(None).await?)) });
         let hashes = join_all(hashes);
-        AbortOnDropHandle::new(tokio::spawn(async {
-            hashes.await.into_iter().flatten().collect()
-        }))
+        async { hashes.await.into_iter().flatten().collect() }
     }
 
     /// Compares `own` with each voter that is up and has not been asked, and adds the results to

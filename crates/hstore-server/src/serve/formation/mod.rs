@@ -20,6 +20,7 @@ pub(super) mod fence;
 mod member;
 pub(super) mod monitor;
 mod probes;
+mod recent_writes;
 pub(super) mod record;
 mod report;
 mod state;

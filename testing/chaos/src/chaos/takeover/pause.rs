@@ -26,7 +26,10 @@ const KEYS_PER_TXN: u64 = 100;
 /// How long the load runs before the first member stops, and after each is healthy.
 const HOLD: Duration = Duration::from_secs(2);
 
-/// Prints a Markdown table with two rows per cluster: the control, and then the takeover.
+/// The time that an operator takes between the first two members.
+const FORWARDING_TIME: Duration = Duration::from_secs(30);
+
+/// Prints a Markdown table with two rows per round: the control, and then the takeover.
 pub(super) async fn run(programs: &Programs, options: &Options) -> Result<()> {
     let keys = u64::from(options.megabytes) * 1_000_000 / VALUE_BYTES as u64;
     println!(
@@ -42,9 +45,9 @@ pub(super) async fn run(programs: &Programs, options: &Options) -> Result<()> {
         ..programs.etcd_fleet(MEMBERS)
     };
     for position in (0..MEMBERS).cycle().take(options.rounds as usize) {
-        let fleet = Fleet::start(&config).await?;
-        fill(&fleet, keys).await?;
         for (name, program) in [("etcd", &programs.etcd), ("hstore", &programs.hstore)] {
+            let fleet = Fleet::start(&config).await?;
+            fill(&fleet, keys).await?;
             let [first, second, third] = measure(&fleet, program, position).await?;
             let memory = peak_megabytes(&fleet)?;
             check_count(&fleet, keys).await?;
@@ -85,6 +88,9 @@ async fn measure(fleet: &Fleet, program: &Path, position: usize) -> Result<[u128
     sleep(HOLD).await;
     let mut gaps = [0; MEMBERS];
     for (turn, gap) in gaps.iter_mut().enumerate() {
+        if turn == 1 {
+            sleep(FORWARDING_TIME).await;
+        }
         let (index, start) = ((first + turn) % MEMBERS, Instant::now());
         fleet.node(index).stop_within(DEADLINE).await?;
         member::start(&mut fleet.node(index), program)?;
