@@ -91,7 +91,15 @@ implement!(
         ) -> RpcResult<ListCredentialsResponse> {
             self.authorize(&request).await?;
             self.require_own_ca()?;
-            within(&*permit(&request)?, || list(&self.trust.node.auth())).await
+            let is_limited = request
+                .metadata()
+                .contains_key(hstore_client::AdminClient::CURRENT_CA_ONLY);
+            let trust = self.trust.security.trust().filter(|_| is_limited);
+            let authority = trust.map(|(_, trust)| trust.authority_id());
+            within(&*permit(&request)?, || {
+                list(&self.trust.node.auth(), authority)
+            })
+            .await
         }
 
         async fn revoke_credentials(
@@ -154,7 +162,7 @@ implement!(
     }
 );
 
-fn list(auth: &Auth) -> ListCredentialsResponse {
+fn list(auth: &Auth, authority: Option<u64>) -> ListCredentialsResponse {
     let mut response = ListCredentialsResponse::default();
     for (name, user) in auth
         .users()
@@ -163,7 +171,8 @@ fn list(auth: &Auth) -> ListCredentialsResponse {
         let valid = user
             .credentials()
             .iter()
-            .filter(|listed| listed.expires >= now_s());
+            .filter(|listed| listed.expires >= now_s())
+            .filter(|listed| authority.is_none_or(|it| it == listed.authority));
         response
             .credentials
             .extend(valid.map(|listed| CredentialInfo {

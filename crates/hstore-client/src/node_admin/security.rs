@@ -145,6 +145,24 @@ impl AdminClient {
         rpc!(self, CredentialsClient::list_credentials(request))
     }
 
+    /// The metadata that limits a list of credentials to those of the current CA.
+    #[doc(hidden)]
+    pub const CURRENT_CA_ONLY: &str = "hstore-current-ca-only";
+
+    /// Lists the credentials that outlast the CA's rotation. A node before 0.4.0 lists all.
+    #[doc(hidden)]
+    pub async fn credentials_of_current_ca(&self) -> Result<Vec<v1::CredentialInfo>> {
+        let mut request = self.timed(v1::ListCredentialsRequest {}, self.rpc_timeout);
+        request
+            .metadata_mut()
+            .insert(Self::CURRENT_CA_ONLY, 1.into());
+        let mut client = CredentialsClient::new(self.channel.clone());
+        Ok(self
+            .call(client.list_credentials(request))
+            .await?
+            .credentials)
+    }
+
     /// Revokes one credential, or all of a user.
     pub async fn revoke_credentials(&self, target: Target) -> Result<()> {
         let request = v1::RevokeCredentialsRequest {

@@ -159,6 +159,7 @@ fn ca_rotation_waits_for_every_member_and_fails_no_write() {
     let world = World::new();
     let mut nodes = world.secure_cluster();
     world.server("credentials app --role root --dir old").ok();
+    world.server("credentials forgotten --role root").ok();
     nodes[2].stop();
     for node in &nodes[..2] {
         wait_for("the node serves the new user", || {
@@ -176,7 +177,14 @@ fn ca_rotation_waits_for_every_member_and_fails_no_write() {
     world.server("credentials app --dir new").ok();
     let new_writers = StrictWriters::with_credentials(&world, &nodes, "new");
     let written = old_writers.finish();
+    let listed = world.server("certificate list --json").json();
+    assert_eq!(
+        [0, 1].map(|it| &listed["certificates"][it]["ca"]),
+        ["previous", "current"]
+    );
     let finished = world.server("tls rotate-ca --finish");
+    finished.stderr_has("forgotten has no credentials");
+    assert!(!finished.stderr.contains("app has no"));
     finished.stderr_has("stop working");
     finished.ok();
     assert_key_count(&world, &nodes, "new", written + new_writers.finish());

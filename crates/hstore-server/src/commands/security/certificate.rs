@@ -1,7 +1,11 @@
 //! `certificate list` and `revoke`: manage the credentials that the cluster has issued.
 
+use std::collections::BTreeSet;
+
+use hstore_client::{AdminClient, AdminError};
 use hstore_core::auth::ROOT_USER;
 use hstore_proto::hstore::v1::CredentialInfo;
+use hstore_proto::hstore::v1::ListCredentialsResponse;
 use hstore_proto::hstore::v1::revoke_credentials_request::Target;
 use hstore_term::{CommandError, Exit, Table, escape, output};
 use serde_json::json;
@@ -33,11 +37,27 @@ pub(crate) async fn run(command: CertificateCommand, output: Output) -> Result<E
     Ok(Exit::Ok)
 }
 
+/// Returns all credentials, and the serial numbers of those from the current CA.
+pub(super) async fn list_with_current(
+    node: &AdminClient,
+) -> Result<(ListCredentialsResponse, BTreeSet<u64>), AdminError> {
+    let (all, current) = (
+        node.list_credentials().await?,
+        node.credentials_of_current_ca().await?,
+    );
+    Ok((all, current.iter().map(|it| it.serial).collect()))
+}
+
 async fn list(selector: &ClusterSelector, output: Output) -> Result<(), CommandError> {
     let view = find_cluster(selector, None).await?;
-    let listed = view
-        .on_first_reachable(async |node| node.list_credentials().await)
-        .await?;
+    let (listed, current) = view.on_first_reachable(list_with_current).await?;
+    let ca = |info: &CredentialInfo| {
+        if current.contains(&info.serial) {
+            "current"
+        } else {
+            "previous"
+        }
+    };
     if output.is_json() {
         let row = |info: &CredentialInfo| {
             json!({
@@ -46,6 +66,7 @@ async fn list(selector: &ClusterSelector, output: Output) -> Result<(), CommandE
                 "issued_s": info.issued_s,
                 "expires_s": info.expires_s,
                 "has_password": info.has_password,
+                "ca": ca(info),
             })
         };
         output::print_line(json!({
@@ -54,14 +75,15 @@ async fn list(selector: &ClusterSelector, output: Output) -> Result<(), CommandE
         }));
         return Ok(());
     }
-    let mut table = Table::new(&["SERIAL", "USER", "ISSUED", "EXPIRES", "PASSWORD"]);
+    let mut table = Table::new(&["SERIAL", "USER", "ISSUED", "EXPIRES", "PASSWORD", "CA"]);
     for info in listed.credentials {
         table.row(vec![
             format_serial(info.serial),
-            info.user,
+            info.user.clone(),
             relative_time(info.issued_s),
             relative_time(info.expires_s),
             if info.has_password { "yes" } else { "no" }.to_owned(),
+            ca(&info).to_owned(),
         ]);
     }
     output::print_line(table.render());

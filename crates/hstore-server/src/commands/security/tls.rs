@@ -137,6 +137,25 @@ async fn finish_rotation(
     }
     if !output.is_json() {
         output::eprint_line(FINISH_WARNING);
+        // A cluster of an older version lists no credentials.
+        let listed = members
+            .submit(
+                super::certificate::list_with_current,
+                Instant::now() + limit,
+            )
+            .await;
+        let (all, current) = listed.map(|(_node, it)| it).unwrap_or_default();
+        for own in all
+            .credentials
+            .chunk_by(|one, other| one.user == other.user)
+        {
+            if !own.iter().any(|it| current.contains(&it.serial)) {
+                let user = hstore_term::escape::line(&own[0].user);
+                output::eprint_line(format_args!(
+                    "warning: {user} has no credentials of the new CA; run hstore-server credentials"
+                ));
+            }
+        }
     }
     members.take(Step::FinishRotation(true), limit).await?;
     Ok("The previous CA is no longer trusted.")
