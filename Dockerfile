@@ -1,7 +1,9 @@
-# Two images with static binaries, BusyBox and CA certificates; see docs/guide/deploy.md.
+# Images with static binaries, BusyBox and CA certificates; see docs/guide/deploy.md.
 #
 #   docker build --tag hstore:local .
-#   docker build --tag etcd:hstore --target etcd .
+#   docker build --tag etcd:0.4.0 --target etcd .
+#
+# The targets `tools` and `etcd-tools` add Debian's etcdctl and etcdutl to these.
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
@@ -29,6 +31,13 @@ RUN mkdir /out /volume && mkdir -m 1777 /out/tmp \
     && mkdir -m 770 /volume/hstore && mkdir -p /out/var/lib
 COPY LICENSE packaging/glibc.txt /out/usr/share/doc/hstore/
 
+FROM debian:trixie-slim AS etcd-client
+RUN apt-get update && apt-get install --yes --no-install-recommends etcd-client etcd-server
+RUN install -D -t /out/usr/local/bin /usr/bin/etcdctl /usr/bin/etcdutl \
+    && cp --parents $(ldd /out/usr/local/bin/* | grep -o '\s/\S*' | sort -u) \
+        /usr/share/doc/etcd-client/copyright /usr/share/doc/libc6/copyright \
+        /usr/share/common-licenses/Apache-2.0 /out
+
 FROM scratch AS base
 COPY --from=system /out/ /
 COPY --from=prefix /bin/ /usr/local/bin/
@@ -42,7 +51,10 @@ FROM base AS etcd
 RUN ln -s hstore-server /usr/local/bin/etcd
 CMD ["/usr/local/bin/etcd"]
 
-FROM base AS hstore
+FROM etcd AS etcd-tools
+COPY --from=etcd-client /out/ /
+
+FROM base AS node
 # A UID that the platform assigns has group 0.
 COPY --from=system --chown=10001:0 /volume/ /var/lib/
 USER 10001
@@ -55,3 +67,8 @@ HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=3 \
     CMD hstore-cli --timeout 3s status >/dev/null 2>&1 || [ "$?" -eq 6 ]
 ENTRYPOINT ["hstore-server"]
 CMD ["start"]
+
+FROM node AS tools
+COPY --from=etcd-client /out/ /
+
+FROM node AS hstore

@@ -8,7 +8,7 @@ render() { helm template hstore "$chart" --set "$1"; }
 
 # job SCRIPT RESPONSE: runs the script for one voter and one replica. Every query gets that response.
 job() {
-  PATH=$PWD/fakes:$PATH RESPONSE=$2 NAME=s DOMAIN=peers REPLICAS=1 READ_DOMAIN=read READ_REPLICAS=1 sh "$chart/files/$1.sh"
+  PATH=$PWD/fakes:$PATH RESPONSE=$2 NAME=s HSTORE_HOST=s-0 DOMAIN=peers REPLICAS=1 READ_DOMAIN=read READ_REPLICAS=1 sh "$chart/files/$1.sh"
 }
 
 step 'the chart validates its values, and kubernetes.yaml matches it'
@@ -21,12 +21,19 @@ refuses hosts helm template "$chart" --set 'hosts={*.test}'
 prints 'storageClassName: ""' helm template "$chart" --set enabled=true,hosts=null,persistence.storageClass=- >/dev/null
 "$SOURCE/packaging/render-manifest" | diff - "$SOURCE/packaging/kubernetes.yaml"
 
+step 'values that would leave the cluster open, or without an administrator, are refused'
+refuses 'admit everyone' render tls.secret=a,tls.clientCertAuth=false
+refuses contradicts render tls.secret=a,tls.enabled=false
+refuses 'auth.users.root' render 'tls.enabled=false,auth.users.a.roles={root}'
+refuses 'add it to auth.roles' render 'auth.users.a.roles={b}'
+refuses "at '/auth" render 'auth.roles.a[0].access=both'
+
 step 'no pod names a user if the platform assigns one'
 render assignedUser=true,readReplicas.count=1 >assigned.yaml
 refuses '^0$' grep -cE '(runAsUser|runAsGroup|fsGroup):' assigned.yaml
 
 step 'env replaces each setting of the chart'
-grep -oP 'name: \KHSTORE_\w+' assigned.yaml | sort -u | while read -r name; do
+grep -oP 'name: \KHSTORE_\w+' "$SOURCE/packaging/kubernetes.yaml" | sort -u | while read -r name; do
   [ "$(render "env[0].name=$name,env[0].value=mine" | grep -E "name\W+$name\b" | tr -d ' ' | uniq)" = "-{\"name\":\"$name\",\"value\":\"mine\"}" ]
 done
 

@@ -42,7 +42,7 @@ has_voters() {
     | jq -e --argjson count "$1" '.nodes | map({name, voter, health}) | debug | length == $count and all(.voter and .health == "ok")'
 }
 
-# Builds localhost/hstore:local and localhost/etcd:local, with a local stand-in for Debian's image.
+# Builds each image as localhost/TARGET:local, with local stand-ins for Debian's images.
 build_images() {
   mkdir /etc/containers
   echo '{"default": [{"type": "insecureAcceptAnything"}]}' >/etc/containers/policy.json
@@ -61,11 +61,13 @@ EOF
   export STORAGE_DRIVER=overlay BUILDAH_FORMAT=docker
   tar -cC "$DEBIAN" --exclude=./usr/{bin/'etcd*',share/{locale,man}} --exclude=./{etc/apt/sources.list,var/lib/apt/lists} . \
     | podman import --change 'ENV PATH=/usr/sbin:/usr/bin' - localhost/debian:bookworm-slim
+  printf 'FROM debian:bookworm-slim\nCOPY etcdctl etcdutl /usr/bin/\n' \
+    | podman build --pull=never --tag debian:trixie-slim --file - "$(dirname "$(command -v etcdutl)")"
   # Binaries from an ordinary build need this machine's libraries.
   mkdir libraries
   ldd package/usr/bin/* | grep -o '\s/\S*' | sort -u | xargs -r cp --parents -t libraries || true
   local target
-  for target in hstore etcd; do
+  for target in hstore etcd tools etcd-tools; do
     podman build --pull=never --build-context prefix=package/usr --target $target --tag $target:local "$SOURCE"
     [ -z "$(ls libraries)" ] || printf 'FROM %s\nCOPY . /\n' $target:local \
       | podman build --pull=never --tag $target:local --file - libraries

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Starts a one-node Kubernetes. Its store is kubeadm's static pod with hstore's etcd image. The other
-# components are plain processes, so that no image is pulled.
+# images are built from local programs, so that none is pulled.
 # The argument is the cluster's only address family.
 case $1 in
   ipv4) address=10.0.0.1 prefix=24 pods=10.1.0.0/24 services=10.96.0.0/12 loopback=127.0.0.1 ;;
@@ -54,9 +54,16 @@ EOF
 daemon containerd --config containerd.toml
 cp "$(command -v catatonit)" pause
 printf 'FROM scratch\nCOPY . /\nENTRYPOINT ["/catatonit", "-P"]\n' | podman build --tag pause:local --file - pause
-podman save --multi-image-archive --output images.tar localhost/{pause,hstore,etcd}:local
+mkdir programs
+command -v kube-{apiserver,controller-manager,scheduler} coredns | xargs cp -t programs
+printf 'FROM debian:bookworm-slim\nCOPY . /usr/bin/\n' | podman build --pull=never --tag programs:local --file - programs
+podman save --multi-image-archive --output images.tar localhost/{pause,programs,hstore,etcd,tools,etcd-tools}:local
 eventually ctr version
 ctr --namespace k8s.io images import images.tar
+tag() { ctr --namespace k8s.io images tag "localhost/$1:local" "${@:2}"; }
+tag programs localhost/kube-{apiserver,controller-manager,scheduler}:"$(kubeadm version -o short)"
+version=$(grep -oP 'tag etcd:\K\S+' "$SOURCE/Dockerfile")
+tag etcd "localhost/etcd:$version"
 
 cat >kubeadm.yaml <<EOF
 apiVersion: kubeadm.k8s.io/v1beta4
@@ -67,8 +74,10 @@ apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 kubernetesVersion: $(kubeadm version -o short)
 networking: {serviceSubnet: "$services"}
-controllerManager: {extraArgs: [{name: flex-volume-plugin-dir, value: /var/lib/volume-plugins}]}
-etcd: {local: {imageRepository: localhost, imageTag: local}}
+imageRepository: localhost
+controllerManager: {extraArgs: [{name: flex-volume-plugin-dir, value: /var/lib/volume-plugins}, {name: leader-elect, value: "false"}]}
+scheduler: {extraArgs: [{name: leader-elect, value: "false"}]}
+etcd: {local: {imageTag: $version}}
 EOF
 cat >kubelet.yaml <<EOF
 apiVersion: kubelet.config.k8s.io/v1beta1
@@ -87,16 +96,12 @@ imageGCHighThresholdPercent: 100
 authentication: {x509: {clientCAFile: $config/pki/ca.crt}}
 EOF
 for name in certs kubeconfig control-plane; do phase $name all; done
-mv $config/manifests/kube-* .
+# The pods of the checks need all of the processors that a small machine can reserve.
+sed -i '/cpu: /d' $config/manifests/kube-*
 phase etcd local
 daemon kubelet --config kubelet.yaml --kubeconfig $config/kubelet.conf --node-ip "$address"
 eventually curl -fsS "$loopback:2381/readyz"
-
-for name in kube-{apiserver,controller-manager,scheduler}; do
-  mapfile -t flags < <(sed -n 's/leader-elect=true/leader-elect=false/; s/^ *- --/--/p' "$name.yaml")
-  daemon "$name" "${flags[@]}"
-  eventually kubectl get --raw /readyz
-done
+eventually kubectl get --raw /readyz
 kubectl create clusterrolebinding admins --clusterrole cluster-admin --group kubeadm:cluster-admins \
   --user kube-apiserver-kubelet-client
 daemon kube-proxy --kubeconfig $KUBECONFIG --oom-score-adj=0 \

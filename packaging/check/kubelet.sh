@@ -130,3 +130,12 @@ refuses 'a cluster of 3' helm install hstore "$SOURCE/packaging/helm" --set repl
 kubectl create secret generic hstore --from-literal=secret="$(openssl rand -hex 32)"
 sed 's|image: |&localhost/|' "$SOURCE/packaging/kubernetes.yaml" | kubectl apply -f -
 expect_cluster 3
+
+step 'kubeadm upgrades the control plane to another image of the store'
+tag etcd-tools localhost/etcd:99.0.0-etcd-tools
+sed -i 's/imageTag: [^}]*/imageTag: 99.0.0-etcd-tools/' kubeadm.yaml
+mkdir -p /var/lib/kubelet && cp kubelet.yaml /var/lib/kubelet/config.yaml
+phase upload-config all
+kubeadm upgrade node phase control-plane --kubeconfig "$KUBECONFIG" --certificate-renewal=false
+eventually prints statefulsets/default/hstore kubectl -n kube-system exec etcd-sandbox -- \
+  etcdctl "${tls[@]}" get /registry/statefulsets --prefix --keys-only

@@ -33,8 +33,38 @@ managedScaling: true
 # A Secret whose key `secret` admits nodes to the cluster, and so grants full access. By default, the
 # chart generates one. Change the secret and the size in separate upgrades.
 existingSecret: ""
-# More names for the nodes' certificates, such as a load balancer's. Wildcards are not supported. The nodes
-# issue and renew these from their own CA; the chart has no values for other certificates.
+
+# By default, the nodes issue and renew certificates from their own CA. A cluster keeps the mode that it
+# was installed with.
+tls:
+  # With false, clients and peers use plaintext.
+  enabled: true
+  # In plaintext, a NetworkPolicy opens the peer port to the members only, and the others to everyone.
+  networkPolicy: true
+  # A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. The certificate needs the usages
+  # server auth and client auth, the names that clients use, *.NAME-peers.NAMESPACE.svc and, for read
+  # replicas, *.NAME-read-peers.NAMESPACE.svc.
+  secret: ""
+  # A separate Secret for the peer port, with the same wildcards.
+  peerSecret: ""
+  # Whether clients need a certificate from that ca.crt. Its common name is the user.
+  clientCertAuth: true
+
+# A job applies these at each installation and upgrade, and enables authentication. Unless the nodes have
+# their own CA, `root` needs a password, and the jobs get the user `hstore-chart`.
+auth:
+  # app: [{access: both, prefix: app/}, {access: read, key: limits}]
+  roles: {}
+  # app: {roles: [app], passwordSecret: {name: app, key: password}}
+  users: {}
+
+# The nodes' account, such as one with a role for S3 backups. Without `create`, `name` must exist.
+serviceAccount:
+  create: false
+  name: ""
+  annotations: {}
+
+# More names under which clients reach the nodes, such as a load balancer's. Wildcards are not supported.
 hosts: []
 clusterDomain: cluster.local
 serviceType: ClusterIP

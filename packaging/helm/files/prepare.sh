@@ -21,7 +21,7 @@ while :; do
 done
 
 # Scaling down keeps the volume, but a removed member can only return empty.
-if [ -e data/tls/REMOVED ]; then
+if [ -e data/tls/REMOVED ] || ls data/removed-* >/dev/null 2>&1; then
   echo "this member was removed; moving its files to $PWD/removed"
   rm -rf removed
   mv data removed

@@ -2,8 +2,6 @@
 # Removes the voters from ordinal $REPLICAS on and the read replicas from $READ_REPLICAS on, while
 # their pods still run.
 set -eu
-export HSTORE_HOST="https://$NAME-0.$DOMAIN:2379"
-export HSTORE_CACERT=/tls/ca.pem HSTORE_CERT=/tls/admin.pem HSTORE_KEY=/tls/admin.pem
 
 members=$(hstore-cli member list --output json)
 

@@ -21,11 +21,11 @@ the voters' selector is immutable and must not match a replica.
 */}}
 {{- define "hstore.groups" -}}
 {{- $name := include "hstore.name" . -}}
-- {name: {{ $name }}, isVoter: true, count: {{ .Values.replicas }}, Values: {{ toJson .Values }}}
+- {name: {{ $name }}, voters: {{ $name }}, isVoter: true, count: {{ .Values.replicas }}, Values: {{ toJson .Values }}}
 {{- with include "hstore.readReplicas" . | int }}
 {{- $values := toJson $.Values | fromJson }}
 {{- range $key, $value := $.Values.readReplicas }}{{ $_ := set $values $key $value }}{{ end }}
-- {name: {{ $name }}-read, isVoter: false, count: {{ . }}, Values: {{ toJson $values }}}
+- {name: {{ $name }}-read, voters: {{ $name }}, isVoter: false, count: {{ . }}, Values: {{ toJson $values }}}
 {{- end }}
 {{- end }}
 
@@ -64,15 +64,15 @@ securityContext:
 
 {{- define "hstore.job" -}}
 {{ include "hstore.container" . }}
+resources:
+  requests: {cpu: 50m, memory: 32Mi}
+  limits: {memory: 256Mi}
 env:
   - {name: NAME, value: {{ include "hstore.name" . }}}
   - {name: DOMAIN, value: {{ include "hstore.name" . }}-peers.{{ .Release.Namespace }}.svc}
   - {name: REPLICAS, value: {{ quote .Values.replicas }}}
   - {name: READ_DOMAIN, value: {{ include "hstore.name" . }}-read-peers.{{ .Release.Namespace }}.svc}
   - {name: READ_REPLICAS, value: {{ include "hstore.readReplicas" . | quote }}}
-resources:
-  requests: {cpu: 50m, memory: 32Mi}
-  limits: {memory: 256Mi}
 {{- end }}
 
 {{/* The init container has the node's resources, because `recover` and `restore` run in it. */}}
@@ -84,6 +84,10 @@ volumeMounts:
   - {name: secret, mountPath: /etc/hstore, readOnly: true}
   - {name: cluster, mountPath: /etc/cluster, readOnly: true}
   - {name: tmp, mountPath: /tmp}
+  {{- if (.Values.tls).secret }}
+  - {name: client-tls, mountPath: /etc/tls/client, readOnly: true}
+  - {name: peer-tls, mountPath: /etc/tls/peer, readOnly: true}
+  {{- end }}
   {{- range .Values.volumeMounts }}
   - {{ toJson . }}
   {{- end }}
@@ -105,7 +109,7 @@ env:
 - {name: HSTORE_LISTEN, value: "*:2379"}
 - {name: HSTORE_PEER_LISTEN, value: "*:2380"}
 - {name: HSTORE_LISTEN_METRICS_URLS, value: "http://*:2381"}
-- {name: HSTORE_SECRET_FILE, value: /etc/hstore/secret}
+{{ include "hstore.securitySettings" . }}
 - {name: HSTORE_NO_MDNS, value: "true"}
 {{- end }}
 

@@ -1,4 +1,9 @@
 {{- $name := include "hstore.name" . }}
+{{- $certificates := include "hstore.certificates" . }}
+{{- $before := (lookup "v1" "ConfigMap" .Release.Namespace (print $name "-size")).data }}
+{{- if and $before (ne (default "generated" $before.certificates) $certificates) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name)) }}
+{{- fail (printf "the volumes hold a cluster with other TLS values (certificates: %s); keep those, or restore a snapshot into a new release" (default "generated" $before.certificates)) }}
+{{- end }}
 {{- range include "hstore.groups" . | fromYamlArray }}
 {{- $labels := include "hstore.labels" . }}
 ---
@@ -57,6 +62,12 @@ metadata:
   {{- end }}
 data:
   replicas: {{ quote .Values.replicas }}
+  {{- if ne $certificates "generated" }}
+  certificates: {{ $certificates }}
+  {{- end }}
+  {{- if or (.Values.auth).users (and $before $before.users .Release.IsUpgrade) }}
+  users: "true"
+  {{- end }}
   {{- if .Values.managedScaling }}
   readReplicas: {{ include "hstore.readReplicas" . | quote }}
   managed: "true"
@@ -69,4 +80,28 @@ metadata:
   name: {{ $name }}
 data:
   secret: {{ lookup "v1" "Secret" .Release.Namespace $name | dig "data" "secret" (randAlphaNum 64 | b64enc) }}
+{{- end }}
+{{- if (.Values.serviceAccount).create }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ include "hstore.serviceAccount" . }}
+  annotations: {{ default dict .Values.serviceAccount.annotations | toJson }}
+{{- end }}
+{{- if eq $certificates "none" }}
+{{- $members := printf "{matchExpressions: [{key: app.kubernetes.io/name, operator: In, values: [%s, %s-read]}]}" $name $name }}
+{{- if dig "networkPolicy" true .Values.tls }}
+---
+# Whoever reaches a plaintext peer port controls the cluster.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $name }}
+spec:
+  podSelector: {{ $members }}
+  ingress:
+    - ports: [{port: 2379}, {port: 2381}]
+    - from: [podSelector: {{ $members }}]
+{{- end }}
 {{- end }}

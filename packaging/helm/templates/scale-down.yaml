@@ -24,22 +24,6 @@ spec:
   template:
     metadata: {labels: {{ default dict .Values.podLabels | toJson }}}
     spec:
-      {{- include "hstore.pod" . | nindent 6 }}
       restartPolicy: Never
-      # The job reads the administrator certificate from the first pod's volume.
-      affinity:
-        podAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {statefulset.kubernetes.io/pod-name: {{ $name }}-0}
-      containers:
-        - name: scale-down
-          {{- include "hstore.job" . | nindent 10 }}
-          command: [sh, -c, {{ .Files.Get "files/scale-down.sh" | quote }}]
-          volumeMounts:
-            - {name: data, subPath: data/tls, mountPath: /tls, readOnly: true}
-      volumes:
-        - name: data
-          persistentVolumeClaim: {claimName: data-{{ $name }}-0}
+      {{- include "hstore.adminPod" (dict "chart" . "script" "scale-down" "users" (pick (default dict (.Values.auth).users) "root")) | nindent 6 }}
 {{- end }}

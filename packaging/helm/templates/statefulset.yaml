@@ -1,4 +1,6 @@
 {{- $name := include "hstore.name" . }}
+{{- /* Without the secret, only the peer port admits a node that has no password. */}}
+{{- $seedPort := ternary 2379 2380 (eq (include "hstore.certificates" .) "generated") }}
 {{- range include "hstore.groups" . | fromYamlArray }}
 {{- $labels := include "hstore.labels" . }}
 ---
@@ -25,6 +27,9 @@ spec:
       {{- end }}
     spec:
       {{- include "hstore.pod" . | nindent 6 }}
+      {{- with include "hstore.serviceAccount" $ }}
+      serviceAccountName: {{ . }}
+      {{- end }}
       affinity:
         podAntiAffinity:
           {{- $term := printf "{topologyKey: %s, labelSelector: {matchLabels: %s}}" .Values.antiAffinity.topologyKey $labels }}
@@ -60,7 +65,7 @@ spec:
             - |
               {{- if .Values.managedScaling }}
               # A scale-down deletes this pod within that time, unless the upgrade has failed.
-              if [ -e data/tls/REMOVED ]; then
+              if [ -e data/tls/REMOVED ] || ls data/removed-* >/dev/null 2>&1; then
                 echo "this member was removed; it rejoins in five minutes if the pod is still needed"
                 trap 'exit 0' TERM
                 sleep 300 & wait
@@ -70,7 +75,7 @@ spec:
               fi
               {{- end }}
               count=$(cat /etc/cluster/replicas)
-              seeds=$(seq 0 $((count - 1)) | sed "s/.*/{{ $name }}-&.{{ $name }}-peers.$NAMESPACE.svc:2379/" | xargs | tr ' ' ,)
+              seeds=$(seq 0 $((count - 1)) | sed "s/.*/{{ $name }}-&.{{ $name }}-peers.$NAMESPACE.svc:{{ $seedPort }}/" | xargs | tr ' ' ,)
               exec hstore-server start {{ if .isVoter }}--bootstrap-expect "${HSTORE_BOOTSTRAP_EXPECT:-$count}"{{ else }}--replica{{ end }} --seeds "${HSTORE_SEEDS:-$seeds}"
           ports:
             - {name: client, containerPort: 2379}
@@ -105,6 +110,12 @@ spec:
               - configMap: {name: {{ $name }}-maintenance, optional: true}
         - name: tmp
           emptyDir: {}
+        {{- if (.Values.tls).secret }}
+        - name: client-tls
+          secret: {secretName: {{ quote .Values.tls.secret }}, defaultMode: 288}
+        - name: peer-tls
+          secret: {secretName: {{ .Values.tls.peerSecret | default .Values.tls.secret | quote }}, defaultMode: 288}
+        {{- end }}
         {{- range .Values.volumes }}
         - {{ toJson . }}
         {{- end }}

@@ -10,13 +10,14 @@ use super::{PROGRAMS, deb, tree};
 use crate::shell;
 
 /// The scripts in `packaging/check`, shortest first.
-pub(crate) const DEPLOYMENTS: [&str; 6] = [
+pub(crate) const DEPLOYMENTS: [&str; 7] = [
     "chart",
     "monitoring",
     "systemd",
     "compose",
     "replicas",
     "kubelet",
+    "applications",
 ];
 
 /// Options of `deploy-check`.

@@ -9,6 +9,11 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 pub(crate) enum Auth {
     /// Enable authentication; requires a root user with the root role
     Enable,
+    /// Make users and roles match a file; deletes the users that only an earlier file listed
+    Apply {
+        /// JSON file with `roles` and `users`
+        file: std::path::PathBuf,
+    },
     /// Disable authentication
     Disable,
     /// Replace the key that signs login tokens, which ends all of them

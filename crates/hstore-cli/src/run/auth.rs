@@ -10,12 +10,14 @@ use crate::failure::Failure;
 use crate::input::{INPUT_BYTES_MAX, blocking};
 use crate::report::{AuthData, Data};
 use crate::run::Context;
+use crate::run::accounts::Accounts;
 use crate::{render, secret, words};
 
 pub(super) async fn auth(context: &Context, command: &Auth) -> Result<Data, Failure> {
     let client = &context.client;
     match command {
         Auth::Enable => client.enable_auth().await?,
+        Auth::Apply { file } => revoke(context, Accounts::read(file)?.apply(client)).await?,
         Auth::Disable => client.disable_auth().await?,
         Auth::RotateKey => revoke(context, client.rotate_signing_key()).await?,
         Auth::Status => return Ok(Data::Auth(AuthData::Status(client.auth_status().await?))),

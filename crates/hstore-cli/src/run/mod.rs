@@ -3,6 +3,7 @@
 //! Each subcommand returns `Data` and leaves formatting to `render`. Listings, exports and watches
 //! may not fit in memory, so they stream their output instead.
 
+mod accounts;
 mod admin;
 mod auth;
 mod bench;

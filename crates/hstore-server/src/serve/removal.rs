@@ -27,6 +27,11 @@ pub(super) fn record(data: &Path, identity: &Identity) {
     }
 }
 
+/// Deletes the record after a recovery, because the chart's scripts do not compare its IDs.
+pub(super) fn forget(data: &Path, identity: &Identity) {
+    let _usually_absent = std::fs::remove_file(path(data, identity));
+}
+
 /// Fails if the node in `data` was removed.
 pub(super) fn check(data: &Path, identity: &Identity) -> Result<(), CommandError> {
     if !path(data, identity).exists() {

@@ -63,6 +63,57 @@ fn cli_requests_are_authenticated_and_authorized() {
 }
 
 #[test]
+fn apply_changes_only_what_differs_from_the_file() {
+    let world = World::new();
+    let node = world.start("n1", "--password-hash bcrypt --bcrypt-cost 4");
+    enable_auth(&node);
+    let apply = |password: &str, permission: &str, user: &str| {
+        let users = format!(r#""root": {{"password_file": "root"}}, {user}"#);
+        let roles =
+            format!(r#""all": [{{"access": "read", "prefix": ""}}], "web": [{permission}]"#);
+        world.file(
+            "users",
+            format!(r#"{{"roles": {{{roles}}}, "users": {{{users}}}}}"#).as_bytes(),
+        );
+        node.cli(format!("--user root:{password} auth apply users"))
+    };
+    let (first, second) = (
+        r#"{"access": "both", "prefix": "a/"}"#,
+        r#"{"access": "both", "key": "b"}"#,
+    );
+    let web = r#""web": {"roles": ["web"], "password_file": "web"}"#;
+    world.file("root", b"new\n");
+    world.file("web", b"one");
+    apply("toor", first, web).ok();
+    node.cli("--user web:one set a/1 1").ok();
+
+    let before = node.cli("auth status").stdout;
+    apply("new", first, web).ok();
+    apply("new", second, r#""web": {"roles": ["wbe"]}"#).failed(2, "add it to `roles`");
+    apply("new", &format!("{second}, {second}"), web).failed(2, "twice");
+    apply("new", r#"{"access": "both"}"#, web).failed(2, "`key` or `prefix`");
+    world.file("web", b"\n");
+    apply("new", second, web).failed(2, "is empty");
+    assert_eq!(node.cli("auth status").stdout, before);
+
+    world.file("web", b"two");
+    node.cli("--user root:new user grant web all").ok();
+    apply("new", second, web).ok();
+    node.cli("--user web:one get b").failed(6, "auth_failed");
+    node.cli("--user web:two set b 1").ok();
+    node.cli("--user web:two get a/1")
+        .failed(6, "permission_denied");
+
+    apply("new", second, r#""other": {}"#).ok();
+    assert_eq!(
+        node.cli("--user root:new user list").ok(),
+        "other\nroot\nworker\n"
+    );
+    apply("new", second, r#""other": {"password_file": "web"}"#).ok();
+    node.cli("--user other:two user show other").ok();
+}
+
+#[test]
 fn denial_names_the_permission_and_a_star_grants_no_range() {
     let world = World::new();
     let node = world.start("n1", "");

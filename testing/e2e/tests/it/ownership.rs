@@ -68,7 +68,14 @@ fn recover_returns_a_removed_members_keys_to_the_owner() {
     let mut chown = world.command("chown", "-R --reference=owner data-n3");
     world.run(&mut chown).ok();
     assert!(world.path("data-n3/tls/REMOVED").exists());
+    let records = || {
+        world
+            .run(&mut world.command("find", "data-n3 -name removed-*"))
+            .stdout
+    };
+    assert_ne!(records(), "");
     world.server("recover --data data-n3 --yes").ok();
+    assert_eq!(records(), "");
     assert_eq!(owned_by_root(&world, "data-n3"), "");
 }
 

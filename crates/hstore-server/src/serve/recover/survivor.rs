@@ -166,7 +166,9 @@ impl Survivor {
         write_identity(&identity, dir)?;
         record.write(dir)?;
         self.staging
-            .commit((self.identity.cluster, self.identity.node))
+            .commit((self.identity.cluster, self.identity.node))?;
+        crate::serve::removal::forget(&self.data, &self.identity);
+        Ok(())
     }
 }
 

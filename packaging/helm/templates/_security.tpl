@@ -1,0 +1,122 @@
+{{/* Where the certificates come from: "generated", "supplied" or "none". */}}
+{{- define "hstore.certificates" -}}
+{{- $tls := default dict .Values.tls }}
+{{- if and $tls.peerSecret (not $tls.secret) }}{{ fail "tls.peerSecret needs tls.secret" }}{{ end }}
+{{- if not (dig "enabled" true $tls) }}
+{{- if $tls.secret }}{{ fail "tls.secret contradicts tls.enabled=false; remove one of them" }}{{ end -}}
+none
+{{- else if $tls.secret }}supplied{{ else }}generated{{ end }}
+{{- end }}
+
+{{- define "hstore.scheme" -}}
+{{ ternary "http" "https" (eq (include "hstore.certificates" .) "none") }}
+{{- end }}
+
+{{- define "hstore.serviceAccount" -}}
+{{ (.Values.serviceAccount).name | default (ternary (include "hstore.name" .) "" (default false (.Values.serviceAccount).create)) }}
+{{- end }}
+
+{{- define "hstore.clientSettings" -}}
+- {name: HSTORE_CACERT, value: /etc/tls/client/ca.crt}
+- {name: HSTORE_CERT, value: /etc/tls/client/tls.crt}
+- {name: HSTORE_KEY, value: /etc/tls/client/tls.key}
+{{- end }}
+
+{{- define "hstore.securitySettings" -}}
+{{- $certificates := include "hstore.certificates" . }}
+{{- if eq $certificates "generated" -}}
+- {name: HSTORE_SECRET_FILE, value: /etc/hstore/secret}
+{{- else if eq $certificates "none" -}}
+- {name: HSTORE_INSECURE, value: "true"}
+{{- else -}}
+{{ include "hstore.clientSettings" . }}
+- {name: HSTORE_CERT_FILE, value: /etc/tls/client/tls.crt}
+- {name: HSTORE_KEY_FILE, value: /etc/tls/client/tls.key}
+- {name: HSTORE_PEER_CERT_FILE, value: /etc/tls/peer/tls.crt}
+- {name: HSTORE_PEER_KEY_FILE, value: /etc/tls/peer/tls.key}
+- {name: HSTORE_PEER_TRUSTED_CA_FILE, value: /etc/tls/peer/ca.crt}
+{{- /* The name identifies a peer, since its CA may also issue clients' certificates and its reverse lookup varies. */}}
+- {name: HSTORE_PEER_CERT_ALLOWED_HOSTNAME, value: {{ .voters }}-0.{{ .voters }}-peers.$(NAMESPACE).svc}
+- {name: HSTORE_PEER_SKIP_CLIENT_SAN_VERIFICATION, value: "true"}
+{{- if dig "clientCertAuth" true .Values.tls }}
+- {name: HSTORE_TRUSTED_CA_FILE, value: /etc/tls/client/ca.crt}
+- {name: HSTORE_CLIENT_CERT_AUTH, value: "true"}
+{{- else if (.Values.auth).users }}
+{{- /* Admits the job that enables authentication. */}}
+- {name: HSTORE_INSECURE, value: "true"}
+{{- else }}
+{{- fail "tls.clientCertAuth=false would admit everyone; also set auth.users" }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/*
+The pod of a job that acts as an administrator. Takes the chart, the name of the script, the users whose
+passwords it needs, and the accounts to apply, if any.
+*/}}
+{{- define "hstore.adminPod" -}}
+{{- $chart := .chart }}
+{{- $name := include "hstore.name" $chart }}
+{{- $certificates := include "hstore.certificates" $chart }}
+{{- $script := $chart.Files.Get (printf "files/%s.sh" .script) }}
+{{- include "hstore.pod" $chart }}
+{{- if eq $certificates "generated" }}
+# The job reads the administrator certificate from the first pod's volume.
+affinity:
+  podAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      - topologyKey: kubernetes.io/hostname
+        labelSelector:
+          matchLabels: {statefulset.kubernetes.io/pod-name: {{ $name }}-0}
+{{- else }}
+{{- $script = print ($chart.Files.Get "files/log-in.sh") $script }}
+{{- end }}
+{{- if .accounts }}
+{{- $script = print "trap 'exit 1' TERM; until hstore-cli auth status >/dev/null; do sleep 1; done\n" $script }}
+{{- end }}
+containers:
+  - name: {{ .script }}
+    {{- include "hstore.job" $chart | nindent 4 }}
+      - {name: HSTORE_HOST, value: "{{ include "hstore.scheme" $chart }}://{{ $name }}-0.$(DOMAIN):2379"}
+      {{- with .accounts }}
+      {{- /* Kubernetes would expand $(NAME). */}}
+      - {name: ACCOUNTS, value: {{ toJson . | replace "$" "$$" | quote }}}
+      {{- end }}
+      {{- if eq $certificates "generated" }}
+      - {name: HSTORE_CACERT, value: /volume/data/tls/ca.pem}
+      - {name: HSTORE_CERT, value: /volume/data/tls/admin.pem}
+      - {name: HSTORE_KEY, value: /volume/data/tls/admin.pem}
+      {{- else if eq $certificates "supplied" }}
+      {{- include "hstore.clientSettings" . | nindent 6 }}
+      {{- end }}
+    command: [sh, -c, {{ quote $script }}]
+    volumeMounts:
+      - {name: passwords, mountPath: /etc/passwords, readOnly: true}
+      - {name: admin, mountPath: {{ ternary "/volume" "/etc/hstore" (eq $certificates "generated") }}, readOnly: true}
+      {{- if eq $certificates "supplied" }}
+      - {name: tls, mountPath: /etc/tls/client, readOnly: true}
+      {{- end }}
+volumes:
+  - name: admin
+    {{- if eq $certificates "generated" }}
+    persistentVolumeClaim: {claimName: data-{{ $name }}-0}
+    {{- else }}
+    secret: {secretName: {{ $chart.Values.existingSecret | default $name }}, defaultMode: 288}
+    {{- end }}
+  {{- if eq $certificates "supplied" }}
+  - name: tls
+    secret: {secretName: {{ quote $chart.Values.tls.secret }}, defaultMode: 288}
+  {{- end }}
+  - name: passwords
+    projected:
+      defaultMode: 288
+      sources:
+        {{- range $user, $values := .users }}
+        {{- with ($values).passwordSecret }}
+        - secret:
+            name: {{ quote .name }}
+            items: [{key: {{ .key | default "password" | quote }}, path: {{ quote $user }}}]
+            optional: {{ not $.accounts }}
+        {{- end }}
+        {{- end }}
+{{- end }}
