@@ -275,15 +275,25 @@ impl Sink {
         self.limit("read", Some(name), bytes, get).await
     }
 
-    /// Reads the end of an object of `bytes` by its range, as a restore does.
+    /// Reads the start and the end of a snapshot of `bytes` by their ranges, as a restore does.
     pub(super) async fn read_back(&self, name: ObjectName, bytes: u64) -> Result<(), ArchiveError> {
         let (target, path) = (self.target().await?, path(name));
-        let get = target
-            .store()
-            .get_range(&path, bytes - MARKER_BYTES_MAX.min(bytes / 2)..bytes);
-        self.limit("restore from", Some(name), 0, get)
-            .await
-            .map(drop)
+        let (store, len) = (target.store(), MARKER_BYTES_MAX.min(bytes / 2));
+        let get = async |range| {
+            store
+                .get_range(&path, range)
+                .await
+                .map_err(|it| it.to_string())
+        };
+        let check = async {
+            get(bytes - len..bytes).await?;
+            let start = get(0..len).await?;
+            let is_snapshot = start.starts_with(b"hstsnap") || start.starts_with(b"age-encryption");
+            is_snapshot.then_some(()).ok_or_else(|| {
+                "it is damaged; move it away, so that a new one is written".to_owned()
+            })
+        };
+        self.limit("restore from", Some(name), 0, check).await
     }
 
     pub(super) async fn list(&self) -> Result<Catalog, ArchiveError> {

@@ -285,8 +285,8 @@ impl Archive {
         match self.target.directory() {
             Some(_) => CommandError::new(ErrorCode::FileUnusable, message),
             None => CommandError::new(ErrorCode::Unreachable, message).hint(
-                "check the URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; a private CA must \
-                 be in SSL_CERT_FILE",
+                "check the URL, and the role or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; a \
+                 private CA must be in SSL_CERT_FILE",
             ),
         }
     }
@@ -355,8 +355,10 @@ fn snapshot_error(name: &Path, error: &StoreError) -> CommandError {
             io_error(path, source)
         }
         StoreError::Fault(StoreFault::Snapshot(SnapshotError::Foreign { .. })) => {
-            CommandError::new(error.code(), error.to_string())
-                .hint("create a snapshot with hstore-cli snapshot save FILE")
+            CommandError::new(error.code(), error.to_string()).hint(
+                "create a snapshot with hstore-cli snapshot save FILE; for a backup location, run \
+                 hstore-server backup verify",
+            )
         }
         StoreError::Fault(StoreFault::Snapshot(_) | StoreFault::Engine(_)) => {
             CommandError::new(error.code(), error.to_string())

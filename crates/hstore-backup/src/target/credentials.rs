@@ -13,7 +13,8 @@ use object_store::StaticCredentialProvider;
 use object_store::aws::AwsCredential;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 
-use super::{Environment, TargetError};
+use super::checked::{CheckedRole, INVALID_KEYS, has_valid_keys};
+use super::{Environment, TargetError, http};
 
 /// Only this much of a credentials file is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -51,17 +52,49 @@ pub(super) fn builder(variable: Environment<'_>) -> Result<AmazonS3Builder, Targ
                 TargetError::unusable(path, format!("add {keys} to its section [{profile}]"))
             })?
         }
-        (None, None) => return with_role(variable).ok_or(TargetError::NoCredentials),
+        (None, None) => return with_checked_role(variable),
     };
-    // The request signer panics on text that is not valid in a header.
-    let is_valid = |text: &String| text.bytes().all(|byte| byte.is_ascii_graphic());
-    if !is_valid(&credential.key_id) || !credential.token.iter().all(is_valid) {
-        let reason = "the key ID or the session token contains invalid characters";
-        return Err(TargetError::unusable("the S3 credentials", reason));
+    if !has_valid_keys(&credential) {
+        return Err(TargetError::unusable("the S3 credentials", INVALID_KEYS));
     }
     Ok(
         AmazonS3Builder::new()
             .with_credentials(Arc::new(StaticCredentialProvider::new(credential))),
+    )
+}
+
+fn with_checked_role(variable: Environment<'_>) -> Result<AmazonS3Builder, TargetError> {
+    for (name, base) in [
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", ""),
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", ""),
+        ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "http://host"),
+    ] {
+        if variable(name).is_some_and(|url| !http::is_endpoint(&format!("{base}{url}"))) {
+            return Err(TargetError::unusable(name, "it is not a valid URL"));
+        }
+    }
+    let role = with_role(variable).ok_or(TargetError::NoCredentials)?;
+    if !role
+        .get_config_value(&Key::StsEndpoint)
+        .is_some_and(|it| http::is_endpoint(&it))
+    {
+        return Err(TargetError::unusable(
+            "AWS_ENDPOINT_URL_STS",
+            "set it to a valid URL",
+        ));
+    }
+    // Only a client can create the provider.
+    let client = role
+        .with_bucket_name("unused")
+        .with_http_connector(http::Connector)
+        .with_retry(super::retry())
+        .build()
+        .map_err(|error| TargetError::unusable("the S3 credentials", error))?;
+    Ok(
+        AmazonS3Builder::new().with_credentials(Arc::new(CheckedRole {
+            provider: Arc::clone(client.credentials()),
+            token_file: variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
+        })),
     )
 }
 

@@ -4,6 +4,7 @@
 //! - A write is atomic, and durable when it returns.
 //! - No service is asked for credentials unless the environment says so.
 
+mod checked;
 mod credentials;
 mod http;
 
@@ -51,7 +52,7 @@ impl TargetError {
     }
 }
 
-/// Reads an environment variable. An empty variable counts as unset.
+/// Reads an environment variable.
 type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// An open backup location. Clones share the connections.
@@ -69,10 +70,7 @@ impl Target {
     pub fn open(location: &str) -> Result<Target, TargetError> {
         match BackupLocation::parse(location).map_err(TargetError::Invalid)? {
             BackupLocation::Directory(path) => open_directory(path),
-            BackupLocation::S3(location) => {
-                let variable = |name: &str| std::env::var(name).ok().filter(|it| !it.is_empty());
-                open_bucket(location, &variable)
-            }
+            BackupLocation::S3(location) => open_bucket(location, &|name| std::env::var(name).ok()),
         }
     }
 
@@ -162,19 +160,27 @@ fn open_directory(path: PathBuf) -> Result<Target, TargetError> {
 
 fn open_bucket(location: S3Location, variable: Environment<'_>) -> Result<Target, TargetError> {
     let name = format!("s3://{}/{}", location.bucket, location.prefix);
-    let either = |first, second| variable(first).or_else(|| variable(second));
-    let retry = RetryConfig {
-        max_retries: 2,
-        retry_timeout: Duration::from_secs(10),
-        ..RetryConfig::default()
+    // A value from a Secret often ends with a line break.
+    let variable = &|name: &str| {
+        variable(name)
+            .map(|it| it.trim().to_owned())
+            .filter(|it| !it.is_empty())
     };
-    let is_virtual = variable("AWS_VIRTUAL_HOSTED_STYLE_REQUEST")
-        .is_some_and(|it| it.eq_ignore_ascii_case("true"));
+    for name in ["AWS_REGION", "AWS_DEFAULT_REGION"] {
+        let is_invalid = |it: char| !it.is_ascii_alphanumeric() && !"-._:".contains(it);
+        if variable(name).is_some_and(|it| it.contains(is_invalid)) {
+            return Err(TargetError::unusable(name, "use a name such as us-east-1"));
+        }
+    }
+    let either = |first, second| variable(first).or_else(|| variable(second));
+    let style = "AWS_VIRTUAL_HOSTED_STYLE_REQUEST";
+    let is_virtual = variable(style).map_or(Ok(false), |it| it.to_lowercase().parse());
+    let is_virtual = is_virtual.map_err(|_| TargetError::unusable(style, "use true or false"))?;
     let mut builder = credentials::builder(variable)?
         .with_virtual_hosted_style_request(is_virtual)
         .with_bucket_name(&location.bucket)
         .with_http_connector(http::Connector)
-        .with_retry(retry);
+        .with_retry(retry());
     let region = location.region;
     if let Some(region) = region.or_else(|| either("AWS_REGION", "AWS_DEFAULT_REGION")) {
         builder = builder.with_region(region);
@@ -214,6 +220,14 @@ fn open_bucket(location: S3Location, variable: Environment<'_>) -> Result<Target
         directory: None,
         name,
     })
+}
+
+fn retry() -> RetryConfig {
+    RetryConfig {
+        max_retries: 2,
+        retry_timeout: Duration::from_secs(10),
+        ..RetryConfig::default()
+    }
 }
 
 /// Puts the bucket's name before the host of an endpoint, unless that is an IP address.

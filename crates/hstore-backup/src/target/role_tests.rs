@@ -21,6 +21,7 @@ async fn serve(listener: TcpListener, requests: Arc<Mutex<String>>) {
         let (status, body) = match head.split([' ', '?']).nth(1).unwrap() {
             "/sts" if head.contains("denied") => (403, ""),
             "/sts" => (200, XML),
+            "/broken" => (200, &*JSON.replace("ROLE", "RO\\nLE")),
             "/pod" | "/latest/meta-data/iam/security-credentials/name" => (200, JSON),
             _ => (200, "name"),
         };
@@ -96,6 +97,34 @@ async fn refusal_of_a_role_does_not_reveal_the_token() {
         error.contains("403") && !error.contains("secret-token"),
         "{error}"
     );
+}
+
+#[tokio::test]
+async fn text_that_is_invalid_in_a_request_is_an_error() {
+    let pod = "CONTAINER_CREDENTIALS_FULL_URI=$url/pod CONTAINER_AUTHORIZATION_TOKEN_FILE=$file";
+    assert!(
+        write_with(&format!("REGION=eu\n {pod}"))
+            .await
+            .unwrap()
+            .contains("/eu/s3/")
+    );
+    for (variable, cause) in [
+        ("REGION=e\nu", "AWS_REGION"),
+        (
+            "CONTAINER_AUTHORIZATION_TOKEN_FILE=Cargo.toml",
+            "line break",
+        ),
+        (
+            "CONTAINER_CREDENTIALS_FULL_URI=$url/broken",
+            "invalid characters",
+        ),
+        ("CONTAINER_CREDENTIALS_FULL_URI=$url/a\nb", "valid URL"),
+        ("ENDPOINT_URL_STS=$url/a\nb", "valid URL"),
+        ("VIRTUAL_HOSTED_STYLE_REQUEST=1", "true or false"),
+    ] {
+        let error = write_with(&format!("{variable} {pod}")).await.unwrap_err();
+        assert!(error.contains(cause), "{error}");
+    }
 }
 
 #[test]

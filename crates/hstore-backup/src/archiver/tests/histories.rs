@@ -1,5 +1,7 @@
 //! Second writers, lost and damaged objects, and failing retention, one scenario at a time.
 
+use object_store::ObjectStore as _;
+
 use std::sync::atomic::Ordering;
 
 use hstore_core::id::Revision;
@@ -212,5 +214,21 @@ fn backup_fails_while_a_restore_could_not_read_it() {
                 is_denied.then_some(true)
             );
         }
+        let objects: Vec<_> = futures::TryStreamExt::try_collect(bucket.objects.list(None))
+            .await
+            .unwrap();
+        for object in objects
+            .iter()
+            .filter(|it| it.location.as_ref().contains("snap"))
+        {
+            let zeros = vec![0; object.size as usize];
+            bucket
+                .objects
+                .put(&object.location, zeros.into())
+                .await
+                .unwrap();
+        }
+        sleep(Duration::from_secs(70)).await;
+        assert!(writer.status().error.unwrap().contains("it is damaged"));
     });
 }
