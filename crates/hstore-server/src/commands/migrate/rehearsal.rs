@@ -3,10 +3,11 @@
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use std::time::Instant;
 
 use hstore_core::auth::TokenKey;
-use hstore_etcd_snapshot::{Contents, EtcdSnapshot};
+use hstore_etcd_snapshot::{Contents, EtcdSnapshot, Progress};
 use hstore_import::EtcdMember;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::data_dir::DataDirOptions;
@@ -21,8 +22,8 @@ use crate::reach::admin_credentials::env_var;
 use crate::serve::EtcdData;
 
 /// The pause of a takeover, divided by the time that the rehearsal takes to verify, convert and
-/// load the data.
-const PAUSE_FACTOR: f64 = 1.4;
+/// load the data. A takeover also reads the WAL, and copies the data to another member.
+const PAUSE_FACTOR: f64 = 2.0;
 
 const DIR_PREFIX: &str = "hstore-rehearsal-";
 const DIR_HINT: &str = "choose another directory with --temp-dir";
@@ -46,10 +47,10 @@ pub(super) async fn run(
         cluster: None,
     };
     let builder = DataDirBuilder::create(&options, "hstore-server migrate", "--check")?;
-    let started_at = Instant::now();
+
     let converted = tokio::task::spawn_blocking(move || (convert(&file, &builder), builder)).await;
     let (result, builder) = converted.map_err(|error| command_error!(Internal, "{error}"))?;
-    let ((contents, warnings), conversion_time) = (result?, started_at.elapsed());
+    let (contents, warnings, conversion_time) = result?;
     let compared = etcd
         .compare(&builder)
         .await
@@ -110,15 +111,27 @@ fn check_space(dir: &Path, database_bytes: u64) -> Result<(), CommandError> {
     Err(CommandError::new(ErrorCode::DiskFull, message).hint(DIR_HINT))
 }
 
-/// Converts and deletes `file`. Returns its contents, and warnings about what changes.
-fn convert(file: &Path, builder: &DataDirBuilder) -> Result<(Contents, Vec<String>), CommandError> {
+/// Converts and deletes `file`. Returns its contents, warnings about what changes, and the time of
+/// the steps that a takeover has too.
+fn convert(
+    file: &Path,
+    builder: &DataDirBuilder,
+) -> Result<(Contents, Vec<String>, Duration), CommandError> {
     let (disk, mut progress) = (builder.disk(), progress_printer());
-    let snapshot = EtcdSnapshot::open(&*disk, file, &mut progress).map_err(file_error)?;
+    let mut started_at = Instant::now();
+    let mut skip_checksum = |update: Progress| {
+        if update.step == "verifying the checksum" {
+            started_at = Instant::now();
+        }
+        progress(update);
+    };
+    let snapshot = EtcdSnapshot::open(&*disk, file, &mut skip_checksum).map_err(file_error)?;
     let key = TokenKey(rand::random());
     let (machine, warnings) = snapshot.machine(key).map_err(file_error)?;
     EtcdData::write_node(&snapshot, machine, builder, None, &mut progress)?;
+    let time = started_at.elapsed();
     fs::remove_file(file).io_context(file.display())?;
-    Ok((snapshot.contents().clone(), warnings))
+    Ok((snapshot.contents().clone(), warnings, time))
 }
 
 /// A private directory that is removed on drop, or by the next check if this process is killed.

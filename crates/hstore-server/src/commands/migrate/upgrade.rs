@@ -12,12 +12,18 @@ struct Change {
     text: &'static str,
 }
 
-const CHANGES: [Change; 10] = [
+const CHANGES: [Change; 11] = [
     Change {
         since: [42, 28, 9, 0],
         needs_auth: true,
-        text: "MemberList, Alarm and lease requests will need a login. Patroni up to 4.1.0 lists \
-               the members before it logs in, and will not start; upgrade it first",
+        text: "MemberList, Status, Alarm and lease requests will need a login. Patroni up to \
+               4.1.0 lists the members before it logs in, and will not start; upgrade it first",
+    },
+    Change {
+        since: [42, 28, 9, 0],
+        needs_auth: true,
+        text: "renewing a lease will need permission to write its keys, and listing the leases \
+               permission to read the keys of all",
     },
     Change {
         since: [42, 28, 9, 0],

@@ -44,6 +44,9 @@ const FIRST_ROUND_MAX: Duration = Duration::from_millis(200);
 /// An obstacle that lasts for a shorter time is not reported, because members restart.
 const OBSTACLE_TIME: Duration = Duration::from_secs(3);
 
+/// The recent writes of the voters that run etcd, or else their hashes.
+type Evidence = (Option<Confirmation>, BTreeMap<u64, Hash>);
+
 /// A start with etcd's command line, in a locked directory that has no cluster yet.
 pub(in crate::serve) struct Formation<'a> {
     node: &'a Admission<'a>,
@@ -145,8 +148,7 @@ impl Formation<'_> {
         let must_listen = !self.start.members.is_empty() && !is_takeover;
         let mut voted_at = Instant::now();
         loop {
-            let mut peers = self.probes.peers(&self.member.record.listed);
-            peers.retain(|peer| !self.member.state.ignores(peer));
+            let peers = self.peers();
             self.member.observe(&peers);
             exchange.publish(&self.member.state);
             let has_looked = (self.probes.has_tried_all() || rounds.elapsed() > FIRST_ROUND_MAX)
@@ -195,8 +197,9 @@ impl Formation<'_> {
                     self.serve_clients().await?;
                 }
             }
-            let reason =
-                reason.filter(|_| !is_takeover || self.obstacle.1.elapsed() > probes::INTERVAL);
+            let reason = reason.filter(|_| {
+                !is_takeover || self.obstacle.1.elapsed() > grace(&self.member.state, &peers)
+            });
             if reason.is_some() && self.member.state.reaches_majority {
                 self.compare(&BTreeMap::new()).await;
             }
@@ -217,31 +220,11 @@ impl Formation<'_> {
     /// Verifies etcd's files, and compares them with the voters that still run etcd.
     async fn verify(&mut self, peers: &[Peer]) -> Result<(), CommandError> {
         self.report(peers, None);
-        let own = &self.member.state;
-        let states = peers.iter().map(|it| &it.state).chain([own]);
-        let replaced = states.filter(|it| own.etcd.voters.contains(&it.etcd.member));
-        // A hash blocks etcd's writes, so it is requested only once etcd has lost its quorum.
-        let is_stopped = own.listed_voters.saturating_sub(replaced.count()) < own.majority();
-        let evidence = self
-            .member
-            .etcd
-            .as_ref()
-            .filter(|_| is_stopped)
-            .map(|etcd| {
-                let confirmation = Confirmation::collect(own, peers, etcd, self.node.security);
-                let hashes = self.etcd_peers.current_hashes();
-                AbortOnDropHandle::new(tokio::spawn(async {
-                    match futures::future::OptionFuture::from(confirmation)
-                        .await
-                        .flatten()
-                    {
-                        None => (None, hashes.await),
-                        confirmation => (confirmation, BTreeMap::new()),
-                    }
-                }))
-            });
+        let evidence = self.request_evidence(peers);
         block_in_place(|| self.member.verify(self.start))?;
-        if let Some(evidence) = evidence {
+        // On a slow link, the other members may have responded only meanwhile.
+        let peers = self.peers();
+        if let Some(evidence) = evidence.or_else(|| self.request_evidence(&peers)) {
             let (confirmation, hashes) = evidence.await.unwrap_or_default();
             let Member { etcd, state, .. } = &mut self.member;
             let checksums = etcd.as_ref().and_then(|it| it.checksums.as_ref());
@@ -253,6 +236,32 @@ impl Formation<'_> {
             }
         }
         Ok(())
+    }
+
+    fn peers(&mut self) -> Vec<Peer> {
+        let mut peers = self.probes.peers(&self.member.record.listed);
+        peers.retain(|peer| !self.member.state.ignores(peer));
+        peers
+    }
+
+    /// A hash blocks etcd's writes, so nothing is requested until etcd has lost its quorum.
+    fn request_evidence(&self, peers: &[Peer]) -> Option<AbortOnDropHandle<Evidence>> {
+        let own = &self.member.state;
+        let states = peers.iter().map(|it| &it.state).chain([own]);
+        let replaced = states.filter(|it| own.etcd.voters.contains(&it.etcd.member));
+        let is_stopped = own.listed_voters.saturating_sub(replaced.count()) < own.majority();
+        let etcd = self.member.etcd.as_ref().filter(|_| is_stopped)?;
+        let confirmation = Confirmation::collect(own, peers, etcd, self.node.security);
+        let hashes = self.etcd_peers.current_hashes();
+        Some(AbortOnDropHandle::new(tokio::spawn(async {
+            match futures::future::OptionFuture::from(confirmation)
+                .await
+                .flatten()
+            {
+                None => (None, hashes.await),
+                confirmation => (confirmation, BTreeMap::new()),
+            }
+        })))
     }
 
     async fn compare(&mut self, known: &BTreeMap<u64, Hash>) {
@@ -374,12 +383,28 @@ impl Formation<'_> {
                 .forwarder(node.security, memory_bytes, self.refusals.clone())
         {
             api = api.with_forwarder(forwarder, node.settings.connections_max);
+            // Bitnami's entrypoint waits for this line.
+            tracing::info!("established TCP streaming connection with remote peer");
             tracing::info!("ready to serve client requests, by forwarding them to etcd");
             node.supervisor.forwarding().await;
         }
         self.listeners =
             WaitingListeners::start(&api, node.ports, node.settings, node.data, |_| true)?;
         Ok(())
+    }
+}
+
+/// Returns how long a takeover waits before it reports that, and asks for hashes. Once etcd has
+/// confirmed a member, the others usually only have to learn of it.
+fn grace(own: &State, peers: &[Peer]) -> Duration {
+    let logs = || peers.iter().map(|it| &it.state.etcd).chain([&own.etcd]);
+    let agree = logs()
+        .flat_map(|it| it.verdicts.values())
+        .all(|is_same| *is_same);
+    if agree && logs().any(|it| !it.etcd_revisions.is_empty()) {
+        OBSTACLE_TIME
+    } else {
+        probes::INTERVAL
     }
 }
 

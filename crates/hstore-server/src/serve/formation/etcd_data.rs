@@ -80,9 +80,12 @@ impl EtcdData {
             .map(|(snapshot, _)| snapshot.contents())
     }
 
-    /// Returns the database's compaction revision, until it is verified.
+    /// Returns the database's compaction revision.
     pub(super) fn compacted(&self) -> Option<i64> {
-        self.directory.as_ref()?.compacted().ok()
+        match &self.directory {
+            Some(directory) => directory.compacted().ok(),
+            None => Some(self.contents()?.compacted.0),
+        }
     }
 
     pub(super) fn users(&self) -> Option<Arc<Auth>> {

@@ -37,14 +37,15 @@ pub(super) async fn run(programs: &Programs, options: &Options) -> Result<()> {
          {keys} random values of {VALUE_BYTES} bytes, and one small write every \
          {WRITE_INTERVAL:?} sent round-robin. The memory is the peak resident size of each new \
          process.\n\n\
-         | new binary | initial leader | member 1 | member 2 | member 3 | max | memory (MB) |\n\
-         | --- | --- | ---: | ---: | ---: | ---: | ---: |"
+         | new binary | initial leader | member 1 | member 2 | member 3 | max | memory (MB) | estimate of the check |\n\
+         | --- | --- | ---: | ---: | ---: | ---: | ---: | ---: |"
     );
     let config = FleetConfig {
         quiet: true,
         ..programs.etcd_fleet(MEMBERS)
     };
     for position in (0..MEMBERS).cycle().take(options.rounds as usize) {
+        let mut estimate = "-".to_owned();
         for (name, program) in [("etcd", &programs.etcd), ("hstore", &programs.hstore)] {
             let fleet = Fleet::start(&config).await?;
             fill(&fleet, keys).await?;
@@ -53,11 +54,31 @@ pub(super) async fn run(programs: &Programs, options: &Options) -> Result<()> {
             check_count(&fleet, keys).await?;
             let (leader, max) = (position + 1, first.max(second).max(third));
             println!(
-                "| {name} | member {leader} | {first} | {second} | {third} | {max} | {memory} |"
+                "| {name} | member {leader} | {first} | {second} | {third} | {max} | {memory} | \
+                 {estimate} |"
             );
+            // The check reads all data, so it runs on the control.
+            if name == "etcd" {
+                estimate = expected_pause(&fleet, &programs.hstore).await?.to_string();
+            }
         }
     }
     Ok(())
+}
+
+/// Returns the pause in milliseconds that `migrate --check` predicts for the first member's flags.
+async fn expected_pause(fleet: &Fleet, hstore: &Path) -> Result<u64> {
+    let pid = fleet.node(0).process().context("a member is down")?.id();
+    let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline"))?;
+    let mut command = hstore_harness::launch::command(hstore, fleet.node(0).disk.path());
+    command
+        .args(["migrate", "--check", "--json", "--"])
+        .args(line.split_terminator('\0').skip(1));
+    let output = tokio::task::spawn_blocking(move || command.output()).await??;
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+    report["expected_pause_ms"]
+        .as_u64()
+        .with_context(|| format!("the check failed: {report}"))
 }
 
 async fn fill(fleet: &Fleet, keys: u64) -> Result<()> {
