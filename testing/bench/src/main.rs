@@ -70,7 +70,12 @@ fn benchmarks() -> Vec<Benchmark> {
             .released_as(&["bench-apiserver"]),
         Benchmark::new("backup", backup::measure)
             .about("Compare put latency with and without continuous backup")
-            .with(&[Rounds("7"), WholeSeconds("5", 600), Keys("10000")])
+            .with(&[
+                Rounds("7"),
+                WholeSeconds("5", 600),
+                Keys("10000"),
+                Unpublished,
+            ])
             .released_as(&["bench-backup"]),
         Benchmark::new("basic", compare::measure)
             .about("Compare hstore with etcd on puts, gets, startup and failover")
@@ -80,21 +85,21 @@ fn benchmarks() -> Vec<Benchmark> {
             .released_as(&["bench"]),
         Benchmark::new("capacity", capacity::measure)
             .about("Measure one node with many leases and watches, beside etcd")
-            .with(&[Stores])
+            .with(&[Stores, Unpublished])
             .released_as(&["bench-capacity"]),
         Benchmark::new("catch-up", catch_up::measure)
             .about("Compare how a restarted follower catches up over slow links")
             .with(&[Stores, WholeSeconds("30", 600)]),
         Benchmark::new("change", change::measure)
             .about("Compare increments of one key with puts and with etcd's compare-and-swap loop")
-            .with(&[Etcd, Rounds("5"), WholeSeconds("5", 600)])
+            .with(&[Etcd, Rounds("5"), WholeSeconds("5", 600), Unpublished])
             .released_as(&["bench-change"]),
         Benchmark::without_server("count", count::run)
             .about("Compare the instruction counts of the microbenchmarks with docs/counts.txt")
             .released_as(&["count"]),
         Benchmark::new("idle", capacity::measure_idle)
             .about("Measure the bytes that three idle nodes with leases write in a minute")
-            .with(&[Stores])
+            .with(&[Stores, Unpublished])
             .released_as(&["bench-capacity --idle"]),
         Benchmark::new("isolation", isolation::measure)
             .about("Measure a light client beside floods")
@@ -110,12 +115,18 @@ fn benchmarks() -> Vec<Benchmark> {
             .released_as(&["bench-nodes"]),
         Benchmark::new("operations", kubernetes::measure)
             .about("Compare the operations that Kubernetes depends on, with and without TLS")
-            .with(&[NamedStores, Rounds("3"), Seconds("5"), Keys("100000")])
+            .with(&[
+                NamedStores,
+                Rounds("3"),
+                Seconds("5"),
+                Keys("100000"),
+                Unpublished,
+            ])
             .configured_by(kubernetes::configure)
             .released_as(&["bench --kubernetes", "bench-goals"]),
         Benchmark::new("replicas", replicas::measure)
             .about("Compare replicas with voters, and measure their watchers and their failures")
-            .with(&[Stores, Rounds("2"), WholeSeconds("5", 600)])
+            .with(&[Stores, Rounds("2"), WholeSeconds("5", 600), Unpublished])
             .configured_by(replicas::configure)
             .released_as(&["bench-replicas"]),
         Benchmark::new("restore", restore::measure)

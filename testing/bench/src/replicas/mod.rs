@@ -16,7 +16,6 @@ use hstore_harness::process;
 use self::faults::ReplicaState;
 use self::report::{EVENTS, LEADER_CPU, REPLICA_CORES};
 use crate::cluster::Cluster;
-use crate::document;
 use crate::generator::{Load, Pace};
 use crate::layout::Layout;
 use crate::operation::{Dataset, Operation};
@@ -145,9 +144,6 @@ pub(crate) async fn measure(runner: &Runner, options: &Options) -> Result<String
         text += &faults.table("replica");
         let estimates = report::estimates(&sizes, &watches)?;
         println!("\n{estimates}");
-        if runner.section.is_some() {
-            document::write_section(document::SCALE_PATH, "replicas", &estimates)?;
-        }
     }
     Ok(text)
 }

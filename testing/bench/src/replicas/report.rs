@@ -10,7 +10,7 @@ pub(super) const LEADER_CPU: &str = "leader's CPU per put, µs";
 pub(super) const EVENTS: &str = "events /s";
 pub(super) const REPLICA_CORES: &str = "replicas' cores";
 
-/// Extrapolates the leader's cost and the replicas' watch capacity linearly, for docs/scale.md.
+/// Extrapolates the leader's cost and the replicas' watch capacity linearly.
 pub(super) fn estimates(sizes: &Rounds<Members>, watches: &Rounds<Placement>) -> Result<String> {
     let missing = "a case was not measured";
     let large = sizes.cases().into_iter().rfind(|it| it.replicas > 0);
