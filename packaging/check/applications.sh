@@ -100,16 +100,28 @@ step 'an upgrade changes only the users that differ'
 before=$(admin hstore-cli auth status)
 deploy --reuse-values
 [ "$(admin hstore-cli auth status)" = "$before" ]
-deploy --reuse-values --set auth.users.former=null
+deploy --reuse-values --set auth.users.former=false
 refuses user_not_found admin hstore-cli user show former
+kubectl delete --timeout 2m pvc/data-hstore-0 pod/hstore-0
+eventually has_voters 3 on 0
 uninstall
 
-step 'plaintext, with etcdctl and etcdutl in the image'
+step 'a missing Secret leaves no cluster open, and its job does not outlast the next upgrade'
+deploy --values users.yaml --set tls.enabled=false,auth.users.late.passwordSecret.name=late --wait-for-jobs=false
+refuses user_empty on 1 hstore-cli get foo
+eventually prints auth.users.late kubectl logs -l app.kubernetes.io/name=hstore-users
+kubectl get jobs -o json | jq '.items[0] | {apiVersion, kind, metadata: {name: "old"}, spec: {template: {spec: .spec.template.spec}}}' >old.json
 deploy --values users.yaml --set tls.enabled=false
+secret late --from-literal password=late
+kubectl create -f old.json
+kubectl wait --for condition=complete --timeout 5m job/old
+refuses user_not_found admin hstore-cli user show late
+
+step 'plaintext, with etcdctl and etcdutl in the image'
 start_dns http ''
 refuses 'user name is empty' on 1 etcdctl get foo
 refuses 'permission denied' on 1 etcdctl --user dns:first put /skydns/foo bar
-admin hstore-cli snapshot save /tmp/etcd.db --format etcd
+admin hstore-cli snapshot save /tmp/etcd.db --format etcd --disable-auth
 on 0 etcdutl snapshot status /tmp/etcd.db
 
 step "scale in plaintext, and change root's password"

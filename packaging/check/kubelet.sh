@@ -136,6 +136,7 @@ tag etcd-tools localhost/etcd:99.0.0-etcd-tools
 sed -i 's/imageTag: [^}]*/imageTag: 99.0.0-etcd-tools/' kubeadm.yaml
 mkdir -p /var/lib/kubelet && cp kubelet.yaml /var/lib/kubelet/config.yaml
 phase upload-config all
+kubectl annotate node sandbox kubeadm.alpha.kubernetes.io/cri-socket=unix:///run/containerd/containerd.sock
 kubeadm upgrade node phase control-plane --kubeconfig "$KUBECONFIG" --certificate-renewal=false
 eventually prints statefulsets/default/hstore kubectl -n kube-system exec etcd-sandbox -- \
   etcdctl "${tls[@]}" get /registry/statefulsets --prefix --keys-only

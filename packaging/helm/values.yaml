@@ -1,6 +1,6 @@
 # See docs/guide/kubernetes.md.
 
-# Build the Dockerfile, push the image to your registry and name it here.
+# Build the Dockerfile, push the image to your registry and name it here. The target `tools` adds etcdctl.
 image: hstore:local
 # Always, IfNotPresent or Never. Empty is Kubernetes' default for the tag.
 imagePullPolicy: ""
@@ -55,6 +55,8 @@ tls:
 auth:
   # app: [{access: both, prefix: app/}, {access: read, key: limits}]
   roles: {}
+  # Line breaks at the end of a password are ignored. After `helm uninstall`, keep root's password until
+  # you have installed again.
   # app: {roles: [app], passwordSecret: {name: app, key: password}}
   users: {}
 

@@ -52,7 +52,7 @@ none
 
 {{/*
 The pod of a job that acts as an administrator. Takes the chart, the name of the script, the users whose
-passwords it needs, and the accounts to apply, if any.
+passwords it needs, and any accounts to apply with the ID of their job.
 */}}
 {{- define "hstore.adminPod" -}}
 {{- $chart := .chart }}
@@ -72,7 +72,7 @@ affinity:
 {{- $script = print ($chart.Files.Get "files/log-in.sh") $script }}
 {{- end }}
 {{- if .accounts }}
-{{- $script = print "trap 'exit 1' TERM; until hstore-cli auth status >/dev/null; do sleep 1; done\n" $script }}
+{{- $script = print ($chart.Files.Get "files/begin-users.sh") $script }}
 {{- end }}
 containers:
   - name: {{ .script }}
@@ -81,6 +81,8 @@ containers:
       {{- with .accounts }}
       {{- /* Kubernetes would expand $(NAME). */}}
       - {name: ACCOUNTS, value: {{ toJson . | replace "$" "$$" | quote }}}
+      - {name: JOB, value: {{ quote $.id }}}
+      - {name: PASSWORD_USERS, value: "{{ range $user, $values := $.users }}{{ if (default dict $values).passwordSecret }}{{ $user }} {{ end }}{{ end }}"}
       {{- end }}
       {{- if eq $certificates "generated" }}
       - {name: HSTORE_CACERT, value: /volume/data/tls/ca.pem}
@@ -111,12 +113,13 @@ volumes:
     projected:
       defaultMode: 288
       sources:
+        - configMap: {name: {{ $name }}-users, optional: true}
         {{- range $user, $values := .users }}
-        {{- with ($values).passwordSecret }}
+        {{- with (default dict $values).passwordSecret }}
         - secret:
             name: {{ quote .name }}
             items: [{key: {{ .key | default "password" | quote }}, path: {{ quote $user }}}]
-            optional: {{ not $.accounts }}
+            optional: true
         {{- end }}
         {{- end }}
 {{- end }}

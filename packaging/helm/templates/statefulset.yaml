@@ -96,7 +96,20 @@ spec:
             timeoutSeconds: 6
             failureThreshold: 6
           readinessProbe:
+            {{- if and (.Values.auth).users (ne (include "hstore.certificates" .) "generated") }}
+            exec:
+              command:
+                - sh
+                - -ec
+                - |
+                  wget -qO/dev/null http://localhost:2381/readyz
+                  [ "$(hstore-cli auth status --output raw)" = true ] || {
+                    echo "waiting for the job that enables authentication; helm upgrade runs it again"
+                    exit 1
+                  }
+            {{- else }}
             httpGet: {path: /readyz, port: metrics}
+            {{- end }}
             periodSeconds: 5
             timeoutSeconds: 6
       volumes:

@@ -10,8 +10,10 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use hstore_client::{Access, Client, Credentials, Error, ErrorCode, KeyRange};
+use hstore_core::auth::BACKUP_ROLE;
 use hstore_term::decode;
 use serde::Deserialize;
+use serde::de::{Deserializer, Error as _, MapAccess, Visitor};
 
 use crate::failure::Failure;
 use crate::input::read_bounded;
@@ -21,10 +23,12 @@ const ROOT: &str = "root";
 const MARKER: &str = "hstore:applied";
 
 /// The contents of the file.
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(super) struct Accounts {
+    #[serde(default, deserialize_with = "unique_names")]
     roles: BTreeMap<String, Vec<Permission>>,
+    #[serde(deserialize_with = "unique_names")]
     users: BTreeMap<String, User>,
 }
 
@@ -101,11 +105,9 @@ impl Accounts {
             if name.is_empty() {
                 return Err(invalid(path, "a user has no name"));
             }
-            if let Some(role) = user
-                .roles
-                .iter()
-                .find(|it| *it != ROOT && !accounts.roles.contains_key(*it))
-            {
+            if let Some(role) = user.roles.iter().find(|it| {
+                ![ROOT, BACKUP_ROLE].contains(&it.as_str()) && !accounts.roles.contains_key(*it)
+            }) {
                 return Err(invalid(
                     path,
                     &format!("the user `{name}` has the role `{role}`; add it to `roles`"),
@@ -116,10 +118,10 @@ impl Accounts {
             if let Some(file) = &user.password_file {
                 let file = path.with_file_name(file);
                 let password = read_text(&file)?.trim_end_matches(['\r', '\n']).to_owned();
-                if password.is_empty() {
+                if password.is_empty() || password.contains('\n') {
                     return Err(invalid(
                         &file,
-                        &format!("the password of `{name}` is empty"),
+                        &format!("the password of `{name}` is empty, or has several lines"),
                     ));
                 }
                 user.password = Some(password);
@@ -129,8 +131,8 @@ impl Accounts {
         Ok(accounts)
     }
 
-    /// Applies the differences.
-    pub(super) async fn apply(&self, client: &Client) -> Result<(), Error> {
+    /// Applies the differences, and reports each deleted user.
+    pub(super) async fn apply(&self, client: &Client, note: impl Fn(&str)) -> Result<(), Error> {
         self.grant(client).await?;
         for (name, wanted) in &self.roles {
             for held in client.permissions_of(name).await? {
@@ -153,6 +155,10 @@ impl Accounts {
                 }
             } else if held.iter().any(|it| it == MARKER) {
                 client.delete_user(name).await?;
+                note(&format!(
+                    "deleted the user {}",
+                    hstore_term::escape::line(name)
+                ));
             }
         }
         Ok(())
@@ -162,7 +168,7 @@ impl Accounts {
         let (roles, users) = (client.roles().await?, client.users().await?);
         for (name, wanted) in &self.roles {
             if !roles.contains(name) {
-                client.add_role(name).await?;
+                unless_done(client.add_role(name).await)?;
             }
             let held = client.permissions_of(name).await?;
             for Permission(access, keys) in wanted {
@@ -176,7 +182,7 @@ impl Accounts {
         }
         for (name, user) in &self.users {
             if !users.contains(name) {
-                client.add_user(name, user.password.as_deref()).await?;
+                unless_done(client.add_user(name, user.password.as_deref()).await)?;
             }
             let held = client.roles_of(name).await?;
             for role in user.roles.iter().filter(|it| !held.contains(it)) {
@@ -206,6 +212,42 @@ async fn set_password(client: &Client, name: &str, password: &str) -> Result<(),
         drop(client.clone().as_user(credentials));
     }
     Ok(())
+}
+
+/// A concurrent run may have created the user or the role.
+fn unless_done(result: Result<(), Error>) -> Result<(), Error> {
+    match result {
+        Err(error) if matches!(error.code(), ErrorCode::UserExists | ErrorCode::RoleExists) => {
+            Ok(())
+        }
+        other => other,
+    }
+}
+
+/// By default, the last of two entries with one name would silently win.
+fn unique_names<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    input: D,
+) -> Result<BTreeMap<String, T>, D::Error> {
+    struct Names<T>(BTreeMap<String, T>);
+
+    impl<'de, T: Deserialize<'de>> Visitor<'de> for Names<T> {
+        type Value = BTreeMap<String, T>;
+
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("an object")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self::Value, A::Error> {
+            while let Some((name, value)) = map.next_entry::<String, T>()? {
+                if self.0.insert(name.clone(), value).is_some() {
+                    return Err(A::Error::custom(format!("`{name}` is listed twice")));
+                }
+            }
+            Ok(self.0)
+        }
+    }
+
+    input.deserialize_map(Names(BTreeMap::new()))
 }
 
 fn read_text(path: &Path) -> Result<String, Failure> {

@@ -17,7 +17,10 @@ pub(super) async fn auth(context: &Context, command: &Auth) -> Result<Data, Fail
     let client = &context.client;
     match command {
         Auth::Enable => client.enable_auth().await?,
-        Auth::Apply { file } => revoke(context, Accounts::read(file)?.apply(client)).await?,
+        Auth::Apply { file } => {
+            let note = |text: &str| render::note(context.view.format, text);
+            revoke(context, Accounts::read(file)?.apply(client, note)).await?;
+        }
         Auth::Disable => client.disable_auth().await?,
         Auth::RotateKey => revoke(context, client.rotate_signing_key()).await?,
         Auth::Status => return Ok(Data::Auth(AuthData::Status(client.auth_status().await?))),

@@ -92,6 +92,12 @@ fn apply_changes_only_what_differs_from_the_file() {
     apply("new", second, r#""web": {"roles": ["wbe"]}"#).failed(2, "add it to `roles`");
     apply("new", &format!("{second}, {second}"), web).failed(2, "twice");
     apply("new", r#"{"access": "both"}"#, web).failed(2, "`key` or `prefix`");
+    apply("new", second, &format!("{web}, {web}")).failed(2, "listed twice");
+    for empty in [b"{}", b"[]"] {
+        world.file("users", empty);
+        node.cli("--user root:new auth apply users")
+            .failed(2, "expected JSON");
+    }
     world.file("web", b"\n");
     apply("new", second, web).failed(2, "is empty");
     assert_eq!(node.cli("auth status").stdout, before);
@@ -104,7 +110,8 @@ fn apply_changes_only_what_differs_from_the_file() {
     node.cli("--user web:two get a/1")
         .failed(6, "permission_denied");
 
-    apply("new", second, r#""other": {}"#).ok();
+    apply("new", second, r#""other": {"roles": ["hstore:backup"]}"#)
+        .stderr_has("deleted the user web");
     assert_eq!(
         node.cli("--user root:new user list").ok(),
         "other\nroot\nworker\n"
