@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The part of a measured round trip that is attributed to the hosts instead of the network.
-const HOST_TIME: Duration = Duration::from_micros(500);
+pub(super) const HOST_TIME: Duration = Duration::from_micros(500);
 
 /// The maximum number of batches in flight. They are spread evenly over the time that one takes.
 const IN_FLIGHT_MAX: u32 = 32;

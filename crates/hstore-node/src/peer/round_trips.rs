@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::overlap::HOST_TIME;
+
 /// The upper bounds of the buckets, doubling from 0.1 ms as in etcd.
 const BOUNDS_MICROS: [u64; 16] = [
     100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 25_600, 51_200, 102_400, 204_800, 409_600,
@@ -15,13 +17,18 @@ const BOUNDS_MICROS: [u64; 16] = [
 const WINDOW_SAMPLES: u32 = 4;
 const WINDOW_AGE: Duration = Duration::from_millis(100);
 
-/// The lowest latency in the current and the previous window. Load raises most samples, but only
-/// distance raises all of them.
+/// A busy host can raise all samples of a window up to this latency. It is attributed to load if the
+/// peer has responded within [`HOST_TIME`] during the last `NEAR_TIME`.
+const LOADED_MAX: Duration = Duration::from_millis(5);
+const NEAR_TIME: Duration = Duration::from_secs(10);
+
+/// The lowest latency in the current and the previous window.
 #[derive(Debug, Default)]
 pub(crate) struct RttMinimum {
     lowest: [Option<Duration>; 2],
     samples: u32,
     window_end: Option<Instant>,
+    near_until: Option<Instant>,
 }
 
 impl RttMinimum {
@@ -35,14 +42,24 @@ impl RttMinimum {
                 lowest: [None, self.lowest[0]],
                 samples: 0,
                 window_end: Some(now + WINDOW_AGE),
+                near_until: self.near_until.filter(|until| now < *until),
             };
+        }
+        if now - sent_at <= HOST_TIME {
+            self.near_until = Some(now + NEAR_TIME);
         }
         self.samples += 1;
         self.lowest[0] = Some(self.lowest[0].unwrap_or(Duration::MAX).min(now - sent_at));
     }
 
     pub(crate) fn get(&self) -> Option<Duration> {
-        self.lowest.into_iter().flatten().min()
+        let lowest = self.lowest.into_iter().flatten().min()?;
+        let is_near = self.near_until.is_some() && lowest <= LOADED_MAX;
+        Some(if is_near {
+            lowest.min(HOST_TIME)
+        } else {
+            lowest
+        })
     }
 }
 
@@ -104,6 +121,19 @@ mod tests {
             minimum.record(Instant::now() - slow);
         }
         assert_eq!(minimum.get(), Some(slow));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_neighbor_counts_as_distant_only_if_it_stays_slow() {
+        let (mut minimum, busy) = (RttMinimum::default(), Duration::from_millis(2));
+        minimum.record(Instant::now());
+        for expected in [HOST_TIME, busy] {
+            for _ in 0..40 {
+                tokio::time::advance(Duration::from_millis(200)).await;
+                minimum.record(Instant::now() - busy);
+            }
+            assert_eq!(minimum.get(), Some(expected));
+        }
     }
 
     #[test]
