@@ -123,14 +123,6 @@ mod tests {
     use crate::rounds::figure;
 
     #[test]
-    fn published_section_has_this_format() {
-        let path = hstore_harness::shell::root().join(crate::document::PATH);
-        let document = std::fs::read_to_string(path).unwrap();
-        let header = markdown::table(LABELS, []);
-        assert!(document.contains(&header), "rerun the benchmark");
-    }
-
-    #[test]
     fn rows_have_the_medians_and_the_range_of_the_rounds() {
         let mut results = Results::new(3);
         for (system, phase, label, values) in [

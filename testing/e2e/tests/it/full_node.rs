@@ -243,14 +243,12 @@ fn small_member_suffers_alone_and_replaces_a_large_index() {
         voter.output()
     );
     replica.stop();
-    let value = Bytes::from(vec![b'v'; 1_000_000]);
-    for _ in 0..80 {
-        voter.put("large", value.clone());
-    }
+    let stopped_at = voter.status().unwrap().log.unwrap().last_index;
+    crate::catch_up::purge_beyond(std::slice::from_ref(&voter), stopped_at);
     let replica = launch_capped(&world, "small", "start --replica");
     assert_eq!(
         until("it has caught up", || replica.kv().count().ok()),
-        70 * 128 + 1
+        voter.kv().count().unwrap()
     );
     assert_contains(&replica.output(), "receiving a snapshot");
     wait_for("its promotion is refused", || {
