@@ -385,9 +385,15 @@ impl Consensus {
         )
     }
 
+    /// Avoids openraft's `voter_ids`, which builds several sets, because every round of reads asks.
+    pub(super) fn is_sole_voter_in(&self, server: &RaftServerMetrics<TypeConfig>) -> bool {
+        let configs = server.membership_config.membership().get_joint_config();
+        super::read_index::is_quorum(configs, &[self.node])
+    }
+
     /// Returns whether this leader is the only voter or a quorum responded within the lease.
     fn has_quorum(&self, server: &RaftServerMetrics<TypeConfig>) -> bool {
-        if server.membership_config.voter_ids().eq([self.node.0]) {
+        if self.is_sole_voter_in(server) {
             return true;
         }
         let data = self.raft.data_metrics();

@@ -100,9 +100,7 @@ impl Consensus {
     }
 
     fn is_sole_voter(&self) -> bool {
-        let server = self.raft.server_metrics();
-        let server = server.borrow_watched();
-        server.membership_config.voter_ids().eq([self.node.0])
+        self.is_sole_voter_in(&self.raft.server_metrics().borrow_watched())
     }
 
     /// Makes the leader a follower.

@@ -54,7 +54,7 @@ pub(crate) struct View {
 
 impl View {
     pub(crate) fn voters(&self) -> impl Iterator<Item = NodeId> {
-        self.membership.voter_ids().map(NodeId)
+        self.membership.membership().voter_ids().map(NodeId)
     }
 
     pub(crate) fn is_quorum(&self, nodes: &[NodeId]) -> bool {

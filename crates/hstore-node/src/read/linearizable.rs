@@ -318,8 +318,11 @@ impl IndexSource {
 /// Waits until `leader` is no longer the known leader.
 pub(crate) async fn leader_changed(consensus: &Consensus, leader: NodeId) {
     let mut changes = consensus.changes();
-    while consensus.leader() == Some(leader) {
+    loop {
         changes.next().await;
+        if consensus.leader() != Some(leader) {
+            return;
+        }
     }
 }
 
