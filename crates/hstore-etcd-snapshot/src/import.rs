@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use hstore_core::auth::{AUTH_BYTES_MAX, AuthRefusal, TokenKey};
@@ -17,18 +17,17 @@ use hstore_core::outcome::LeaseState;
 use hstore_core::record::{Meta, Record};
 use hstore_storage::backup::{TRAILER_BYTES, UNIT_BYTES};
 use hstore_storage::disk::Disk;
-use hstore_storage::store::{InitialSnapshotWriter, NewCluster};
+use hstore_storage::store::{InitialSegments, InitialSnapshotWriter, NewCluster};
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 
 use crate::auth::{Accounts, etcd_verifies};
 use crate::bbolt::{self, Database, Extent, Source};
+use crate::pipeline::{self, Sink};
 use crate::{Error, schema};
 
 /// The size of sequential reads, and the interval of progress reports.
 pub(crate) const READ_BYTES: u64 = 256 << 10;
-/// The records that a conversion passes to its writing thread at once.
-const BATCH_BYTES: usize = 4 << 20;
 /// The newest value of etcd's schema version that is known.
 const STORAGE_VERSION_MAX: (u32, u32) = (3, 7);
 
@@ -112,7 +111,7 @@ impl EtcdSnapshot {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<EtcdSnapshot, Error> {
         let database = Database::open(Source::open(disk, path)?)?;
-        let mut snapshot = EtcdSnapshot::verify(database, progress, &mut |_record, _pair| ())?;
+        let mut snapshot = EtcdSnapshot::verify(database, progress, |_record, _pair| Ok(()))?;
         if snapshot.contents.sha256.is_none() {
             snapshot.warnings.push(
                 "the file has no checksum, so damaged values cannot be detected; unless etcd was \
@@ -127,7 +126,7 @@ impl EtcdSnapshot {
     pub(crate) fn verify(
         database: Database,
         progress: &mut dyn FnMut(Progress),
-        visit: &mut dyn FnMut(&Record, Pair<'_>),
+        mut visit: impl FnMut(Record, Pair<'_>) -> Result<(), Error>,
     ) -> Result<EtcdSnapshot, Error> {
         let sha256 = verify_trailer(&database.source, progress)?;
         let compacted = read_compacted(&database)?;
@@ -140,8 +139,7 @@ impl EtcdSnapshot {
             |record, pair| {
                 revision = revision.max(record.meta.mod_revision);
                 records += u64::from(!record.key.is_empty());
-                visit(record, pair);
-                Ok(())
+                visit(record, pair)
             },
         )?;
         let (leases, accounts) = (read_leases(&database)?, read_accounts(&database)?);
@@ -206,55 +204,33 @@ impl EtcdSnapshot {
         machine: &Machine,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<PathBuf, Error> {
-        self.write(
-            InitialSnapshotWriter::create(disk, dir, cluster, machine)?,
-            progress,
-        )
+        let mut writer = InitialSnapshotWriter::create(disk, dir, cluster, machine)?;
+        pipeline::run(
+            &self.database.source,
+            |sink| self.read_records(progress, sink),
+            |record| writer.push(record),
+        )?;
+        Ok(writer.finish()?.0)
     }
 
-    /// Like [`EtcdSnapshot::restore`], with any writer. That runs on a second thread, because a
-    /// takeover pauses writes meanwhile.
+    /// Adds all records to `segments`.
     #[doc(hidden)]
     pub fn write(
         &self,
-        mut writer: InitialSnapshotWriter,
+        segments: &mut InitialSegments,
         progress: &mut dyn FnMut(Progress),
-    ) -> Result<PathBuf, Error> {
-        std::thread::scope(|scope| {
-            let (sender, batches) = mpsc::sync_channel::<Vec<Record>>(0);
-            let writing = scope.spawn(|| {
-                batches
-                    .into_iter()
-                    .flatten()
-                    .try_for_each(|it| writer.push(&it))
-            });
-            let (mut batch, mut bytes) = (Vec::new(), 0);
-            let send = move |batch| {
-                sender
-                    .send(batch)
-                    .map_err(|_| self.database.source.unsupported("the writer has failed"))
-            };
-            let read = self.read_records(progress, |record| {
-                bytes += size_of::<Record>() + record.key.len() + record.value.len();
-                batch.push(record);
-                if bytes < BATCH_BYTES {
-                    return Ok(());
-                }
-                bytes = 0;
-                send(std::mem::take(&mut batch))
-            });
-            let read = read.and_then(move |()| send(batch));
-            // The writer's error explains why sending has failed.
-            writing.join().expect("the writer does not panic")?;
-            read
-        })?;
-        Ok(writer.finish()?.0)
+    ) -> Result<(), Error> {
+        pipeline::run(
+            &self.database.source,
+            |sink| self.read_records(progress, sink),
+            |record| segments.push(record),
+        )
     }
 
     fn read_records(
         &self,
         progress: &mut dyn FnMut(Progress),
-        mut visit: impl FnMut(Record) -> Result<(), Error>,
+        visit: &mut Sink<'_>,
     ) -> Result<(), Error> {
         let compacted = self.contents.compacted;
         for_each_record(
@@ -264,7 +240,7 @@ impl EtcdSnapshot {
             progress,
             |record, _pair| {
                 if !record.key.is_empty() {
-                    visit(record.clone())?;
+                    visit(record)?;
                 }
                 Ok(())
             },
@@ -334,7 +310,7 @@ fn for_each_record(
     compacted: Revision,
     step: &'static str,
     progress: &mut dyn FnMut(Progress),
-    mut visit: impl FnMut(&Record, Pair<'_>) -> Result<(), Error>,
+    mut visit: impl FnMut(Record, Pair<'_>) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let source = &database.source;
     let (mut last, mut advance) = (None, reporter(step, source.len, progress));
@@ -347,7 +323,7 @@ fn for_each_record(
         };
         last = Some(record.meta.position());
         visit(
-            &record,
+            record,
             Pair {
                 key: &key,
                 value: &value,

@@ -12,6 +12,7 @@ mod error;
 mod export;
 mod import;
 pub mod password;
+mod pipeline;
 mod schema;
 #[cfg(test)]
 mod tests;

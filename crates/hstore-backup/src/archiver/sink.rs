@@ -288,7 +288,8 @@ impl Sink {
         let check = async {
             get(bytes - len..bytes).await?;
             let start = get(0..len).await?;
-            let is_snapshot = start.starts_with(b"hstsnap") || start.starts_with(b"age-encryption");
+            let is_snapshot = start.starts_with(hstore_storage::snapshot::MAGIC)
+                || hstore_encryption::is_encrypted(&start);
             is_snapshot.then_some(()).ok_or_else(|| {
                 "it is damaged; move it away, so that a new one is written".to_owned()
             })

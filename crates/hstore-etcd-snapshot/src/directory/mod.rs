@@ -24,6 +24,7 @@ use std::path::{Path, PathBuf};
 
 use hstore_storage::disk::Disk as _;
 use hstore_storage::os::OsDisk;
+use hstore_storage::store::InitialSegments;
 use prost::Message as _;
 
 pub use self::checksums::{Checksums, Fingerprint};
@@ -34,6 +35,7 @@ use self::wal::{Log, Wal};
 use self::wire::{LogId, SnapFile};
 use crate::bbolt::{Database, Source, io_error};
 use crate::import::reporter;
+use crate::pipeline::{self, Sink};
 use crate::{Error, EtcdSnapshot, Progress, schema};
 
 /// Only v2 data makes a `.snap` file larger than this.
@@ -114,20 +116,31 @@ impl EtcdDirectory {
         salt: u128,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<EtcdSnapshot, Error> {
-        Ok(self.replay_with_checksums(salt, progress)?.0)
+        Ok(self.replay_with_checksums(salt, None, progress)?.0)
     }
 
     /// Like [`EtcdDirectory::replay`], with the means to compare the result with other members.
+    /// The same pass writes the records to `segments`, which must be discarded after an error.
     #[doc(hidden)]
     pub fn replay_with_checksums(
         self,
         salt: u128,
+        segments: Option<&mut InitialSegments>,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(EtcdSnapshot, Checksums), Error> {
-        let replay = replay::run(self, salt, progress).map_err(in_directory)?;
+        let source = self.database.source.clone();
+        let read =
+            |sink: &mut Sink<'_>| replay::run(self, salt, progress, sink).map_err(in_directory);
+        let replay = if let Some(segments) = segments {
+            let replay = pipeline::run(&source, read, |record| segments.push(record))?;
+            segments.seal()?;
+            replay
+        } else {
+            read(&mut |_record| Ok(()))?
+        };
         match replay.ambiguous_index {
             None => Ok((replay.state, replay.checksums)),
-            Some(index) => Err(replay.state.database.source.unsupported(format!(
+            Some(index) => Err(source.unsupported(format!(
                 "it lacks entry {index}, a transaction that some patch releases of etcd apply and \
                  others reject; start etcd, write any key, and stop it with SIGTERM"
             ))),

@@ -25,12 +25,14 @@ use super::wire::{Caller, Operation, Request};
 use super::{Checksums, EtcdDirectory};
 use crate::bbolt::Extent;
 use crate::import::{Stored, reporter};
+use crate::pipeline::Sink;
 use crate::{Error, EtcdSnapshot, Progress, schema};
 
 pub(super) fn run(
     directory: EtcdDirectory,
     salt: u128,
     progress: &mut dyn FnMut(Progress),
+    sink: &mut Sink<'_>,
 ) -> Result<Replay, Error> {
     let EtcdDirectory {
         lock,
@@ -57,11 +59,17 @@ pub(super) fn run(
         }
     }
     let mut checksums = Checksums::default();
-    let state = EtcdSnapshot::verify(database, progress, &mut |record, pair| {
-        checksums.push(record, pair.key, pair.value);
+    let state = EtcdSnapshot::verify(database, progress, |record, pair| {
+        checksums.push(&record, pair.key, pair.value);
         if keys.needs(&record.key, &record.meta) {
             let (meta, value) = (record.meta, pair.extent.locate(pair.value, &record.value));
             keys.insert(&record.key, Stored { meta, value });
+        }
+        // A record without a key only holds the revision.
+        if record.key.is_empty() {
+            Ok(())
+        } else {
+            sink(record)
         }
     })?;
     checksums.compacted = state.contents.compacted.0;
@@ -94,11 +102,11 @@ pub(super) fn run(
     }
     replay.checksums.groups = Groups::new(&log, &replay.state)?;
     replay.state.lock = Some(lock);
-    finish(replay)
+    finish(replay, sink)
 }
 
 /// Checks and summarizes the state after the last entry.
-fn finish(mut replay: Replay) -> Result<Replay, Error> {
+fn finish(mut replay: Replay, sink: &mut Sink<'_>) -> Result<Replay, Error> {
     let Replay {
         state,
         checksums,
@@ -119,6 +127,7 @@ fn finish(mut replay: Replay) -> Result<Replay, Error> {
         };
         let (position, value) = schema::encode_record(record.clone());
         checksums.push(&record, &position, &value);
+        sink(record)?;
     }
     checksums.last = state.contents.revision.0;
     drop(std::mem::take(&mut checksums.live));

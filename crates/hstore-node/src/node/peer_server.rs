@@ -155,6 +155,7 @@ async fn handle_rpc(
             shared.members.confirm_service()
         }
         // Boxed to keep the future of every other request small.
+        kind::SEGMENT_OFFER => Ok(Box::pin(consensus.snapshot_files().segment_offer()).await),
         kind::RECORDS => Box::pin(repair::respond_with_records(shared, &body)).await,
         kind::DIGEST => Box::pin(repair::respond_with_digest(shared, &body)).await,
         _ => {

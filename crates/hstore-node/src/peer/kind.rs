@@ -56,3 +56,5 @@ pub(crate) const LEARNER_LAGS: u32 = 44;
 pub(crate) const STATE_HASH: u32 = 45;
 /// Asks a leader whose history is in doubt to scrub its data.
 pub(crate) const SCRUB: u32 = 46;
+/// Requests the list of the segments that a new member has converted itself.
+pub(crate) const SEGMENT_OFFER: u32 = 47;

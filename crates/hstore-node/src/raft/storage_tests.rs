@@ -243,7 +243,10 @@ async fn snapshot_is_retained_while_being_sent() {
 
     let path = snapshot_at(&mut machine, 1).await;
     let snapshots = machine.get_snapshot_builder().await.snapshots;
-    let reader = snapshots.open(path.clone()).await.expect("open snapshot");
+    let reader = snapshots
+        .open(path.clone(), bytes::Bytes::new())
+        .await
+        .expect("open snapshot");
     for index in 2..6 {
         snapshot_at(&mut machine, index).await;
     }

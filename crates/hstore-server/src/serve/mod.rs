@@ -40,7 +40,7 @@ use self::run::shutdown;
 use self::run::supervisor::Supervisor;
 pub(crate) use directory::has_state;
 pub(crate) use formation::fence::abort as abort_takeover;
-pub(crate) use formation::{EtcdData, EtcdStart, Listed};
+pub(crate) use formation::{Conversion, EtcdData, EtcdStart, Listed};
 pub(crate) use options::{JoinOptions, ServeOptions, ServeOutcome};
 pub(crate) use plan::old_cluster::{OldCluster, Presence};
 pub(crate) use plan::preflight::check_etcd_start;

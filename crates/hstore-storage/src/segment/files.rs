@@ -259,11 +259,29 @@ impl SegmentFiles {
     }
 
     pub(super) fn create(&self) -> Result<Arc<SegmentFile>, SnapshotError> {
+        self.register(self.next_number()?, OpenMode::CreateNew)
+    }
+
+    /// Moves a sealed segment here from the snapshot directory `from`, and verifies its outline.
+    pub(crate) fn adopt(&self, from: &Path, info: SegmentInfo) -> Result<Segment, SnapshotError> {
+        let (path, number) = (file_path(from, info.number), self.next_number()?);
+        let moved = self.disk.rename(&path, &file_path(&self.snapshots, number));
+        moved.map_err(|error| SnapshotError::io("move", &path, error))?;
+        let segment = Segment {
+            file: self.register(number, OpenMode::Read)?,
+            info: SegmentInfo { number, ..info },
+            is_active: false,
+        };
+        segment.stored_outline()?;
+        Ok(segment)
+    }
+
+    /// Returns the number of a new file, whose directory then exists.
+    fn next_number(&self) -> Result<u32, SnapshotError> {
         let dir = self.snapshots.join(DIR);
         let created = self.disk.create_dir_all(&dir);
         created.map_err(|error| SnapshotError::io("create", &dir, error))?;
-        let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
-        self.register(number, OpenMode::CreateNew)
+        Ok(self.last_number.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
     fn register(&self, number: u32, mode: OpenMode) -> Result<Arc<SegmentFile>, SnapshotError> {

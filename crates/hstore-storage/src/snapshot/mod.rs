@@ -32,6 +32,8 @@ pub use self::copy::repair_from_copy;
 pub(crate) use self::copy::save_copy;
 use self::directory::TEMPORARY_SUFFIX;
 pub(crate) use self::directory::snapshots;
+#[doc(hidden)]
+pub use self::format::MAGIC;
 pub(crate) use self::reader::check_preamble;
 pub(crate) use self::stream::{StreamDecoder, StreamEncoder, chunked_len};
 pub use self::{

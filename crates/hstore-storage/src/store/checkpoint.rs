@@ -119,8 +119,12 @@ pub fn resolve_manifest(
     disk: &dyn Disk,
     reader: SnapshotReader,
 ) -> Result<SnapshotReader, SnapshotError> {
+    if !reader.is_manifest() {
+        return Ok(reader);
+    }
     let path = reader.path().to_owned();
-    resolve(reader, |info| open_beside(disk, &path, info))
+    let checkpoint = Checkpoint::read(reader, |info| open_beside(disk, &path, info))?;
+    SnapshotStream::new(checkpoint).into_reader(&path)
 }
 
 /// Opens a segment of the manifest at `path` for reading.
@@ -136,17 +140,6 @@ pub(super) fn open_beside(
         info,
         is_active: false,
     })
-}
-
-fn resolve(
-    reader: SnapshotReader,
-    open: impl Fn(SegmentInfo) -> Result<Segment, SnapshotError>,
-) -> Result<SnapshotReader, SnapshotError> {
-    if !reader.is_manifest() {
-        return Ok(reader);
-    }
-    let path = reader.path().to_owned();
-    SnapshotStream::new(Checkpoint::read(reader, open)?).into_reader(&path)
 }
 
 impl Store {
@@ -175,8 +168,7 @@ impl Store {
     /// Opens one of this store's snapshot files as a full snapshot, to send it to a peer. The
     /// segments of a manifest are not removed while the reader exists.
     pub fn open_snapshot(&self, path: &Path) -> Result<SnapshotReader, SnapshotError> {
-        let reader = SnapshotReader::open(&*self.setup.disk, path)?;
-        resolve(reader, |info| self.segments.get(info))
+        self.open_snapshot_for(path, &Bytes::new())
     }
 
     /// Combines a flushed state with the current segments. The caller holds the writer lock.

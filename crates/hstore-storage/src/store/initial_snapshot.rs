@@ -5,7 +5,6 @@
 //! - Any snapshot written here can be opened by a store; invalid input is rejected.
 //! - Memory usage is bounded by the total size of the keys, not of the values.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,17 +13,14 @@ use hstore_core::id::{ClusterId, LogId};
 use hstore_core::machine::Machine;
 use hstore_core::membership::Membership;
 use hstore_core::record::{Position, Record};
-use hstore_core::version::ClusterVersion;
 
-use super::checkpoint::Checkpoint;
 use super::load::CatalogBuilder;
 use super::metadata::{AppliedState, MetadataError, encode_state};
 use super::snapshot_parts::{self, Part, PartReader, invalid_snapshot};
-use super::types::{BLOCK_BYTES, SEGMENT_BYTES};
+use super::types::BLOCK_BYTES;
 use super::{StoreError, StoreFault, end_of};
 use crate::blocks::{PackedBlock, Packer};
 use crate::disk::Disk;
-use crate::segment::{SegmentFiles, SegmentWriter};
 use crate::snapshot::{SnapshotError, SnapshotHeader, SnapshotReader, SnapshotWriter};
 
 /// The identity of the cluster that an initial snapshot is written for.
@@ -119,21 +115,10 @@ fn copy_blocks(parts: &mut PartReader, writer: &mut SnapshotWriter) -> Result<()
 
 /// Writes the initial snapshot of a new cluster from imported records.
 pub struct InitialSnapshotWriter {
-    target: Target,
+    writer: SnapshotWriter,
     packer: Packer,
     header: SnapshotHeader,
     last: Option<Position>,
-}
-
-enum Target {
-    File(SnapshotWriter),
-    Manifest {
-        writer: Box<SegmentWriter>,
-        files: Arc<SegmentFiles>,
-        state: Bytes,
-        disk: Arc<dyn Disk>,
-        dir: PathBuf,
-    },
 }
 
 impl InitialSnapshotWriter {
@@ -145,48 +130,12 @@ impl InitialSnapshotWriter {
         machine: &Machine,
     ) -> Result<InitialSnapshotWriter, StoreFault> {
         let (writer, header) = start_snapshot(disk, dir, cluster, machine)?;
-        Ok(InitialSnapshotWriter::new(Target::File(writer), header))
-    }
-
-    /// Like [`InitialSnapshotWriter::create`], but writes segments and their manifest, which a store
-    /// opens without copying. The cluster starts at the version that introduced manifests.
-    #[doc(hidden)]
-    pub fn create_manifest(
-        disk: Arc<dyn Disk>,
-        dir: &Path,
-        cluster: &NewCluster,
-        mut machine: Machine,
-    ) -> Result<InitialSnapshotWriter, StoreFault> {
-        machine.raise_cluster_version(ClusterVersion::MANIFESTS);
-        let (header, state) = describe(cluster, &machine);
-        let bytes = SEGMENT_BYTES;
-        let files = Arc::new(SegmentFiles::open(
-            disk.clone(),
-            dir,
-            bytes,
-            BTreeSet::new(),
-        )?);
-        let (writer, dir) = (Box::new(SegmentWriter::bulk(files.clone())), dir.to_owned());
-        Ok(InitialSnapshotWriter::new(
-            Target::Manifest {
-                writer,
-                files,
-                state,
-                disk,
-                dir,
-            },
-            header,
-        ))
-    }
-
-    fn new(target: Target, header: SnapshotHeader) -> InitialSnapshotWriter {
-        let packer = Packer::new(BLOCK_BYTES);
-        InitialSnapshotWriter {
-            target,
-            packer,
+        Ok(InitialSnapshotWriter {
+            writer,
+            packer: Packer::new(BLOCK_BYTES),
             header,
             last: None,
-        }
+        })
     }
 
     /// Adds a record. Positions must strictly increase and not exceed the state machine's revision.
@@ -210,35 +159,11 @@ impl InitialSnapshotWriter {
         if let Some(packed) = self.packer.finish() {
             self.write(packed)?;
         }
-        let path = match self.target {
-            Target::File(writer) => writer.finish()?,
-            Target::Manifest {
-                mut writer,
-                files,
-                state,
-                disk,
-                dir,
-            } => {
-                writer.seal()?;
-                let (header, segments) = (self.header.clone(), writer.take_segments()?);
-                let checkpoint = Checkpoint {
-                    header,
-                    state,
-                    segments,
-                };
-                checkpoint.write(&files, &disk, &dir)?
-            }
-        };
-        Ok((path, self.header))
+        Ok((self.writer.finish()?, self.header))
     }
 
     fn write(&mut self, packed: PackedBlock) -> Result<(), SnapshotError> {
-        match &mut self.target {
-            Target::File(writer) => snapshot_parts::write(writer, &Part::Block(packed.bytes)),
-            Target::Manifest { writer, .. } => {
-                writer.append(&packed.bytes, &packed.decode()).map(drop)
-            }
-        }
+        snapshot_parts::write(&mut self.writer, &Part::Block(packed.bytes))
     }
 }
 
@@ -255,7 +180,7 @@ fn start_snapshot(
 }
 
 /// Returns the header and the encoded state of an initial snapshot.
-fn describe(cluster: &NewCluster, machine: &Machine) -> (SnapshotHeader, Bytes) {
+pub(super) fn describe(cluster: &NewCluster, machine: &Machine) -> (SnapshotHeader, Bytes) {
     let header = SnapshotHeader {
         cluster_id: cluster.cluster_id,
         last: cluster.last,

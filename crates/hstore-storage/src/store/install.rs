@@ -15,6 +15,7 @@ use hstore_core::version::ClusterVersion;
 
 use super::checkpoint::Checkpoint;
 use super::compaction::Compactor;
+use super::initial_segments::Offer;
 use super::initial_snapshot::decode_snapshot_state;
 use super::metadata::AppliedState;
 use super::snapshot_parts::{Part, PartAssembler, PartReader, UNEXPECTED_PART, invalid_snapshot};
@@ -23,7 +24,7 @@ use super::{
     NOT_POISONED, Shared, Store, StoreConfig, StoreError, StoreFault, end_of, flush, open,
 };
 use crate::blocks::Block;
-use crate::segment::{SegmentFiles, SegmentWriter};
+use crate::segment::{Segment, SegmentFiles, SegmentWriter};
 use crate::snapshot::{
     SnapshotError, SnapshotHeader, SnapshotReader, SnapshotWriter, StreamDecoder,
 };
@@ -161,6 +162,9 @@ pub struct SnapshotReceiver {
     decoder: StreamDecoder,
     assembler: PartAssembler,
     unpacker: Unpacker,
+    offer: Offer,
+    /// The offered segments that precede the received blocks.
+    reused: Vec<Segment>,
     received: u64,
 }
 
@@ -183,8 +187,12 @@ impl SnapshotReceiver {
         self.received += bytes.len() as u64;
         self.decoder.push(bytes);
         while let Some(chunk) = self.decoder.next_chunk()? {
-            if let Some(part) = self.assembler.push(chunk).map_err(invalid_snapshot)? {
-                self.unpacker.add(part)?;
+            match self.assembler.push(chunk).map_err(invalid_snapshot)? {
+                Some(Part::Segments(list)) if self.unpacker.last.is_none() => {
+                    self.reused = self.offer.take(&list)?;
+                }
+                Some(part) => self.unpacker.add(part)?,
+                None => {}
             }
         }
         Ok(())
@@ -194,7 +202,9 @@ impl SnapshotReceiver {
     pub fn finish(self) -> Result<UnpackedSnapshot, StoreFault> {
         let header = self.decoder.finish()?;
         self.assembler.finish().map_err(invalid_snapshot)?;
-        self.unpacker.finish(header, StreamDecoder::path())
+        let mut snapshot = self.unpacker.finish(header, StreamDecoder::path())?;
+        snapshot.checkpoint.segments.splice(..0, self.reused);
+        Ok(snapshot)
     }
 }
 
@@ -205,6 +215,8 @@ impl Store {
             decoder: StreamDecoder::default(),
             assembler: PartAssembler::default(),
             unpacker: Unpacker::new(&self.segments),
+            offer: Offer::of(self),
+            reused: Vec::new(),
             received: 0,
         }
     }

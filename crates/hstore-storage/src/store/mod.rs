@@ -37,6 +37,7 @@ mod full_snapshot;
 mod hash;
 mod history;
 mod index_memory;
+mod initial_segments;
 mod initial_snapshot;
 mod install;
 mod leases;
@@ -108,6 +109,8 @@ pub use hash::{HashWalk, KeyHash};
 pub use history::{HistoryChunk, HistoryRead};
 #[doc(hidden)]
 pub use index_memory::IndexUsage;
+#[doc(hidden)]
+pub use initial_segments::InitialSegments;
 pub use initial_snapshot::{InitialSnapshotWriter, NewCluster, Summary, inspect, restore_snapshot};
 pub use install::{SnapshotReceiver, UnpackedSnapshot};
 #[doc(hidden)]

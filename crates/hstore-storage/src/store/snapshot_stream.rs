@@ -22,6 +22,8 @@ use crate::snapshot::{SnapshotError, SnapshotReader, StreamEncoder, chunked_len}
 
 pub(super) struct SnapshotStream {
     pub(super) checkpoint: Checkpoint,
+    /// The encoded list of the earlier segments, which the receiver already has.
+    pub(super) omitted: Option<Bytes>,
     /// The blocks that follow the segments.
     pub(super) tail: Vec<Bytes>,
     /// Compaction keeps the store near this size while the stream exists.
@@ -47,6 +49,7 @@ impl SnapshotStream {
         SnapshotStream {
             filters: checkpoint.segments.iter().map(|_| None).collect(),
             checkpoint,
+            omitted: None,
             tail: Vec::new(),
             bytes_before: None,
             released: 0,
@@ -82,7 +85,7 @@ impl SnapshotStream {
 
     /// Returns a reader whose errors refer to `path`.
     pub(super) fn into_reader(self, path: &Path) -> Result<SnapshotReader, SnapshotError> {
-        let pass = Pass::new(&self.checkpoint);
+        let pass = Pass::new(&self);
         let segments = self.checkpoint.segments.iter().zip(&self.filters);
         let segments = segments.map(|(segment, filter)| match filter {
             Some(filter) => filter.snapshot_bytes,
@@ -100,7 +103,7 @@ impl SnapshotStream {
                     let error = io::Error::other("its first segments have been released");
                     return Err(SnapshotError::io("rewind", &name, error));
                 }
-                *pass = Pass::new(&stream.checkpoint);
+                *pass = Pass::new(stream);
             }
             if is_last_pass {
                 stream.release(pass.index - stream.released);
@@ -143,7 +146,8 @@ struct Pass {
 }
 
 impl Pass {
-    fn new(checkpoint: &Checkpoint) -> Pass {
+    fn new(stream: &SnapshotStream) -> Pass {
+        let checkpoint = &stream.checkpoint;
         let mut pass = Pass {
             encoder: StreamEncoder::new(&checkpoint.header),
             start: 0,
@@ -153,6 +157,9 @@ impl Pass {
             is_finished: false,
         };
         pass.emit(&Part::State(checkpoint.state.clone()));
+        if let Some(list) = &stream.omitted {
+            pass.emit(&Part::Segments(list.clone()));
+        }
         pass
     }
 

@@ -63,6 +63,26 @@ fn cli_requests_are_authenticated_and_authorized() {
 }
 
 #[test]
+fn concurrent_applies_of_one_file_all_succeed() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    let users: Vec<_> = (0..30)
+        .map(|it| format!(r#""u{it}": {{"roles": ["web"]}}"#))
+        .collect();
+    let file = format!(
+        r#"{{"roles": {{"web": []}}, "users": {{{}}}}}"#,
+        users.join(",")
+    );
+    world.file("users", file.as_bytes());
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| node.cli("auth apply users").ok());
+        }
+    });
+    assert_contains(&node.cli("user show u29").ok(), "web");
+}
+
+#[test]
 fn apply_changes_only_what_differs_from_the_file() {
     let world = World::new();
     let node = world.start("n1", "--password-hash bcrypt --bcrypt-cost 4");

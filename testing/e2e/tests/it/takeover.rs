@@ -1,6 +1,7 @@
 //! Replaces etcd's binary with hstore's, member by member.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -133,6 +134,59 @@ fn rolling_takeover_keeps_writes_and_watches_and_can_be_undone_early() {
     drop(c);
     let _c = cluster.start("c");
     assert_one_cluster_with(&world, "w/missed-by-a");
+}
+
+#[test]
+fn first_member_converts_before_the_pause_and_leaves_no_copy() {
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
+    let cluster = Members::new(&world);
+    let [a, b, _c] = NAMES.map(|name| cluster.start_etcd(&program, name));
+    await_published(|name| put(&world, name, "ready"));
+    // These values do not compress, and fill more than one segment.
+    let value: String = std::iter::repeat_with(|| rand::random_range('0'..='z'))
+        .take(1 << 20)
+        .collect();
+    for key in 0..34 {
+        Kv::connect(&client(&world, "a"))
+            .put(format!("large/{key}"), value.clone())
+            .unwrap();
+    }
+    drop(a);
+    let converted = |name| world.data(name).join("segments.tmp");
+    let first_inode = |dir: PathBuf| {
+        dir.join("segments/0000000001.seg")
+            .metadata()
+            .unwrap()
+            .ino()
+    };
+    let mut a = cluster.start("a");
+    put(&world, "a", "k");
+    assert!(converted("a").exists());
+    a.signal(Signal::TERM).unwrap();
+    a.await_exit();
+    assert!(!converted("a").exists());
+
+    let _a = cluster.start("a");
+    put(&world, "a", "forwarded");
+    let inode = first_inode(converted("a"));
+    drop(b);
+    let _b = cluster.start("b");
+    await_value(&world, "a", "forwarded");
+    put(&world, "a", "after");
+    assert_eq!(first_inode(world.data("a").join("snapshots")), inode);
+    for key in [0, 33] {
+        assert!(
+            world
+                .cli(format!("-h {} get large/{key}", client(&world, "a")))
+                .ok()
+                .trim()
+                == value
+        );
+    }
+    wait_for("the unused segments are removed", || {
+        !converted("a").exists() && !converted("b").exists()
+    });
 }
 
 #[test]
@@ -446,7 +500,7 @@ fn abort_returns_a_fenced_member_unless_a_cluster_may_depend_on_it() {
     put(&world, "a", "k");
     abort("a").failed(4, "data_in_use");
     drop(b);
-    // The member is elected, but cannot convert its data.
+    // The member is elected, but cannot write its node.
     let obstacle = world.data("b").join("convert.tmp");
     fs::write(&obstacle, "").unwrap();
     world
@@ -489,6 +543,7 @@ fn forwarding_member_is_down_for_users_of_certificates() {
     let mut a = cluster.start("a");
     a.await_output("by forwarding them");
     cluster.etcdctl("b", &format!("{root} put k v"));
+    assert_contains(&a.output(), "established TCP streaming connection");
     world
         .etcdctl(
             &cluster.url("a"),

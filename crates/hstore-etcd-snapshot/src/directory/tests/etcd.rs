@@ -218,7 +218,8 @@ async fn replay_matches_etcd() {
         for _ in 0..2 {
             append(&dir, &workload.requests(2000));
             // The workload has entries that other patch releases decide differently.
-            let replay = crate::directory::replay::run(dir.open().unwrap(), 0, &mut |_| ());
+            let replay =
+                crate::directory::replay::run(dir.open().unwrap(), 0, &mut |_| (), &mut |_| Ok(()));
             let replayed = replay.unwrap().state;
             assert!(replayed.replayed.len() > 100);
             let replayed = describe(replayed);

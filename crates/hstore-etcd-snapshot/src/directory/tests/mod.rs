@@ -179,7 +179,7 @@ impl Dir {
     fn checksums(&self) -> crate::Checksums {
         self.open()
             .unwrap()
-            .replay_with_checksums(0, &mut |_| ())
+            .replay_with_checksums(0, None, &mut |_| ())
             .unwrap()
             .1
     }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogId, NodeId};
 use hstore_core::membership::Membership;
@@ -132,13 +133,26 @@ impl SnapshotFiles {
         postponed.contains_key(&node)
     }
 
-    /// Opens a file for sending. It is not deleted while the reader exists.
-    pub(crate) async fn open(&self, path: PathBuf) -> io::Result<Arc<SnapshotReader>> {
+    /// Returns the list of the segments that the leader need not send.
+    pub(crate) async fn segment_offer(&self) -> Bytes {
+        let store = Arc::clone(&self.store);
+        self.executor
+            .run(move || store.segment_offer())
+            .await
+            .unwrap_or_default()
+    }
+
+    /// Opens a file for the peer that made `offer`. It is not deleted while the reader exists.
+    pub(crate) async fn open(
+        &self,
+        path: PathBuf,
+        offer: Bytes,
+    ) -> io::Result<Arc<SnapshotReader>> {
         let files = self.clone();
         let open = move || {
             let opened = files
                 .store
-                .open_snapshot(&path)
+                .open_snapshot_for(&path, &offer)
                 .map(SnapshotReader::single_pass);
             let reader = Arc::new(opened.map_err(|error| io_error(snapshot_code(&error), &error))?);
             // The reader of a manifest needs only its segments.

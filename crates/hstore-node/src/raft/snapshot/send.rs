@@ -15,11 +15,11 @@ use hstore_core::id::NodeId;
 use hstore_storage::snapshot::SnapshotReader;
 use openraft::errors::StreamingError;
 use openraft::raft::SnapshotResponse;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::files::{SentSnapshot, Snapshot, SnapshotData, SnapshotFiles};
 use crate::env::{Class, Duplex, TransportError};
-use crate::peer::{RpcClient, Window, decode, encode};
+use crate::peer::{RpcClient, Window, decode, encode, kind};
 use crate::raft::network::Network;
 use crate::raft::types::{TypeConfig, Vote, network_error, unreachable};
 use crate::raft::wire::{SnapshotAck, SnapshotBegin, SnapshotChunk, encode_snapshot_begin};
@@ -56,8 +56,18 @@ pub(crate) async fn send_snapshot(
     // Connect first: a reader that waits for an unreachable peer would hold up compaction.
     let connect = || rpc.directory().connect(to, Class::Snapshot);
     let mut duplex = connect().await.map_err(|error| unreachable(&error))?;
+    let mut offer = Bytes::new();
+    // Only the initial snapshot of a cluster is in term 0. Earlier releases reject the request.
+    if snapshot
+        .meta
+        .last_log_id
+        .is_some_and(|id| id.leader_id.term == 0)
+    {
+        let call = rpc.call(to, kind::SEGMENT_OFFER, Bytes::new(), Instant::now() + ttl);
+        offer = call.await.unwrap_or_default();
+    }
     // A newer file may just have replaced this one. openraft then retries with the newest.
-    let reader = match snapshots.open(path).await {
+    let reader = match snapshots.open(path, offer).await {
         Ok(reader) => reader,
         Err(error) => return Err(verify_and_retry(snapshots, &error.to_string()).await),
     };

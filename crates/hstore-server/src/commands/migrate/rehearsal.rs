@@ -3,11 +3,10 @@
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use hstore_core::auth::TokenKey;
-use hstore_etcd_snapshot::{Contents, EtcdSnapshot, Progress};
+use hstore_etcd_snapshot::{Contents, EtcdSnapshot};
 use hstore_import::EtcdMember;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::data_dir::DataDirOptions;
@@ -19,10 +18,10 @@ use serde_json::json;
 use super::report::Report;
 use crate::commands::restore_etcd::{file_error, progress_printer};
 use crate::reach::admin_credentials::env_var;
-use crate::serve::EtcdData;
+use crate::serve::{Conversion, EtcdData};
 
-/// The pause of a takeover, divided by the time that the rehearsal takes to verify, convert and
-/// load the data. A takeover also reads the WAL, and copies the data to another member.
+/// The pause of a takeover, divided by the time that the rehearsal takes to convert and load the
+/// data. A takeover also reads the WAL and compares the data, and a second member loads it.
 const PAUSE_FACTOR: f64 = 2.0;
 
 const DIR_PREFIX: &str = "hstore-rehearsal-";
@@ -118,17 +117,14 @@ fn convert(
     builder: &DataDirBuilder,
 ) -> Result<(Contents, Vec<String>, Duration), CommandError> {
     let (disk, mut progress) = (builder.disk(), progress_printer());
-    let mut started_at = Instant::now();
-    let mut skip_checksum = |update: Progress| {
-        if update.step == "verifying the checksum" {
-            started_at = Instant::now();
-        }
-        progress(update);
-    };
-    let snapshot = EtcdSnapshot::open(&*disk, file, &mut skip_checksum).map_err(file_error)?;
+    let snapshot = EtcdSnapshot::open(&*disk, file, &mut progress).map_err(file_error)?;
     let key = TokenKey(rand::random());
     let (machine, warnings) = snapshot.machine(key).map_err(file_error)?;
-    EtcdData::write_node(&snapshot, machine, builder, None, &mut progress)?;
+    let (started_at, mut conversion) = (Instant::now(), Conversion::start(&builder.data)?);
+    snapshot
+        .write(&mut conversion.segments, &mut progress)
+        .map_err(file_error)?;
+    conversion.write_node(machine, builder, None)?;
     let time = started_at.elapsed();
     fs::remove_file(file).io_context(file.display())?;
     Ok((snapshot.contents().clone(), warnings, time))

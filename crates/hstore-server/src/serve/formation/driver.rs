@@ -33,6 +33,7 @@ use crate::serve::admission::rounds::Rounds;
 use crate::serve::admission::waiting::WaitingListeners;
 use crate::serve::directory::Directory;
 use crate::serve::recover;
+use crate::serve::run::supervisor::log_peer_connection;
 
 /// How long a member listens for members that list it before it helps to found a cluster. They need
 /// not be in its own list, and may run etcd, which dials its peers ten times a second.
@@ -383,8 +384,7 @@ impl Formation<'_> {
                 .forwarder(node.security, memory_bytes, self.refusals.clone())
         {
             api = api.with_forwarder(forwarder, node.settings.connections_max);
-            // Bitnami's entrypoint waits for this line.
-            tracing::info!("established TCP streaming connection with remote peer");
+            log_peer_connection();
             tracing::info!("ready to serve client requests, by forwarding them to etcd");
             node.supervisor.forwarding().await;
         }

@@ -9,9 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hstore_core::auth::Auth;
-use hstore_core::auth::TokenKey;
-use hstore_core::id::LogIndex;
+use hstore_core::auth::{Auth, TokenKey};
 use hstore_core::machine::Machine;
 use hstore_etcd_snapshot::{
     Checksums, Contents, Error, EtcdDirectory, EtcdSnapshot, Progress, Summary, is_etcd_directory,
@@ -21,10 +19,10 @@ use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::data_dir::{DataDirOptions, ETCD_KEPT, same_dir};
 use hstore_storage::disk::Disk as _;
 use hstore_storage::os::OsDisk;
-use hstore_storage::store::InitialSnapshotWriter;
 use hstore_term::{CommandError, IoContext as _, command_error, output};
 
-use super::fence::{self, MEMBER, STAGING, is_fenced};
+use super::conversion::Conversion;
+use super::fence::{self, MEMBER, SEGMENTS, STAGING, is_fenced};
 use super::record::move_entries;
 use crate::ports::Ports;
 use crate::serve::decision::Refusal;
@@ -44,6 +42,7 @@ pub(crate) struct EtcdData {
     directory: Option<EtcdDirectory>,
     verified: Option<(EtcdSnapshot, Machine)>,
     pub(super) checksums: Option<Checksums>,
+    pub(super) conversion: Option<Conversion>,
 }
 
 impl EtcdData {
@@ -65,6 +64,7 @@ impl EtcdData {
             directory: Some(directory),
             verified: None,
             checksums: None,
+            conversion: None,
         })
     }
 
@@ -126,16 +126,33 @@ impl EtcdData {
 
     /// Checks that the files can be fenced and converted. Returns warnings about what changes.
     pub(crate) fn verify(&mut self) -> Result<Vec<String>, CommandError> {
+        self.read(false)
+    }
+
+    /// Like [`EtcdData::verify`], and converts the data in the same pass.
+    pub(super) fn convert(&mut self) -> Result<Vec<String>, CommandError> {
+        self.read(true)
+    }
+
+    fn read(&mut self, converts: bool) -> Result<Vec<String>, CommandError> {
         let Some(directory) = self.directory.take() else {
             return Ok(Vec::new());
         };
         self.check_layout()?;
+        if converts {
+            fence::remove(&self.data, SEGMENTS)?;
+        }
         self.check_disk()?;
+        let mut conversion = converts
+            .then(|| Conversion::start(&self.data))
+            .transpose()?;
+        let segments = conversion.as_mut().map(|it| &mut it.segments);
         let (snapshot, checksums) = directory
-            .replay_with_checksums(rand::random(), &mut log_progress())
+            .replay_with_checksums(rand::random(), segments, &mut log_progress())
             .map_err(refuse)?;
         let (machine, warnings) = snapshot.machine(TokenKey(rand::random())).map_err(refuse)?;
         (self.verified, self.checksums) = (Some((snapshot, machine)), Some(checksums));
+        self.conversion = conversion;
         Ok(warnings)
     }
 
@@ -148,6 +165,7 @@ impl EtcdData {
             directory: None,
             verified: None,
             checksums: None,
+            conversion: None,
         };
         unopened.check_layout()?;
         unopened.check_disk()
@@ -217,58 +235,31 @@ impl EtcdData {
         fence::fence(&self.data, self.entries())
     }
 
-    /// Writes verified data and an identity to a new directory.
-    pub(crate) fn write_node(
-        snapshot: &EtcdSnapshot,
-        machine: Machine,
-        builder: &DataDirBuilder,
-        ports: Option<&Ports>,
-        progress: &mut dyn FnMut(Progress),
-    ) -> Result<(), CommandError> {
-        let machine = machine
-            .into_new_cluster(0, false)
-            .expect("the revision is unchanged");
-        let (mut initial, dir) = (builder.initial_cluster(LogIndex(1)), builder.snapshot_dir());
-        // A member that has installed this snapshot can then reach the founder at once.
-        for (member, ports) in initial.membership.members.values_mut().zip(ports) {
-            member.peer_address.clone_from(&ports.peer.advertised);
-            member.client_address.clone_from(&ports.client.advertised);
-        }
-        let writer =
-            InitialSnapshotWriter::create_manifest(builder.disk(), &dir, &initial, machine);
-        let writer = writer.map_err(|fault| refuse(fault.into()))?;
-        snapshot.write(writer, progress).map_err(refuse)?;
-        builder.write_identity(&initial)
-    }
-
     /// Writes the files of the first node of a new cluster. The directory must be fenced.
-    pub(super) fn convert(
+    pub(super) fn found(
         mut self,
         record: &StartRecord,
         cluster: Option<String>,
         ports: &Ports,
     ) -> Result<(), CommandError> {
-        self.verify()?;
-        let (snapshot, machine) = self.verified.take().expect("the data was verified");
         let staging = self.data.join(STAGING);
         // An interrupted attempt may have moved its data, but not its identity.
         if staging.join("identity").exists() && !staging.join("snapshots").exists() {
             move_entries(&self.data, &staging, &["snapshots"])?;
         }
         fence::remove(&self.data, STAGING)?;
+        self.convert()?;
+        let ((snapshot, machine), conversion) = self
+            .verified
+            .zip(self.conversion)
+            .expect("the data was converted");
         let options = DataDirOptions {
             data: Some(staging.clone()),
             name: Some(record.name.clone()),
             cluster,
         };
         let builder = DataDirBuilder::create(&options, "the conversion", "of etcd's data")?;
-        EtcdData::write_node(
-            &snapshot,
-            machine,
-            &builder,
-            Some(ports),
-            &mut log_progress(),
-        )?;
+        conversion.write_node(machine, &builder, Some(ports))?;
         drop(builder);
         record.write(&self.data)?;
         // The identity completes the conversion.
@@ -293,7 +284,7 @@ pub(super) fn removed_member() -> CommandError {
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "it is passed to map_err")]
-fn refuse(error: Error) -> CommandError {
+pub(super) fn refuse(error: Error) -> CommandError {
     CommandError::new(error.code(), error.to_string())
 }
 

@@ -13,6 +13,7 @@ use hstore_etcd_snapshot::is_etcd_directory;
 use hstore_runtime::StartRecord;
 use hstore_runtime::data_dir::{ETCD_KEPT, lock_error};
 use hstore_storage::os::{OsDisk, replace_file};
+use hstore_storage::store::InitialSegments;
 use hstore_term::{CommandError, IoContext as _, command_error};
 
 use super::record::{self, Record, move_entries};
@@ -26,7 +27,10 @@ pub(in crate::serve) const FENCE: &str = "proxy";
 const FENCE_TEXT: &str = "hstore has taken over this directory, and this file keeps etcd from \
     starting in it.\nTo return to etcd, follow hstore's migration guide.\n";
 
-/// The subdirectory in which the founder converts the data.
+/// The subdirectory in which each member converts the data.
+pub(in crate::serve) const SEGMENTS: &str = InitialSegments::DIR;
+
+/// The subdirectory in which the founder assembles its node.
 pub(in crate::serve) const STAGING: &str = "convert.tmp";
 
 /// Marks the kept files of a member whose data differed from the cluster's.
@@ -74,7 +78,7 @@ pub(crate) fn abort(data: &Path) -> Result<bool, CommandError> {
         lock_error(&error, &Registry::for_current_user()).hint("stop hstore on this member first")
     })?;
     match Directory::read(data)? {
-        Directory::Etcd if !is_fenced(data) => return Ok(false),
+        Directory::Etcd if !is_fenced(data) => return remove(data, SEGMENTS).map(|()| false),
         // A founder and a joining member both write this record before they have an identity.
         Directory::Etcd if StartRecord::read(data)?.is_none() => {}
         Directory::Empty(_) => {
@@ -101,7 +105,7 @@ pub(crate) fn abort(data: &Path) -> Result<bool, CommandError> {
     }
     let (kept, copy) = (data.join(ETCD_KEPT), format!("{}.copy", record::FILE.name));
     // Without its record, the member is a new candidate, which voids the votes for it.
-    for name in [&copy, record::FILE.name, STAGING] {
+    for name in [&copy, record::FILE.name, SEGMENTS, STAGING] {
         remove(data, name)?;
     }
     member_marker::remove(data)?;
@@ -121,7 +125,7 @@ pub(in crate::serve) fn write(path: &Path, text: &str) -> Result<(), CommandErro
 /// Durably removes an entry of `dir`, if it exists.
 pub(in crate::serve) fn remove(dir: &Path, name: &str) -> Result<(), CommandError> {
     let path = dir.join(name);
-    match if name == STAGING {
+    match if [SEGMENTS, STAGING].contains(&name) {
         fs::remove_dir_all(&path)
     } else {
         fs::remove_file(&path)
@@ -143,7 +147,7 @@ mod tests {
             "proxy wal/w member/snap/db",
             "proxy before-hstore/wal/w member/snap/db",
             "proxy before-hstore/wal/w before-hstore/member/snap/db",
-            "proxy before-hstore/wal/w before-hstore/member/snap/db member convert.tmp/snapshots/s",
+            "proxy before-hstore/wal/w before-hstore/member/snap/db member convert.tmp/s segments.tmp/s",
             "proxy wal/w before-hstore/member/snap/db",
         ];
         for (files, restarts) in steps.into_iter().flat_map(|it| [(it, false), (it, true)]) {

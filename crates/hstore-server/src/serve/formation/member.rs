@@ -19,7 +19,7 @@ use hstore_term::{CommandError, command_error};
 use hstore_tls::Security;
 
 use super::etcd_data::{EtcdData, removed_member};
-use super::fence::{is_fenced, mark_differing};
+use super::fence::{is_fenced, keeps_differing_data, mark_differing};
 use super::record::Record;
 use super::state::{Candidate, EtcdContents, EtcdLog, Listed, Peer, Source, State};
 use super::{EtcdStart, election};
@@ -185,13 +185,13 @@ impl Member {
             .map(|url| host_port(url).to_owned())
     }
 
-    /// Checks that the member could found the cluster.
+    /// Checks that the member could found the cluster, and converts its data.
     pub(super) fn verify(&mut self, start: &EtcdStart) -> Result<(), CommandError> {
         if let Some(etcd) = &mut self.etcd {
             if !start.forces_new_cluster {
                 etcd.check_members()?;
             }
-            for warning in etcd.verify()? {
+            for warning in etcd.convert()? {
                 tracing::warn!("{warning}");
             }
             let checksums = etcd.checksums.as_ref().filter(|_| !etcd.is_restored());
@@ -289,7 +289,7 @@ impl Member {
     ) -> Result<(), CommandError> {
         let record = self.start_record();
         if let Some(etcd) = self.etcd.take() {
-            etcd.convert(&record, cluster, ports)?;
+            etcd.found(&record, cluster, ports)?;
         } else if self.state.source == Source::Empty {
             let name = cluster.unwrap_or_else(random_cluster_name);
             let identity =
@@ -326,6 +326,10 @@ impl Member {
                 );
             }
             _ => {}
+        }
+        let conversion = self.etcd.as_mut().and_then(|it| it.conversion.take());
+        if let Some(conversion) = conversion.filter(|_| !keeps_differing_data(&self.data)) {
+            conversion.offer()?;
         }
         self.record.etcd = other.etcd.data.clone();
         self.record.source = other.source;

@@ -11,6 +11,7 @@
 //! - The cluster serves no client until a majority of the listed voters has joined it.
 
 mod agreement;
+mod conversion;
 mod dissolution;
 mod driver;
 mod election;
@@ -29,6 +30,7 @@ use std::path::{Path, PathBuf};
 
 use hstore_term::CommandError;
 
+pub(crate) use self::conversion::Conversion;
 pub(super) use self::driver::Formation;
 pub(crate) use self::etcd_data::EtcdData;
 pub(crate) use self::probes::Exchange;

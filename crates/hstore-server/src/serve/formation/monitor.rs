@@ -14,6 +14,7 @@ use hstore_node::{LeaderState, Node, NodeError};
 use hstore_runtime::random::random_nonzero;
 use hstore_term::CommandError;
 use hstore_tls::{Port, Security};
+use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
 use super::EtcdStart;
@@ -36,6 +37,8 @@ pub(crate) struct Monitor {
     barrier: Barrier,
     /// Whether the process has etcd's command line, which it needs to join another cluster.
     may_leave: bool,
+    /// Whether the directory may have converted segments that the node does not use.
+    has_initial_segments: bool,
     /// When the members that list this node have had the time to find it.
     settled_at: Instant,
     split: Arc<SplitDetector>,
@@ -77,6 +80,7 @@ impl Monitor {
             },
             record,
             may_leave: etcd.is_some(),
+            has_initial_segments: data.join(fence::SEGMENTS).exists(),
             settled_at: Instant::now() + 2 * PROBE_TIMEOUT,
             split: Arc::clone(split),
             control,
@@ -276,6 +280,10 @@ impl Monitor {
     /// Leaves an unused cluster, or refuses clients, if members with other data list this node.
     async fn check(&mut self, own: &State, mut peers: Vec<Peer>) -> Result<(), CommandError> {
         let mut cluster = own.cluster.clone().unwrap_or_default();
+        // A node that is in its own membership has installed its first snapshot.
+        if own.is_ready && std::mem::take(&mut self.has_initial_segments) {
+            block_in_place(|| fence::remove(&self.data, fence::SEGMENTS))?;
+        }
         if own.is_takeover() && own.is_ready {
             self.control
                 .exchange

@@ -109,8 +109,7 @@ impl Supervisor {
             sleep(READ_RETRY_DELAY).await;
         }
         if node.leader_state().borrow().membership.members.len() > 1 {
-            // Bitnami's entrypoint waits for this line, or for that of a removal.
-            tracing::info!("established TCP streaming connection with remote peer");
+            log_peer_connection();
         }
         tracing::info!("ready to serve client requests");
     }
@@ -141,6 +140,11 @@ impl Supervisor {
             log_send_error(socket.try_send(lines.as_bytes()), lines);
         }
     }
+}
+
+/// Logs the line of etcd that Bitnami's entrypoint waits for, unless it sees that of a removal.
+pub(in crate::serve) fn log_peer_connection() {
+    tracing::info!("established TCP streaming connection with remote peer");
 }
 
 fn log_send_error(sent: io::Result<usize>, lines: &str) {

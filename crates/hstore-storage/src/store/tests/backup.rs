@@ -15,8 +15,8 @@ use hstore_core::record::{Meta, Record};
 use hstore_core::version::ClusterVersion;
 
 use super::super::{
-    InitialSnapshotWriter, NewCluster, RebuildReason, Store, StoreError, StoreFault, Summary,
-    inspect, restore_snapshot,
+    InitialSegments, InitialSnapshotWriter, NewCluster, RebuildReason, Store, StoreError,
+    StoreFault, Summary, inspect, restore_snapshot,
 };
 use super::snapshots::populated_world;
 use super::world::*;
@@ -56,7 +56,7 @@ pub(super) fn inspect_backup(bytes: &[u8]) -> Result<Summary, StoreError> {
     inspect(open_backup(bytes)?)
 }
 
-fn new_cluster() -> NewCluster {
+pub(super) fn new_cluster() -> NewCluster {
     let last = LogId {
         index: LogIndex(500),
         ..LogId::default()
@@ -78,7 +78,7 @@ fn new_cluster() -> NewCluster {
 }
 
 /// Opens a store from the initial snapshot on `disk`.
-fn open_store(disk: Arc<MemoryDisk>) -> Store {
+pub(super) fn open_store(disk: Arc<MemoryDisk>) -> Store {
     let mut setup = setup(small_options(), Arc::new(MemorySource::new()), disk);
     setup.cluster_id = new_cluster().cluster_id;
     let (store, outcome) = Store::open_with(setup).unwrap();
@@ -267,9 +267,7 @@ fn initial_snapshot_accepts_only_ordered_records() {
 fn initial_manifest_and_all_its_segments_survive_a_power_loss() {
     let machine = Machine::from_import(Revision(40), LeaseTime(0), []).unwrap();
     let (disk, dir) = (Arc::new(MemoryDisk::new()), snapshot_dir());
-    let mut writer =
-        InitialSnapshotWriter::create_manifest(disk.clone(), &dir, &new_cluster(), machine)
-            .unwrap();
+    let mut writer = InitialSegments::create(disk.clone(), &dir).unwrap();
     let noise = (0..1_u32 << 18).flat_map(|it| crc32c::crc32c(&it.to_le_bytes()).to_le_bytes());
     let value: bytes::Bytes = noise.collect();
     for revision in (1..=34).map(Revision) {
@@ -282,7 +280,7 @@ fn initial_manifest_and_all_its_segments_survive_a_power_loss() {
         let (key, value) = (revision.to_string().into(), value.clone());
         writer.push(&Record { key, value, meta }).unwrap();
     }
-    let (path, _header) = writer.finish().unwrap();
+    let path = writer.write_manifest(&new_cluster(), machine).unwrap();
     let store = open_store(Arc::new(disk.synced_copy()));
     assert_eq!(store.segments.listed().len(), 2);
     assert_eq!(

@@ -10,6 +10,7 @@ mod extents;
 mod faults;
 mod hash;
 mod history;
+mod initial_segments;
 mod memory;
 mod model;
 #[cfg(feature = "os")]

@@ -8,7 +8,7 @@ use crate::disk::memory::rng::mix;
 use crate::snapshot::SnapshotReader;
 use crate::store::{RecordReader, Store, StoreError, resolve_manifest};
 
-fn read_all(reader: &SnapshotReader) -> Vec<u8> {
+pub(super) fn read_all(reader: &SnapshotReader) -> Vec<u8> {
     let offsets = (0..reader.len_bytes()).step_by(777);
     let pieces: Vec<_> = offsets
         .map(|it| reader.read_raw(it, 777).unwrap())

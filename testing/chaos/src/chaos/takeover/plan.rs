@@ -92,7 +92,7 @@ pub(super) enum Victims {
     All,
 }
 
-/// The progress of the takeover in one data directory. Only the founder converts.
+/// The progress of the takeover in one data directory. Only the founder reaches `Converting`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     Unchanged,

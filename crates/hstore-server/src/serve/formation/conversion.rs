@@ -1,0 +1,84 @@
+//! Holds the segments that a member writes while it verifies etcd's files, until it founds or joins
+//! a cluster.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use hstore_core::id::LogIndex;
+use hstore_core::machine::Machine;
+use hstore_runtime::bootstrap::DataDirBuilder;
+use hstore_storage::os::OsDisk;
+use hstore_storage::store::{InitialSegments, StoreFault};
+use hstore_term::{CommandError, IoContext as _};
+
+use super::etcd_data::refuse;
+use super::fence::{self, SEGMENTS};
+use crate::ports::Ports;
+
+pub(crate) struct Conversion {
+    pub(crate) segments: InitialSegments,
+    cleanup: Cleanup,
+}
+
+/// Removes the segments of a member that stops while it can still return to etcd.
+struct Cleanup {
+    data: PathBuf,
+}
+
+impl Drop for Cleanup {
+    fn drop(&mut self) {
+        if !fence::is_fenced(&self.data)
+            && let Err(error) = fence::remove(&self.data, SEGMENTS)
+        {
+            tracing::warn!(%error, "cannot remove the converted copy of etcd's data");
+        }
+    }
+}
+
+impl Conversion {
+    /// Starts in the directory `data`, which must not have an earlier conversion.
+    pub(crate) fn start(data: &Path) -> Result<Conversion, CommandError> {
+        let segments = InitialSegments::create(Arc::new(OsDisk::new()), &data.join(SEGMENTS));
+        Ok(Conversion {
+            segments: segments.map_err(failed)?,
+            cleanup: Cleanup {
+                data: data.to_owned(),
+            },
+        })
+    }
+
+    /// Completes the first node of a new cluster in the directory of `builder`.
+    pub(crate) fn write_node(
+        self,
+        machine: Machine,
+        builder: &DataDirBuilder,
+        ports: Option<&Ports>,
+    ) -> Result<(), CommandError> {
+        let machine = machine
+            .into_new_cluster(0, false)
+            .expect("the revision is unchanged");
+        let (mut initial, dir) = (builder.initial_cluster(LogIndex(1)), builder.snapshot_dir());
+        // A member that has installed this snapshot can then reach the founder at once.
+        for (member, ports) in initial.membership.members.values_mut().zip(ports) {
+            member.peer_address.clone_from(&ports.peer.advertised);
+            member.client_address.clone_from(&ports.client.advertised);
+        }
+        self.segments
+            .write_manifest(&initial, machine)
+            .map_err(failed)?;
+        let disk = builder.disk();
+        disk.rename(&self.cleanup.data.join(SEGMENTS), &dir)
+            .and_then(|()| disk.sync_dir(&builder.data))
+            .io_context(dir.display())?;
+        builder.write_identity(&initial)
+    }
+
+    /// Leaves the segments to the node that joins, which then receives only the others.
+    pub(super) fn offer(self) -> Result<(), CommandError> {
+        self.segments.write_offer().map_err(failed)
+    }
+}
+
+fn failed(fault: StoreFault) -> CommandError {
+    refuse(fault.into())
+}
