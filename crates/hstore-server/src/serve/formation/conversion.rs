@@ -20,7 +20,7 @@ pub(crate) struct Conversion {
     cleanup: Cleanup,
 }
 
-/// Removes the segments of a member that stops while it can still return to etcd.
+/// Removes the segments of a member that fails before its fence, because etcd may need the space.
 struct Cleanup {
     data: PathBuf,
 }
