@@ -129,7 +129,7 @@ async fn handle_rpc(
         }
         kind::RENEW_LEASES => shared.renewer.serve_renew(from, &body).await,
         kind::LEASE_AGE => shared.renewer.serve_age(&body),
-        kind::FOLLOWER_TERM => Ok(shared.reads.confirmer.report_leader(from).await),
+        kind::FOLLOWER_TERM => Ok(shared.reads.confirmer.report_leader(from)),
         kind::LEADER_DOWN | kind::LEADER_SILENT => {
             let response = shared.fast_failover.handle_poll(kind, &body).await;
             response.ok_or_else(Rejection::malformed)

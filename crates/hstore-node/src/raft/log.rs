@@ -158,6 +158,11 @@ impl Log {
         self.extent.lock().last.map(|last| last.index)
     }
 
+    /// Returns the saved vote. No node, not even this one, can have counted a later one.
+    pub(super) fn saved_vote(&self) -> Option<Vote> {
+        *self.vote.lock()
+    }
+
     /// Returns the term of the saved vote.
     pub(crate) fn term(&self) -> Term {
         let vote = self.vote.lock();

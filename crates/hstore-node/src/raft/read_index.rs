@@ -15,6 +15,7 @@ use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_core::injected_bugs::{self, Bug, ExtensionBug};
 use hstore_core::renewals::LeaderId;
 use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::ReadPolicy;
 
 use super::consensus::Consensus;
@@ -88,6 +89,19 @@ impl Consensus {
         (!self.is_fenced()).then(|| View {
             leader: core_leader_id(leader),
             index: committed.map(|id| self.cover_announced(id)),
+            membership,
+        })
+    }
+
+    /// Like [`Self::view`], without an index and without waking openraft. The membership may be
+    /// outdated, so it may only choose whom to ask.
+    pub(crate) fn follower_view(&self) -> Option<View> {
+        let vote = self.log.saved_vote().filter(|_| !self.is_fenced())?;
+        let server = self.raft.server_metrics();
+        let membership = server.borrow_watched().membership_config.clone();
+        Some(View {
+            leader: core_leader_id(vote.leader_id),
+            index: None,
             membership,
         })
     }

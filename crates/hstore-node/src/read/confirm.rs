@@ -105,8 +105,7 @@ impl Confirmer {
     ) -> Option<(u64, Bytes)> {
         let view = self
             .consensus
-            .view()
-            .await
+            .follower_view()
             .filter(|it| it.leader.node == leader);
         let term = view.as_ref().map_or(0, |it| it.leader.term.0);
         let call = |witnesses: &[NodeId]| {
@@ -155,8 +154,8 @@ impl Confirmer {
     }
 
     /// Responds as a witness.
-    pub(crate) async fn report_leader(&self, to: NodeId) -> Bytes {
-        let leader = self.consensus.view().await.map(|it| it.leader);
+    pub(crate) fn report_leader(&self, to: NodeId) -> Bytes {
+        let leader = self.consensus.follower_view().map(|it| it.leader);
         encode(&TermResponse {
             term: leader.filter(|it| it.node == to).map_or(0, |it| it.term.0),
             leader: leader.map(Into::into),
