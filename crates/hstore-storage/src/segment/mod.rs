@@ -130,7 +130,7 @@ impl Segment {
         self.stored_outline().map(drop)
     }
 
-    fn stored_outline(&self) -> Result<Bytes, SnapshotError> {
+    pub(crate) fn stored_outline(&self) -> Result<Bytes, SnapshotError> {
         let Segment { file, info, .. } = self;
         let bytes = file.read(info.blocks_end, info.outline_bytes)?;
         if crc32c(&bytes) != info.outline_checksum {

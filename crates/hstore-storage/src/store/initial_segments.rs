@@ -16,7 +16,7 @@ use hstore_core::machine::Machine;
 use hstore_core::record::{Position, Record};
 use hstore_core::version::ClusterVersion;
 
-use super::checkpoint::Checkpoint;
+use super::checkpoint::{Checkpoint, open_beside};
 use super::initial_snapshot::{NewCluster, describe};
 use super::metadata::{decode_segments, encode_segments};
 use super::snapshot_parts::invalid_snapshot;
@@ -86,6 +86,17 @@ impl InitialSegments {
         self.write(packed)?;
         self.writer.seal()?;
         self.sealed.extend(self.writer.take_segments()?);
+        Ok(())
+    }
+
+    /// Opens and verifies the sealed segments again: their outlines, and optionally their blocks.
+    pub fn verify(&self, reads_blocks: bool) -> Result<(), StoreFault> {
+        for sealed in &self.sealed {
+            let segment = open_beside(&*self.disk, &self.dir.join(OFFER), sealed.info)?;
+            segment.stored_outline()?;
+            let mut blocks = segment.blocks();
+            while reads_blocks && blocks.next()?.is_some() {}
+        }
         Ok(())
     }
 

@@ -190,6 +190,41 @@ fn first_member_converts_before_the_pause_and_leaves_no_copy() {
 }
 
 #[test]
+fn damage_to_the_converted_copy_of_a_waiting_member_is_harmless() {
+    let program = require!(tools::find("etcd", "etcd"));
+    for (first, second, deletes) in [("a", "b", false), ("a", "b", true), ("b", "a", true)] {
+        let world = World::new();
+        let (cluster, [a, b, _c]) = start_with_marker(&world, &program);
+        // Of the two, only `a` has this write, so it becomes the founder.
+        drop(b);
+        put(&world, "a", "k");
+        await_value(&world, "c", "k");
+        drop(a);
+        let mut waiting = cluster.start(first);
+        waiting.await_output("by forwarding them");
+        let (dir, converted_at) = (world.data(first).join("segments.tmp"), Instant::now());
+        if deletes {
+            fs::remove_dir_all(dir).unwrap();
+        } else {
+            let path = dir.join("segments/0000000001.seg");
+            let mut bytes = fs::read(&path).unwrap();
+            bytes[40] ^= 1;
+            fs::write(path, bytes).unwrap();
+            wait_for("the copy is no longer fresh", || {
+                converted_at.elapsed() > Duration::from_secs(2)
+            });
+        }
+        let _second = cluster.start(second);
+        waiting.await_output(if first == "a" {
+            "converting etcd's data again"
+        } else {
+            "all data will be copied"
+        });
+        await_value(&world, "b", "k");
+    }
+}
+
+#[test]
 fn renewals_by_a_leader_of_etcd_without_a_quorum_are_honored() {
     let program = require!(tools::find("etcd", "etcd"));
     let world = World::new();

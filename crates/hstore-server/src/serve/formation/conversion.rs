@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use hstore_core::id::LogIndex;
 use hstore_core::machine::Machine;
@@ -15,8 +16,12 @@ use super::etcd_data::refuse;
 use super::fence::{self, SEGMENTS};
 use crate::ports::Ports;
 
+/// The values of a younger conversion are not read back, because writes are paused meanwhile.
+const FRESH_TIME: Duration = Duration::from_secs(2);
+
 pub(crate) struct Conversion {
     pub(crate) segments: InitialSegments,
+    pub(super) written_at: Instant,
     cleanup: Cleanup,
 }
 
@@ -41,10 +46,19 @@ impl Conversion {
         let segments = InitialSegments::create(Arc::new(OsDisk::new()), &data.join(SEGMENTS));
         Ok(Conversion {
             segments: segments.map_err(failed)?,
+            written_at: Instant::now(),
             cleanup: Cleanup {
                 data: data.to_owned(),
             },
         })
+    }
+
+    /// Returns whether the segments are intact. No other member could repair the founder's.
+    pub(super) fn is_intact(&self) -> bool {
+        let verified = self.segments.verify(self.written_at.elapsed() > FRESH_TIME);
+        verified
+            .inspect_err(|error| tracing::warn!(%error, "converting etcd's data again"))
+            .is_ok()
     }
 
     /// Completes the first node of a new cluster in the directory of `builder`.
@@ -74,8 +88,10 @@ impl Conversion {
     }
 
     /// Leaves the segments to the node that joins, which then receives only the others.
-    pub(super) fn offer(self) -> Result<(), CommandError> {
-        self.segments.write_offer().map_err(failed)
+    pub(super) fn offer(self) {
+        if let Err(error) = self.segments.write_offer() {
+            tracing::warn!(%error, "cannot use the converted data; all data will be copied");
+        }
     }
 }
 

@@ -19,7 +19,7 @@ use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::data_dir::{DataDirOptions, ETCD_KEPT, same_dir};
 use hstore_storage::disk::Disk as _;
 use hstore_storage::os::OsDisk;
-use hstore_term::{CommandError, IoContext as _, command_error, output};
+use hstore_term::{CommandError, ErrorCode, IoContext as _, command_error, output};
 
 use super::conversion::Conversion;
 use super::fence::{self, MEMBER, SEGMENTS, STAGING, is_fenced};
@@ -29,6 +29,8 @@ use crate::serve::decision::Refusal;
 
 /// A node needs room for the data, for a snapshot that replaces it, and this much for its log.
 const LOG_BYTES: u64 = 256 << 20;
+
+const SPACE_HINT: &str = "free disk space, or shrink the database with etcdctl defrag";
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -152,6 +154,9 @@ impl EtcdData {
             .map_err(refuse)?;
         let (machine, warnings) = snapshot.machine(TokenKey(rand::random())).map_err(refuse)?;
         (self.verified, self.checksums) = (Some((snapshot, machine)), Some(checksums));
+        if let Some(conversion) = &mut conversion {
+            conversion.written_at = Instant::now();
+        }
         self.conversion = conversion;
         Ok(warnings)
     }
@@ -216,7 +221,7 @@ impl EtcdData {
                 DiskFull,
                 "the conversion needs {needed}, but {shown} has {free} free"
             )
-            .hint("free disk space, or shrink the database with etcdctl defrag"));
+            .hint(SPACE_HINT));
         }
         Ok(())
     }
@@ -249,10 +254,18 @@ impl EtcdData {
         }
         fence::remove(&self.data, STAGING)?;
         self.convert()?;
-        let ((snapshot, machine), conversion) = self
+        let ((snapshot, machine), mut conversion) = self
             .verified
             .zip(self.conversion)
             .expect("the data was converted");
+        if !conversion.is_intact() {
+            drop(conversion);
+            fence::remove(&self.data, SEGMENTS)?;
+            conversion = Conversion::start(&self.data)?;
+            snapshot
+                .write(&mut conversion.segments, &mut log_progress())
+                .map_err(refuse)?;
+        }
         let options = DataDirOptions {
             data: Some(staging.clone()),
             name: Some(record.name.clone()),
@@ -285,7 +298,12 @@ pub(super) fn removed_member() -> CommandError {
 
 #[allow(clippy::needless_pass_by_value, reason = "it is passed to map_err")]
 pub(super) fn refuse(error: Error) -> CommandError {
-    CommandError::new(error.code(), error.to_string())
+    let refusal = CommandError::new(error.code(), error.to_string());
+    if refusal.code == ErrorCode::DiskFull {
+        refusal.hint(SPACE_HINT)
+    } else {
+        refusal
+    }
 }
 
 fn log_progress() -> impl FnMut(Progress) {

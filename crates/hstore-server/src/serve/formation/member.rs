@@ -329,7 +329,7 @@ impl Member {
         }
         let conversion = self.etcd.as_mut().and_then(|it| it.conversion.take());
         if let Some(conversion) = conversion.filter(|_| !keeps_differing_data(&self.data)) {
-            conversion.offer()?;
+            conversion.offer();
         }
         self.record.etcd = other.etcd.data.clone();
         self.record.source = other.source;
