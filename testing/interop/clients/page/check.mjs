@@ -195,6 +195,7 @@ await check("a key is made, looked at, edited and found in its history", async (
   await until(page, () => document.getElementById("key-card").textContent.includes("not JSON"));
   await page.getByLabel("New value").fill('{"n":2}\nsecond line');
   await page.getByRole("button", { name: "Save" }).click();
+  await page.getByRole("button", { name: "Save anyway" }).click();
   await until(page, () => document.querySelector("#key-card pre")?.textContent.includes("second line"));
   await page.getByRole("button", { name: "History" }).click();
   await page.locator("#past summary").first().click();
