@@ -19,7 +19,7 @@ use hstore_term::{CommandError, command_error};
 use hstore_tls::Security;
 
 use super::etcd_data::{EtcdData, removed_member};
-use super::fence::{is_fenced, keeps_differing_data, mark_differing};
+use super::fence::{self, is_fenced, keeps_differing_data, mark_differing};
 use super::record::Record;
 use super::state::{Candidate, EtcdContents, EtcdLog, Listed, Peer, Source, State};
 use super::{EtcdStart, election};
@@ -309,6 +309,10 @@ impl Member {
         let cluster = other.cluster.clone().unwrap_or_default();
         if let Some(etcd) = &mut self.etcd {
             etcd.check_layout()?;
+            if etcd.conversion.is_none() {
+                // The copy of an earlier process could make the check of the free space fail.
+                fence::remove(&self.data, fence::SEGMENTS)?;
+            }
             // The cluster has the data, so a member whose own is unusable may still join.
             if let Err(error) = etcd.verify() {
                 tracing::warn!(%error, "cannot verify etcd's files on this member");
