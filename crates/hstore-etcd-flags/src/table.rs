@@ -63,7 +63,7 @@ pub(crate) const ROWS: &[Row] = &[
         "the members to bootstrap with (new) or to join (existing)"),
     row(Translated, "discovery-srv=DOMAIN discovery-srv-name=NAME",
         "reads the members from DNS SRV records, instead of --initial-cluster"),
-    row(Translated, "initial-cluster-token=NAME", "an empty member never joins a cluster with another"),
+    row(Translated, "initial-cluster-token=NAME", "joining a cluster with another needs member add"),
     row(Translated, "force-new-cluster",
         "runs hstore-server recover --yes first; ignored if the previous start had it too"),
     row(Translated, "heartbeat-interval=MS election-timeout=MS",

@@ -81,11 +81,13 @@ impl Formation<'_> {
             .as_ref()
             .expect("only etcd's command line forms a cluster");
         recover::record_forced(node.data, start.forces_new_cluster)?;
-        let member = block_in_place(|| Member::open(node.data, directory, &record.name, start))?;
+        let mut member =
+            block_in_place(|| Member::open(node.data, directory, &record.name, start))?;
         if let Some(address) = member.etcd_address() {
             node.ports.peer.advertised = address;
         }
         let (exchange, address) = (&node.control.exchange, &node.ports.peer.advertised);
+        member.state.joining_address = start.is_joining.then(|| host_port(address).to_owned());
         exchange.publish(&member.state);
         let identity = watch::Sender::new(ProbeResponse {
             incarnation: member.state.own.id,

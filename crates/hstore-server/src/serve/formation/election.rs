@@ -179,7 +179,7 @@ fn existing_cluster<'a>(own: &State, peers: &'a [Peer]) -> Option<Step<'a>> {
 }
 
 /// Returns whether the token keeps `own` out of the cluster of `members`. The data decides for a
-/// member that has any.
+/// member that has any, and `member add` for one that asks to join, as in etcd.
 fn has_other_token(own: &State, members: &[(&Peer, &Cluster)]) -> bool {
     let states = || members.iter().map(|(peer, _)| &peer.state);
     let Some(token) = own.token.as_ref().or(own.explicit_token.as_ref()) else {
@@ -187,7 +187,11 @@ fn has_other_token(own: &State, members: &[(&Peer, &Cluster)]) -> bool {
     };
     let is_shared =
         *token == members[0].1.name || states().any(|it| it.explicit_token.as_ref() == Some(token));
-    if is_shared || own.source != Source::Empty {
+    let mut awaited = members
+        .iter()
+        .flat_map(|(_, it)| it.awaited_addresses.iter().flatten());
+    let is_added = awaited.any(|it| own.joining_address.as_ref() == Some(it));
+    if is_shared || is_added || own.source != Source::Empty {
         return false;
     }
     if states().any(|it| own.token_differs(it)) {

@@ -157,7 +157,7 @@ impl Monitor {
                 },
                 etcd_index: self.record.etcd_index,
                 is_unused: self.looks_unused(),
-                awaited_addresses: is_takeover.then(|| reserved.collect()),
+                awaited_addresses: Some(reserved.collect()),
             }),
             etcd: EtcdLog {
                 data: self.record.etcd.clone(),

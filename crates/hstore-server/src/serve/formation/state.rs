@@ -113,7 +113,7 @@ pub(super) struct Cluster {
     pub(super) etcd_index: u64,
     /// Whether it was founded without data, and has no keys, leases or users.
     pub(super) is_unused: bool,
-    /// After a takeover, the hosts and ports of the members that have yet to join.
+    /// The hosts and ports of the members that have yet to join.
     pub(super) awaited_addresses: Option<Vec<String>>,
 }
 
@@ -127,6 +127,9 @@ pub(super) struct State {
     /// The member's explicit `--initial-cluster-token`, as a cluster name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) explicit_token: Option<String>,
+    /// The host and port of its peer URL, if `--initial-cluster-state` is `existing`.
+    #[serde(skip)]
+    pub(super) joining_address: Option<String>,
     /// The member's data, or the data from which its cluster started.
     pub(super) source: Source,
     pub(super) etcd: EtcdLog,

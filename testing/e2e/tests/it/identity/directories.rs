@@ -100,7 +100,7 @@ fn etcd_is_kept_out_and_its_restore_is_adopted() {
 }
 
 #[test]
-fn another_token_never_joins() {
+fn another_token_joins_only_after_member_add() {
     let (world, all) = (World::new(), ["a", "b", "c"]);
     let [_a, _b, c] =
         all.map(|name| launch(&world, name, &all, "--initial-cluster-token production"));
@@ -130,6 +130,25 @@ fn another_token_never_joins() {
     start_empty(&all, &renamed).await_output("member c has this node's peer URL");
     let _c = start_empty(&all, "production --initial-cluster-state existing");
     assert_eq!(get(&world, "c"), "production");
+
+    let all = ["a", "b", "c", "d"];
+    let request = format!(
+        r#"{{"peerURLs":["http://{}"],"isLearner":true}}"#,
+        world.addresses("d").peer
+    );
+    let client = crate::etcd_mode::client(&world, "a");
+    wait_for("d is added", || {
+        crate::harness::http(&client, "POST /v3/cluster/member/add", &request).0 == 200
+    });
+    launch(&world, "d", &all, "--initial-cluster-token scratch")
+        .await_output("correct --initial-cluster or");
+    launch(
+        &world,
+        "d",
+        &all,
+        "--initial-cluster-token scratch --initial-cluster-state existing",
+    )
+    .await_output("cluster id");
 }
 
 #[test]
