@@ -21,7 +21,8 @@ const FRESH_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) struct Conversion {
     pub(crate) segments: InitialSegments,
-    pub(super) written_at: Instant,
+    /// When the pass that verified etcd's files completed the segments.
+    pub(super) written_at: Option<Instant>,
     cleanup: Cleanup,
 }
 
@@ -46,7 +47,7 @@ impl Conversion {
         let segments = InitialSegments::create(Arc::new(OsDisk::new()), &data.join(SEGMENTS));
         Ok(Conversion {
             segments: segments.map_err(failed)?,
-            written_at: Instant::now(),
+            written_at: None,
             cleanup: Cleanup {
                 data: data.to_owned(),
             },
@@ -55,8 +56,9 @@ impl Conversion {
 
     /// Returns whether the segments are intact. No other member could repair the founder's.
     pub(super) fn is_intact(&self) -> bool {
-        let verified = self.segments.verify(self.written_at.elapsed() > FRESH_TIME);
-        verified
+        let is_fresh = self.written_at.is_some_and(|at| at.elapsed() <= FRESH_TIME);
+        self.segments
+            .verify(!is_fresh)
             .inspect_err(|error| tracing::warn!(%error, "converting etcd's data again"))
             .is_ok()
     }

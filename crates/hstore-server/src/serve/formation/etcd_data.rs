@@ -155,7 +155,7 @@ impl EtcdData {
         let (machine, warnings) = snapshot.machine(TokenKey(rand::random())).map_err(refuse)?;
         (self.verified, self.checksums) = (Some((snapshot, machine)), Some(checksums));
         if let Some(conversion) = &mut conversion {
-            conversion.written_at = Instant::now();
+            conversion.written_at = Some(Instant::now());
         }
         self.conversion = conversion;
         Ok(warnings)

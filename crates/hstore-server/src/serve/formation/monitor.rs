@@ -284,10 +284,17 @@ impl Monitor {
         if own.is_ready && std::mem::take(&mut self.has_initial_segments) {
             block_in_place(|| fence::remove(&self.data, fence::SEGMENTS))?;
         }
+        let exchange = &self.control.exchange;
         if own.is_takeover() && own.is_ready {
-            self.control
-                .exchange
-                .report(report::running(own, &cluster, &peers, &self.unstarted()));
+            exchange.report(report::running(own, &cluster, &peers, &self.unstarted()));
+        } else if own.is_takeover()
+            && cluster.awaited_voters > 0
+            && Instant::now() >= self.settled_at
+        {
+            exchange.report(Some(report::receiving(
+                &self.record.listed,
+                exchange.takeover(),
+            )));
         }
         // The members of a cluster from which this one was recovered still list this node.
         let is_predecessor = |it: &Cluster| self.node.topology().has_replaced(ClusterId(it.id));

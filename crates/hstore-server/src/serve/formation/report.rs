@@ -117,6 +117,29 @@ fn way_back(own: &State) -> &'static str {
     }
 }
 
+/// Describes a member that has joined the founder, but does not have its data yet. It has no member
+/// list, so it cannot tell a slow transfer from a lost founder.
+pub(super) fn receiving(listed: &[Listed], previous: Option<Takeover>) -> Takeover {
+    let next_step = "wait for this member to receive the data, and start any hstore member that is down. \
+                     Only if the founder's disk is lost and hstore has never served, stop all members, start hstore with \
+                     --force-new-cluster on the most current etcd member, and start the rest empty; this can lose writes";
+    let (voters, on_etcd) = match previous {
+        Some(it) => (it.voters, it.on_etcd),
+        None => (
+            1 + listed.iter().filter(|it| !it.is_learner).count(),
+            Vec::new(),
+        ),
+    };
+    Takeover {
+        phase: TakeoverPhase::Converting,
+        voters,
+        on_etcd,
+        tolerated_failures: 0,
+        next_step: next_step.into(),
+        problem: None,
+    }
+}
+
 /// Describes a running member, unless the takeover has ended without a problem.
 pub(super) fn running(
     own: &State,

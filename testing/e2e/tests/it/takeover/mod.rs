@@ -1,7 +1,9 @@
 //! Replaces etcd's binary with hstore's, member by member.
 
+mod comparison;
+mod conversion;
+
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -134,94 +136,6 @@ fn rolling_takeover_keeps_writes_and_watches_and_can_be_undone_early() {
     drop(c);
     let _c = cluster.start("c");
     assert_one_cluster_with(&world, "w/missed-by-a");
-}
-
-#[test]
-fn first_member_converts_before_the_pause_and_leaves_no_copy() {
-    let program = require!(tools::find("etcd", "etcd"));
-    let world = World::new();
-    let cluster = Members::new(&world);
-    let [a, b, _c] = NAMES.map(|name| cluster.start_etcd(&program, name));
-    await_published(|name| put(&world, name, "ready"));
-    // These values do not compress, and fill more than one segment.
-    let value: String = std::iter::repeat_with(|| rand::random_range('0'..='z'))
-        .take(1 << 20)
-        .collect();
-    for key in 0..34 {
-        Kv::connect(&client(&world, "a"))
-            .put(format!("large/{key}"), value.clone())
-            .unwrap();
-    }
-    drop(a);
-    let converted = |name| world.data(name).join("segments.tmp");
-    let first_inode = |dir: PathBuf| {
-        dir.join("segments/0000000001.seg")
-            .metadata()
-            .unwrap()
-            .ino()
-    };
-    let a = cluster.start("a");
-    put(&world, "a", "k");
-    assert!(converted("a").exists());
-    drop(a);
-    world.server("migrate --abort data-a").ok();
-    assert!(!converted("a").exists());
-
-    let _a = cluster.start("a");
-    put(&world, "a", "forwarded");
-    let inode = first_inode(converted("a"));
-    drop(b);
-    let _b = cluster.start("b");
-    await_value(&world, "a", "forwarded");
-    put(&world, "a", "after");
-    assert_eq!(first_inode(world.data("a").join("snapshots")), inode);
-    for key in [0, 33] {
-        assert!(
-            world
-                .cli(format!("-h {} get large/{key}", client(&world, "a")))
-                .ok()
-                .trim()
-                == value
-        );
-    }
-    wait_for("the unused segments are removed", || {
-        !converted("a").exists() && !converted("b").exists()
-    });
-}
-
-#[test]
-fn damage_to_the_converted_copy_of_a_waiting_member_is_harmless() {
-    let program = require!(tools::find("etcd", "etcd"));
-    for (first, second, deletes) in [("a", "b", false), ("a", "b", true), ("b", "a", true)] {
-        let world = World::new();
-        let (cluster, [a, b, _c]) = start_with_marker(&world, &program);
-        // Of the two, only `a` has this write, so it becomes the founder.
-        drop(b);
-        put(&world, "a", "k");
-        await_value(&world, "c", "k");
-        drop(a);
-        let mut waiting = cluster.start(first);
-        waiting.await_output("by forwarding them");
-        let (dir, converted_at) = (world.data(first).join("segments.tmp"), Instant::now());
-        if deletes {
-            fs::remove_dir_all(dir).unwrap();
-        } else {
-            let path = dir.join("segments/0000000001.seg");
-            let mut bytes = fs::read(&path).unwrap();
-            bytes[40] ^= 1;
-            fs::write(path, bytes).unwrap();
-            wait_for("the copy is no longer fresh", || {
-                converted_at.elapsed() > Duration::from_secs(2)
-            });
-        }
-        let _second = cluster.start(second);
-        waiting.await_output(if first == "a" {
-            "converting etcd's data again"
-        } else {
-            "all data will be copied"
-        });
-        await_value(&world, "b", "k");
-    }
 }
 
 #[test]
@@ -370,109 +284,8 @@ fn start_with_marker<'a>(world: &'a World, program: &Path) -> (Members<'a>, [Pro
     (cluster, members)
 }
 
-/// Renames a key in the database of a stopped member, which has no checksums.
-fn rename_key(world: &World, name: &str, from: &[u8], to: &[u8]) {
-    let path = world.data(name).join("member/snap/db");
-    let mut bytes = fs::read(&path).unwrap();
-    assert!(bytes.windows(6).any(|it| it == from));
-    while let Some(at) = bytes.windows(6).position(|it| it == from) {
-        bytes[at..at + 6].copy_from_slice(to);
-    }
-    fs::write(path, bytes).unwrap();
-}
-
 fn is_fenced(world: &World, name: &str) -> bool {
     world.data(name).join("proxy").exists()
-}
-
-#[test]
-fn diverged_member_is_left_out_and_reported_until_its_files_are_moved() {
-    let program = require!(tools::find("etcd", "etcd"));
-    let world = World::new();
-    let (cluster, [a, b, c]) = start_with_marker(&world, &program);
-    drop(a);
-    let mut a = cluster.start("a");
-    put(&world, "a", "k");
-    drop(b);
-    rename_key(&world, "b", b"marker", b"broken");
-    let mut b = cluster.start("b");
-    a.await_output("b and a majority of the voters disagree");
-    assert!(!is_fenced(&world, "a") && !is_fenced(&world, "b"));
-    drop(c);
-    let _c = cluster.start("c");
-    assert_one_cluster_with(&world, "marker");
-    b.await_output("differed from the cluster's");
-    let is_reported = || {
-        world
-            .cli(format!("-h {} doctor", client(&world, "a")))
-            .stdout
-            .contains("data on b differed")
-    };
-    wait_for("doctor reports it", is_reported);
-    fs::remove_dir_all(world.data("b").join("before-hstore")).unwrap();
-    wait_for("the finding ends", || !is_reported());
-}
-
-#[test]
-fn recent_writes_are_compared_without_a_hash() {
-    require!(probe(ETCDCTL));
-    let program = require!(tools::find("etcd", "etcd"));
-    let world = World::new();
-    let (cluster, [a, b, _c]) = start_with_marker(&world, &program);
-    drop(a);
-    let mut a = cluster.start("a");
-    for key in ["recent", "x1", "x2"] {
-        put(&world, "a", key);
-    }
-    cluster.etcdctl("b", "del x --prefix");
-    cluster.etcdctl("b", "compact 2 --physical");
-    for name in ["b", "c"] {
-        put(&world, name, "k");
-    }
-    drop(b);
-    rename_key(&world, "b", b"recent", b"broken");
-    let b = cluster.start("b");
-    a.await_output("disagree about etcd's data");
-    assert!(!is_fenced(&world, "a") && !is_fenced(&world, "b"));
-    drop(b);
-    rename_key(&world, "b", b"broken", b"recent");
-    let mut b = cluster.start("b");
-    b.await_output("etcd confirmed the recent writes");
-    await_value(&world, "a", "recent");
-}
-
-#[test]
-fn running_etcd_and_late_member_are_compared_after_a_compaction() {
-    require!(probe(ETCDCTL));
-    let program = require!(tools::find("etcd", "etcd"));
-    let world = World::new();
-    let (cluster, [a, b, c]) = start_with_marker(&world, &program);
-    drop(a);
-    let mut a = cluster.start("a");
-    put(&world, "a", "k");
-    let mut kv = Kv::connect(&client(&world, "b"));
-    let revision = until("a write succeeds", || kv.put("k", "v").ok());
-    cluster.etcdctl("b", &format!("compact {revision} --physical"));
-    for name in ["b", "c"] {
-        put(&world, name, "k");
-    }
-    drop(b);
-    rename_key(&world, "b", b"marker", b"broken");
-    let b = cluster.start("b");
-    a.await_output("disagree about etcd's data; if replacing");
-    assert!(!is_fenced(&world, "a") && !is_fenced(&world, "b"));
-    drop(b);
-    drop(c);
-    rename_key(&world, "b", b"broken", b"marker");
-    let _b = cluster.start("b");
-    a.await_output("recent enough to confirm the data of b");
-    let c = cluster.start_etcd(&program, "c");
-    put(&world, "a", "k");
-    drop(c);
-    rename_key(&world, "c", b"marker", b"broken");
-    let _c = cluster.start("c");
-    a.await_output("data on c differed");
-    await_value(&world, "c", "marker");
 }
 
 #[test]
