@@ -387,6 +387,9 @@ fn last_credentials_of_a_user_are_reported_before_and_after_they_expire() {
     let mut node = world.start("n1", "--tls");
     issue(&world, "old", "--ttl 30d");
     issue(&world, "new", "--ttl 60d");
+    world
+        .server("credentials other --dir other --ttl 365d")
+        .ok();
     for (days, text) in [
         (28, "leader"),
         (58, "1 user (app in "),
@@ -400,11 +403,20 @@ fn last_credentials_of_a_user_are_reported_before_and_after_they_expire() {
                 format!("start --listen-metrics-urls http://{metrics}"),
             )
             .ready();
-        let mut doctor = world.command(cli_binary(), "doctor");
-        doctor
-            .env("LD_PRELOAD", &library)
-            .env("CLOCK_SHIFT_FILE", world.path("shift"));
-        let report = world.run(&mut doctor).stdout;
+        let run = |mut command: std::process::Command| {
+            command
+                .env("LD_PRELOAD", &library)
+                .env("CLOCK_SHIFT_FILE", world.path("shift"));
+            world.run(&mut command).stdout
+        };
+        let report = run(world.command(cli_binary(), "doctor"));
+        let [unprivileged, _] = commands(&world, &node, "other", "other", "status --output json");
+        let status = run(unprivileged);
+        assert_eq!(
+            status.contains("1 user (the root role shows which)"),
+            days > 30,
+            "{status}"
+        );
         assert_eq!(
             report.contains("credential_expiring"),
             days > 30,
