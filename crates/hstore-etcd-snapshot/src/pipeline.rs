@@ -11,7 +11,7 @@ use crate::bbolt::Source;
 /// The records that are passed to the writing thread at once.
 const BATCH_BYTES: usize = 1 << 20;
 /// Lets the reader continue during the writer's syncs.
-const QUEUED_BATCHES_MAX: usize = 8;
+const QUEUED_BATCHES_MAX: usize = 24;
 
 /// Receives records in position order.
 pub(crate) type Sink<'a> = dyn FnMut(Record) -> Result<(), Error> + 'a;

@@ -4,8 +4,9 @@
 //! - Every page number, offset and length is checked before it is used.
 //! - A walk reads each page at most once, and elements never overlap, so its time is linear in the
 //!   file size.
-//! - A walk holds one bit per page, the start of one node per level, and one value.
+//! - A walk holds one bit per page, at most twice `NODE_BUFFER_BYTES` per level, and one value.
 
+use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,6 +26,9 @@ const DEPTH_MAX: usize = 64;
 pub(crate) const PAIR_BYTES_MAX: u64 = 47 << 20;
 /// A node up to this size is read at once. Of a larger one, values are read individually.
 const NODE_BUFFER_BYTES: u64 = 256 << 10;
+
+/// Nodes that start within this distance are prefetched together with the pages between them.
+const PREFETCH_GAP_BYTES: u64 = 32 << 10;
 
 /// An open file, with its path for error messages.
 pub(crate) struct Source {
@@ -260,6 +264,7 @@ impl<'a> Walk<'a> {
         if pages > 1 && len <= NODE_BUFFER_BYTES {
             start = source.read(offset, len)?;
         }
+        self.prefetch_children(&start);
         Ok(Node {
             source,
             page,
@@ -267,6 +272,31 @@ impl<'a> Walk<'a> {
             len,
             start,
         })
+    }
+
+    /// The kernel reads ahead poorly, because pages are not in key order.
+    /// `node` is not verified yet.
+    fn prefetch_children(&self, node: &[u8]) {
+        let Database { source, meta } = self.database;
+        let (mut header, page_bytes) = (&node[8..], u64::from(meta.page_bytes));
+        if header.get_u16_le() != KIND_BRANCH {
+            return;
+        }
+        let elements = node[HEADER_BYTES..]
+            .chunks_exact(ELEMENT_BYTES)
+            .take(header.get_u16_le().into());
+        let pages = elements.map(|element| (&element[8..]).get_u64_le());
+        let mut offsets: Vec<u64> = pages
+            .filter(|page| *page < meta.pages)
+            .map(|page| page * page_bytes)
+            .collect();
+        offsets.sort_unstable();
+        for run in offsets.chunk_by(|one, next| next - one <= PREFETCH_GAP_BYTES) {
+            // An isolated node may be large, and is then read more slowly if its first page is cached.
+            if let [first, .., last] = *run {
+                source.file.prefetch(first, last - first + page_bytes);
+            }
+        }
     }
 
     fn descend(
@@ -291,6 +321,8 @@ impl<'a> Walk<'a> {
         // The data directly follows the table and has no gaps, so a damaged count or length is
         // usually detected here.
         let mut next = element_at(count);
+        // Children are loaded early, so that their own children arrive during the visits.
+        let (mut loaded, mut loaded_bytes) = (VecDeque::new(), 0);
         for index in 0..count {
             let mut element = node.slice(element_at(index), ELEMENT_BYTES as u64)?;
             let mut field = || u64::from(element.get_u32_le());
@@ -305,7 +337,12 @@ impl<'a> Walk<'a> {
             if kind == KIND_BRANCH {
                 drop(pair);
                 let child = self.load(element.get_u64_le())?;
-                self.descend(&child, depth + 1, visit)?;
+                loaded_bytes += child.len;
+                loaded.push_back(child);
+                while let Some(first) = loaded.pop_front_if(|_| loaded_bytes > NODE_BUFFER_BYTES) {
+                    loaded_bytes -= first.len;
+                    self.descend(&first, depth + 1, visit)?;
+                }
                 continue;
             }
             let key = pair.split_to(key_bytes as usize);
@@ -315,7 +352,9 @@ impl<'a> Walk<'a> {
             self.last_key = key.clone();
             visit(key, pair, node.offset + offset + key_bytes, flags != 0)?;
         }
-        Ok(())
+        loaded
+            .into_iter()
+            .try_for_each(|child| self.descend(&child, depth + 1, visit))
     }
 }
 
@@ -349,5 +388,85 @@ impl Node<'_> {
 
     fn damaged(&self, reason: &str) -> Error {
         self.source.damaged(format!("page {} {reason}", self.page))
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use std::ops::Range;
+    use std::sync::Mutex;
+
+    use super::*;
+    use crate::tests::{Buckets, puts};
+
+    /// Records the hints, and the reads that no hint announced.
+    #[derive(Default)]
+    struct Recorder {
+        bytes: Vec<u8>,
+        hints: Mutex<Vec<Range<u64>>>,
+        misses: Mutex<usize>,
+    }
+
+    impl File for Recorder {
+        fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+            let is_hinted = self
+                .hints
+                .lock()
+                .unwrap()
+                .iter()
+                .any(|it| it.contains(&offset));
+            *self.misses.lock().unwrap() += usize::from(!is_hinted);
+            io::Read::read(&mut &self.bytes[offset as usize..], buffer)
+        }
+
+        fn prefetch(&self, offset: u64, len: u64) {
+            self.hints.lock().unwrap().push(offset..offset + len);
+        }
+
+        fn len(&self) -> io::Result<u64> {
+            Ok(self.bytes.len() as u64)
+        }
+
+        fn write_at(&self, _: u64, _: &[u8]) -> io::Result<()> {
+            unreachable!()
+        }
+
+        fn sync_data(&self) -> io::Result<()> {
+            unreachable!()
+        }
+
+        fn set_len(&self, _: u64) -> io::Result<()> {
+            unreachable!()
+        }
+
+        fn allocate(&self, _: u64) -> io::Result<()> {
+            unreachable!()
+        }
+    }
+
+    #[test]
+    fn leaves_are_prefetched_before_earlier_ones_are_visited() {
+        let file = Arc::new(Recorder {
+            bytes: Buckets::new(&puts(12_000, 1000)).encode(),
+            ..Recorder::default()
+        });
+        let source = Source {
+            path: PathBuf::new(),
+            len: file.len().unwrap(),
+            file: file.clone(),
+        };
+        let mut hints = Vec::new();
+        let visit = |_key, _value| {
+            hints.push(file.hints.lock().unwrap().len());
+            Ok(())
+        };
+        Database::open(source)
+            .unwrap()
+            .for_each(crate::schema::KEYS, visit)
+            .unwrap();
+        assert!(hints[0] > 1, "several branches have leaves");
+        assert_eq!(hints, vec![hints[0]; 12_000]);
+        assert!(*file.misses.lock().unwrap() < 30);
     }
 }

@@ -113,6 +113,10 @@ pub trait File: Send + Sync {
     /// Hints that the next read of a range should come from the device instead of a cache.
     fn evict(&self, _offset: u64, _len: u64) {}
 
+    /// Hints that a range will be read soon, without waiting for the device.
+    #[doc(hidden)]
+    fn prefetch(&self, _offset: u64, _len: u64) {}
+
     /// Hints that a range should be written to the device, without waiting for that.
     fn start_writeback(&self, _offset: u64, _len: u64) {}
 

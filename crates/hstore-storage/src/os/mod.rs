@@ -191,6 +191,10 @@ impl File for OsFile {
         let _only_a_hint = fadvise(&self.0, offset, len.try_into().ok(), Advice::DontNeed);
     }
 
+    fn prefetch(&self, offset: u64, len: u64) {
+        let _only_a_hint = fadvise(&self.0, offset, len.try_into().ok(), Advice::WillNeed);
+    }
+
     fn start_writeback(&self, offset: u64, len: u64) {
         // Linux starts writing the dirty pages, and drops only those that are already clean.
         self.evict(offset, len);

@@ -124,6 +124,10 @@ impl File for MeteredFile {
         self.file.link_count()
     }
 
+    fn prefetch(&self, offset: u64, len: u64) {
+        self.file.prefetch(offset, len);
+    }
+
     fn start_writeback(&self, offset: u64, len: u64) {
         self.file.start_writeback(offset, len);
     }

@@ -20,9 +20,11 @@ use crate::commands::restore_etcd::{file_error, progress_printer};
 use crate::reach::admin_credentials::env_var;
 use crate::serve::{Conversion, EtcdData};
 
-/// The pause of a takeover, divided by the time that the rehearsal takes to convert and load the
+/// The part of the pause that does not depend on the data: etcd stops, and the members form a cluster.
+const PAUSE_BASE: Duration = Duration::from_millis(1500);
+/// The rest of the pause, divided by the time that the rehearsal takes to convert and load the
 /// data. A takeover also reads the WAL and compares the data, and a second member loads it.
-const PAUSE_FACTOR: f64 = 2.0;
+const PAUSE_FACTOR: f64 = 1.5;
 
 const DIR_PREFIX: &str = "hstore-rehearsal-";
 const DIR_HINT: &str = "choose another directory with --temp-dir";
@@ -83,7 +85,7 @@ pub(super) async fn run(
         );
     }
     let time = conversion_time + compared.start_time;
-    report.expected_pause_ms = Some(time.mul_f64(PAUSE_FACTOR).as_millis() as u64);
+    report.expected_pause_ms = Some((PAUSE_BASE + time.mul_f64(PAUSE_FACTOR)).as_millis() as u64);
     report.rehearsal = json!({
         "revision": revision.0,
         "keys": compared.keys,
