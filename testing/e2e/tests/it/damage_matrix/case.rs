@@ -7,14 +7,11 @@ use tonic::Code;
 
 use super::cluster::{Cluster, Shape};
 use super::files::{self, Damage};
-use super::model::{Model, is_reported};
+use super::model::{Model, is_reported, keys_max};
 use crate::harness::{assert_contains, until, wait_for};
 
 /// How long a single node may fail reads before that counts as a refusal.
 const REPAIR_TIME: Duration = Duration::from_secs(5);
-
-/// A block overlaps at most two of the model's transactions.
-const BLOCK_KEYS_MAX: usize = 20;
 
 /// The files that must get their exact contents back, as must their copies.
 const MIRRORED: [&str; 4] = [
@@ -77,9 +74,9 @@ impl Case {
             .world
             .path("saved-a")
             .join(path.strip_prefix(&data).unwrap_or(&path));
-        if self.damage.inflict(&path, &saved).is_none() {
+        let Some(damaged_bytes) = self.damage.inflict(&path, &saved) else {
             return (Outcome::NotApplicable, Duration::ZERO);
-        }
+        };
         let mut time = Duration::ZERO;
         if self.moment == Moment::Running {
             time = supervise(cluster, &model).unwrap_or_default();
@@ -105,7 +102,11 @@ impl Case {
                 "{before:?} became {after:?}"
             );
             let (outcome, lost) = recover(cluster, &model);
-            assert!(!is_running || lost <= BLOCK_KEYS_MAX, "lost {lost} keys");
+            // A merge that is still writing the file turns a lost tail into a hole of many blocks.
+            assert!(
+                !is_running || lost <= keys_max(damaged_bytes),
+                "lost {lost} keys with {damaged_bytes} bytes"
+            );
             let has_store = self.moment == Moment::Stopped && self.kind.starts_with("wal");
             assert!(
                 outcome == Outcome::Recovered || !has_store,

@@ -21,18 +21,17 @@ pub(super) enum Damage {
 }
 
 impl Damage {
-    /// Damages the middle of the used bytes. Returns `None` if the file is gone or has none.
-    pub(super) fn inflict(self, path: &Path, saved: &Path) -> Option<()> {
+    /// Damages the middle of the used bytes. Returns the size of the damage, or `None` if the file
+    /// is gone or has no such bytes.
+    pub(super) fn inflict(self, path: &Path, saved: &Path) -> Option<usize> {
+        let bytes = fs::read(path).ok()?;
         if self == Damage::RolledBack {
-            let old = fs::read(saved)
-                .ok()
-                .filter(|old| fs::read(path).is_ok_and(|new| new != *old))?;
-            return fs::write(path, old).ok();
+            let old = fs::read(saved).ok().filter(|old| *old != bytes)?;
+            return fs::write(path, old).ok().map(|()| bytes.len());
         }
         if self == Damage::Missing {
-            return fs::remove_file(path).ok();
+            return fs::remove_file(path).ok().map(|()| bytes.len());
         }
-        let bytes = fs::read(path).ok()?;
         let is_used = |chunk: &[u8]| chunk != &[0; 512][..chunk.len()];
         let chunks = bytes.chunks(512).rposition(is_used)? + 1;
         let middle = bytes.len().min(chunks * 512) / 2;
@@ -40,6 +39,8 @@ impl Damage {
         let sector = middle / 512 * 512;
         let zero =
             |end: usize| file.write_all_at(&vec![0; end.min(bytes.len()) - sector], sector as u64);
+        // A running node may have extended the file.
+        let len = file.metadata().ok()?.len() as usize;
         match self {
             Damage::Flipped => file.write_all_at(&[bytes[middle] ^ 1], middle as u64),
             Damage::ZeroedSector => zero(sector + 512),
@@ -48,7 +49,12 @@ impl Damage {
             _ => file.set_len(middle as u64),
         }
         .unwrap();
-        Some(())
+        let is_tail = matches!(self, Damage::ZeroedTail | Damage::Truncated);
+        Some(if is_tail {
+            len.saturating_sub(sector)
+        } else {
+            512
+        })
     }
 }
 

@@ -57,6 +57,12 @@ impl Model {
     }
 }
 
+/// Returns the most keys that are written in the blocks that overlap `bytes` of a segment.
+pub(super) fn keys_max(bytes: usize) -> usize {
+    // A block overlaps at most two transactions.
+    (bytes / (KEYS_PER_BATCH * VALUE_BYTES) + 2) * (KEYS_PER_BATCH + 2)
+}
+
 /// Returns whether the field `lost` of `recover` includes `revision`.
 pub(super) fn is_reported(lost: &Value, revision: i64) -> bool {
     let list = |name: &str| lost[name].as_array().unwrap().iter();
