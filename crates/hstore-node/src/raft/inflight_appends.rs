@@ -1,14 +1,10 @@
 //! Tracks the unacknowledged appends on one connection.
 //!
-//! Several requests can end at the same entry, because empty appends only carry the commit index.
-//! openraft treats one response as acknowledging all of them, and confirms reads by the send time
-//! of one of them (`InflightAppendQueue::drain_acked`, `PendingReadQueue`). Whichever it chooses, a
-//! delayed response must not confirm a read that began after the response was sent.
+//! A *notice* is an append that gets no response unless it is rejected, so it is not tracked.
 //!
-//! Invariants:
-//! - openraft receives a response only once all requests that end at its entry are acknowledged.
-//! - A *notice* is an append that gets no response unless it is rejected. It never ends at the same
-//!   entry as a request in flight.
+//! Several requests can end at the same entry, because empty appends only carry the commit index.
+//! openraft attributes a response to the earliest of them (`InflightAppendQueue::drain_acked`), so
+//! it never confirms a read that began after the response was sent.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -35,17 +31,6 @@ pub(super) struct InflightAppends {
     matched: Option<RaftLogId>,
 }
 
-/// How to handle an acknowledgment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ack {
-    /// Pass it to openraft.
-    Deliver,
-    /// Withhold it, because a later request ends at the same entry.
-    Withhold,
-    /// A protocol error: no request was in flight, or it did not have the acknowledged entry.
-    Unexpected,
-}
-
 impl InflightAppends {
     pub(super) fn len(&self) -> usize {
         self.sent.len()
@@ -70,38 +55,20 @@ impl InflightAppends {
         Some(oldest.at.elapsed())
     }
 
-    /// Returns whether the newest request ends at `end`.
-    pub(super) fn ends_at(&self, end: Option<RaftLogId>) -> bool {
-        self.sent.back().is_some_and(|sent| sent.end == end)
-    }
-
-    /// Records a request that is being sent, and returns whether it needs a response.
-    pub(super) fn on_send(
-        &mut self,
-        request: &AppendEntriesRequest<TypeConfig>,
-        must_sync: bool,
-    ) -> bool {
-        let end = end_of(request);
-        let is_notice = !must_sync && !self.ends_at(end);
-        if !is_notice {
-            let at = Instant::now();
-            let bytes = request.entries.iter().map(entry_bytes).sum();
-            self.sent.push_back(SentAppend { at, bytes, end });
-        }
-        !is_notice
+    /// Records a request that needs a response.
+    pub(super) fn on_send(&mut self, request: &AppendEntriesRequest<TypeConfig>) {
+        self.sent.push_back(SentAppend {
+            at: Instant::now(),
+            bytes: request.entries.iter().map(entry_bytes).sum(),
+            end: end_of(request),
+        });
     }
 
     /// Records the response to the oldest request: the follower's log matches up to `matching`.
-    pub(super) fn on_ack(&mut self, matching: Option<RaftLogId>) -> Ack {
-        let Some(SentAppend { end, .. }) = self.sent.pop_front().filter(|it| matching <= it.end)
-        else {
-            return Ack::Unexpected;
-        };
+    /// Returns false if no request was in flight, or if it did not have that entry.
+    pub(super) fn on_ack(&mut self, matching: Option<RaftLogId>) -> bool {
         self.matched = matching;
-        match self.sent.front() {
-            Some(next) if next.end == end => Ack::Withhold,
-            _ => Ack::Deliver,
-        }
+        self.sent.pop_front().is_some_and(|it| matching <= it.end)
     }
 }
 
@@ -137,43 +104,12 @@ mod tests {
     }
 
     #[test]
-    fn ack_is_withheld_while_later_request_ends_at_same_entry() {
+    fn ack_beyond_the_request_or_without_one_is_a_protocol_error() {
         let mut appends = InflightAppends::default();
-        assert!(appends.on_send(&request(5, 2), true));
-        assert!(
-            appends.on_send(&request(5, 0), false),
-            "entry 5 is still in flight"
-        );
-        assert!(appends.on_send(&request(5, 0), false));
-        assert!(appends.on_send(&request(6, 1), true));
-        assert_eq!(appends.on_ack(Some(id(5))), Ack::Withhold);
-        assert_eq!(appends.on_ack(Some(id(5))), Ack::Withhold);
-        assert_eq!(appends.on_ack(Some(id(5))), Ack::Deliver);
-        assert_eq!(appends.on_ack(Some(id(6))), Ack::Deliver);
-        assert_eq!(appends.len(), 0);
-    }
-
-    #[test]
-    fn ack_beyond_the_request_is_a_protocol_error() {
-        let mut appends = InflightAppends::default();
-        appends.on_send(&request(5, 1), true);
-        assert_eq!(appends.on_ack(Some(id(6))), Ack::Unexpected);
-    }
-
-    #[test]
-    fn empty_append_at_matched_entry_needs_no_response() {
-        let mut appends = InflightAppends::default();
-        assert!(appends.on_send(&request(5, 1), true));
-        assert_eq!(appends.on_ack(Some(id(5))), Ack::Deliver);
-        assert!(!appends.on_send(&request(5, 0), false));
-        assert!(appends.oldest().is_none(), "no request is in flight");
-        assert!(appends.on_send(&request(6, 1), true));
-        assert!(appends.on_send(&request(6, 0), false));
-        assert_eq!(appends.on_ack(Some(id(6))), Ack::Withhold);
-        // If this were a notice, openraft would attribute the outstanding response to it.
-        assert!(appends.on_send(&request(6, 0), false));
-        assert_eq!(appends.on_ack(Some(id(6))), Ack::Withhold);
-        assert_eq!(appends.on_ack(Some(id(6))), Ack::Deliver);
-        assert_eq!(appends.on_ack(Some(id(6))), Ack::Unexpected);
+        appends.on_send(&request(5, 2));
+        appends.on_send(&request(6, 1));
+        assert!(appends.on_ack(Some(id(5))));
+        assert!(!appends.on_ack(Some(id(7))));
+        assert!(!appends.on_ack(Some(id(6))));
     }
 }

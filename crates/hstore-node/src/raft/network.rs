@@ -38,7 +38,7 @@ use tokio::time::{Instant, timeout_at};
 use super::announcer::{Announcements, Announcer};
 use super::append_connection::{AppendConnection, Event};
 use super::followers::Followers;
-use super::inflight_appends::{Ack, InflightAppends, end_of};
+use super::inflight_appends::{InflightAppends, end_of};
 use super::lineage::Lineage;
 use super::pacer::{Pace, Pacer};
 use super::snapshot::{Snapshot, SnapshotData, SnapshotFiles, send_snapshot};
@@ -302,23 +302,14 @@ where
                     let latency = self.in_flight.sync_latency();
                     self.pacer.on_ack(latency, is_unwatched);
                     if let Ok(matching) = response {
+                        if !self.in_flight.on_ack(matching) {
+                            return Some(Err(network_error("unexpected append response")));
+                        }
                         self.announcer
                             .on_ack(matching, || self.connection.round_trip());
                     }
                     self.announcer.on_response(commits_early, !is_unwatched);
-                    match response
-                        .as_ref()
-                        .map(|matching| self.in_flight.on_ack(*matching))
-                    {
-                        Ok(Ack::Withhold) => {}
-                        Ok(Ack::Unexpected) => {
-                            return Some(Err(network_error("unexpected append response")));
-                        }
-                        // A rejection of any request ends the stream.
-                        Ok(Ack::Deliver) | Err(_) => {
-                            return Some(self.client.check_conflict(response));
-                        }
-                    }
+                    return Some(self.client.check_conflict(response));
                 }
                 Step::Timeout => return Some(Err(self.client.timeout(self.timeout()))),
             }
@@ -347,19 +338,21 @@ where
         let membership = server.as_ref().map(|it| it.membership_config.membership());
         let configs = membership.map_or(&[][..], |it| it.get_joint_config());
         self.pacer.commits_early = self.announcer.update();
-        self.pacer.push(request, configs, &self.in_flight);
+        self.pacer.push(request, configs);
     }
 
     /// Sends the requests that are due, and returns when the next one will be.
     fn send_due(&mut self) -> Option<Instant> {
         self.connection.flush();
         let deadline = loop {
-            let (request, must_sync) = match self.pacer.next() {
-                Pace::Sync(request) => (request, true),
-                Pace::Notify(request) => (request, false),
+            let (request, is_notice) = match self.pacer.next() {
+                Pace::Sync(request) => {
+                    self.in_flight.on_send(&request);
+                    (request, false)
+                }
+                Pace::Notify(request) => (request, true),
                 Pace::Wait(deadline) => break deadline,
             };
-            let is_notice = !self.in_flight.on_send(&request, must_sync);
             self.announcer
                 .on_send(end_of(&request), request.leader_commit);
             self.connection.send(&request, is_notice);

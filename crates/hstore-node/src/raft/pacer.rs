@@ -10,9 +10,8 @@
 //! - An entry is never held back from a follower of the fastest quorum. If that quorum is late,
 //!   the spare followers are asked as well.
 //! - Entries are sent in order, and everything held or unsynced has a deadline.
-//! - A request that ends at the same entry as one in flight is never held; see `inflight_appends`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,8 +21,8 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
 use super::followers::{Follower, Followers};
-use super::inflight_appends::{InflightAppends, end_of};
-use super::types::{Entry, TypeConfig};
+use super::inflight_appends::end_of;
+use super::types::{Entry, RaftLogId, TypeConfig};
 
 /// How long committed entries and the commit index may be held. Serializable reads on the follower
 /// can be staler by this much.
@@ -38,6 +37,9 @@ const UNSYNCED_MAX: usize = 32;
 
 /// The size above which entries are not held, because their transfer time matters.
 const HELD_BYTES_MAX: usize = 64 * 1024;
+
+/// The number of uncommitted appends that may be held. A stall of the quorum delays all of them.
+const HELD_APPENDS_MAX: usize = 8;
 
 /// Pacing starts after this many appends, each within [`SYNC_DELAY_MAX`] of the previous one.
 const STEADY_APPENDS_MIN: u32 = 8;
@@ -68,8 +70,8 @@ pub(super) struct Pacer {
     held: Request,
     /// Whether `held` must be sent now, even if it carries nothing new.
     is_due: bool,
-    /// When the uncommitted entry in `held` must be sent.
-    hedge_at: Option<Instant>,
+    /// The end of each uncommitted append in `held`, and when it must be sent.
+    hedges: VecDeque<(Option<RaftLogId>, Instant)>,
     /// When the commit index in `held` must be sent, if it is new.
     notify_at: Option<Instant>,
     /// When the follower must sync, and the number of entries and notices that wait for that.
@@ -96,7 +98,7 @@ impl Pacer {
             followers,
             held: first,
             is_due: true,
-            hedge_at: None,
+            hedges: VecDeque::new(),
             notify_at: None,
             unsynced: None,
             last_append_at: Instant::now(),
@@ -135,19 +137,19 @@ impl Pacer {
     }
 
     /// Adds the stream's next request. `configs` are the sets of voters.
-    pub(super) fn push(
-        &mut self,
-        request: Request,
-        configs: &[BTreeSet<u64>],
-        in_flight: &InflightAppends,
-    ) {
+    pub(super) fn push(&mut self, request: Request, configs: &[BTreeSet<u64>]) {
         assert_eq!(
             request.prev_log_id,
             end_of(&self.held),
             "the appends of a stream are consecutive"
         );
         let now = Instant::now();
-        if request.leader_commit >= end_of(&self.held) && self.hedge_at.take().is_some() {
+        let committed = request.leader_commit;
+        while self
+            .hedges
+            .pop_front_if(|(end, _)| *end <= committed)
+            .is_some()
+        {
             self.backoff_appends /= 2;
         }
         if request.leader_commit > self.held.leader_commit {
@@ -157,11 +159,9 @@ impl Pacer {
         self.held.leader_commit = request.leader_commit;
         self.held.entries.extend(request.entries);
         if !has_entries {
-            self.is_due |= in_flight.ends_at(end_of(&self.held));
             return;
         }
-        if self.hedge_at.is_some() {
-            // Entries are pipelined, so they would have to be tracked one by one.
+        if self.hedges.len() >= HELD_APPENDS_MAX {
             self.back_off();
         }
         self.record_append(now);
@@ -169,7 +169,10 @@ impl Pacer {
             Some(_) if self.held.leader_commit >= end_of(&self.held) => {
                 self.notify_at.get_or_insert(now);
             }
-            Some(latency) => self.hedge_at = Some(now + 2 * latency + HEDGE_MARGIN),
+            Some(latency) => {
+                let at = now + 2 * latency + HEDGE_MARGIN;
+                self.hedges.push_back((end_of(&self.held), at));
+            }
             None => self.is_due = true,
         }
     }
@@ -215,18 +218,20 @@ impl Pacer {
     pub(super) fn next(&mut self) -> Pace {
         let now = Instant::now();
         let has_passed = |deadline: Option<Instant>| deadline.is_some_and(|at| at <= now);
-        if has_passed(self.hedge_at) {
+        let hedge_at = self.hedges.front().map(|(_end, at)| *at);
+        if has_passed(hedge_at) {
             self.back_off();
         }
         let state = *self.follower.state.lock();
         let sync_at = self.unsynced.map(|(at, _count)| at);
-        let deadlines = [self.hedge_at, self.notify_at, sync_at];
+        let deadlines = [hedge_at, self.notify_at, sync_at];
         let deadline = deadlines.into_iter().flatten().min();
         let is_full = self
             .unsynced
             .is_some_and(|(_, count)| count >= UNSYNCED_MAX);
         if self.is_due || is_full || has_passed(sync_at) || state.is_urgent && deadline.is_some() {
-            (self.is_due, self.hedge_at, self.unsynced) = (false, None, None);
+            (self.is_due, self.unsynced) = (false, None);
+            self.hedges.clear();
             return Pace::Sync(self.take(self.held.entries.len()));
         }
         let may_wait = self.is_dense
@@ -273,8 +278,7 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::raft::inflight_appends::Ack;
-    use crate::raft::types::{RaftLogId, Vote, raft_log_id};
+    use crate::raft::types::{Vote, raft_log_id};
     use crate::testing::log_id;
 
     const LATENCY: Duration = Duration::from_millis(1);
@@ -296,7 +300,6 @@ mod tests {
     /// The stream to one of two followers, in a steady state with entry 20 synced and committed.
     struct Stream {
         pacer: Pacer,
-        in_flight: InflightAppends,
         _other: Arc<Follower>,
     }
 
@@ -306,12 +309,10 @@ mod tests {
             let other = followers.register(NodeId(2));
             let mut stream = Stream {
                 pacer: Pacer::new(NODE, followers, request(1, 1, 1)),
-                in_flight: InflightAppends::default(),
                 _other: Arc::clone(&other),
             };
             for prev in 1..20 {
                 stream.push(prev, prev + 1, prev + 1);
-                stream.in_flight.on_ack(Some(id(prev + 1)));
                 stream.pacer.on_ack(Some(LATENCY), is_unwatched);
             }
             other.state.lock().latency = Some(other_latency);
@@ -320,7 +321,7 @@ mod tests {
 
         fn push(&mut self, prev: u64, end: u64, commit: u64) -> String {
             let (request, voters) = (request(prev, end, commit), [[1, 2, 3].into()]);
-            self.pacer.push(request, &voters, &self.in_flight);
+            self.pacer.push(request, &voters);
             self.sent()
         }
 
@@ -328,13 +329,11 @@ mod tests {
         fn sent(&mut self) -> String {
             let mut sent = Vec::new();
             loop {
-                let (request, must_sync) = match self.pacer.next() {
-                    Pace::Sync(request) => (request, true),
-                    Pace::Notify(request) => (request, false),
+                let (request, kind) = match self.pacer.next() {
+                    Pace::Sync(request) => (request, "sync"),
+                    Pace::Notify(request) => (request, "notice"),
                     Pace::Wait(_deadline) => return sent.join(", "),
                 };
-                let needs_response = self.in_flight.on_send(&request, must_sync);
-                let kind = if needs_response { "sync" } else { "notice" };
                 let ids = [request.prev_log_id, end_of(&request), request.leader_commit];
                 let [prev, end, commit] = ids.map(|id| id.unwrap().index);
                 sent.push(format!("{kind} {prev}..{end} commit {commit}"));
@@ -366,27 +365,38 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn overlapping_entries_are_held_until_the_oldest_is_late() {
+        let mut stream = Stream::new(LATENCY, false);
+        assert_eq!(stream.push(20, 21, 20), "");
+        assert_eq!(stream.after(LATENCY).await, "");
+        assert_eq!(stream.push(21, 22, 20), "");
+        assert_eq!(stream.after(LATENCY).await, "");
+        assert_eq!(stream.push(22, 23, 21), "notice 20..21 commit 21");
+        assert_eq!(stream.after(LATENCY).await, "");
+        assert_eq!(stream.after(LATENCY).await, "sync 21..23 commit 21");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_pipeline_is_not_held() {
+        let mut stream = Stream::new(LATENCY, false);
+        for prev in 20..28 {
+            assert_eq!(stream.push(prev, prev + 1, 20), "");
+        }
+        assert_eq!(stream.push(28, 29, 20), "sync 20..29 commit 20");
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn commit_index_waits_for_the_next_append_a_request_or_its_deadline() {
         let mut stream = Stream::new(2 * LATENCY, true);
         for (end, expected) in [(21, "sync 20..21 commit 20"), (22, "sync 21..22 commit 21")] {
             assert_eq!(stream.push(end - 1, end, end - 1), expected);
-            stream.in_flight.on_ack(Some(id(end)));
             assert_eq!(stream.push(end, end, end), "");
         }
         stream.pacer.followers.need_commit(NODE, LogIndex(22));
         assert_eq!(stream.sent(), "notice 22..22 commit 22");
         stream.push(22, 23, 22);
-        stream.in_flight.on_ack(Some(id(23)));
         assert_eq!(stream.push(23, 23, 23), "");
         let sent = stream.after(COMMIT_DELAY_MAX).await;
         assert_eq!(sent, "notice 23..23 commit 23");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn earlier_response_never_confirms_a_held_request() {
-        let mut stream = Stream::new(2 * LATENCY, true);
-        stream.push(20, 21, 20);
-        assert_eq!(stream.push(21, 21, 21), "sync 21..21 commit 21");
-        assert_eq!(stream.in_flight.on_ack(Some(id(21))), Ack::Withhold);
     }
 }

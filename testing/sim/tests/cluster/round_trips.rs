@@ -55,6 +55,53 @@ fn reads_and_renewals_take_one_round_trip_on_every_node() {
 }
 
 #[test]
+fn commit_of_an_entry_does_not_delay_the_next() {
+    run(7, async |world| {
+        let nodes = distant_cluster(&world, 3).await;
+        let put = async |delay| {
+            sleep(delay).await;
+            let start = Instant::now();
+            write(&nodes[0], "k", "v").await.unwrap();
+            start.elapsed()
+        };
+        let (first, second) = futures::join!(put(Duration::ZERO), put(ROUND_TRIP / 4));
+        assert!(second < first + ROUND_TRIP / 10, "{first:?}, {second:?}");
+    });
+}
+
+/// The commit of the first entry causes an empty append that ends at the second. openraft must not
+/// take the response to the second entry for one to that append, which is newer than the read.
+#[test]
+fn responses_in_flight_do_not_confirm_a_later_read() {
+    run(8, async |world| {
+        let nodes = world.cluster(3).await;
+        // Entries overlap only between distant members.
+        world.net.add_round_trip(ROUND_TRIP / 10);
+        sleep(Duration::from_secs(3)).await;
+        let (leader, followers) = (world.address(0), [1, 2].map(|it| world.address(it)));
+        for from in followers.clone() {
+            world.net.set_latency(from, leader.clone(), 2 * ROUND_TRIP);
+        }
+
+        let put = async |delay| {
+            sleep(delay).await;
+            write(&nodes[0], "k", "v").await.unwrap();
+        };
+        let read = async {
+            sleep(ROUND_TRIP / 2).await;
+            for to in followers {
+                let from = leader.clone();
+                world.net.add_rule(Rule::Cut { from, to });
+            }
+            nodes[0].caught_up(Instant::now() + 4 * ROUND_TRIP).await
+        };
+        let (read, (), ()) = futures::join!(read, put(Duration::ZERO), put(ROUND_TRIP / 4));
+        assert!(read.is_err(), "no follower was reachable during the read");
+        world.net.heal();
+    });
+}
+
+#[test]
 fn reads_avoid_silent_witnesses_and_need_only_the_leader() {
     run(2, async |world| {
         let nodes = distant_cluster(&world, 5).await;
