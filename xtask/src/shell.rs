@@ -97,6 +97,13 @@ pub fn succeeds(program: &str, arguments: &[&str]) -> bool {
         .is_ok_and(|output| output.status.success())
 }
 
+/// Returns whether `program` is linked statically, as in the released packages.
+#[doc(hidden)]
+pub fn is_static(program: &Path) -> Result<bool> {
+    let section = read(Command::new("readelf").arg("--dynamic").arg(program))?;
+    Ok(!section.contains("(NEEDED)"))
+}
+
 /// Builds `binaries` with `profile` and returns their directory.
 ///
 /// Cargo derives the features of dependencies from the selected packages. The selection is

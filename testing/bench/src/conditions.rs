@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::io::Write as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
@@ -82,7 +82,8 @@ async fn version(system: System, binaries: &Path) -> Result<String> {
     let mut version = format!("{} {number}", system.name());
     if system == System::Hstore {
         let profile = cargo_profile(&program).unwrap_or_else(|| "unknown".to_owned());
-        let linkage = if is_static(&program) { ", static" } else { "" };
+        let is_static = shell::is_static(&program).unwrap_or(false);
+        let linkage = if is_static { ", static" } else { "" };
         write!(version, " (Cargo profile: {profile}{linkage})")?;
     }
     Ok(version)
@@ -102,12 +103,6 @@ fn cargo_profile(program: &Path) -> Option<String> {
     let dir = program.parent().filter(|dir| dir.join("deps").is_dir())?;
     let name = dir.file_name()?.to_str()?;
     Some(if name == "debug" { "dev" } else { name }.to_owned())
-}
-
-/// Returns whether `program` is known to be linked statically, as in the released packages.
-fn is_static(program: &Path) -> bool {
-    let section = shell::read(Command::new("readelf").arg("--dynamic").arg(program));
-    section.is_ok_and(|section| !section.contains("(NEEDED)"))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use super::target::{Target, is_static};
+use super::target::Target;
 use super::{PROGRAMS, deb, tree};
 use crate::shell;
 
@@ -40,7 +40,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         Some(dir) => dir.clone(),
         None => target.build("dist")?,
     };
-    target.is_static = is_static(&binaries.join(PROGRAMS[0]))?;
+    target.is_static = shell::is_static(&binaries.join(PROGRAMS[0]))?;
     let scratch = tempfile::tempdir()?;
     let prefix = scratch.path().join("prefix");
     tree::write(target, &binaries, &prefix)?;

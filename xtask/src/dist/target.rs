@@ -92,15 +92,10 @@ impl Target<'_> {
     /// Fails if a static target's program is not static.
     pub(super) fn check_linkage(self, program: &Path) -> Result<()> {
         ensure!(
-            !self.is_static || is_static(program)?,
+            !self.is_static || shell::is_static(program)?,
             "{} is linked dynamically; build it with packaging/static.toml, and without RUSTFLAGS",
             program.display()
         );
         Ok(())
     }
-}
-
-pub(super) fn is_static(program: &Path) -> Result<bool> {
-    let section = shell::read(Command::new("readelf").arg("--dynamic").arg(program))?;
-    Ok(!section.contains("(NEEDED)"))
 }

@@ -139,7 +139,29 @@ impl HostCapabilities {
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
+    use hstore_harness::fleet::{Fleet, FleetConfig};
+
     use super::*;
+
+    #[test]
+    fn refuses_clock_faults_that_a_static_server_would_ignore() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("server.c"), "void _start(void) {}").unwrap();
+        let arguments = "-static -nostdlib -o server server.c".split(' ');
+        shell::read(Command::new("cc").current_dir(&dir).args(arguments)).unwrap();
+        let mut config = FleetConfig {
+            server: dir.path().join("server"),
+            preload: Some(dir.path().join("clock.so")),
+            ..FleetConfig::default()
+        };
+        let error = Fleet::prepare(&config).err().unwrap();
+        assert!(error.to_string().contains("linked statically"), "{error}");
+
+        (config.server, config.nodes) = (std::env::current_exe().unwrap(), 0);
+        Fleet::prepare(&config).unwrap();
+    }
 
     #[test]
     fn prefix_matches_whole_words_only() {

@@ -110,6 +110,13 @@ impl Fleet {
 
     /// Like `prepare`. If `uses_tls`, the client and peer ports require mutual TLS.
     pub fn prepare_with_tls(config: &FleetConfig, uses_tls: bool) -> Result<Fleet> {
+        if config.preload.is_some() && crate::shell::is_static(&config.server).unwrap_or(false) {
+            bail!(
+                "cannot shift the clock of {}, which is linked statically; use a dynamically \
+                 linked server, or leave out the clock faults",
+                config.server.display()
+            );
+        }
         let parent = config.parent.clone().unwrap_or_else(std::env::temp_dir);
         let dir = TempDir::with_prefix_in("hstore-fleet-", parent)?;
         let tls = uses_tls.then(|| certificates::generate(dir.path()));
