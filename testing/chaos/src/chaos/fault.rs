@@ -3,6 +3,7 @@
 //! Invariant: a name never changes its meaning, because CI and recorded seeds refer to it.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use anyhow::{Result, bail};
 use hstore_harness::disk;
@@ -112,7 +113,7 @@ pub(super) struct HostCapabilities {
 }
 
 impl HostCapabilities {
-    pub(super) fn probe() -> HostCapabilities {
+    pub(super) fn probe(server: Option<&Path>) -> HostCapabilities {
         let mut missing = BTreeMap::new();
         if let Err(reason) = disk::probe_images() {
             missing.insert(Requirement::Images, reason.to_string());
@@ -123,6 +124,10 @@ impl HostCapabilities {
         }
         if !shell::succeeds("cc", &["--version"]) {
             missing.insert(Requirement::Compiler, "no C compiler found".to_owned());
+        }
+        if server.is_some_and(|server| shell::is_static(server).unwrap_or(false)) {
+            let reason = "the server is linked statically, so its clock cannot be shifted";
+            missing.insert(Requirement::Compiler, reason.to_owned());
         }
         HostCapabilities { missing }
     }
@@ -158,6 +163,8 @@ mod tests {
         };
         let error = Fleet::prepare(&config).err().unwrap();
         assert!(error.to_string().contains("linked statically"), "{error}");
+        let capabilities = HostCapabilities::probe(Some(&config.server));
+        assert!(capabilities.unsupported_reason(Fault::Clock).is_some());
 
         (config.server, config.nodes) = (std::env::current_exe().unwrap(), 0);
         Fleet::prepare(&config).unwrap();

@@ -140,7 +140,7 @@ impl LoadOptions {
 /// Runs the chaos test and prints its summary.
 pub(crate) fn run(options: &Options) -> Result<()> {
     if options.action.is_some() {
-        list(&HostCapabilities::probe());
+        list(&HostCapabilities::probe(options.server.as_deref()));
         return Ok(());
     }
     let rounds = options
@@ -187,7 +187,7 @@ async fn run_faults(
     rounds: Option<Vec<Rounds>>,
     selected: Option<Vec<Fault>>,
 ) -> Result<Summary> {
-    let capabilities = HostCapabilities::probe();
+    let capabilities = HostCapabilities::probe(options.server.as_deref());
     let requested = match (&rounds, &selected) {
         (Some(rounds), _) => rounds.iter().flat_map(|r| r.faults.clone()).collect(),
         (None, Some(selected)) => selected.clone(),
