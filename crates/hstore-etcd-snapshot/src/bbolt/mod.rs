@@ -5,11 +5,13 @@
 //! fixed-size elements, and the keys and values. All integers are little-endian.
 
 mod reader;
+mod source;
 mod writer;
 
 use bytes::{Buf as _, BufMut as _};
 
-pub(crate) use reader::{Database, Extent, PAIR_BYTES_MAX, Source, has_magic, io_error};
+pub(crate) use reader::{Database, PAIR_BYTES_MAX, has_magic};
+pub(crate) use source::{Extent, Source, io_error};
 pub(crate) use writer::{PAGE_BYTES, Pages, TreeBuilder};
 
 const MAGIC: u32 = 0xED0C_DAED;

@@ -4,19 +4,16 @@
 //! - Every page number, offset and length is checked before it is used.
 //! - A walk reads each page at most once, and elements never overlap, so its time is linear in the
 //!   file size.
-//! - A walk holds one bit per page, at most twice `NODE_BUFFER_BYTES` per level, and one value.
+//! - A walk holds one bit per page, at most three times `NODE_BUFFER_BYTES` per level, and one value.
 
 use std::collections::VecDeque;
-use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
-use hstore_storage::disk::{Disk, File, OpenMode};
 
 use super::{
-    BUCKET_BYTES, ELEMENT_BYTES, FLAG_BUCKET, HEADER_BYTES, KIND_BRANCH, KIND_LEAF, MAGIC,
-    META_BYTES, Meta,
+    BUCKET_BYTES, ELEMENT_BYTES, Extent, FLAG_BUCKET, HEADER_BYTES, KIND_BRANCH, KIND_LEAF, MAGIC,
+    META_BYTES, Meta, Source,
 };
 use crate::Error;
 
@@ -30,75 +27,6 @@ const NODE_BUFFER_BYTES: u64 = 256 << 10;
 /// Nodes that start within this distance are prefetched together with the pages between them.
 const PREFETCH_GAP_BYTES: u64 = 32 << 10;
 
-/// An open file, with its path for error messages.
-pub(crate) struct Source {
-    path: PathBuf,
-    file: Arc<dyn File>,
-    pub(crate) len: u64,
-}
-
-impl Source {
-    pub(crate) fn open(disk: &dyn Disk, path: &Path) -> Result<Source, Error> {
-        let open = || {
-            let file = disk.open(path, OpenMode::Read)?;
-            let (path, len) = (path.to_owned(), file.len()?);
-            Ok(Source { path, file, len })
-        };
-        open().map_err(|source| io_error(path, source))
-    }
-
-    pub(crate) fn read(&self, offset: u64, len: u64) -> Result<Bytes, Error> {
-        if offset.saturating_add(len) > self.len {
-            return Err(self.damaged(format!("it is truncated at byte {}", self.len)));
-        }
-        let mut buffer = vec![0; len as usize];
-        let read = self.file.read_exact_at(offset, &mut buffer);
-        read.map_err(|source| io_error(&self.path, source))?;
-        Ok(buffer.into())
-    }
-
-    pub(crate) fn damaged(&self, reason: impl Into<String>) -> Error {
-        let (path, reason) = (self.path.clone(), reason.into());
-        Error::Damaged { path, reason }
-    }
-
-    pub(crate) fn unsupported(&self, reason: impl Into<String>) -> Error {
-        let (path, reason) = (self.path.clone(), reason.into());
-        Error::Unsupported { path, reason }
-    }
-}
-
-/// The location of bytes in a file, which saves holding them in memory.
-#[derive(Clone)]
-pub(crate) struct Extent {
-    pub(crate) source: Arc<Source>,
-    pub(crate) offset: u64,
-    pub(crate) len: u64,
-}
-
-impl Extent {
-    pub(crate) fn read(&self) -> Result<Bytes, Error> {
-        self.source.read(self.offset, self.len)
-    }
-
-    /// Locates `field`, which prost has decoded from `message`, the contents of this extent.
-    pub(crate) fn locate(&self, message: &Bytes, field: &Bytes) -> Extent {
-        let start = field
-            .first()
-            .map_or(Some(0), |first| message.element_offset(first));
-        Extent {
-            source: self.source.clone(),
-            offset: self.offset + start.expect("prost slices `Bytes` without copying") as u64,
-            len: field.len() as u64,
-        }
-    }
-}
-
-pub(crate) fn io_error(path: &Path, source: io::Error) -> Error {
-    let path = path.to_owned();
-    Error::Io { path, source }
-}
-
 /// Returns whether the file starts like a bbolt file.
 pub(crate) fn has_magic(source: &Source) -> bool {
     let magic = source.read(HEADER_BYTES as u64, 4);
@@ -109,6 +37,8 @@ pub(crate) fn has_magic(source: &Source) -> bool {
 pub(crate) struct Database {
     pub(crate) source: Arc<Source>,
     meta: Meta,
+    /// Whether no other pass follows, so that pages need not stay cached.
+    pub(crate) is_last_pass: bool,
 }
 
 /// The root node of a bucket.
@@ -139,7 +69,11 @@ impl Database {
             return Err(source.damaged(format!("it is truncated to {len} of {bytes} bytes")));
         }
         let source = Arc::new(source);
-        Ok(Database { source, meta })
+        Ok(Database {
+            source,
+            meta,
+            is_last_pass: false,
+        })
     }
 
     /// Visits the keys and values of a top-level bucket in order. Returns whether the bucket exists.
@@ -209,6 +143,21 @@ impl Database {
         Ok(true)
     }
 
+    /// Reads up to `count` adjacent pages, within the limit of `NODE_BUFFER_BYTES`.
+    fn read_pages(&self, page: u64, count: u64) -> Result<Bytes, Error> {
+        if page < 2 || page >= self.meta.pages {
+            return Err(self.source.damaged(format!("page {page} is out of range")));
+        }
+        let page_bytes = u64::from(self.meta.page_bytes);
+        let len = (count.min(self.meta.pages - page) * page_bytes).min(NODE_BUFFER_BYTES);
+        let pages = self.source.read(page * page_bytes, len)?;
+        // A single page may begin a larger node, which is read again.
+        if self.is_last_pass && count > 1 {
+            self.source.evict(page * page_bytes, len);
+        }
+        Ok(pages)
+    }
+
     fn walk(&self, root: Root, visit: &mut Visit<'_>) -> Result<(), Error> {
         let mut walk = Walk {
             database: self,
@@ -216,7 +165,7 @@ impl Database {
             last_key: Bytes::new(),
         };
         let node = match root {
-            Root::Page(page) => walk.load(page)?,
+            Root::Page(page) => walk.load(page, self.read_pages(page, 1)?)?,
             Root::Inline(bytes, offset) => Node {
                 source: &self.source,
                 page: self.meta.root,
@@ -237,15 +186,12 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    fn load(&mut self, page: u64) -> Result<Node<'a>, Error> {
-        let Database { source, meta } = self.database;
+    /// Completes the node at `page`, whose first bytes are `start`.
+    fn load(&mut self, page: u64, mut start: Bytes) -> Result<Node<'a>, Error> {
+        let Database { source, meta, .. } = self.database;
         let damaged = |reason| source.damaged(format!("page {page} {reason}"));
-        if page < 2 || page >= meta.pages {
-            return Err(damaged("is out of range"));
-        }
         let page_bytes = u64::from(meta.page_bytes);
         let offset = page * page_bytes;
-        let mut start = source.read(offset, page_bytes.min(NODE_BUFFER_BYTES))?;
         let (id, pages) = (
             (&start[..]).get_u64_le(),
             1 + u64::from((&start[12..]).get_u32_le()),
@@ -275,18 +221,10 @@ impl<'a> Walk<'a> {
     }
 
     /// The kernel reads ahead poorly, because pages are not in key order.
-    /// `node` is not verified yet.
     fn prefetch_children(&self, node: &[u8]) {
-        let Database { source, meta } = self.database;
-        let (mut header, page_bytes) = (&node[8..], u64::from(meta.page_bytes));
-        if header.get_u16_le() != KIND_BRANCH {
-            return;
-        }
-        let elements = node[HEADER_BYTES..]
-            .chunks_exact(ELEMENT_BYTES)
-            .take(header.get_u16_le().into());
-        let pages = elements.map(|element| (&element[8..]).get_u64_le());
-        let mut offsets: Vec<u64> = pages
+        let Database { source, meta, .. } = self.database;
+        let page_bytes = u64::from(meta.page_bytes);
+        let mut offsets: Vec<u64> = children(node)
             .filter(|page| *page < meta.pages)
             .map(|page| page * page_bytes)
             .collect();
@@ -323,6 +261,8 @@ impl<'a> Walk<'a> {
         let mut next = element_at(count);
         // Children are loaded early, so that their own children arrive during the visits.
         let (mut loaded, mut loaded_bytes) = (VecDeque::new(), 0);
+        // The pages of the next children, if they were read together with the previous one.
+        let (mut adjacent, page_bytes) = (Bytes::new(), self.database.meta.page_bytes as usize);
         for index in 0..count {
             let mut element = node.slice(element_at(index), ELEMENT_BYTES as u64)?;
             let mut field = || u64::from(element.get_u32_le());
@@ -336,7 +276,17 @@ impl<'a> Walk<'a> {
             let mut pair = node.slice(offset, key_bytes + value_bytes)?;
             if kind == KIND_BRANCH {
                 drop(pair);
-                let child = self.load(element.get_u64_le())?;
+                let page = element.get_u64_le();
+                if adjacent.is_empty() {
+                    let later = children(&node.start)
+                        .skip(index as usize + 1)
+                        .take(NODE_BUFFER_BYTES as usize / page_bytes);
+                    let later = later
+                        .zip(1..)
+                        .take_while(|(next, distance)| next.wrapping_sub(page) == *distance);
+                    adjacent = self.database.read_pages(page, 1 + later.count() as u64)?;
+                }
+                let child = self.load(page, adjacent.split_to(page_bytes.min(adjacent.len())))?;
                 loaded_bytes += child.len;
                 loaded.push_back(child);
                 while let Some(first) = loaded.pop_front_if(|_| loaded_bytes > NODE_BUFFER_BYTES) {
@@ -356,6 +306,17 @@ impl<'a> Walk<'a> {
             .into_iter()
             .try_for_each(|child| self.descend(&child, depth + 1, visit))
     }
+}
+
+/// Returns the page numbers in the first bytes of a node, which need not be verified.
+fn children(node: &[u8]) -> impl Iterator<Item = u64> {
+    let mut header = &node[8..];
+    let (kind, count) = (header.get_u16_le(), header.get_u16_le());
+    let count = if kind == KIND_BRANCH { count } else { 0 };
+    let elements = node[HEADER_BYTES..].chunks_exact(ELEMENT_BYTES);
+    elements
+        .take(count.into())
+        .map(|element| (&element[8..]).get_u64_le())
 }
 
 struct Node<'a> {
@@ -394,8 +355,12 @@ impl Node<'_> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
+    use std::io;
     use std::ops::Range;
+    use std::path::PathBuf;
     use std::sync::Mutex;
+
+    use hstore_storage::disk::File;
 
     use super::*;
     use crate::tests::{Buckets, puts};
@@ -406,6 +371,8 @@ mod tests {
         bytes: Vec<u8>,
         hints: Mutex<Vec<Range<u64>>>,
         misses: Mutex<usize>,
+        reads: Mutex<usize>,
+        evicted: Mutex<Vec<Range<u64>>>,
     }
 
     impl File for Recorder {
@@ -417,11 +384,21 @@ mod tests {
                 .iter()
                 .any(|it| it.contains(&offset));
             *self.misses.lock().unwrap() += usize::from(!is_hinted);
+            *self.reads.lock().unwrap() += 1;
+            let evicted = self.evicted.lock().unwrap();
+            assert!(
+                !evicted.iter().any(|it| it.contains(&offset)),
+                "read after eviction"
+            );
             io::Read::read(&mut &self.bytes[offset as usize..], buffer)
         }
 
         fn prefetch(&self, offset: u64, len: u64) {
             self.hints.lock().unwrap().push(offset..offset + len);
+        }
+
+        fn evict(&self, offset: u64, len: u64) {
+            self.evicted.lock().unwrap().push(offset..offset + len);
         }
 
         fn len(&self) -> io::Result<u64> {
@@ -445,8 +422,7 @@ mod tests {
         }
     }
 
-    #[test]
-    fn leaves_are_prefetched_before_earlier_ones_are_visited() {
+    fn open() -> (Arc<Recorder>, Database) {
         let file = Arc::new(Recorder {
             bytes: Buckets::new(&puts(12_000, 1000)).encode(),
             ..Recorder::default()
@@ -456,15 +432,42 @@ mod tests {
             len: file.len().unwrap(),
             file: file.clone(),
         };
+        (file, Database::open(source).unwrap())
+    }
+
+    #[test]
+    fn adjacent_pages_are_read_together_and_evicted_only_by_the_last_pass() {
+        let (file, mut database) = open();
+        let pass = |database: &Database| {
+            database
+                .for_each(crate::schema::KEYS, |_, _| Ok(()))
+                .unwrap()
+        };
+        pass(&database);
+        assert!(*file.reads.lock().unwrap() < 200);
+        assert!(file.evicted.lock().unwrap().is_empty());
+
+        database.is_last_pass = true;
+        pass(&database);
+        let evicted: u64 = file
+            .evicted
+            .lock()
+            .unwrap()
+            .iter()
+            .map(|it| it.end - it.start)
+            .sum();
+        assert!(evicted > database.source.len * 9 / 10);
+    }
+
+    #[test]
+    fn leaves_are_prefetched_before_earlier_ones_are_visited() {
+        let (file, database) = open();
         let mut hints = Vec::new();
         let visit = |_key, _value| {
             hints.push(file.hints.lock().unwrap().len());
             Ok(())
         };
-        Database::open(source)
-            .unwrap()
-            .for_each(crate::schema::KEYS, visit)
-            .unwrap();
+        database.for_each(crate::schema::KEYS, visit).unwrap();
         assert!(hints[0] > 1, "several branches have leaves");
         assert_eq!(hints, vec![hints[0]; 12_000]);
         assert!(*file.misses.lock().unwrap() < 30);

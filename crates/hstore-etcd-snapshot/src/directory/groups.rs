@@ -64,8 +64,7 @@ impl Groups {
 }
 
 fn changed_by(entry: &Entry) -> Result<std::ops::Range<usize>, Error> {
-    // Key operations can be large. They are the fields 3 to 6, which etcd encodes first.
-    if (3..=6).contains(&(entry.data.source.read(entry.data.offset, 1)?[0] >> 3)) {
+    if entry.is_key_operation {
         return Ok(0..0);
     }
     let request = Request::decode(entry.data.read()?).ok();

@@ -123,11 +123,12 @@ impl EtcdDirectory {
     /// The same pass writes the records to `segments`, which must be discarded after an error.
     #[doc(hidden)]
     pub fn replay_with_checksums(
-        self,
+        mut self,
         salt: u128,
         segments: Option<&mut InitialSegments>,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(EtcdSnapshot, Checksums), Error> {
+        self.database.is_last_pass = segments.is_some();
         let source = self.database.source.clone();
         let read =
             |sink: &mut Sink<'_>| replay::run(self, salt, progress, sink).map_err(in_directory);

@@ -46,6 +46,8 @@ pub(super) struct Log {
 pub(super) struct Entry {
     pub(super) id: LogId,
     pub(super) kind: Kind,
+    /// Whether the data is a request that concerns only keys.
+    pub(super) is_key_operation: bool,
     pub(super) data: Extent,
 }
 
@@ -104,7 +106,13 @@ impl Wal {
                     .source
                     .damaged("the previous WAL file is incomplete"));
             }
+            let earlier = scan.log.entries.len();
             scan.read_segment(&segment.source, advance)?;
+            // Other entries are read again, as are the last ones, which the database may lack.
+            let mut added = scan.log.entries.iter().skip(earlier);
+            if first + (count as usize) < self.0.len() - 1 && added.all(|it| it.is_key_operation) {
+                segment.source.evict(0, segment.source.len);
+            }
         }
         let (log, mut snapshots) = (scan.log, scan.snapshots);
         snapshots.retain(|id| (start.index..=log.state.commit).contains(&id.index));
@@ -263,6 +271,11 @@ impl Scan {
                 log.entries.push(Entry {
                     id: LogId { index, term },
                     kind: Kind::of(&entry),
+                    // These are the fields 3 to 6, which etcd encodes first.
+                    is_key_operation: entry
+                        .data
+                        .first()
+                        .is_some_and(|tag| (3..=6).contains(&(tag >> 3))),
                     data: extent.locate(&record.data, &entry.data),
                 });
             }
