@@ -363,6 +363,7 @@ mod tests {
     use hstore_storage::disk::File;
 
     use super::*;
+    use crate::bbolt::{PAGE_BYTES, Pages, TreeBuilder};
     use crate::tests::{Buckets, puts};
 
     /// Records the hints, and the reads that no hint announced.
@@ -422,9 +423,34 @@ mod tests {
         }
     }
 
-    fn open() -> (Arc<Recorder>, Database) {
+    /// Returns a file with one key in each leaf. As in etcd's files, a leaf has a single page.
+    fn single_page_leaves(count: u32) -> Vec<u8> {
+        let write = |meta| {
+            let (mut pages, mut tree) = (Pages::new(meta), TreeBuilder::default());
+            for key in 0..count {
+                if key > 0 {
+                    tree.end_leaf(&mut pages);
+                }
+                tree.push(&mut pages, &key.to_be_bytes(), b"value");
+            }
+            let root = tree.finish(&mut pages);
+            (pages.finish(vec![("keys", root)]), pages.bytes)
+        };
+        write(Some(write(None).0)).1
+    }
+
+    fn keys(database: &Database) -> Result<Vec<u32>, Error> {
+        let mut keys = Vec::new();
+        database.for_each("keys", |mut key, _value| {
+            keys.push(key.get_u32());
+            Ok(())
+        })?;
+        Ok(keys)
+    }
+
+    fn open(bytes: Vec<u8>) -> (Arc<Recorder>, Database) {
         let file = Arc::new(Recorder {
-            bytes: Buckets::new(&puts(12_000, 1000)).encode(),
+            bytes,
             ..Recorder::default()
         });
         let source = Source {
@@ -437,18 +463,13 @@ mod tests {
 
     #[test]
     fn adjacent_pages_are_read_together_and_evicted_only_by_the_last_pass() {
-        let (file, mut database) = open();
-        let pass = |database: &Database| {
-            database
-                .for_each(crate::schema::KEYS, |_, _| Ok(()))
-                .unwrap()
-        };
-        pass(&database);
-        assert!(*file.reads.lock().unwrap() < 200);
+        let (file, mut database) = open(single_page_leaves(1000));
+        assert!(keys(&database).unwrap().into_iter().eq(0..1000));
+        assert!(*file.reads.lock().unwrap() < 50);
         assert!(file.evicted.lock().unwrap().is_empty());
 
         database.is_last_pass = true;
-        pass(&database);
+        assert!(keys(&database).unwrap().into_iter().eq(0..1000));
         let evicted: u64 = file
             .evicted
             .lock()
@@ -460,8 +481,29 @@ mod tests {
     }
 
     #[test]
+    fn adjacent_pages_are_verified_like_others() {
+        // The leaves are the pages 3 to 6, and their branch is page 7.
+        let child = |index: usize| 7 * PAGE_BYTES + HEADER_BYTES + index * ELEMENT_BYTES + 8;
+        for (offset, byte, reason) in [
+            (5 * PAGE_BYTES, 4, "page 5 has an invalid header"),
+            (
+                4 * PAGE_BYTES + 12,
+                1,
+                "page 5 is referenced more than once",
+            ),
+            (child(3), 5, "page 5 is referenced more than once"),
+            (child(3), 9, "page 9 is out of range"),
+        ] {
+            let mut bytes = single_page_leaves(4);
+            bytes[offset] = byte;
+            let error = keys(&open(bytes).1).unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+
+    #[test]
     fn leaves_are_prefetched_before_earlier_ones_are_visited() {
-        let (file, database) = open();
+        let (file, database) = open(Buckets::new(&puts(12_000, 1000)).encode());
         let mut hints = Vec::new();
         let visit = |_key, _value| {
             hints.push(file.hints.lock().unwrap().len());

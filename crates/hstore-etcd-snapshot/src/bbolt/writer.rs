@@ -116,10 +116,15 @@ impl TreeBuilder {
 
     fn push_leaf(&mut self, pages: &mut Pages, key: &[u8], value: &[u8], flags: u32) {
         if !self.leaf.elements.is_empty() && !self.leaf.fits(key.len() + value.len(), LEAF_BYTES) {
-            let (first_key, page) = self.leaf.write(pages, KIND_LEAF);
-            self.push_branch(pages, 0, &first_key, page);
+            self.end_leaf(pages);
         }
         self.leaf.push(key, value, flags.into());
+    }
+
+    /// Writes the current leaf. Another key must follow.
+    pub(super) fn end_leaf(&mut self, pages: &mut Pages) {
+        let (first_key, page) = self.leaf.write(pages, KIND_LEAF);
+        self.push_branch(pages, 0, &first_key, page);
     }
 
     fn push_branch(&mut self, pages: &mut Pages, level: usize, key: &[u8], child: u64) {
