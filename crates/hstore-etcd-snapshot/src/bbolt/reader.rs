@@ -151,9 +151,9 @@ impl Database {
         let page_bytes = u64::from(self.meta.page_bytes);
         let len = (count.min(self.meta.pages - page) * page_bytes).min(NODE_BUFFER_BYTES);
         let pages = self.source.read(page * page_bytes, len)?;
-        // A single page may begin a larger node, which is read again.
-        if self.is_last_pass && count > 1 {
-            self.source.evict(page * page_bytes, len);
+        // The last page may begin a larger node, which is read again.
+        if self.is_last_pass && len > page_bytes {
+            self.source.evict(page * page_bytes, len - page_bytes);
         }
         Ok(pages)
     }
@@ -423,15 +423,16 @@ mod tests {
         }
     }
 
-    /// Returns a file with one key in each leaf. As in etcd's files, a leaf has a single page.
-    fn single_page_leaves(count: u32) -> Vec<u8> {
+    /// Returns a file with one key in each leaf. Each has a single page, except that of key 500.
+    fn small_leaves(count: u32) -> Vec<u8> {
         let write = |meta| {
             let (mut pages, mut tree) = (Pages::new(meta), TreeBuilder::default());
             for key in 0..count {
                 if key > 0 {
                     tree.end_leaf(&mut pages);
                 }
-                tree.push(&mut pages, &key.to_be_bytes(), b"value");
+                let value = vec![1; if key == 500 { PAGE_BYTES } else { 5 }];
+                tree.push(&mut pages, &key.to_be_bytes(), &value);
             }
             let root = tree.finish(&mut pages);
             (pages.finish(vec![("keys", root)]), pages.bytes)
@@ -463,7 +464,7 @@ mod tests {
 
     #[test]
     fn adjacent_pages_are_read_together_and_evicted_only_by_the_last_pass() {
-        let (file, mut database) = open(single_page_leaves(1000));
+        let (file, mut database) = open(small_leaves(1000));
         assert!(keys(&database).unwrap().into_iter().eq(0..1000));
         assert!(*file.reads.lock().unwrap() < 50);
         assert!(file.evicted.lock().unwrap().is_empty());
@@ -494,7 +495,7 @@ mod tests {
             (child(3), 5, "page 5 is referenced more than once"),
             (child(3), 9, "page 9 is out of range"),
         ] {
-            let mut bytes = single_page_leaves(4);
+            let mut bytes = small_leaves(4);
             bytes[offset] = byte;
             let error = keys(&open(bytes).1).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
