@@ -75,7 +75,7 @@ pub use node::{Backup, HealthStats, Node, PendingClaim, Roster};
 pub use peer::RoundTrips;
 pub use raft::CommittedEntry;
 #[doc(hidden)]
-pub use raft::FOLLOWER_COMMIT;
+pub use raft::{FOLLOWER_COMMIT, is_vote_outdated};
 pub use raft::{Replay, ReplayError, ReplayTarget, encoded_proposals, without_signing_keys};
 pub use read::response_budget::ResponsePermit;
 pub use repair::{RepairConfig, ScrubStatus};

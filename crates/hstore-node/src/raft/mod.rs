@@ -69,6 +69,7 @@ pub(crate) use open::ConsensusBuilder;
 pub(crate) use purge::{LearnerProgress, LogRetention};
 pub(crate) use quorum::Quorum;
 pub(crate) use read_index::{ReadIndex, View};
+pub use recovery::is_vote_outdated;
 pub(crate) use recovery::{Storage, recover};
 pub use replay::{Replay, ReplayError, ReplayTarget};
 pub(crate) use snapshot::snapshot_code;

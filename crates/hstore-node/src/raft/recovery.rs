@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - `purged <= snapshot` and `applied <= last`.
+//! - The saved vote is not older than the leader of the last applied entry.
 //! - The store is opened only after its evidence of a longer log has been checked, because a
 //!   rebuild deletes that evidence. An intact store that is ahead of the log is kept.
 //! - A snapshot takes precedence over a conflicting log tail, because it contains only committed
@@ -24,7 +25,7 @@ use hstore_storage::wal::{Recovered, Salvage, Wal, WalError, WalOptions};
 
 use super::codec::{decode_vote, encode_vote};
 use super::log_writer::wal_code;
-use super::types::Vote;
+use super::types::{Vote, raft_log_id};
 use crate::config::NodeOptions;
 use crate::damage::{COPIES_DIR, Component, Condition, Damage, History, Remedy, decide};
 use crate::env::Env;
@@ -151,8 +152,11 @@ impl<'a> Recovery<'a> {
         let loss = self.find_loss(&state)?;
         let (mut needed, mut component, mut cause) = self.needed_snapshot(&log, &state);
         if let Some(index) = loss {
-            (needed, component, cause) =
-                (needed.max(loss), Component::Wal, lost_tail(&state, index));
+            (needed, component, cause) = (
+                needed.max(loss),
+                Component::Wal,
+                lost_tail(state.last, index),
+            );
         }
         let is_covered = |last: Option<LogId>| last.map(|id| id.index) >= needed;
         let condition = Condition {
@@ -188,7 +192,7 @@ impl<'a> Recovery<'a> {
             self.repairs
                 .push(Damage::new(Component::Identity, cause, FROM_COPY));
         }
-        self.open_store(wal, recovered)
+        self.open_store(wal, recovered, state.last)
     }
 
     /// Returns the log with its state, or fails if the vote or the end of the log is unknown.
@@ -277,7 +281,13 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    fn open_store(mut self, mut wal: Wal, mut recovered: Recovered) -> Result<Storage, StartError> {
+    /// `found_end` is where the log ended before any rewrite, which extends it to the snapshot.
+    fn open_store(
+        mut self,
+        mut wal: Wal,
+        mut recovered: Recovered,
+        found_end: Option<LogId>,
+    ) -> Result<Storage, StartError> {
         // An intact store is reused however far it is ahead, because it has only committed entries.
         let unbounded = |last| LogId {
             index: LogIndex(u64::MAX),
@@ -293,7 +303,7 @@ impl<'a> Recovery<'a> {
             OpenOutcome::Reused => tracing::debug!("opened the existing store"),
             OpenOutcome::Rebuilt { reason } => tracing::info!("rebuilt the store: {reason}"),
         }
-        self.cover_store(&store, &mut wal, &mut recovered)?;
+        self.cover_store(&store, &mut wal, &mut recovered, found_end)?;
         if let Some(header) = self.header() {
             truncate_conflict(&mut wal, &mut recovered, header).map_err(|it| wal_error(&it))?;
         }
@@ -321,33 +331,38 @@ impl<'a> Recovery<'a> {
         store: &Store,
         wal: &mut Wal,
         log: &mut Recovered,
+        found_end: Option<LogId>,
     ) -> Result<(), StartError> {
-        let ((Some(applied), membership), Some(last)) = (store.applied(), log.last) else {
+        let (Some(applied), membership) = store.applied() else {
             return Ok(());
         };
-        if applied.index < last.index || applied == last {
-            return Ok(());
-        }
-        let (is_alone, cause) = (membership.members.len() == 1, lost_tail(log, applied.index));
-        // A node saves its leader's vote before it accepts any entry, so an older vote is a loss.
-        let leader = Vote::new_committed(applied.term.0, applied.leader.0);
-        let saved = log.vote.as_deref().and_then(|it| decode_vote(it).ok());
-        if saved.is_none_or(|it| it.leader_id < leader.leader_id) {
+        let is_behind = |end: LogId| end.index <= applied.index && end != applied;
+        let is_alone = membership.members.keys().eq([&self.identity.node]);
+        let mut cause = lost_tail(found_end, applied.index);
+        let has_lost_vote = is_vote_outdated(log.vote.as_deref(), applied);
+        if has_lost_vote {
+            cause = format!("the log has lost its vote of term {}", applied.term);
             if !is_alone {
+                // A reboot discards the store, which may be the only evidence.
+                if self.covered() != Some(applied) {
+                    let _best_effort = store.checkpoint();
+                }
                 return Err(StartError::Corrupt(cause));
             }
+            let leader = Vote::new_committed(applied.term.0, applied.leader.0);
             let vote = log.vote.insert(encode_vote(&leader)).clone();
             wal.save_vote(vote)
                 .and_then(|()| wal.sync())
                 .map_err(|it| wal_error(&it))?;
         }
-        if self.covered() != Some(applied) {
+        if log.last.is_some_and(is_behind) && self.covered() != Some(applied) {
             self.newest.snapshot = Some(store.checkpoint().map_err(store_error)?);
-            // With other members, the entries may just not have been synced here yet.
-            if is_alone {
-                self.repairs
-                    .push(Damage::new(Component::Wal, &cause, FROM_STORE));
-            }
+        }
+        // With other members, the entries may just not have been synced here yet.
+        let is_loss = is_alone && (has_lost_vote || found_end.is_some_and(is_behind));
+        let repair = Damage::new(Component::Wal, &cause, FROM_STORE);
+        if is_loss && !self.repairs.iter().any(|it| it.action == repair.action) {
+            self.repairs.push(repair);
         }
         Ok(())
     }
@@ -360,7 +375,7 @@ impl<'a> Recovery<'a> {
         let (wal, recovered) = self.open_log().map_err(|error| wal_error(&error))?;
         Ok(Storage {
             loss: Some(loss),
-            ..self.open_store(wal, recovered)?
+            ..self.open_store(wal, recovered, None)?
         })
     }
 
@@ -381,8 +396,16 @@ impl<'a> Recovery<'a> {
     }
 }
 
-fn lost_tail(log: &Recovered, had: LogIndex) -> String {
-    let end = log.last.unwrap_or_default().index;
+/// Returns whether a node that has `entry` must have saved a later vote than `saved`. It saves its
+/// leader's vote before it accepts an entry. A restored snapshot has term 0, and no leader.
+#[doc(hidden)]
+pub fn is_vote_outdated(saved: Option<&[u8]>, entry: LogId) -> bool {
+    let saved = saved.and_then(|bytes| decode_vote(bytes).ok());
+    entry.term > Term(0) && saved.is_none_or(|vote| vote.leader_id < raft_log_id(entry).leader_id)
+}
+
+fn lost_tail(end: Option<LogId>, had: LogIndex) -> String {
+    let end = end.unwrap_or_default().index;
     format!("the log ends at entry {end}, but had entry {had} before the node stopped")
 }
 

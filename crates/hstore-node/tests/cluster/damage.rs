@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use hstore_node::{Consistency, Node, RepairConfig, StartError};
 use hstore_storage::disk::{Disk as _, OpenMode, read_file};
+use hstore_storage::wal::{Wal, WalOptions};
 use tokio::time::{Instant, sleep};
 
 use super::repair::{filled, hash, put, summary};
@@ -239,6 +240,63 @@ async fn single_node_that_lost_its_newest_wal_file_keeps_its_data() {
         }
         assert_eq!(host.files(SEGMENTS), segments);
     }
+}
+
+/// The snapshot covers every lost entry, and the repair of other damage moves the log's end up to it.
+#[tokio::test(start_paused = true)]
+async fn repair_of_the_log_does_not_hide_its_lost_tail() {
+    for (voters, loses_vote) in [(3, true), (1, true), (1, false)] {
+        let (mut hosts, mut nodes) = filled(voters).await;
+        let (copy, old) = (hosts[0].disk.copy(), nodes[0].status().node);
+        if loses_vote {
+            hosts[0].start_and_heal(&mut nodes[0]).await;
+        }
+        let (host, node) = (&mut hosts[0], &mut nodes[0]);
+        let snapshot = host.newest("snapshots");
+        put(node, 0, 500_000).await;
+        until(|| host.newest("snapshots") != snapshot).await;
+        let expected = hash(node).await;
+        host.stop(node, Stop::Kill).await;
+
+        let wal = Path::new(DATA).join("wal");
+        host.disk.remove_dir_all(&wal).unwrap();
+        host.disk.create_dir_all(&wal).unwrap();
+        for path in copy.list(&wal).unwrap().iter().map(|name| wal.join(name)) {
+            let file = host.disk.open(&path, OpenMode::Create).unwrap();
+            let bytes = read_file(&copy, &path, u64::MAX).unwrap();
+            file.write_at(0, &bytes).unwrap();
+        }
+        host.harm("wal", Harm::Flip);
+        host.start_and_heal(node).await;
+        assert_eq!(hash(node).await, expected);
+        if voters == 1 {
+            let damage = node.scrub_status().damage;
+            let warnings = damage.iter().filter(|it| it.action.contains("may lack"));
+            assert_eq!(warnings.count(), 1, "{damage:?}");
+        } else {
+            assert_ne!(node.status().node, old, "it could vote twice in a term");
+        }
+        nodes.iter().for_each(Node::abort);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_vote_that_only_the_store_proves_is_remembered_after_a_reboot() {
+    let (mut hosts, mut nodes) = filled(3).await;
+    let (host, node) = (&mut hosts[0], &mut nodes[0]);
+    let (old, dir) = (node.status().node, Path::new(DATA).join("wal"));
+    let open = |disk| Wal::open(disk, &dir, WalOptions::default()).unwrap();
+    let vote = open(Arc::new(host.disk.copy())).1.vote.unwrap();
+    host.start_and_heal(node).await;
+    host.stop(node, Stop::Clean).await;
+    let (mut wal, _state) = open(host.disk.clone());
+    wal.save_vote(vote).and_then(|()| wal.sync()).unwrap();
+    drop(wal);
+
+    *node = host.start("a").await;
+    host.stop(node, Stop::PowerLoss).await;
+    host.start_and_heal(node).await;
+    assert_ne!(node.status().node, old);
 }
 
 /// The third node lacks the write, so it must not be elected with the vote of one that lost it.

@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, LogId, LogIndex, Term};
-use hstore_node::{Identity, Stage};
+use hstore_node::{Identity, Stage, is_vote_outdated};
 use hstore_runtime::replay_target;
 use hstore_storage::os::OsDisk;
 use hstore_storage::snapshot::{self, SnapshotHeader};
@@ -46,6 +46,8 @@ pub(super) struct Sources {
     pub(super) is_end_known: bool,
     /// The end of the log and the snapshot, unless the vote or that end may be lost.
     log_end: Option<LogIndex>,
+    /// The last vote in the log.
+    vote: Option<Vec<u8>>,
     /// The last entry that is known to have been synced.
     synced: Option<LogIndex>,
     /// The damage that was found, whether or not it loses data.
@@ -102,10 +104,12 @@ impl Sources {
     }
 
     /// Returns whether the node has its vote and all synced entries, and has not been fenced.
-    pub(super) fn is_trusted(&self) -> bool {
+    /// `last` is the last entry in any of its files.
+    pub(super) fn is_trusted(&self, last: LogId) -> bool {
         let successor = Identity::read(&OsDisk, &self.data.join("replacement"));
         let is_fenced = matches!(successor, Ok(Some(it)) if it.stage == Stage::Drawn);
-        !is_fenced && self.log_end.is_some() && self.log_end >= self.synced
+        let has_vote = !is_vote_outdated(self.vote.as_deref(), last);
+        !is_fenced && has_vote && self.log_end.is_some() && self.log_end >= self.synced
     }
 
     /// Records damage, under the paths of the node's own files.
@@ -159,6 +163,7 @@ impl Sources {
         let (state, knows_last) = log.last_state();
         self.is_end_known = knows_last && state.last.is_some();
         self.runs = log.runs().collect();
+        self.vote = state.vote.as_deref().map(Vec::from);
         self.log_end = log
             .state()
             .and_then(|it| it.last.iter().chain(&snapshot).map(|id| id.index).max());
@@ -279,13 +284,31 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn log_that_disagrees_with_the_snapshot_is_a_conflict() {
-        let id = |term, index| LogId {
+    fn id(term: u64, index: u64) -> LogId {
+        LogId {
             term: Term(term),
             leader: NodeId(1),
             index: LogIndex(index),
-        };
+        }
+    }
+
+    #[test]
+    fn log_whose_vote_is_older_than_the_snapshot_is_not_trusted() {
+        const VOTE_OF_TERM_3: &[u8] = &[1, 8, 3, 16, 1, 24, 1];
+        let dir = tempfile::tempdir().unwrap();
+        let disk = Arc::new(OsDisk::new());
+        let (mut wal, _) = Wal::open(disk, dir.path(), WalOptions::default()).unwrap();
+        wal.save_vote(VOTE_OF_TERM_3.into()).unwrap();
+        wal.close().unwrap();
+        for (snapshot, expected) in [(id(3, 9), true), (id(4, 9), false)] {
+            let mut sources = Sources::default();
+            sources.find_log(dir.path(), Some(snapshot)).unwrap();
+            assert_eq!(sources.is_trusted(snapshot), expected);
+        }
+    }
+
+    #[test]
+    fn log_that_disagrees_with_the_snapshot_is_a_conflict() {
         let dir = tempfile::tempdir().unwrap();
         let options = WalOptions {
             segment_bytes: 1 << 16,

@@ -115,7 +115,10 @@ impl Survivor {
             record,
             last,
             membership,
-            keeps_vote: hstore_node::would_keep_its_vote(sources.is_trusted(), losses.is_empty()),
+            keeps_vote: hstore_node::would_keep_its_vote(
+                sources.is_trusted(last),
+                losses.is_empty(),
+            ),
             is_damaged: !sources.damage.is_empty() || !losses.is_empty(),
             losses,
             new_cluster,
