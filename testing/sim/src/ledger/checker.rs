@@ -85,7 +85,7 @@ impl Findings {
             ..Findings::default()
         };
         for proposal in &records.asked {
-            findings.check_proposal(proposal, &replay);
+            findings.check_proposal(proposal, &records.asked, &replay);
         }
         findings.check_principals(records, &replay);
         for access in &records.looked {
@@ -137,7 +137,12 @@ impl Findings {
         self.verdict.denied += u64::from(result.is_err_and(is_auth_error));
     }
 
-    fn check_proposal(&mut self, proposal: &ProposalRecord, replay: &Replay) {
+    fn check_proposal(
+        &mut self,
+        proposal: &ProposalRecord,
+        all: &[ProposalRecord],
+        replay: &Replay,
+    ) {
         let Some(result) = proposal.told else { return };
         let request = proposal.request;
         if result == Err(ErrorCode::SessionExpired) {
@@ -165,6 +170,13 @@ impl Findings {
             return;
         }
         self.count(result);
+        if decision.follows_rejection && result == Err(ErrorCode::UserEmpty) {
+            // The decision belongs to another attempt, if the client made one.
+            let mut attempts = all.iter().filter(|it| it.request == request);
+            if attempts.any(|it| it.told != proposal.told) {
+                return;
+            }
+        }
         if let Some(expected) = mismatch(result, decision) {
             let is_quota = decision.is_full || result == Err(ErrorCode::NoSpace);
             let invariant = invariant_name(is_quota);
@@ -387,6 +399,30 @@ mod tests {
                 violations.len() == 1 && violations[0].starts_with(invariant),
                 "{bad:?}: {violations:?}"
             );
+        }
+    }
+
+    #[test]
+    fn anonymous_request_may_succeed_only_in_another_attempt() {
+        let key = TokenKey([1; 32]);
+        let log = CommittedLog::from_entries(vec![vec![
+            put(1),
+            by_node(Command::Auth(auth::add_user("root", None))),
+            by_node(Command::Auth(auth::grant_role("root", "root"))),
+            by_node(Command::Auth(AuthCommand::Enable { key })),
+            put(2),
+            by_node(Command::Auth(AuthCommand::Disable)),
+            put(2),
+        ]]);
+        let no_user = Err(ErrorCode::UserEmpty);
+        for (results, is_valid) in [
+            (&[(2, no_user), (2, Ok(()))][..], true),
+            (&[(2, no_user), (2, no_user)], false),
+            (&[(2, no_user), (1, Ok(()))], false),
+            (&[(1, no_user), (1, Ok(()))], false),
+        ] {
+            let verdict = check(&proposal_records(results), &log, &BTreeSet::new(), &[]);
+            assert_eq!(verdict.broken.is_empty(), is_valid, "{results:?}");
         }
     }
 

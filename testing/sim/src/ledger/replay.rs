@@ -22,9 +22,11 @@ use super::{AuthResult, CommittedLog};
 /// The expected result of one request.
 #[derive(Clone, Debug)]
 pub(super) struct Decision {
-    /// The index of the first occurrence.
+    /// The index of the attempt that decides the result.
     pub(super) index: LogIndex,
     pub(super) principal: Principal,
+    /// Whether an earlier attempt was rejected as anonymous, which a session does not remember.
+    pub(super) follows_rejection: bool,
     /// `None` if the model cannot decide.
     pub(super) authorized: Option<AuthResult>,
     /// Whether a `NoSpace` alarm rejects the request.
@@ -138,6 +140,7 @@ impl Replay {
             let decision = Decision {
                 index,
                 principal,
+                follows_rejection: self.decisions.contains_key(&request_id),
                 authorized,
                 is_full,
                 auth_result,

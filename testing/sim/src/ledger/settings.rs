@@ -80,10 +80,16 @@ impl Findings {
             .iter()
             .filter(|entry| entry.request_id == id && entry.command == record.command)
             .collect();
-        if record.is_single && entries.len() > 1 {
+        // A request that was rejected as anonymous is decided again when it is retried.
+        let mut decided = entries
+            .iter()
+            .filter(|entry| entry.result != Err(ErrorCode::UserEmpty));
+        if record.is_single
+            && let (Some(first), Some(second)) = (decided.next(), decided.next())
+        {
             self.violation(format!(
                 "settings_atomicity: {:?} was requested once but is in the log at {} and {}",
-                record.command, entries[0].index, entries[1].index
+                record.command, first.index, second.index
             ));
         }
         let Some(result) = record.told else { return };
