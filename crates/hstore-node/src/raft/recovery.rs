@@ -344,8 +344,10 @@ impl<'a> Recovery<'a> {
             cause = format!("the log has lost its vote of term {}", applied.term);
             if !is_alone {
                 // A reboot discards the store, which may be the only evidence.
-                if self.covered() != Some(applied) {
-                    let _best_effort = store.checkpoint();
+                if self.covered() != Some(applied)
+                    && let Err(error) = store.checkpoint()
+                {
+                    tracing::warn!("cannot save the snapshot that proves the lost vote: {error}");
                 }
                 return Err(StartError::Corrupt(cause));
             }
