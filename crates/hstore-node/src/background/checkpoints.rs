@@ -37,6 +37,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let mut request: Option<(Instant, u64)> = None;
     let mut purge_at = None;
     let mut was_low = false;
+    let (mut topology, mut required) = (Arc::default(), None);
     loop {
         sleep(POLL).await;
         let total_bytes = initial_bytes + consensus.appended_bytes();
@@ -60,6 +61,18 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             // openraft ignores the request while a build is in progress.
             consensus.build_snapshot().await;
         }
+        if topology != store.topology() {
+            topology = store.topology();
+            let mut lists = topology
+                .advertised
+                .values()
+                .chain(topology.assigned.values());
+            // After a power loss, the log is applied only once a quorum is reachable, which may
+            // need these URLs.
+            if lists.any(|urls| urls.peer.len() > 1) {
+                required = store.stats().applied;
+            }
+        }
         let stats = store.stats();
         let log_bytes = total_bytes.saturating_sub(baseline);
         let is_due = log_bytes > threshold(&shared) && stats.applied != covered;
@@ -68,7 +81,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             && stats.block_bytes >= FULL_SNAPSHOT_BYTES_MIN
             && store.uses_manifests()
             && !store.has_manifest();
-        if (is_due || is_duplicate)
+        if (is_due || is_duplicate || covered < required)
             && request.is_none_or(|(at, _)| at.elapsed() >= REQUEST_INTERVAL)
         {
             tracing::debug!(log_bytes, "starting a snapshot");

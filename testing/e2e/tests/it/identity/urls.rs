@@ -96,6 +96,10 @@ fn cluster_survives_the_loss_of_its_first_network() {
     hosts[0].server("status c").ok();
     hosts[0].cli("scrub").ok();
     drop(nodes);
+    // A power loss discards the store.
+    for host in &hosts {
+        std::fs::remove_dir_all(host.world.path(&format!("{}.etcd/store", host.name))).unwrap();
+    }
     let _nodes = hosts.each_ref().map(launch);
     await_writes();
 }
