@@ -62,6 +62,8 @@ struct Network {
     generation: AtomicU64,
     /// The number of forwarding connections opened so far.
     forwards: AtomicU64,
+    /// Senders of responses on the control connections.
+    controls: Mutex<Vec<tokio::sync::mpsc::WeakSender<Bytes>>>,
     /// The number of snapshot connections opened so far, and the time that 256 KiB take.
     transfers: AtomicU64,
     transfer_delay: Option<Duration>,
@@ -89,6 +91,9 @@ impl Transport for Network {
             self.forwards.fetch_add(1, Ordering::Relaxed);
         }
         let (near, mut far) = Duplex::pair();
+        if hello.class == Class::Control {
+            self.controls.lock().unwrap().push(far.tx.downgrade());
+        }
         if let (Class::Snapshot, Some(delay)) = (hello.class, self.transfer_delay) {
             let delay = delay * self.transfer_slowdown.load(Ordering::Relaxed).max(1);
             self.transfers.fetch_add(1, Ordering::Relaxed);
@@ -403,4 +408,28 @@ async fn new_generation_replaces_the_forwarding_connection_without_failing_a_wri
     assert_eq!(results, (Ok(2), Err(ErrorCode::Conflict)));
     assert_eq!(replace(follower, 2, "same connection").await, Ok(3));
     assert_eq!(network.forwards.load(Ordering::Relaxed), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_control_connection_replaces_only_a_silent_forwarding_connection() {
+    for (is_silent, connections) in [(false, 1), (true, 2)] {
+        let (hosts, nodes) = cluster().await;
+        let (network, follower) = (&hosts[0].network, &nodes[1]);
+        assert_eq!(replace(follower, 0, "connected").await, Ok(1));
+        // This ends between two probes, which would reconnect at once.
+        sleep(Duration::from_millis(2013)).await;
+        let controls = std::mem::take(&mut *network.controls.lock().unwrap());
+        for control in controls {
+            if let Some(responses) = control.upgrade() {
+                let _closed = responses.send("malformed".into()).await;
+                responses.closed().await;
+            }
+        }
+        if !is_silent {
+            assert_eq!(replace(follower, 0, "busy").await, Err(ErrorCode::Conflict));
+        }
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(replace(follower, 1, "reconnected").await, Ok(2));
+        assert_eq!(network.forwards.load(Ordering::Relaxed), connections);
+    }
 }

@@ -149,7 +149,7 @@ async fn start(
     let (queue, proposer) = Proposer::new(
         limits,
         consensus.clone(),
-        directory.clone(),
+        rpc.clone(),
         tasks.clone(),
         &env,
         shutdown.clone(),

@@ -87,6 +87,8 @@ struct Meter {
     last_heartbeat: Mutex<Option<Duration>>,
     /// The bytes of entries and snapshots that the peer has received.
     delivered_bytes: AtomicU64,
+    /// When the predecessor of the latest connection failed.
+    last_outage: Mutex<Option<Instant>>,
 }
 
 impl RpcClient {
@@ -168,6 +170,14 @@ impl RpcClient {
         self.channels.lock().get(&to)?.meter.minimum.lock().get()
     }
 
+    /// Returns whether the connection to a peer has failed after `time`, and has been replaced.
+    pub(crate) fn has_reconnected_since(&self, to: NodeId, time: Instant) -> bool {
+        let channels = self.channels.lock();
+        channels
+            .get(&to)
+            .is_some_and(|it| *it.meter.last_outage.lock() > Some(time))
+    }
+
     /// Returns the heartbeat round-trip times of each peer.
     pub(crate) fn round_trips(&self) -> Vec<(NodeId, RoundTrips)> {
         let channels = self.channels.lock();
@@ -200,20 +210,30 @@ impl RpcClient {
         channels.insert(to, channel.clone());
         self.tasks.spawn(
             "control connection",
-            run_channel(to, self.directory.clone(), rx),
+            run_channel(to, self.directory.clone(), channel.meter.clone(), rx),
         );
         channel
     }
 }
 
 /// Runs the calls to one peer, connecting and reconnecting on demand, until the channel closes.
-async fn run_channel(to: NodeId, directory: Directory, mut calls: mpsc::Receiver<Call>) {
+async fn run_channel(
+    to: NodeId,
+    directory: Directory,
+    meter: Arc<Meter>,
+    mut calls: mpsc::Receiver<Call>,
+) {
+    let mut failed_at = None;
     while let Some(first) = calls.recv().await {
         if first.responder.is_closed() {
             continue;
         }
         match directory.connect(to, Class::Control).await {
-            Ok(duplex) => run_connection(first, &mut calls, duplex).await,
+            Ok(duplex) => {
+                *meter.last_outage.lock() = failed_at;
+                run_connection(first, &mut calls, duplex).await;
+                failed_at = Some(Instant::now());
+            }
             Err(error) => {
                 let error = match error {
                     TransportError::Refused { code, reason } => {

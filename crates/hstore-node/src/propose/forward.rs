@@ -37,6 +37,8 @@ pub(super) struct ForwardStream {
     pub(super) leader: NodeId,
     /// When another leader took over.
     pub(super) retired_at: Option<Instant>,
+    /// When the connection was opened, or last received a frame.
+    pub(super) alive_at: Instant,
     duplex: Duplex,
     next_frame: u64,
     /// Unresolved proposals with their frame numbers, indexed by ID minus `first_id`. Resolved
@@ -68,6 +70,7 @@ impl ForwardStream {
         ForwardStream {
             leader,
             retired_at: None,
+            alive_at: Instant::now(),
             duplex,
             next_frame: 0,
             in_flight: VecDeque::new(),
@@ -154,6 +157,7 @@ impl ForwardStream {
         let Some(response) = response else {
             return Event::Disconnected;
         };
+        self.alive_at = Instant::now();
         // The leader's results resolve the proposals while this node is behind.
         while self
             .appended

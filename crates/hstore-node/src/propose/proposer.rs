@@ -28,7 +28,7 @@ use super::queue::{Queue, QueueLimits};
 use super::throttle::Throttle;
 use super::wire::Failure;
 use crate::env::{Class, Duplex, Env, TransportError};
-use crate::peer::Directory;
+use crate::peer::RpcClient;
 use crate::raft::{Consensus, ProposeError, StateChanges};
 use crate::runtime::{Shutdown, Tasks};
 use crate::sync::{expired, or_pending};
@@ -53,7 +53,7 @@ type ConnectResult = (NodeId, Result<Duplex, TransportError>);
 pub(crate) struct Proposer {
     consensus: Consensus,
     changes: StateChanges,
-    directory: Directory,
+    rpc: RpcClient,
     tasks: Tasks,
     rx: mpsc::Receiver<PendingProposal>,
     /// The receive buffer for `rx`.
@@ -94,7 +94,7 @@ impl Proposer {
     pub(crate) fn new(
         limits: QueueLimits,
         consensus: Consensus,
-        directory: Directory,
+        rpc: RpcClient,
         tasks: Tasks,
         env: &Env,
         shutdown: Shutdown,
@@ -111,7 +111,7 @@ impl Proposer {
             ),
             changes: consensus.changes(),
             consensus,
-            directory,
+            rpc,
             tasks,
             rx,
             arrived: Vec::new(),
@@ -308,7 +308,7 @@ impl Proposer {
     }
 
     /// Retires the stream to a former leader, and closes it once it is drained or the drain
-    /// timeout has passed. A stream of an old generation drains without that limit.
+    /// timeout has passed. A stream to the current leader drains without that limit.
     fn retire_streams(&mut self, leader: Option<NodeId>, now: Instant) {
         // An attempt to reach a former leader may hang for seconds.
         self.connecting
@@ -318,10 +318,7 @@ impl Proposer {
         if self.stream.as_ref().is_some_and(is_stale) {
             self.drop_retired();
             self.retired = self.stream.take();
-        } else if self.stream.is_some()
-            && self.retired.is_none()
-            && self.generation != self.directory.transport_generation()
-        {
+        } else if self.retired.is_none() && self.needs_new_stream() {
             self.retired = self.stream.take();
         }
         if let Some(stream) = &mut self.retired {
@@ -336,6 +333,17 @@ impl Proposer {
                 self.drop_retired();
             }
         }
+    }
+
+    /// Returns whether the stream is of an old generation, or has been silent since the control
+    /// connection failed. Both have probably failed then, and the transport is slow to detect that.
+    fn needs_new_stream(&self) -> bool {
+        self.stream.as_ref().is_some_and(|stream| {
+            self.generation != self.rpc.directory().transport_generation()
+                || self
+                    .rpc
+                    .has_reconnected_since(stream.leader, stream.alive_at)
+        })
     }
 
     fn propose(&mut self) {
@@ -391,7 +399,7 @@ impl Proposer {
 
     fn connect(&mut self, leader: NodeId) {
         let (tx, rx) = oneshot::channel();
-        let directory = self.directory.clone();
+        let directory = self.rpc.directory().clone();
         self.generation = directory.transport_generation();
         self.connecting = Some((leader, rx));
         self.tasks.spawn("forward connect", async move {

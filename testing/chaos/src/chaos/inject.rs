@@ -25,6 +25,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node may take to exit after a disk failure.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node keeps a peer connection on which nothing arrives.
+const PEER_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long to wait for a node that no other injection holds.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -371,6 +373,10 @@ async fn network(world: &World, injection: &Injection) -> Result<Outcome> {
         Fault::NetReset | Fault::NetHalfOpen => {
             let half_open = injection.fault == Fault::NetHalfOpen;
             links.break_now(Break { a, b, half_open });
+            if half_open {
+                // The fault lasts until the node has closed its sockets.
+                sleep(PEER_READ_TIMEOUT).await;
+            }
             return Ok(Outcome::Injected(1));
         }
         Fault::NetIsolate => {

@@ -1,4 +1,4 @@
-//! Frames sent before a crash are still delivered.
+//! Frames on a connection that fails silently.
 
 use hstore_sim::net::Rule;
 
@@ -60,4 +60,23 @@ fn in_flight_ack_survives_sender_power_loss_unless_its_link_is_cut() {
             assert_eq!(written.is_err(), cut, "{written:?}");
         });
     }
+}
+
+#[test]
+fn follower_that_reads_again_sends_no_write_on_a_dead_connection() {
+    run(89, async |world| {
+        let nodes = world.cluster(3).await;
+        let host = (world.wait_leader().await + 1) % 3;
+        let follower = &nodes[host];
+        write(follower, "k", "old").await.unwrap();
+        world.settle().await;
+        // The transport needs 5 s to notice this.
+        world.net.blackhole(&world.addresses()[host]);
+        let deadline = Instant::now() + Duration::from_secs(4);
+        while let Err(error) = read(follower, Consistency::Linearizable, LATENCY).await {
+            assert!(Instant::now() < deadline, "{error}");
+            sleep(LATENCY).await;
+        }
+        write_by(follower, "k", "new", deadline).await.unwrap();
+    });
 }
