@@ -74,6 +74,8 @@ impl Index {
                 Ok(())
             })
         });
+        // A response keeps this allocation, but is charged only for the keys.
+        buffer.shrink_to_fit();
         ScanChunk {
             keys: buffer.into(),
             records,

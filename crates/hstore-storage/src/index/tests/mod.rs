@@ -261,6 +261,18 @@ fn sweep_step_is_bounded_for_long_history() {
 }
 
 #[test]
+fn scanned_keys_hold_no_spare_capacity() {
+    let mut index = Index::default();
+    for n in 0..5 {
+        index.push(&[n; 1000], |_live| record(1, n.into(), 1));
+    }
+    let chunk = index.scan(&KeyRange::all(), None, Revision(1), 200);
+    let (first, _) = chunk.records().next().unwrap();
+    drop(chunk);
+    assert_eq!(Vec::from(first).capacity(), 5000);
+}
+
+#[test]
 fn scan_skips_deleted_keys() {
     const KEYS: i64 = 5000;
     let mut index = Index::default();
