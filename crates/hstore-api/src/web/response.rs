@@ -10,6 +10,8 @@ use serde_json::Value;
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::pipeline::meter::call_metrics::ReadsStore;
+
 pub(super) const JSON: &str = "application/json";
 
 pub(crate) fn ok_response(content_type: &'static str, content: impl Into<Bytes>) -> Response<Body> {
@@ -22,6 +24,16 @@ pub(super) fn stream_response(
     frames: impl Stream<Item = Result<Frame<Bytes>, Status>> + Send + 'static,
 ) -> Response<Body> {
     typed_response(content_type, Body::new(StreamBody::new(frames)))
+}
+
+/// Like [`stream_response`], for frames that are read from the store.
+pub(super) fn list_response(
+    content_type: &'static str,
+    frames: impl Stream<Item = Result<Frame<Bytes>, Status>> + Send + 'static,
+) -> Response<Body> {
+    let mut response = stream_response(content_type, frames);
+    response.extensions_mut().insert(ReadsStore);
+    response
 }
 
 fn typed_response(content_type: &'static str, body: Body) -> Response<Body> {

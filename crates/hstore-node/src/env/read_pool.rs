@@ -2,15 +2,18 @@
 //!
 //! Invariants:
 //! - The number of queued and running reads is bounded, including canceled ones.
+//! - A read counts until its caller's thread has run again, so reads cannot outpace a busy thread.
 //! - A read that is canceled before it starts is skipped.
 //! - Long reads leave some threads free for short ones.
 //! - One client leaves a thread for the long reads of others, and waiting clients take turns.
 
 use std::sync::Arc;
 
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio_util::task::AbortOnDropHandle;
 
-use super::executor::{ExecutorClosed, Executors};
+use super::executor::{ExecutorClosed, Executors, Job};
 use crate::client::{ClientId, ClientSemaphores};
 
 /// The maximum number of concurrent long reads: all but one of the server's read threads.
@@ -69,17 +72,52 @@ impl ReadPool {
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ExecutorClosed> {
-        let share = acquire(&self.clients.short.get(ClientId::current())).await?;
-        let permit = (acquire(&self.permits).await?, share);
+        self.run_holding(None, read).await
+    }
+
+    async fn run_holding<T: Send + 'static>(
+        &self,
+        long: Option<[OwnedSemaphorePermit; 2]>,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ExecutorClosed> {
         let (tx, rx) = oneshot::channel();
-        self.executors.read(Box::new(move || {
-            let _guard = permit;
+        let job = Box::new(move || {
             if !tx.is_closed() {
                 // The caller may cancel during the read.
                 let _canceled = tx.send(read());
             }
-        }))?;
+        });
+        let _waiter = self.submit(long, job).await?;
         rx.await.map_err(|_closed| ExecutorClosed)
+    }
+
+    /// Submits `job`, or returns the task that waits to do so. Tasks acquire and release the pool's
+    /// permits, because a stream is not polled while its client is stalled.
+    #[expect(clippy::disallowed_methods, reason = "the tasks end with the read")]
+    async fn submit(
+        &self,
+        long: Option<[OwnedSemaphorePermit; 2]>,
+        job: Job,
+    ) -> Result<Option<AbortOnDropHandle<Result<(), ExecutorClosed>>>, ExecutorClosed> {
+        let share = acquire(&self.clients.short.get(ClientId::current())).await?;
+        let runtime = Handle::try_current();
+        let with_permit = move |permit: OwnedSemaphorePermit| -> Job {
+            Box::new(move || {
+                job();
+                // This is scheduled behind the caller's task.
+                if let Ok(runtime) = runtime {
+                    runtime.spawn(async move { drop((permit, share, long)) });
+                }
+            })
+        };
+        if let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() {
+            return self.executors.read(with_permit(permit)).map(|()| None);
+        }
+        let ReadPool {
+            executors, permits, ..
+        } = self.clone();
+        let wait = async move { executors.read(with_permit(acquire(&permits).await?)) };
+        Ok(Some(AbortOnDropHandle::new(tokio::spawn(wait))))
     }
 
     /// Runs a potentially long blocking read.
@@ -88,12 +126,8 @@ impl ReadPool {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ExecutorClosed> {
         let share = acquire(&self.clients.long.get(ClientId::current())).await?;
-        let permit = (acquire(&self.long).await?, share);
-        let read = move || {
-            let _guard = permit;
-            read()
-        };
-        self.run(read).await
+        let permits = [acquire(&self.long).await?, share];
+        self.run_holding(Some(permits), read).await
     }
 }
 
@@ -106,13 +140,14 @@ async fn acquire(permits: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Execu
 mod tests {
 
     use futures::FutureExt as _;
+    use futures::future::BoxFuture;
 
     use super::*;
     use crate::sync::Mutex;
     use crate::testing::ManualExecutors;
 
-    #[test]
-    fn canceled_read_is_skipped_but_holds_permit_until_dequeued() {
+    #[tokio::test(start_paused = true)]
+    async fn canceled_read_is_skipped_but_holds_permit_until_dequeued() {
         let manual = Arc::new(ManualExecutors::default());
         let readers = ReadPool::new(manual.clone(), 1);
         let done = Arc::new(Mutex::new(Vec::new()));
@@ -124,10 +159,34 @@ mod tests {
         let mut second = Box::pin(read(2));
         assert!(second.as_mut().now_or_never().is_none());
         assert_eq!(manual.run_all(), 1, "the first read still holds the permit");
-        assert!(second.as_mut().now_or_never().is_none());
+        // The second read gets the permit although its caller is stalled.
+        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         assert_eq!(manual.run_all(), 1);
         assert_eq!(second.now_or_never(), Some(Ok(())));
         assert_eq!(*done.lock(), [2]);
+    }
+
+    #[tokio::test]
+    async fn finished_read_counts_until_its_thread_has_run() {
+        for (is_long, limit) in [(false, SHORT_READS_MAX), (true, LONG_READS_MAX)] {
+            let manual = Arc::new(ManualExecutors::default());
+            let readers = ReadPool::new(manual.clone(), 64);
+            let mut reads = [is_long; 20].map(|is_long| {
+                if is_long {
+                    readers.run_long(|| ()).boxed()
+                } else {
+                    readers.run(|| ()).boxed()
+                }
+            });
+            let start = |read: &mut BoxFuture<'_, _>| {
+                assert!(read.now_or_never().is_none());
+                manual.run_all()
+            };
+            assert_eq!(reads.iter_mut().map(start).sum::<usize>(), limit);
+            // No caller takes its result.
+            tokio::task::yield_now().await;
+            assert_eq!(start(&mut reads[limit]), 1);
+        }
     }
 
     #[test]

@@ -13,6 +13,10 @@ use prost::Message as _;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::Service as _;
+use tonic::codegen::http::Request;
+use tonic::transport::Channel;
 
 use crate::harness::*;
 use crate::worst_input::{is_final, launch_capped, methods, open, start_capped};
@@ -149,6 +153,51 @@ fn every_method_has_many_slow_callers_and_the_node_restarts() {
     let node = start_capped(&world);
     node.cli_as("root", "auth disable").ok();
     assert_eq!(node.kv().count().unwrap(), 40 * 128);
+}
+
+#[test]
+fn stalled_streams_do_not_block_another_connection_of_their_user() {
+    let world = World::new();
+    let node = start_capped(&world);
+    fill(&node, "list/", 0, 2).unwrap();
+    node.enable_auth();
+    let address = node.address();
+    let token = authenticate(&address, "root", "root").unwrap();
+    let (path, method) = methods()
+        .into_iter()
+        .find(|(path, _)| path.ends_with("RangeStream"))
+        .unwrap();
+    let list = |channel| open(channel, &path, ("token", &token), request(&method));
+    let get = async |mut channel: Channel| {
+        let request = Request::get("/read").header("authorization", format!("Bearer {token}"));
+        future::poll_fn(|context| channel.poll_ready(context))
+            .await
+            .unwrap();
+        let response = channel
+            .call(request.body(Body::empty()).unwrap())
+            .await
+            .unwrap();
+        assert_eq!(response.status(), 200);
+        response
+    };
+    let lists = async {
+        // One chunk closes the window while the other streams wait for a read thread.
+        // A REST list sends ten keys before it reads again.
+        let connect = |window| {
+            endpoint(&address)
+                .initial_connection_window_size(window)
+                .connect_lazy()
+        };
+        let (grpc, rest) = (connect(65_535), connect(2_000_000));
+        let _unread = future::try_join_all((0..20).map(|_| list(grpc.clone()))).await?;
+        let _unread = future::join_all((0..20).map(|_| get(rest.clone()))).await;
+        let responses = list(endpoint(&address).connect_lazy()).await?;
+        responses
+            .try_fold(0, async |sum, it| Ok(sum + it.len()))
+            .await
+    };
+    let bytes = runtime().block_on(async { timeout(TIMEOUT, lists).await });
+    assert!(bytes.unwrap().unwrap() > 2 * 128 * 7800);
 }
 
 #[test]

@@ -90,9 +90,15 @@ async fn send_body(body: MeteredBody, mut sender: BodySender) {
     let is_buffered = body.is_buffered();
     loop {
         let responder = &mut sender.responder;
+        // Other streams may close the window during a read.
+        let mut is_reading = false;
         let frame = poll_fn(|context| {
-            if !is_buffered && ready!(responder.poll_capacity(context)).is_none() {
-                return Poll::Ready(None);
+            if !is_buffered {
+                match responder.poll_capacity(context) {
+                    Poll::Ready(None) => return Poll::Ready(None),
+                    Poll::Pending if !is_reading => return Poll::Pending,
+                    _ => is_reading = body.reads_store,
+                }
             }
             if let Poll::Ready(frame) = body.as_mut().poll_frame(context) {
                 return Poll::Ready(Some(frame));

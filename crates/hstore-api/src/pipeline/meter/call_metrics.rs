@@ -135,6 +135,11 @@ impl Drop for CallMeter {
     }
 }
 
+/// A response extension for a body that waits for a read thread or for memory while it is polled.
+/// A chunk that it has begun must be finished, or it keeps its turn and blocks other clients.
+#[derive(Clone)]
+pub(crate) struct ReadsStore;
+
 /// A response body that records the bytes sent and the gRPC status.
 #[derive(Debug)]
 pub(crate) struct MeteredBody {
@@ -144,6 +149,8 @@ pub(crate) struct MeteredBody {
     usage: Option<SharedMeter>,
     /// The response's share of the memory budget, held until the body is dropped.
     permit: Option<Arc<ResponsePermit>>,
+    /// Whether the response had [`ReadsStore`].
+    pub(crate) reads_store: bool,
     /// Covers the state of the request.
     _charge: Option<Arc<Charge>>,
     /// Marks the connection as busy until the body is dropped.
@@ -161,11 +168,13 @@ impl MeteredBody {
             response.extensions_mut().remove(),
             response.extensions_mut().remove(),
         );
+        let reads_store = response.extensions().get::<ReadsStore>().is_some();
         response.map(|body| MeteredBody {
             body,
             call,
             usage,
             permit,
+            reads_store,
             _charge: charge,
             _in_flight: None,
         })
@@ -201,11 +210,13 @@ impl MeteredBody {
             response.extensions_mut().remove(),
             response.extensions_mut().remove(),
         );
+        let reads_store = response.extensions().get::<ReadsStore>().is_some();
         response.map(|body| MeteredBody {
             body,
             call: None,
             usage: None,
             permit,
+            reads_store,
             _charge: charge,
             _in_flight: None,
         })

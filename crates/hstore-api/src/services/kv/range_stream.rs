@@ -40,6 +40,7 @@ use crate::errors::node_error;
 use crate::framing::{self, ok_trailers};
 use crate::memory::{Charge, Purpose};
 use crate::pipeline::call::{CallContext, RpcResult, connection};
+use crate::pipeline::meter::call_metrics::ReadsStore;
 use crate::pipeline::stream_guard::error_trailers;
 use crate::services::chunked;
 use crate::services::render;
@@ -122,10 +123,10 @@ pub(crate) async fn start(
     let frames = frames.map(|frame| {
         Ok::<_, Status>(frame.unwrap_or_else(|status| Frame::trailers(error_trailers(&status))))
     });
-    Ok(chunked::with_body(
-        stream::empty().boxed(),
-        Body::new(StreamBody::new(frames)),
-    ))
+    let body = Body::new(StreamBody::new(frames));
+    let mut response = chunked::with_body(stream::empty().boxed(), body);
+    response.extensions_mut().insert(ReadsStore);
+    Ok(response)
 }
 
 /// Rejects custom sort orders and revision filters. Only a plain scan in key order is streamed.

@@ -37,6 +37,7 @@ use hyper::http::uri::PathAndQuery;
 use hyper::{HeaderMap, Request, Response};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -248,17 +249,21 @@ impl Call {
         if buffered.bytes().len() < LARGE_BYTES {
             return json::read(&kind, &buffered, elements_max);
         }
-        let Ok(guard) = timeout(LOCK_TIMEOUT, Arc::clone(&self.parse_lock).lock_owned()).await
-        else {
-            let detail = "timed out waiting for other large requests to be parsed";
-            return Err(status::failure(ErrorCode::Overloaded, detail));
-        };
-        let task = tokio::task::spawn_blocking(move || {
-            let messages = json::read(&kind, &buffered, elements_max);
-            drop((buffered, guard));
-            messages
-        });
-        match task.await {
+        let lock = Arc::clone(&self.parse_lock);
+        // A stream is not polled while its client is stalled, so it must not wait for the lock itself.
+        let task = AbortOnDropHandle::new(tokio::spawn(async move {
+            let Ok(guard) = timeout(LOCK_TIMEOUT, lock.lock_owned()).await else {
+                let detail = "timed out waiting for other large requests to be parsed";
+                return Ok(Err(status::failure(ErrorCode::Overloaded, detail)));
+            };
+            let parse = move || {
+                let messages = json::read(&kind, &buffered, elements_max);
+                drop((buffered, guard));
+                messages
+            };
+            tokio::task::spawn_blocking(parse).await
+        }));
+        match task.await.flatten() {
             Ok(result) => result,
             Err(_join_error) => Err(Status::cancelled("the node is shutting down")),
         }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use futures::FutureExt as _;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
-use super::{LARGE_BYTES, Method, TABLE};
+use super::{Arc, Body, BodySource, Call, Dispatcher, HeaderMap, LARGE_BYTES, Method, TABLE};
 use crate::methods::DESCRIPTOR_POOL;
 use crate::testing::*;
 use crate::web::tests::{HttpReply, encode, exchange, fetch, get};
@@ -336,6 +337,31 @@ async fn large_request_is_parsed_like_a_small_one() {
     assert_eq!(reply.json()["kvs"][0]["value"], "YmFy");
     let reply = post(&world, "/v3/kv/put", &format!("{{{padding}")).await;
     assert_eq!(reply.header("hstore-code"), "invalid_argument", "{reply:?}");
+}
+
+#[tokio::test]
+async fn stalled_stream_does_not_keep_the_parser() {
+    let (context, _lifecycle) = api_context_with(|_config| {}).await;
+    let call = Call {
+        dispatcher: Dispatcher::new(context, crate::ApiConfig::default(), Arc::default()),
+        method: Method::find("/etcdserverpb.Watch/Watch").unwrap(),
+        headers: HeaderMap::new(),
+        peer: None,
+        parse_lock: Arc::default(),
+        turns: None,
+    };
+    let message = async || {
+        let body = Body::new(format!("{{{}}}", " ".repeat(LARGE_BYTES)));
+        call.dispatcher
+            .read_body(BodySource::Internal(body))
+            .await
+            .unwrap()
+    };
+    let busy = call.parse_lock.lock().await;
+    let mut stalled = Box::pin(call.transcode(message().await));
+    assert!(stalled.as_mut().now_or_never().is_none());
+    drop(busy);
+    assert_eq!(call.transcode(message().await).await.unwrap(), [0; 5][..]);
 }
 
 #[tokio::test]

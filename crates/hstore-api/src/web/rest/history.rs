@@ -22,7 +22,7 @@ use super::entry::set_bytes;
 use super::read::{await_revision, set_revision};
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;
-use crate::web::response::{JSON, stream_response};
+use crate::web::response::{JSON, list_response};
 use crate::web::service::{HISTORY, LocalService};
 
 /// The default of the `limit` parameter.
@@ -67,7 +67,7 @@ pub(super) async fn history(ctx: RequestContext) -> HttpResult {
         Ok(Some((Frame::data(render_page(&page, None, &pager)), pager)))
     });
     let chunks = stream::iter([Ok(opening)]).chain(rest);
-    let mut response = stream_response(JSON, chunks);
+    let mut response = list_response(JSON, chunks);
     set_revision(response.headers_mut(), revision);
     Ok(response)
 }

@@ -27,7 +27,7 @@ use crate::web::accept;
 use crate::web::etag;
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;
-use crate::web::response::{JSON, empty_response, ok_response, stream_response};
+use crate::web::response::{JSON, empty_response, list_response, ok_response};
 use crate::web::service::{RANGE, RANGE_STREAM, Responses};
 
 pub(super) const TEXT: &str = "text/plain";
@@ -204,7 +204,7 @@ async fn list(ctx: RequestContext, keys: KeyRange) -> HttpResult {
         with_values: !keys_only,
         started: false,
     };
-    Ok(stream_response(kind, listing.frames(first)))
+    Ok(list_response(kind, listing.frames(first)))
 }
 
 async fn next_chunk(
