@@ -45,6 +45,14 @@ struct Step {
     task: String,
 }
 
+impl Step {
+    /// Returns whether the step compiles the crates' tests or the end-to-end tests.
+    fn builds_tests(&self) -> bool {
+        let mut words = self.task.split(' ');
+        words.any(|word| matches!(word, "test" | "verify" | "api-check"))
+    }
+}
+
 /// Runs or lists the selected steps.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let steps = select(&options.steps)?;
@@ -64,8 +72,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         execute(step, options.binaries.as_deref())
     });
     let all = all_steps();
-    let names = all.iter().map(|step| step.name.as_str());
-    let remaining: Vec<_> = names.filter(|name| !progress.has_passed(name)).collect();
+    let remaining = all.iter().filter(|step| !progress.has_passed(step));
+    let remaining: Vec<_> = remaining.map(|step| step.name.as_str()).collect();
     if !remaining.is_empty() {
         println!("release-check: remaining: {}", remaining.join(" "));
     }
@@ -82,14 +90,14 @@ fn resume(
 ) -> Result<()> {
     let mut failed = Vec::new();
     for step @ Step { name, task } in steps {
-        if progress.has_passed(name) {
+        if progress.has_passed(step) {
             println!("release-check: {name} has already passed on this code");
             continue;
         }
         println!("release-check: {name}: cargo {task}");
         match execute(step) {
             Ok(note) => {
-                progress.record(name, &note)?;
+                progress.record(step, &note)?;
                 println!("release-check: {name} {note}");
             }
             Err(error) => {
@@ -257,6 +265,17 @@ mod tests {
         commit(&second, "README.md", "");
         assert_eq!(run(&second, &|_| true), "api: true");
         assert_eq!(run(&second, &|_| false), ": true");
+
+        fs::create_dir_all(second.join("crates/a/src/tests")).unwrap();
+        for (file, repeated) in [
+            ("tests.rs", "api: true"),
+            ("tests/b.rs", "api: true"),
+            ("tests/fixture.json", "api install: true"),
+            ("contests.rs", "api install: true"),
+        ] {
+            commit(&second, &format!("crates/a/src/{file}"), "");
+            assert_eq!(run(&second, &|_| true), repeated, "{file}");
+        }
 
         commit(&second, "main.rs", "2");
         let edits = |_: &str| fs::write(second.join("main.rs"), "3").is_ok();
