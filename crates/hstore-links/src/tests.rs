@@ -40,10 +40,9 @@ async fn echo(backend: SocketAddr) {
 
 impl Fixture {
     fn new() -> Fixture {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let backend = listener.local_addr().unwrap();
-        drop(listener);
-        let advertised = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 99), backend.port()));
+        let hosts = [Ipv4Addr::LOCALHOST, Ipv4Addr::new(127, 0, 0, 99)];
+        let port = take_port(&hosts).unwrap();
+        let [backend, advertised] = hosts.map(|host| SocketAddr::from((host, port)));
         let mut proxy = Proxy::new();
         proxy.origins().register_process(1, std::process::id());
         let route = Route {

@@ -4,12 +4,14 @@
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use rustix::net::{self, AddressFamily, SocketType};
 
 use super::target::Target;
 use super::{PROGRAMS, tree};
@@ -90,7 +92,7 @@ fn run_cluster(target: Target<'_>, bin: &Path) -> Result<()> {
     };
     let (mut nodes, mut addresses) = (Vec::new(), Vec::<String>::new());
     for name in ["n1", "n2", "n3"] {
-        let (client, peer) = free_addresses()?;
+        let ((_client, client), (_peer, peer)) = (reserve_address()?, reserve_address()?);
         let mut server = command("hstore-server");
         match addresses.first() {
             None => server.arg("start"),
@@ -134,10 +136,14 @@ fn run_cluster(target: Target<'_>, bin: &Path) -> Result<()> {
     Ok(())
 }
 
-fn free_addresses() -> Result<(SocketAddr, SocketAddr)> {
-    let bind = || TcpListener::bind("127.0.0.1:0");
-    let (client, peer) = (bind()?, bind()?);
-    Ok((client.local_addr()?, peer.local_addr()?))
+/// Binds a socket to a free port. The kernel assigns that port to no other socket, but a server can
+/// still listen on it.
+fn reserve_address() -> Result<(OwnedFd, SocketAddr)> {
+    let socket = net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
+    net::bind(&socket, &SocketAddr::from(([127, 0, 0, 1], 0)))?;
+    net::sockopt::set_socket_reuseaddr(&socket, true)?;
+    let address = net::getsockname(&socket)?.try_into()?;
+    Ok((socket, address))
 }
 
 /// Returns whether the node is a voter with a quorum.

@@ -109,6 +109,7 @@ const DEV_DEPENDENCIES: &[(&str, &str)] = &[
     ("hstore-client", "hstore-fake-node"),
     ("hstore-cli", "hstore-fake-node"),
     ("hstore-doctor", "hstore-fake-node"),
+    ("hstore-etcd-snapshot", "hstore-links"),
 ];
 
 /// Libraries that only one crate may depend on, as `(library, owner, reason)`.

@@ -28,9 +28,13 @@ async fn hung_host() -> (TcpListener, String) {
     (listener, address)
 }
 
-/// Returns an address with no listener.
-async fn dead_address() -> String {
-    hung_host().await.1
+/// Returns a socket that refuses connections, and its address. While the socket is open, no other
+/// test can listen on its port.
+fn dead_host() -> (TcpSocket, String) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = socket.local_addr().unwrap().to_string();
+    (socket, address)
 }
 
 #[tokio::test]
@@ -184,7 +188,7 @@ async fn deadline_returns_last_node_error() {
 #[tokio::test]
 async fn node_error_takes_precedence_over_connect_error() {
     let node = FakeNode::start(&[Reject(ErrorCode::NoQuorum); 100]);
-    let dead = dead_address().await;
+    let (_socket, dead) = dead_host();
     let client = Client::connect(&[node.address.as_str(), dead.as_str()])
         .unwrap()
         .with_timeout(SHORT);
@@ -228,7 +232,7 @@ async fn session_expired_on_first_attempt_is_replaced() {
 #[tokio::test]
 async fn fails_over_from_dead_host_and_stays() {
     let node = FakeNode::start(&[]);
-    let dead = dead_address().await;
+    let (_socket, dead) = dead_host();
     let client = Client::connect(&[dead.as_str(), node.address.as_str()])
         .unwrap()
         .with_timeout(LONG);
@@ -276,12 +280,9 @@ async fn hung_hosts_are_skipped_regardless_of_the_timeout() {
 async fn dead_hosts_after_a_hung_one_add_no_delay() {
     let node = FakeNode::start(&[]);
     let (_listener, hung) = hung_host().await;
-    let sockets = [(); 40].map(|()| TcpSocket::new_v4().unwrap());
+    let dead = [(); 40].map(|()| dead_host());
     let mut hosts = vec![hung];
-    for socket in &sockets {
-        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        hosts.push(socket.local_addr().unwrap().to_string());
-    }
+    hosts.extend(dead.iter().map(|(_, address)| address.clone()));
     hosts.push(node.address.clone());
     let client = Client::connect(&hosts).unwrap();
     client.get("k", Read::default()).await.unwrap();
@@ -310,7 +311,7 @@ async fn hung_host_does_not_turn_a_rejected_write_into_an_unknown_outcome() {
 
 #[tokio::test]
 async fn connection_refused_is_unreachable_not_unknown_outcome() {
-    let (one, two) = (dead_address().await, dead_address().await);
+    let ((_first, one), (_second, two)) = (dead_host(), dead_host());
     let client = Client::connect(&[&one, &two]).unwrap().with_timeout(LONG);
     let started_at = Instant::now();
     for error in [

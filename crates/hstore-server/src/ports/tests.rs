@@ -33,8 +33,9 @@ fn default_settings_bind_distinct_port_pairs() {
 
 #[test]
 fn previous_ports_are_reused_if_free() {
-    let zero = settings(&[("listen", "127.0.0.1:0"), ("peer-listen", "127.0.0.1:0")]);
-    for unspecified in [&settings(&[]), &zero] {
+    // No other test uses this host, so the released ports stay free.
+    let zero = settings(&[("listen", "127.9.9.1:0"), ("peer-listen", "127.9.9.1:0")]);
+    for unspecified in [&settings(&[("listen", "127.9.9.1")]), &zero] {
         let one = bind(&zero, None, &[]).unwrap();
         let previous = (one.client.bound, one.peer.bound);
         let moved = bind(unspecified, Some(previous), &[]).unwrap();
@@ -47,7 +48,8 @@ fn previous_ports_are_reused_if_free() {
 
 #[test]
 fn ports_of_stopped_node_are_reserved() {
-    let defaults = settings(&[]);
+    // No other test uses this host, so the released ports stay free.
+    let defaults = settings(&[("listen", "127.9.9.2")]);
     let one = bind(&defaults, None, &[]).unwrap();
     let stopped = RunningNode {
         client_address: one.client.advertised.clone(),

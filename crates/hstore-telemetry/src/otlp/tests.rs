@@ -1,7 +1,7 @@
 //! Tests parent links and sampling, and that an unavailable collector blocks no request.
 
 use hstore_node::TraceTimestamps;
-use tokio::net::TcpListener;
+use tokio::net::TcpSocket;
 
 use super::*;
 
@@ -64,10 +64,10 @@ async fn unexported_spans_are_dropped_and_counted_without_blocking() {
         tracer.end(&traced, Code::Ok);
     }
     assert_eq!(DROPPED.get() - before, 10);
-    // Export to a closed port.
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = format!("http://{}", listener.local_addr().unwrap());
-    drop(listener);
+    // A bound socket refuses connections, and keeps other tests off its port.
+    let closed = TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = format!("http://{}", closed.local_addr().unwrap());
     tracer.shutdown.cancel();
     timeout(TEST_TIMEOUT, exporter(&address).run(spans))
         .await

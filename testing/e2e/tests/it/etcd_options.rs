@@ -143,9 +143,8 @@ fn automatic_certificates_are_created_or_taken_from_etcd_and_the_log_is_json() {
 fn wildcard_serves_both_families_and_plaintext_only_with_an_http_url() {
     require!(probe(ETCDCTL));
     let world = World::new();
-    let free = require!(std::net::TcpListener::bind("[::]:0").map_err(anyhow::Error::from));
-    let port = free.local_addr().unwrap().port();
-    drop(free);
+    require!(std::net::TcpListener::bind("[::]:0").map_err(anyhow::Error::from));
+    let port = hstore_links::take_port(&[std::net::Ipv4Addr::UNSPECIFIED]).unwrap();
     let (any, tls_only) = (format!("0.0.0.0:{port}"), client(&world, "b"));
     let flags = format!(
         "--auto-tls --listen-client-urls https://{any},http://{any},https://{tls_only} \

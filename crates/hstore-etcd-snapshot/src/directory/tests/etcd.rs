@@ -1,7 +1,7 @@
 //! Compares the conversion with what etcd itself recovers from the same directory.
 
 use std::fs;
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -58,8 +58,8 @@ fn skip(reason: &str) {
 }
 
 fn free_urls<const N: usize>() -> [String; N] {
-    let listeners = [(); N].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    listeners.map(|listener| format!("http://{}", listener.local_addr().unwrap()))
+    let ports = [(); N].map(|()| hstore_links::take_port(&[Ipv4Addr::LOCALHOST]).unwrap());
+    ports.map(|port| format!("http://127.0.0.1:{port}"))
 }
 
 /// A process that is killed on drop.
