@@ -75,6 +75,13 @@ impl ClientSemaphores {
         }
         semaphore
     }
+
+    /// Returns whether the semaphore of any client but `own` is in use.
+    pub(crate) fn is_used_by_another(&self, own: ClientId) -> bool {
+        let state = self.state.lock();
+        let mut entries = state.semaphores.iter();
+        entries.any(|(client, entry)| *client != own && entry.strong_count() > 0)
+    }
 }
 
 #[cfg(test)]

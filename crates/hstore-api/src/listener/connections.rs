@@ -237,8 +237,12 @@ impl hyper::service::Service<Request<Incoming>> for Http1Service {
         self.has_partial_head.store(false, Relaxed);
         let response = self.service.handle(request.map(RequestBody::Http1));
         let (budget, upgrade) = (Arc::clone(&self.budget), Arc::clone(&self.upgrade));
+        let slot = Arc::clone(&self.slot);
         async move {
             let mut response = response.await?;
+            if let Some(permit) = response.body().permit() {
+                slot.set_response_permit(&permit);
+            }
             if let Some(accepted) = response.extensions_mut().remove() {
                 upgrade.get_or_init(|| accepted);
             }

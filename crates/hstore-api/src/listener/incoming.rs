@@ -23,6 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 
+use super::stall::{self, StallTimer};
 use super::unix;
 use super::warnings::Warnings;
 use crate::connection_limit::{ConnectionSlot, ConnectionSlots};
@@ -125,6 +126,7 @@ pub(super) struct Connection<S> {
     stalled: bool,
     /// Whether the write timeout has passed, and the socket has taken every write since.
     is_overdue: bool,
+    stall: StallTimer,
     slot: Arc<ConnectionSlot>,
     thread: ConnectionThread,
 }
@@ -177,6 +179,7 @@ async fn accept_next<L: Listen>(
                     write_deadline: None,
                     stalled: false,
                     is_overdue: false,
+                    stall: StallTimer::default(),
                     slot: Arc::new(slots.register()),
                     thread,
                 };
@@ -227,7 +230,17 @@ impl<S: 'static> Connection<S> {
         static WARNINGS: Warnings = Warnings::new();
         if written.is_ready() {
             (self.stalled, self.is_overdue) = (false, false);
+            self.stall.record_progress();
             return written;
+        }
+        if let Some(permit) = self.slot.response_permit()
+            && self.stall.poll_abort(context, &permit).is_ready()
+        {
+            if let Some(suppressed) = WARNINGS.admit() {
+                let (remote, cause) = (self.remote, stall::CAUSE);
+                tracing::warn!(%remote, cause, suppressed, "aborting a response");
+            }
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         let is_watching = self.slot.is_watching();
         let timeout = if is_watching {
@@ -343,6 +356,7 @@ mod tests {
             write_deadline: None,
             stalled: false,
             is_overdue: false,
+            stall: StallTimer::default(),
             slot: Arc::new(ConnectionSlots::new().register()),
             thread: ConnectionThread::current(),
         };

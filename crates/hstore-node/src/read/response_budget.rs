@@ -172,6 +172,12 @@ impl ResponsePermit {
         self.used.load(Ordering::Relaxed) == 0
     }
 
+    /// Returns whether a client other than the current one is waiting for response memory.
+    #[doc(hidden)]
+    pub fn is_another_client_waiting(&self) -> bool {
+        self.pool.clients.is_used_by_another(ClientId::current())
+    }
+
     /// Calls `build`, which returns `None` if its result does not fit, until there is memory.
     #[doc(hidden)]
     pub async fn build<T>(&self, build: impl Fn() -> Option<T>) -> Result<T, NodeError> {

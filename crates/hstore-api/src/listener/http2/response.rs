@@ -2,6 +2,7 @@
 //!
 //! Invariant: data never exceeds the client's flow-control window. Blocked data counts against the
 //! send budget and times out after [`WRITE_TIMEOUT`], or [`WATCH_WRITE_TIMEOUT`] for a watcher.
+//! A response that holds response memory ends sooner if other clients wait for it.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -11,6 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::{Buf as _, Bytes};
 use hstore_http2::{Reason, Responder};
+use hstore_node::ResponsePermit;
 use http_body::Body as _;
 use hyper::header::{self, HeaderValue};
 use hyper::{HeaderMap, Response};
@@ -18,6 +20,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::super::incoming::{WATCH_WRITE_TIMEOUT, WRITE_TIMEOUT};
 use super::super::send_budget::SendPermit;
+use super::super::stall::{self, StallTimer};
 use super::super::warnings::Warnings;
 use super::ClientContext;
 use crate::pipeline::meter::call_metrics::MeteredBody;
@@ -141,8 +144,9 @@ struct BodySender {
     /// Whether the body is a stream on a connection that watches.
     is_watcher: bool,
     is_grpc: bool,
-    /// Whether the response budget already covers the body.
-    is_charged: bool,
+    /// Set if the response budget already covers the body.
+    charge: Option<Arc<ResponsePermit>>,
+    stall: StallTimer,
     /// Covers the current chunk once it is blocked. It stays in memory until all of it is sent.
     permit: Option<SendPermit>,
     /// Extended whenever `progress_bytes` reaches [`PROGRESS_BYTES_MIN`].
@@ -156,7 +160,8 @@ impl BodySender {
             responder,
             is_watcher: !body.is_buffered() && client.slot.is_watching(),
             is_grpc: !body.is_plain_http(),
-            is_charged: body.permit().is_some(),
+            charge: body.permit(),
+            stall: StallTimer::default(),
             client,
             permit: None,
             deadline: None,
@@ -200,7 +205,7 @@ impl BodySender {
             if let Poll::Ready(sent) = self.responder.poll_send(context, data, end_stream) {
                 return Poll::Ready(sent);
             }
-            if self.permit.is_none() && !self.is_charged {
+            if self.permit.is_none() && self.charge.is_none() {
                 self.permit = self.client.budget.try_reserve(chunk_bytes);
                 if self.permit.is_none() {
                     self.abort(
@@ -210,17 +215,23 @@ impl BodySender {
                     return Poll::Ready(None);
                 }
             }
-            let progress = self
-                .responder
-                .connection_progress()
-                .filter(|_| self.is_watcher);
+            let progress = self.responder.connection_progress();
             seen = seen.or(progress);
             let deadline = self
                 .deadline
                 .get_or_insert_with(|| Box::pin(sleep(timeout)));
             if progress > seen {
                 seen = progress;
-                deadline.as_mut().reset(Instant::now() + timeout);
+                self.stall.record_progress();
+                if self.is_watcher {
+                    deadline.as_mut().reset(Instant::now() + timeout);
+                }
+            }
+            if let Some(charge) = &self.charge
+                && self.stall.poll_abort(context, charge).is_ready()
+            {
+                self.abort(Reason::ENHANCE_YOUR_CALM, stall::CAUSE);
+                return Poll::Ready(None);
             }
             ready!(deadline.as_mut().poll(context));
             self.abort(Reason::CANCEL, "the client is not reading");
@@ -245,6 +256,7 @@ impl BodySender {
     }
 
     fn record_progress(&mut self, bytes: usize) {
+        self.stall.record_progress();
         if self.is_watcher {
             self.deadline = None;
             return;

@@ -14,7 +14,7 @@ use crate::methods::{Memory, Method};
 use crate::pipeline::call::attached;
 
 /// How much longer than other calls a list waits for memory if its client has set no deadline. By
-/// then, stalled responses have been aborted.
+/// then, several turns of stalled responses have been aborted.
 const LIST_WAIT: Duration = Duration::from_mins(1);
 
 /// The memory of a message that is encoded whole, in a growing buffer, relative to its size.

@@ -126,6 +126,8 @@ pub(crate) async fn start(
     let body = Body::new(StreamBody::new(frames));
     let mut response = chunked::with_body(stream::empty().boxed(), body);
     response.extensions_mut().insert(ReadsStore);
+    // Each chunk holds its own permit. This one tells the listener that they are charged.
+    response.extensions_mut().insert(node.response_permit());
     Ok(response)
 }
 

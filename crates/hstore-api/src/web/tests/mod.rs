@@ -6,6 +6,7 @@ mod forwarding;
 mod framing;
 mod hardening;
 mod hostile_http2;
+mod stalled_lists;
 mod takeover;
 pub(super) mod tls;
 mod usage;
