@@ -10,7 +10,7 @@ use hstore_proto::etcdserverpb::cluster_client::ClusterClient;
 use hstore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use hstore_proto::etcdserverpb::{
     AuthenticateRequest, HashKvRequest, HashKvResponse, MemberListRequest, MemberListResponse,
-    RangeRequest, SnapshotRequest, StatusRequest, StatusResponse,
+    RangeRequest, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use hstore_proto::hstore::v1::ProbeRequest;
 use hstore_proto::hstore::v1::discovery_client::DiscoveryClient;
@@ -18,7 +18,7 @@ use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_term::progress::Progress;
 use hstore_term::{CommandError, IoContext as _, command_error};
 use tokio::time::{Instant, timeout};
-use tonic::Response;
+use tonic::{Response, Streaming};
 
 use super::compare::compare;
 use super::endpoint::EtcdEndpoint;
@@ -131,27 +131,11 @@ impl EtcdMember {
         path: &Path,
         admit: impl FnOnce(u64) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
-        let call = || async {
-            let mut client = MaintenanceClient::new(self.0.channel());
-            let mut stream = client
-                .snapshot(SnapshotRequest::default())
-                .await?
-                .into_inner();
-            // A refusal may arrive in place of the first message.
-            Ok(Response::new((stream.message().await?, stream)))
-        };
-        let (mut next, mut stream) = self.0.with_retries("send a snapshot", call).await?;
+        let (mut next, mut stream) = self.open_snapshot().await?;
         let total_bytes = next.as_ref().map_or(0, |it| {
             it.remaining_bytes.saturating_add(it.blob.len() as u64)
         });
         admit(total_bytes)?;
-        let stopped = |cause: &str| {
-            command_error!(
-                Unreachable,
-                "{} stopped sending its snapshot: {cause}",
-                self.0.name
-            )
-        };
         let mut file = File::create_new(path).io_context(path.display())?;
         let (progress, mut unsynced_bytes) = (Progress::new("downloading", total_bytes), 0);
         while let Some(chunk) = next {
@@ -162,11 +146,63 @@ impl EtcdMember {
                 file.sync_data().io_context(path.display())?;
                 unsynced_bytes = 0;
             }
-            let received = timeout(self.0.rpc_timeout, stream.message()).await;
-            let received = received.map_err(|_elapsed| stopped("timed out"))?;
-            next = received.map_err(|status| stopped(status.message()))?;
+            next = self.next_chunk(&mut stream).await?;
         }
         Ok(())
+    }
+
+    /// Returns the time that this member needs to send up to `bytes_max` of its snapshot. The
+    /// transfer is measured for about `sample`, and the rest is extrapolated.
+    #[doc(hidden)]
+    pub async fn transfer_time(
+        &self,
+        bytes_max: u64,
+        sample: Duration,
+    ) -> Result<Duration, CommandError> {
+        // The wait for the first chunk includes etcd's commit, so it is not measured.
+        let (first, mut stream) = self.open_snapshot().await?;
+        let total_bytes = first.map_or(0, |it| it.remaining_bytes.min(bytes_max));
+        let (started_at, mut bytes) = (Instant::now(), 0);
+        while bytes < total_bytes
+            && started_at.elapsed() < sample
+            && let Some(chunk) = self.next_chunk(&mut stream).await?
+        {
+            bytes += chunk.blob.len() as u64;
+        }
+        let factor = total_bytes as f64 / bytes.max(1) as f64;
+        Ok(started_at.elapsed().mul_f64(factor))
+    }
+
+    /// Returns the first chunk of a snapshot, and the stream of the others.
+    async fn open_snapshot(
+        &self,
+    ) -> Result<(Option<SnapshotResponse>, Streaming<SnapshotResponse>), CommandError> {
+        let call = || async {
+            let mut client = MaintenanceClient::new(self.0.channel());
+            let mut stream = client
+                .snapshot(SnapshotRequest::default())
+                .await?
+                .into_inner();
+            // A refusal may arrive in place of the first message.
+            Ok(Response::new((stream.message().await?, stream)))
+        };
+        self.0.with_retries("send a snapshot", call).await
+    }
+
+    async fn next_chunk(
+        &self,
+        stream: &mut Streaming<SnapshotResponse>,
+    ) -> Result<Option<SnapshotResponse>, CommandError> {
+        let stopped = |cause: &str| {
+            command_error!(
+                Unreachable,
+                "{} stopped sending its snapshot: {cause}",
+                self.0.name
+            )
+        };
+        let received = timeout(self.0.rpc_timeout, stream.message()).await;
+        let received = received.map_err(|_elapsed| stopped("timed out"))?;
+        received.map_err(|status| stopped(status.message()))
     }
 
     /// Starts a node without listeners in a converted directory, and compares all of its keys with

@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use hstore_harness::tools;
+use hstore_links::{Addresses, Proxy};
 use serde_json::{Value, json};
 
 use crate::etcd_mode::{as_user, certificates, client, enable_auth, peer_flags};
@@ -143,6 +144,49 @@ fn cluster_is_ready_until_a_member_is_down_or_diverges() {
         "hashes",
         "diverged: revision",
     );
+}
+
+#[test]
+fn distant_member_is_replaced_last_and_slow_links_lengthen_the_estimate() {
+    let (program, world) = (require!(tools::find("etcd", "etcd")), World::new());
+    let names = ["a", "b", "c"];
+    let _members =
+        names.map(|name| start(&world, &program, name, &flags(&world, "http", &names, name)));
+    for name in names {
+        put(&world, name, "small");
+    }
+    let mut kv = Kv::connect(&client(&world, "a"));
+    until("a write succeeds", || {
+        kv.put("big", vec![1; 1_000_000]).ok()
+    });
+    let member = |report: &Value, step: usize| report["order"][step]["members"][0].clone();
+    let report = ready(&world, &format!("--endpoints {}", client(&world, "a")));
+    assert!(!report.to_string().contains("is slow"), "{report:#}");
+
+    // The check runs beside the member that would be first, and reaches the others over slow links.
+    let local = member(&report, 0);
+    let (runtime, mut proxy) = (tokio::runtime::Runtime::new().unwrap(), Proxy::new());
+    let _runtime = runtime.enter();
+    // The proxy calls its clients node 0.
+    proxy.links().limit(0, 300_000);
+    let mut urls = Vec::new();
+    for (number, name) in (1..).zip(names) {
+        let mut addresses: Addresses = world.addresses(name);
+        if local != name {
+            addresses.client_told = world.addresses(&format!("{name}-proxy")).client;
+            proxy.add_node(number, &addresses).unwrap();
+            until("the proxy listens", || {
+                std::net::TcpStream::connect(addresses.client_told).ok()
+            });
+        }
+        urls.push(addresses.client_told.to_string());
+    }
+    let report = ready(&world, &format!("--endpoints {}", urls.join(",")));
+    assert_eq!(member(&report, 2), local, "{report:#}");
+    assert_reports(&report, "warning", "links", "is slow");
+    let rehearsal_ms = report["rehearsal"]["duration_ms"].as_u64().unwrap();
+    let estimate_ms = report["expected_pause_ms"].as_u64().unwrap();
+    assert!(estimate_ms > 3500 + rehearsal_ms * 3 / 2, "{report:#}");
 }
 
 #[test]

@@ -9,16 +9,19 @@ use hstore_proto::etcdserverpb::{Member, StatusResponse};
 use hstore_term::{CommandError, ErrorCode, command_error, phrase};
 
 use super::dial::Dialer;
+use super::links::SlowLinks;
 use super::report::{Report, Step};
 use crate::serve::EtcdData;
 
 pub(super) struct Cluster {
-    /// In the order of replacement: learners, followers and the leader, which avoids elections.
+    /// In the order of replacement: learners, nearby voters and distant voters. In each group, the
+    /// leader is last, which avoids elections.
     pub(super) members: Vec<Member>,
     /// The healthy voters with their names, in the same order.
     healthy: Vec<(String, EtcdMember)>,
-    /// The versions of those voters.
+    /// The versions of those voters, in any order.
     pub(super) versions: Vec<String>,
+    pub(super) links: SlowLinks,
 }
 
 type Probe = Result<(EtcdMember, StatusResponse), CommandError>;
@@ -75,10 +78,21 @@ impl Cluster {
             let hint = "correct the cause, and run etcdctl alarm disarm";
             report.fail("health", format!("etcd reports {}", alarm.trim()), hint);
         }
+        let links = SlowLinks::measure(&healthy).await.unwrap_or_else(|error| {
+            report.skip(
+                "links",
+                format!("the speed of the links: {}", error.message()),
+            );
+            SlowLinks::default()
+        });
+        links.warn(report);
+        members.sort_by_key(|it| !it.is_learner && links.is_distant(&name(it)));
+        healthy.sort_by_key(|(name, _client)| links.is_distant(name));
         let cluster = Cluster {
             members,
             healthy,
             versions,
+            links,
         };
         cluster.plan(report);
         if cluster.healthy.len() > 1

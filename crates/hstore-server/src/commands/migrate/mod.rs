@@ -3,6 +3,7 @@
 mod cluster;
 mod dial;
 mod files;
+mod links;
 mod local;
 mod rehearsal;
 mod report;
@@ -105,6 +106,8 @@ async fn check_running(
         );
     }
     if let Some(cluster) = &cluster {
+        let delay_ms = cluster.links.delay().as_millis() as u64;
+        report.expected_pause_ms = report.expected_pause_ms.map(|ms| ms + delay_ms);
         let has_auth = report.rehearsal["auth_enabled"] != false;
         upgrade::check(&cluster.versions, has_auth, &mut report);
         let mut urls = cluster.members.iter().flat_map(|it| &it.client_ur_ls);
