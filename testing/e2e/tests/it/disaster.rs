@@ -233,7 +233,8 @@ fn missing_damaged_or_possibly_running_node_is_left_alone() {
     let overflow = format!("recover --data data-n1 --yes --bump-revision {}", i64::MAX);
     world
         .server(&*overflow)
-        .failed(4, "may still have a quorum");
+        .failed(4, "may still have a quorum")
+        .stderr_has("data-n1 --assume-down");
     let assuming = world.server(format!("{overflow} --assume-down"));
     assuming.failed(2, "cannot be raised");
     let wal = world.data("n1").join("wal");

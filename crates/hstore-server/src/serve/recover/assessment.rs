@@ -63,7 +63,11 @@ impl<'a> Assessment<'a> {
                  accept connections but did not identify themselves: {}",
                 self.names(Presence::Unidentified)
             )
-            .hint("stop them; if another program has their peer addresses, pass --assume-down"));
+            .hint(format!(
+                "stop them; if another program, such as a proxy, has their peer addresses, run \
+                 hstore-server recover --data {} --assume-down",
+                output::path(&self.survivor.data)
+            )));
         }
         if let Some(name) = self
             .newer_member()
