@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use hstore_client::health::MemberHealth;
 use hstore_client::v1::{ClusterDescription, MemberStatus, NodeStatusResponse};
+use hstore_doctor::TakeoverPhase;
 use serde_json::{Value, json};
 
 use super::View;
@@ -44,6 +45,7 @@ pub(super) fn status(
     node: &NodeStatusResponse,
     address: &str,
     cluster: Option<&ClusterDescription>,
+    phase: Option<TakeoverPhase>,
 ) -> io::Result<()> {
     let member = node.member.clone().unwrap_or_default();
     let log = node.log.unwrap_or_default();
@@ -53,7 +55,11 @@ pub(super) fn status(
 
     let (name, id) = (&node.cluster_name, node.cluster_id);
     row("cluster", format!("{name} ({id:016x})"))?;
-    let health = cluster.map(nodes::headline);
+    let health = match phase {
+        // The founder leads a cluster of its own, which serves only once a majority has joined.
+        Some(TakeoverPhase::Converting) => Some("not serving yet".to_owned()),
+        _ => cluster.map(nodes::headline),
+    };
     row("health", health.unwrap_or_else(|| "unknown".to_owned()))?;
     let (name, id, role) = (member.name, member.node_id, nodes::role_name(node.role()));
     row("node", format!("{name} (id {id}, {role}) at {address}"))?;

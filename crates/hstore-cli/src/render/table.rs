@@ -68,7 +68,8 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
             cluster,
             takeover,
         } => {
-            nodes::status(out, view, node, address, cluster.as_ref())?;
+            let phase = takeover.as_ref().map(|it| it.phase);
+            nodes::status(out, view, node, address, cluster.as_ref(), phase)?;
             nodes::rows(out, view, takeover.iter().flat_map(|it| it.lines()))
         }
         Data::TakingOver {

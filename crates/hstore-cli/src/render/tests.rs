@@ -4,6 +4,7 @@ use hstore_client::etcdserverpb::{AlarmMember, AlarmType, Member};
 use hstore_client::v1::{NodeStatusResponse, Role};
 use hstore_client::{Access, History, HistoryEntry, KeyRange, Permission, Revision};
 use hstore_core::stamp::Stamp;
+use hstore_doctor::{Takeover, TakeoverPhase};
 use serde_json::{Value, json};
 
 use super::*;
@@ -189,6 +190,28 @@ fn status_shows_cache_hit_rate() {
     }
     assert_eq!(output.value()["store"]["cache_hits"], 3);
     assert_eq!(output.value()["cluster"]["cluster_name"], "dev");
+}
+
+#[test]
+fn founder_is_not_healthy_before_it_serves() {
+    let is_healthy = |phase| {
+        let output = render(&Data::Status {
+            node: Box::default(),
+            address: "127.0.0.1:2379".to_owned(),
+            cluster: Some(cluster("L")),
+            takeover: Some(Box::new(Takeover {
+                phase,
+                voters: 3,
+                on_etcd: Vec::new(),
+                tolerated_failures: 0,
+                next_step: String::new(),
+                problem: None,
+            })),
+        });
+        output.table.contains("healthy")
+    };
+    assert!(!is_healthy(TakeoverPhase::Converting));
+    assert!(is_healthy(TakeoverPhase::Joining));
 }
 
 /// Lists `pairs` in pages of two.
