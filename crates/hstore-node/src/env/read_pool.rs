@@ -104,7 +104,7 @@ impl ReadPool {
         let with_permit = move |permit: OwnedSemaphorePermit| -> Job {
             Box::new(move || {
                 job();
-                // This is scheduled behind the caller's task.
+                // This usually runs after the caller's task, which has then taken the result.
                 if let Ok(runtime) = runtime {
                     runtime.spawn(async move { drop((permit, share, long)) });
                 }
