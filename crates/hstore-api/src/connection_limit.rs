@@ -15,16 +15,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use hstore_core::capacity::{self, Usage};
-use hstore_node::ResponsePermit;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::descriptors::{self, CLIENTS, Descriptor, HEADROOM_MIN, METRICS, PEERS, SPARE, Share};
+use crate::listener::stall::Delivery;
 use crate::memory::Account;
 
 /// Minimum idle time before a connection can be evicted.
@@ -175,8 +175,7 @@ pub(crate) struct ConnectionSlot {
     id: u64,
     state: Arc<SlotState>,
     is_surplus: AtomicBool,
-    /// The response memory of the latest HTTP/1 response that had any.
-    response: Mutex<Weak<ResponsePermit>>,
+    pub(crate) delivery: Delivery,
     _descriptor: Descriptor,
 }
 
@@ -252,7 +251,7 @@ impl ConnectionSlots {
             id,
             state,
             is_surplus: (is_spare && regular_max > 0).into(),
-            response: Mutex::default(),
+            delivery: Delivery::default(),
             _descriptor: self.capacity.share().take(),
         }
     }
@@ -334,16 +333,6 @@ impl ConnectionSlot {
 
     pub(crate) fn set_account(&self, account: &Arc<Account>) {
         self.state.account.get_or_init(|| Arc::clone(account));
-    }
-
-    pub(crate) fn set_response_permit(&self, permit: &Arc<ResponsePermit>) {
-        *self.response.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(permit);
-    }
-
-    /// Returns the memory of the HTTP/1 response that is being written, if it holds any.
-    pub(crate) fn response_permit(&self) -> Option<Arc<ResponsePermit>> {
-        let response = self.response.lock().unwrap_or_else(PoisonError::into_inner);
-        response.upgrade()
     }
 
     /// Returns whether the connection has an open watch stream, in any protocol.

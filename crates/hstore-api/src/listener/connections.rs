@@ -241,7 +241,7 @@ impl hyper::service::Service<Request<Incoming>> for Http1Service {
         async move {
             let mut response = response.await?;
             if let Some(permit) = response.body().permit() {
-                slot.set_response_permit(&permit);
+                slot.delivery.set_permit(&permit);
             }
             if let Some(accepted) = response.extensions_mut().remove() {
                 upgrade.get_or_init(|| accepted);

@@ -20,7 +20,7 @@ use hstore_runtime::{ConnectionThread, ConnectionThreads};
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::stall::{self, StallTimer};
@@ -120,13 +120,9 @@ fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
 pub(super) struct Connection<S> {
     stream: S,
     remote: SocketAddr,
-    /// Allocated when a write first blocks.
-    write_deadline: Option<Pin<Box<Sleep>>>,
-    /// Whether the last write blocked.
-    stalled: bool,
-    /// Whether the write timeout has passed, and the socket has taken every write since.
-    is_overdue: bool,
     stall: StallTimer,
+    /// Whether the socket took the last write although it was not reported as writable.
+    is_unready: bool,
     slot: Arc<ConnectionSlot>,
     thread: ConnectionThread,
 }
@@ -176,10 +172,8 @@ async fn accept_next<L: Listen>(
                 return Connection {
                     stream,
                     remote,
-                    write_deadline: None,
-                    stalled: false,
-                    is_overdue: false,
                     stall: StallTimer::default(),
+                    is_unready: false,
                     slot: Arc::new(slots.register()),
                     thread,
                 };
@@ -228,48 +222,36 @@ impl<S: 'static> Connection<S> {
         context: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
         static WARNINGS: Warnings = Warnings::new();
-        if written.is_ready() {
-            (self.stalled, self.is_overdue) = (false, false);
+        let delivery = &self.slot.delivery;
+        let is_due = written.is_pending() && self.stall.poll_check(context, delivery).is_ready();
+        let unready = (written.is_pending() && (is_due || self.is_unready))
+            .then(|| self.write_unready(bytes))
+            .flatten();
+        self.is_unready = unready.is_some();
+        if let Poll::Ready(written) = unready.map_or(written, |it| Poll::Ready(Ok(it))) {
+            delivery.record_write(written.as_ref().copied().unwrap_or(0));
             self.stall.record_progress();
-            return written;
+            return Poll::Ready(written);
         }
-        if let Some(permit) = self.slot.response_permit()
-            && self.stall.poll_abort(context, &permit).is_ready()
-        {
-            if let Some(suppressed) = WARNINGS.admit() {
-                let (remote, cause) = (self.remote, stall::CAUSE);
-                tracing::warn!(%remote, cause, suppressed, "aborting a response");
-            }
-            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-        }
-        let is_watching = self.slot.is_watching();
-        let timeout = if is_watching {
+        let timeout = if self.slot.is_watching() {
             WATCH_WRITE_TIMEOUT
         } else {
             WRITE_TIMEOUT
         };
-        let deadline = self
-            .write_deadline
-            .get_or_insert_with(|| Box::pin(sleep(timeout)));
-        if !self.stalled {
-            self.stalled = true;
-            deadline.as_mut().reset(Instant::now() + timeout);
-        }
-        let has_expired = deadline.as_mut().poll(context).is_ready();
-        if is_watching
-            && (has_expired || self.is_overdue)
-            && let Some(written) = self.write_unready(bytes)
+        let cause = if delivery.record_blocked() >= timeout {
+            "the write timeout has passed"
+        } else if is_due
+            && delivery
+                .permit()
+                .is_some_and(|it| self.stall.must_abort(&it))
         {
-            (self.stalled, self.is_overdue) = (false, true);
-            return Poll::Ready(Ok(written));
-        }
-        self.is_overdue = false;
-        if !has_expired {
+            stall::CAUSE
+        } else {
             return Poll::Pending;
-        }
+        };
         if let Some(suppressed) = WARNINGS.admit() {
             let remote = self.remote;
-            tracing::warn!(%remote, ?timeout, suppressed, "closing a connection that is not read");
+            tracing::warn!(%remote, cause, ?timeout, suppressed, "closing a connection that is not read");
         }
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
@@ -278,7 +260,7 @@ impl<S: 'static> Connection<S> {
     /// writable only once a third of its buffer is free.
     fn write_unready(&self, bytes: &[u8]) -> Option<usize> {
         let socket: &TcpStream = (&self.stream as &dyn Any).downcast_ref()?;
-        rustix::io::write(socket, bytes).ok()
+        rustix::io::write(socket, bytes).ok().filter(|it| *it > 0)
     }
 }
 
@@ -321,7 +303,7 @@ mod tests {
 
     use futures::StreamExt as _;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::time::timeout;
+    use tokio::time::{Instant, timeout};
 
     use super::*;
     use crate::connection_limit::Capacity;
@@ -353,10 +335,8 @@ mod tests {
         let mut connection = Connection {
             stream: server,
             remote: SocketAddr::from(([127, 0, 0, 1], 1)),
-            write_deadline: None,
-            stalled: false,
-            is_overdue: false,
             stall: StallTimer::default(),
+            is_unready: false,
             slot: Arc::new(ConnectionSlots::new().register()),
             thread: ConnectionThread::current(),
         };

@@ -14,7 +14,7 @@ mod http2;
 mod incoming;
 mod send_budget;
 mod service;
-mod stall;
+pub(crate) mod stall;
 mod standby;
 mod unix;
 mod waiting;

@@ -46,6 +46,8 @@ pub(crate) struct ResponsePool {
     turn: Semaphore,
     /// Admits one read of each client to the queue of `turn`.
     clients: ClientSemaphores,
+    /// Has an entry for each connection with a waiting read. In `clients`, a user is one client.
+    waiting: ClientSemaphores,
 }
 
 impl ResponsePool {
@@ -60,6 +62,7 @@ impl ResponsePool {
             overflow: Arc::new(Semaphore::new(1)),
             turn: Semaphore::new(1),
             clients: ClientSemaphores::new(1),
+            waiting: ClientSemaphores::new(0),
         })
     }
 
@@ -76,6 +79,7 @@ impl ResponsePool {
     ) -> Arc<ResponsePermit> {
         Arc::new(ResponsePermit {
             pool: Arc::clone(self),
+            connection: ClientId::current(),
             waits_until,
             cost,
             used: AtomicUsize::new(0),
@@ -94,6 +98,7 @@ impl ResponsePool {
 #[derive(Debug)]
 pub struct ResponsePermit {
     pool: Arc<ResponsePool>,
+    connection: ClientId,
     /// The time until which a read waits for memory, or `None` if it does not wait.
     waits_until: Option<Instant>,
     /// Converts the size of a key or value to its charge, if the response will be copied.
@@ -172,10 +177,10 @@ impl ResponsePermit {
         self.used.load(Ordering::Relaxed) == 0
     }
 
-    /// Returns whether a client other than the current one is waiting for response memory.
+    /// Returns whether a connection other than the current one is waiting for response memory.
     #[doc(hidden)]
-    pub fn is_another_client_waiting(&self) -> bool {
-        self.pool.clients.is_used_by_another(ClientId::current())
+    pub fn is_another_connection_waiting(&self) -> bool {
+        self.pool.waiting.is_used_by_another(ClientId::current())
     }
 
     /// Calls `build`, which returns `None` if its result does not fit, until there is memory.
@@ -198,6 +203,7 @@ impl ResponsePermit {
         let deadline = self.waits_until.filter(|_| self.exceeded_limit().is_none());
         let deadline = deadline.ok_or(NodeError::Overloaded)?;
         let retrying = async {
+            let _waiting = self.pool.waiting.get(self.connection);
             let client = self.pool.clients.get(ClientId::current());
             let _client = client.acquire().await;
             let mut turn = self.pool.turn.acquire().await.ok();

@@ -2,7 +2,7 @@
 //!
 //! Invariant: data never exceeds the client's flow-control window. Blocked data counts against the
 //! send budget and times out after [`WRITE_TIMEOUT`], or [`WATCH_WRITE_TIMEOUT`] for a watcher.
-//! A response that holds response memory ends sooner if other clients wait for it.
+//! A response that holds response memory ends sooner if it [stalls](stall).
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -215,23 +215,25 @@ impl BodySender {
                     return Poll::Ready(None);
                 }
             }
-            let progress = self.responder.connection_progress();
+            let delivery = &self.client.slot.delivery;
+            if let Some(charge) = &self.charge
+                && self.stall.poll_check(context, delivery).is_ready()
+                && self.stall.must_abort(charge)
+            {
+                self.abort(Reason::ENHANCE_YOUR_CALM, stall::CAUSE);
+                return Poll::Ready(None);
+            }
+            let progress = self
+                .responder
+                .connection_progress()
+                .filter(|_| self.is_watcher);
             seen = seen.or(progress);
             let deadline = self
                 .deadline
                 .get_or_insert_with(|| Box::pin(sleep(timeout)));
             if progress > seen {
                 seen = progress;
-                self.stall.record_progress();
-                if self.is_watcher {
-                    deadline.as_mut().reset(Instant::now() + timeout);
-                }
-            }
-            if let Some(charge) = &self.charge
-                && self.stall.poll_abort(context, charge).is_ready()
-            {
-                self.abort(Reason::ENHANCE_YOUR_CALM, stall::CAUSE);
-                return Poll::Ready(None);
+                deadline.as_mut().reset(Instant::now() + timeout);
             }
             ready!(deadline.as_mut().poll(context));
             self.abort(Reason::CANCEL, "the client is not reading");

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::{Reason, RecvStream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpSocket;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use crate::framing::framed;
@@ -34,7 +34,15 @@ async fn world_with_data(bytes: usize) -> World {
 
 /// Returns the unread body, or `None` if the node did not find the memory in time.
 async fn list(mut sender: SendRequest<Bytes>, path: &str) -> Option<RecvStream> {
-    let (response, mut body) = h2_call(&mut sender, path, &[]);
+    list_with(&mut sender, path, &[]).await
+}
+
+async fn list_with(
+    sender: &mut SendRequest<Bytes>,
+    path: &str,
+    headers: &[(&str, &str)],
+) -> Option<RecvStream> {
+    let (response, mut body) = h2_call(sender, path, headers);
     body.send_data(framed(&all_keys()), true).unwrap();
     let response = timeout(WAIT, response).await.ok()?.unwrap();
     assert!(!response.headers().contains_key("grpc-status"));
@@ -59,7 +67,7 @@ async fn list_with_a_closed_window_is_aborted_for_another_client() {
         let stalled = list(h2_connect(&world, 65_535).await, path).await.unwrap();
         // The paused clock advances only once the response is blocked.
         sleep(Duration::from_secs(1)).await;
-        let served = list(h2_connect(&world, 1 << 20).await, RANGE).await;
+        let served = list(h2_connect(&world, 65_535).await, RANGE).await;
         let bytes = read(served.expect(path), Duration::ZERO).await.unwrap();
         assert!(bytes > LIST_BYTES);
         let error = read(stalled, Duration::ZERO).await.unwrap_err();
@@ -68,11 +76,11 @@ async fn list_with_a_closed_window_is_aborted_for_another_client() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stalled_list_is_kept_while_only_its_own_client_waits() {
-    let world = world_with_data(LIST_BYTES).await;
-    let sender = h2_connect(&world, 65_535).await;
-    let stalled = list(sender.clone(), RANGE).await.unwrap();
-    assert!(list(sender, RANGE).await.is_none());
+async fn stalled_list_is_kept_while_only_its_own_connection_waits() {
+    let (world, token) = with_auth(world_with_data(LIST_BYTES).await).await;
+    let (mut sender, headers) = (h2_connect(&world, 65_535).await, [("token", &*token)]);
+    let stalled = list_with(&mut sender, RANGE, &headers).await.unwrap();
+    assert!(list_with(&mut sender, RANGE, &headers).await.is_none());
     assert!(read(stalled, Duration::ZERO).await.unwrap() > LIST_BYTES);
 }
 
@@ -86,22 +94,43 @@ async fn slow_list_is_kept_while_another_client_waits() {
     assert!(bytes.unwrap() > LIST_BYTES);
 }
 
-#[tokio::test]
-async fn unread_http1_list_is_aborted_for_another_client() {
-    // The response exceeds the socket's buffers.
+/// Returns a connection whose response has begun, and exceeds the socket's buffers.
+async fn http1_list() -> (World, TcpStream) {
     let world = world_with_data(8 * LIST_BYTES).await;
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(4096).unwrap();
-    let mut stalled = socket.connect(world.address).await.unwrap();
+    let mut stream = socket.connect(world.address).await.unwrap();
     let body = r#"{"key":"aw==","range_end":"bA=="}"#;
     let length = body.len();
     let request = format!(
-        "POST /v3/kv/range HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}"
+        "POST /v3/kv/range HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+         Content-Length: {length}\r\n\r\n{body}"
     );
-    stalled.write_all(request.as_bytes()).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
     let mut status = [0; 12];
-    within(stalled.read_exact(&mut status)).await.unwrap();
+    within(stream.read_exact(&mut status)).await.unwrap();
     assert_eq!(&status, b"HTTP/1.1 200");
+    (world, stream)
+}
+
+#[tokio::test]
+async fn unread_http1_list_is_aborted_for_another_client() {
+    let (world, _stalled) = http1_list().await;
     let served = list(h2_connect(&world, 1 << 24).await, RANGE).await;
     assert!(read(served.unwrap(), Duration::ZERO).await.unwrap() > 8 * LIST_BYTES);
+}
+
+#[tokio::test]
+async fn http1_list_that_slowly_drains_a_full_socket_is_kept() {
+    let (world, mut slow) = http1_list().await;
+    let reading = async {
+        // For 8 s, this frees too little for the kernel to report the socket as writable.
+        for _ in 0..80 {
+            slow.read_exact(&mut [0; 4096]).await.unwrap();
+            sleep(Duration::from_millis(100)).await;
+        }
+        tokio::io::copy(&mut slow, &mut tokio::io::sink()).await
+    };
+    let (bytes, _other) = tokio::join!(reading, list(h2_connect(&world, 1).await, RANGE));
+    assert!(bytes.unwrap() > 8 * LIST_BYTES as u64);
 }
