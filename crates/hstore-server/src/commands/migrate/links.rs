@@ -84,11 +84,11 @@ mod tests {
             distant.retain(|name| links.is_distant(&name.to_string()));
             (distant, links.delay().as_secs())
         };
-        assert_eq!(plan("", ""), ("".into(), 0));
-        assert_eq!(plan("abc", ""), ("".into(), 0));
+        assert_eq!(plan("", ""), (String::new(), 0));
+        assert_eq!(plan("abc", ""), (String::new(), 0));
         assert_eq!(plan("abc", "b"), ("b".into(), 0));
         assert_eq!(plan("abc", "ac"), ("b".into(), 10));
-        assert_eq!(plan("abc", "abc"), ("".into(), 11));
+        assert_eq!(plan("abc", "abc"), (String::new(), 11));
         assert_eq!(plan("abcd", "cd"), ("cd".into(), 10));
         assert_eq!(plan("abcde", "ab"), ("ab".into(), 0));
     }
