@@ -180,7 +180,12 @@ impl Client {
     async fn request(&mut self, call: Call, route: Route) -> Response {
         let clients = self.clients.clone();
         let id = clients.recorder().invoke(self.id, self.as_recorded(&call));
-        let (result, may_be_applied) = self.retry(&call, &route).await;
+        let (mut result, may_be_applied) = self.retry(&call, &route).await;
+        let may_be_recalled = self.uses_keys && may_be_applied;
+        if may_be_recalled && matches!(&result, Ok((_, reply)) if lacks_its_record(reply)) {
+            // The history has no partial replies, so this counts as a result that was not kept.
+            result = Err(ErrorCode::AnswerUntold);
+        }
         let mut recorded = result.clone();
         let outcome = match &result {
             Ok((revision, reply)) => {
@@ -492,6 +497,22 @@ pub(super) fn new_session(node: &Node, rng: &mut StdRng) -> RequestId {
         answered_below: 1,
         born: node.status().applied.map_or(LogIndex(0), |id| id.index),
     }
+}
+
+/// Returns whether `reply` is a failed condition whose record was reduced to its revision. An
+/// idempotency key keeps no more of a large outcome (ADR 0030), and the REST API reads no more.
+fn lacks_its_record(reply: &Reply) -> bool {
+    let Reply::Txn {
+        succeeded: false,
+        replies,
+    } = reply
+    else {
+        return false;
+    };
+    let [Reply::Range(lookup)] = &replies[..] else {
+        return false;
+    };
+    matches!(&lookup.records[..], [record] if record.key.is_empty())
 }
 
 /// Summarizes a reply for the trace.
