@@ -21,6 +21,7 @@ use bytes::Bytes;
 use hstore_core::auth::Principal;
 use hstore_core::id::{ClusterId, Incarnation, NodeId};
 use hstore_core::membership::Member;
+use hstore_core::settings::NodeType;
 use hstore_node::{
     Env, Gate, Identity, JoinProgress, Node, NodeConfig, NodeError, Role, StartError, StopReason,
 };
@@ -396,7 +397,8 @@ impl World {
         node
     }
 
-    /// Adds a host's node to the membership and waits until it is a voter or a replica.
+    /// Adds a host's node to the membership and waits until it is a voter, or a learner that is
+    /// configured to stay one.
     pub async fn add_member(
         &self,
         index: usize,
@@ -409,9 +411,12 @@ impl World {
             self.trace.record(&format!("join {index}: {event:?}"));
             last = Some(event?);
         }
+        // The operator may demote a new voter before its join has reported the promotion.
+        let is_demoted = peer.settings().node_type(self.id(index)) == Some(NodeType::Learner);
+        let stays_learner = is_demoted || self.state().hosts[index].is_replica;
         match last {
             Some(JoinProgress::Voter) => Ok(()),
-            Some(JoinProgress::Waits) if self.state().hosts[index].is_replica => Ok(()),
+            Some(JoinProgress::Waits) if stays_learner => Ok(()),
             _ => Err(NodeError::ShuttingDown),
         }
     }
