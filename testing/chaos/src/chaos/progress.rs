@@ -26,6 +26,9 @@ const TIMEOUTS_MAX: u32 = 3;
 /// The timeout that applies unless a follower reports a longer one.
 const LAN_TIMEOUT: Duration = Duration::from_millis(230);
 
+/// Each follower has missed a heartbeat by this time after a freeze, but none has campaigned.
+const HEARTBEAT_OVERDUE: Duration = Duration::from_millis(110);
+
 /// A readiness check that starts before the disk is found unhealthy waits for it.
 const READINESS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -38,28 +41,23 @@ pub(super) async fn inject(world: &World, injection: &Injection) -> Result<Outco
     };
     let target = (leader + usize::from(fault == Fault::HangFollower)) % fleet.nodes.len();
     let mut node = fleet.nodes[target].lock().await;
-    let mut limit = DISK_LIMIT;
     match fault {
-        Fault::FreezeLeader => {
-            limit = TIMEOUTS_MAX * leader_timeout(fleet, leader).await?;
-            node.pause()?;
-        }
+        Fault::FreezeLeader => node.pause()?,
         Fault::SlowLeader => node.trace("delay_enter=600ms")?,
         _ => node.trace("delay_enter=600s")?,
     }
-    let result = check_progress(fleet, injection, target, limit).await;
+    let result = check_progress(fleet, injection, target).await;
     node.untrace();
     node.unpause()?;
     result.with_context(|| format!("no progress during {} on {}", fault.name(), node.name()))?;
     Ok(Outcome::Injected(1))
 }
 
-async fn check_progress(
-    fleet: &Fleet,
-    injection: &Injection,
-    target: usize,
-    limit: Duration,
-) -> Result<()> {
+async fn check_progress(fleet: &Fleet, injection: &Injection, target: usize) -> Result<()> {
+    let limit = match injection.fault {
+        Fault::FreezeLeader => election_limit(fleet, target).await?,
+        _ => DISK_LIMIT,
+    };
     let others = || (0..fleet.nodes.len()).filter(move |index| *index != target);
     eventually(limit, || async {
         let statuses = others().map(|index| fleet.connections[index].status());
@@ -108,6 +106,16 @@ async fn ready_leader(fleet: &Fleet) -> Result<usize> {
         ensure!(!get(fleet, index, "/health").await?.contains("NOSPACE"));
     }
     fleet.healthy_leader(HEALTHY_TIMEOUT).await
+}
+
+/// Returns the time that remains to replace a leader that has just been frozen.
+async fn election_limit(fleet: &Fleet, leader: usize) -> Result<Duration> {
+    let frozen_at = Instant::now();
+    // A follower chooses its timeout when it misses a heartbeat. Until then, it can still suspend
+    // early elections because the host has become busy.
+    sleep(HEARTBEAT_OVERDUE).await;
+    let limit = TIMEOUTS_MAX * leader_timeout(fleet, leader).await?;
+    Ok(limit.saturating_sub(frozen_at.elapsed()))
 }
 
 /// Returns the longest timeout among the followers, which grows on a busy host.
