@@ -172,7 +172,7 @@ fn write_workspace(workspace: &Path, source: &Path) -> Result<()> {
     fs::write(package.join("tests/features.rs"), "")?;
     fs::write(package.join("src/main.rs"), SERVER_MAIN)?;
     fs::write(package.join("src/bin/released-cli.rs"), CLI_MAIN)?;
-    for directory in ["crates", "patches", "testing", "xtask"] {
+    for directory in ["crates", "testing", "xtask"] {
         symlink(root.join(directory), workspace.join(directory))?;
     }
     let lock = with_released_raft(source, "Cargo.lock", "\n\n", lock_header)?;

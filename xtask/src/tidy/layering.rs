@@ -79,7 +79,6 @@ const LAYERS: &[(&str, &[&str])] = &[
     // The protocol implementation is independent of the application (docs/adr/0015).
     ("hstore-http2", &[]),
     // A replacement for a third-party crate (docs/adr/0001) must not depend on hstore.
-    ("base2histogram", &[]),
     // The runner must compile quickly.
     ("xtask", &[]),
     // Tools run the binaries, and never depend on a node's internals.
