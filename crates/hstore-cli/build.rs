@@ -3,17 +3,22 @@
 //!
 //! The commit comes from `HSTORE_COMMIT`, from `git archive`, or from the checkout. If none of them
 //! has it, the version stands alone.
+//!
+//! A commit that leaves the programs' sources unchanged recompiles nothing. The programs then keep
+//! reporting an earlier commit with the same sources.
 #![allow(clippy::disallowed_methods, reason = "a build script runs git")]
 
-use std::env;
 use std::path::Path;
 use std::process::Command;
+use std::{env, fs};
 
 /// `git archive` replaces this placeholder with the commit; see `.gitattributes`.
 const ARCHIVED_COMMIT: &str = "$Format:%H$";
 const COMMIT_CHARS: usize = 8;
 /// A build script runs in the directory of its package.
 const WORKSPACE_ROOT: &str = "../..";
+/// The entries of a package that the programs are built from.
+const PACKAGE_SOURCES: [&str; 3] = ["Cargo.toml", "page", "src"];
 
 fn main() {
     let level = env::var("OPT_LEVEL").unwrap_or_default();
@@ -37,22 +42,44 @@ fn main() {
     }
 }
 
-/// Returns the checked-out commit, and asks cargo to run this script again when it changes.
+/// Returns the checked-out commit, and asks cargo to run this script again when it is outdated.
 fn checkout_commit() -> Option<String> {
     let root = Path::new(WORKSPACE_ROOT);
     // A copy of the sources inside another repository must not report that repository's commit.
     if !root.join(".git").exists() {
         return None;
     }
-    let branch = git(&["symbolic-ref", "HEAD"]);
-    for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
-        let path = root.join(git(&["rev-parse", "--git-path", name])?);
-        // Cargo would treat a missing file, such as a packed branch, as changed in every build.
-        if path.exists() {
-            println!("cargo::rerun-if-changed={}", path.display());
-        }
+    let mut sources = vec!["Cargo.toml".to_owned(), "Cargo.lock".to_owned()];
+    for package in fs::read_dir(root.join("crates")).ok()?.flatten() {
+        let name = package.file_name();
+        sources.extend(PACKAGE_SOURCES.map(|it| format!("crates/{}/{it}", name.display())));
+    }
+    let mut status = vec!["--no-optional-locks", "status", "--porcelain", "--"];
+    status.extend(sources.iter().map(String::as_str));
+    let watched = if git(&status)?.is_empty() {
+        sources
+    } else {
+        // The commit that will have these sources does not exist yet.
+        head_files()?
+    };
+    // Cargo would treat a missing file, such as a packed branch, as changed in every build.
+    for path in watched
+        .iter()
+        .map(|it| root.join(it))
+        .filter(|it| it.exists())
+    {
+        println!("cargo::rerun-if-changed={}", path.display());
     }
     git(&["rev-parse", "HEAD"])
+}
+
+/// Returns the files that change with every commit or checkout.
+fn head_files() -> Option<Vec<String>> {
+    let branch = git(&["symbolic-ref", "HEAD"]);
+    let names = ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref());
+    names
+        .map(|name| git(&["rev-parse", "--git-path", name]))
+        .collect()
 }
 
 fn git(arguments: &[&str]) -> Option<String> {

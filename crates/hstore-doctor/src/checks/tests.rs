@@ -430,7 +430,11 @@ fn hosts_or_seeds_in_another_cluster_are_an_outage() {
 
 #[test]
 fn every_code_is_documented_in_guide() {
-    let guide = include_str!("../../../../docs/reference/doctor.md");
+    let guide = std::fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/doctor.md"
+    ))
+    .unwrap();
     for code in Code::ALL {
         let line = format!("| `{}` |", code.as_str());
         assert!(

@@ -25,7 +25,11 @@ fn assert_rejected(good: &str, bad: &str, expected: &str) {
 }
 
 fn example() -> String {
-    let doc = include_str!("../../../../docs/history-format.md");
+    let doc = std::fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/history-format.md"
+    ))
+    .unwrap();
     let blocks: Vec<_> = doc.split("```").collect();
     blocks[1].trim_start().to_owned()
 }

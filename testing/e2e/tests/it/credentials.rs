@@ -450,7 +450,8 @@ fn lost_root_password_is_replaced_as_the_recovery_guide_says() {
     let mut nodes = world.cluster(3, "");
     nodes[0].enable_auth();
     nodes[0].stop();
-    let guide = include_str!("../../../../docs/guide/recovery.md")
+    let page = crate::harness::manual_page("guide/recovery.md");
+    let guide = page
         .split_once("## Reset the root password")
         .unwrap()
         .1

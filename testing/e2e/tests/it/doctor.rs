@@ -341,7 +341,7 @@ fn every_limit_is_measured_and_a_near_one_is_reported() {
     for limit in capacity::ALL {
         assert_contains(&metrics, &series(limit.name));
         assert_contains(
-            include_str!("../../../../docs/limits.md"),
+            &crate::harness::manual_page("limits.md"),
             &format!("`{}`", limit.name),
         );
     }

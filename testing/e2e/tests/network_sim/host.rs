@@ -8,16 +8,14 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use hstore_api::{Api, ApiConfig};
+use hstore_api::{Api, ApiConfig, ApiContext, HostProbe, Lifecycle, StartSettings, serve_peers};
 use hstore_core::id::{ClusterId, Incarnation, NodeId};
 use hstore_core::limits::Limits;
 use hstore_node::{Env, Identity, Node, NodeConfig, Stage, WallClock};
 use hstore_proto::hstore::v1::add_member_progress::Step;
 use hstore_proto::hstore::v1::cluster_client::ClusterClient;
 use hstore_proto::hstore::v1::{AddMemberRequest, AllocateNodeRequest, Member};
-use hstore_server::listener::{
-    ApiContext, HostProbe, Lifecycle, PeerTransport, StartSettings, serve_peers,
-};
+use hstore_runtime::peer::PeerTransport;
 use hstore_sim::plan::Knobs;
 use hstore_sim::world::{DiskLatency, Startup, data_dir};
 use hstore_storage::disk::memory::MemoryDisk;

@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use hstore_api::Listen;
 use hstore_client::{Dial, Wire};
-use hstore_server::listener::Listen;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::Sim;
 use turmoil::net::{TcpListener, TcpStream};

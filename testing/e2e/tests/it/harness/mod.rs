@@ -32,3 +32,8 @@ pub(crate) use world::{Args, World, cli_binary, closed_address, files_under, ser
 pub(crate) fn concurrently<T: Sync>(cases: &[T], check: impl Fn(&T) + Sync) {
     hstore_harness::parallel::map(cases.len(), cases, check);
 }
+
+/// Reads a page of the manual. `include_str!` would recompile the tests whenever it changes.
+pub(crate) fn manual_page(path: &str) -> String {
+    std::fs::read_to_string(hstore_harness::shell::root().join("docs").join(path)).unwrap()
+}

@@ -238,7 +238,7 @@ fn replaced_member() {
 #[test]
 fn table_has_every_command_and_route() {
     let has = |start: &str| TABLE.iter().any(|(line, _)| line.starts_with(start));
-    let reference = include_str!("../../../../../docs/reference/commands.md");
+    let reference = crate::harness::manual_page("reference/commands.md");
     let mut expected = Vec::new();
     for section in reference
         .split("\n#")
