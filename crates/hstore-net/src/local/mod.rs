@@ -91,7 +91,7 @@ impl RunningNode {
 }
 
 /// The contents of a record's file. Earlier releases read and write only `node`.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct Record {
     #[serde(flatten)]
     node: RunningNode,
@@ -103,6 +103,9 @@ struct Record {
     /// The node's own client addresses, if it lists them.
     #[serde(default)]
     addresses: Vec<String>,
+    /// Whether the node may still be receiving its first copy of the data.
+    #[serde(default)]
+    is_joining: bool,
     /// The file's time, in seconds and nanoseconds.
     #[serde(skip)]
     modified: (i64, i64),
@@ -198,18 +201,37 @@ impl Registry {
         peers: Vec<String>,
         addresses: Vec<String>,
     ) -> io::Result<()> {
-        let record = Record {
+        self.publish_record(Record {
             node: node.clone(),
-            boot_id: host::boot_id(),
             peers,
             addresses,
-            modified: (0, 0),
-        };
+            ..Record::default()
+        })
+    }
+
+    /// Like [`Registry::publish`], for a node that commands should use only if there is no other.
+    #[doc(hidden)]
+    pub fn publish_joining(&self, node: &RunningNode) -> io::Result<()> {
+        self.publish_record(Record {
+            node: node.clone(),
+            is_joining: true,
+            ..Record::default()
+        })
+    }
+
+    /// Returns whether the node's latest record is from [`Registry::publish_joining`].
+    #[doc(hidden)]
+    pub fn is_joining(&self, node: &RunningNode) -> bool {
+        self.record(node).is_some_and(|it| it.is_joining)
+    }
+
+    fn publish_record(&self, mut record: Record) -> io::Result<()> {
+        record.boot_id = host::boot_id();
         // The home directory of a service's user can be the data directory.
         let mut durable = self
             .durable
             .iter()
-            .filter(|dir| !dir.starts_with(&node.data));
+            .filter(|dir| !dir.starts_with(&record.node.data));
         let has_copy = durable.any(|dir| self.write(dir, &record).is_ok());
         let result = self.write(&self.dir, &record);
         if has_copy { Ok(()) } else { result }
@@ -248,8 +270,8 @@ impl Registry {
         result
     }
 
-    /// Returns all records, including stale ones, sorted by cluster name and node name. A missing
-    /// directory counts as empty.
+    /// Returns all records, including stale ones, sorted by cluster name and node name. A cluster's
+    /// joining nodes come last. A missing directory counts as empty.
     pub fn known(&self) -> Vec<RunningNode> {
         let mut copies: BTreeMap<String, Vec<Record>> = BTreeMap::new();
         let extension = if self.is_waiting { "waiting" } else { "json" };
@@ -259,13 +281,13 @@ impl Registry {
                 .or_default()
                 .push(record);
         }
-        let records = copies.into_values().filter_map(current);
-        let mut nodes: Vec<RunningNode> = records.map(|record| record.node).collect();
-        nodes.sort_by_cached_key(|node| {
+        let mut records: Vec<Record> = copies.into_values().filter_map(current).collect();
+        records.sort_by_cached_key(|record| {
+            let node = &record.node;
             let cluster = (node.cluster_name.clone(), node.cluster_id.clone());
-            (cluster, node.name.clone(), node.node_id)
+            (cluster, record.is_joining, node.name.clone(), node.node_id)
         });
-        nodes
+        records.into_iter().map(|record| record.node).collect()
     }
 
     /// Returns the records of running nodes.

@@ -136,3 +136,15 @@ fn restart_keeps_the_recorded_peers() {
     registry.publish(&node).expect("published");
     assert_eq!(registry.peers(&node), ["b:1"]);
 }
+
+#[test]
+fn joining_node_comes_last_until_it_is_ready() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let registry = Registry::at(dir.path().join("registry"));
+    let (joining, ready) = (record("a", 2), record("z", 1));
+    registry.publish(&ready).expect("published");
+    registry.publish_joining(&joining).expect("published");
+    assert_eq!(registry.running(), [ready.clone(), joining.clone()]);
+    registry.publish(&joining).expect("published");
+    assert_eq!(registry.running(), [joining, ready]);
+}

@@ -49,7 +49,7 @@ pub(crate) struct Join {
     /// Read the token from this file, which hides it from other users of this machine.
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     pub(crate) token_file: Option<PathBuf>,
-    /// Keep looking for the cluster for up to TIME [default: indefinitely].
+    /// Keep looking for the cluster for up to TIME, or indefinitely without one [default: 10s].
     #[arg(
         long,
         value_name = "TIME",

@@ -59,7 +59,7 @@ pub(super) async fn join(
     }
     let options = JoinOptions {
         token: serve::join_token(join.token.as_deref(), join.token_file.as_deref())?,
-        wait: join.wait.unwrap_or_default(),
+        wait: join.wait,
     };
     let cluster = join
         .launch

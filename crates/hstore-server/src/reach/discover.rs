@@ -296,7 +296,9 @@ pub(crate) async fn clusters(
     registry: &Registry,
     seeds: &[String],
 ) -> Result<Vec<ClusterView>, CommandError> {
-    let local = registry.running();
+    let mut local = registry.running();
+    // A joining node may know only an old membership. It follows the others of its cluster.
+    local.dedup_by(|node, other| node.cluster_id == other.cluster_id && registry.is_joining(node));
     let local = local.iter().map(|node| node.client_address.as_str());
     let (discovered, auth_error) = query_all(local.chain(seeds.iter().map(String::as_str))).await;
     match auth_error {

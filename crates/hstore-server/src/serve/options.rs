@@ -36,8 +36,8 @@ pub(crate) struct ServeOptions {
 #[derive(Debug, Default)]
 pub(crate) struct JoinOptions {
     pub(crate) token: Option<JoinToken>,
-    /// How long to keep looking for the cluster.
-    pub(crate) wait: Duration,
+    /// How long to keep looking for the cluster, if the user has said so.
+    pub(crate) wait: Option<Duration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

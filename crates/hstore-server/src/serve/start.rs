@@ -35,7 +35,7 @@ use super::run::background::detach_terminal;
 use super::run::control::ShutdownHandle;
 use super::run::gate::Cause;
 use super::run::listeners::Listeners;
-use super::run::server::{RunningServer, register_resumed};
+use super::run::server::{RunningServer, register, registry_entry};
 use super::run::split::SplitDetector;
 use super::run::supervisor::Supervisor;
 use super::{member_marker, removal};
@@ -155,8 +155,13 @@ pub(super) async fn start(
             settings.connections_max,
         ),
     };
-    if !is_new && join.is_none() {
-        register_resumed(registry, &member, &identity, &data);
+    // A new member of a forming cluster refuses clients, and is listed as waiting until then.
+    if !record.forming || !is_new && join.is_none() {
+        register(
+            registry,
+            &registry_entry(&member, &identity, &data),
+            join.is_some(),
+        );
     }
     let mut listeners = Listeners::start(context, ports, &settings, &data, &certificates, &split)?;
     if let Some(monitor) = monitor {

@@ -118,12 +118,19 @@ fn failed_join_creates_no_cluster() {
     // The resolver rejects a label of more than 63 bytes without sending a query.
     let unresolvable = format!("{}.invalid:2379", "x".repeat(64));
     for host in [closed, foreign_address, unresolvable] {
-        let output = world.server(format!("join {host} --data data-n1"));
+        let output = world.server(format!("join {host} --wait=0 --data data-n1"));
         output.failed(5, "unreachable");
     }
-    let output = world.server("join --data data-n1");
+    let output = world.server("join --wait=0 --data data-n1");
     output.failed(3, "node_not_found");
-    let output = world.server(&["join", "--data", "data-n1", "--seeds", &closed_address()]);
+    let output = world.server(&[
+        "join",
+        "--wait=0",
+        "--data",
+        "data-n1",
+        "--seeds",
+        &closed_address(),
+    ]);
     assert_ne!(output.code, 0, "{output:?}");
     let output = world.server("list");
     assert_eq!(output.stderr.matches("panicked").count(), 0, "{output:?}");

@@ -88,7 +88,7 @@ fn bare_join_trusts_no_cluster_but_prints_commands_that_work() {
     let (_network, [a, b, c]) = require!(Network::with_hosts());
     let _founders = [a.start(START), b.start(format!("{START} --insecure"))];
     let hint = until("both clusters are found", || {
-        let output = c.server("join");
+        let output = c.server("join --wait=0");
         output.failed(3, "local network");
         Some(output.stderr).filter(|text| text.contains("2 clusters"))
     });
@@ -118,7 +118,7 @@ fn node_is_not_advertised_on_other_interfaces_or_with_no_mdns() {
         a.start("start --listen 10.78.0.1 --insecure"),
         b.start(format!("{START} --insecure --no-mdns")),
     ];
-    c.server("join --insecure").failed(3, "--seeds");
+    c.server("join --insecure --wait=0").failed(3, "--seeds");
     let packets = capture.finish();
     assert!(packets.contains("_hstore"), "the query was not captured");
     assert!(!packets.contains("cluster="), "a node was advertised");
@@ -155,7 +155,7 @@ fn wrong_expired_and_missing_tokens_are_explained() {
         assert!(!output.stderr.contains(token), "{output:?}");
     }
     b.server(format!("join {}", a.ip)).failed(6, "--token");
-    b.server("join").failed(3, "--token");
+    b.server("join --wait=0").failed(3, "--token");
 
     // The failures left nothing behind on either machine.
     let list = || a.server(format!("--output json list --host {}", a.ip));

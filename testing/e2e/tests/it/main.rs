@@ -80,6 +80,7 @@ mod recovery;
 mod reference;
 mod released;
 mod replicas;
+mod scripted_start;
 mod self_repair;
 mod settings;
 mod shell;

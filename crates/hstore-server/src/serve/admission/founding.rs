@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use hstore_api::enable_authentication;
+use hstore_client::local::Registry;
 use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
 use hstore_node::Node;
@@ -18,7 +19,7 @@ use super::join::RETRY_DELAY;
 use super::rounds::Rounds;
 use crate::serve::progress::Progress;
 use crate::serve::run::gate::Cause;
-use crate::serve::run::server::RunningServer;
+use crate::serve::run::server::{RunningServer, register};
 use crate::serve::security::trust_error;
 use crate::settings::Settings;
 
@@ -59,7 +60,11 @@ pub(crate) async fn replicate_ca(
 }
 
 /// Waits until the cluster has had the expected number of voters, and then admits clients.
-pub(crate) async fn wait_for_members(server: &RunningServer, progress: Progress) {
+pub(crate) async fn wait_for_members(
+    server: &RunningServer,
+    registry: &Registry,
+    progress: Progress,
+) {
     let expected = server.initial_voters.unwrap_or(1);
     let (mut state, mut rounds) = (server.node.leader_state(), Rounds::new(progress));
     loop {
@@ -74,6 +79,7 @@ pub(crate) async fn wait_for_members(server: &RunningServer, progress: Progress)
         rounds.next(Some(reason), Duration::ZERO).await;
     }
     resume_leases(&server.node, &server.data, &server.settings);
+    register(registry, &server.registry_entry(), false);
     server.listeners.gate.set(Cause::Forming, false);
 }
 

@@ -8,6 +8,7 @@ use hstore_client::local::Registry;
 use hstore_client::v1::TlsMode;
 use hstore_core::error::ErrorCode;
 use hstore_term::text::split_list;
+use hstore_term::units::format_duration;
 use hstore_term::{CommandError, Exit, command_error};
 use hstore_tls::Port;
 use tokio::time::{Instant, sleep};
@@ -23,6 +24,9 @@ use crate::settings::Settings;
 const BROWSE_TIME: Duration = Duration::from_secs(2);
 
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A longer wait counts as indefinite.
+const REPORTED_WAIT_MAX: Duration = Duration::from_hours(365 * 24);
 
 pub(super) struct Locator<'a> {
     pub(super) settings: &'a Settings,
@@ -40,12 +44,17 @@ impl Locator<'_> {
         progress: Progress,
     ) -> Result<ClusterView, CommandError> {
         let (start, mut reported) = (Instant::now(), String::new());
+        let limit = if wait < REPORTED_WAIT_MAX {
+            format!(" for up to {}", format_duration(wait))
+        } else {
+            String::new()
+        };
         loop {
             match self.find().await {
                 Err(error) if is_absent(&error) && start.elapsed() < wait => {
                     if reported != error.message() {
                         error.message().clone_into(&mut reported);
-                        progress.report(&format!("waiting for the cluster: {reported}"));
+                        progress.report(&format!("waiting for the cluster{limit}: {reported}"));
                     }
                     sleep(WAIT_INTERVAL).await;
                 }
@@ -81,7 +90,12 @@ impl Locator<'_> {
         let token = self.credentials.token;
         let (settings, seeds) = (self.settings, &self.settings.seeds);
         let is_secure = self.is_secure();
-        let mut hosts: Vec<String> = match self.host {
+        let host = match self.host {
+            // A node with that name may have started since the last attempt.
+            Some(host) => Some(discover::replace_names(host, settings.cluster.as_deref()).await?),
+            None => None,
+        };
+        let mut hosts: Vec<String> = match &host {
             Some(host) => split_list(host).map(str::to_owned).collect(),
             None => seeds.clone(),
         };
@@ -96,7 +110,7 @@ impl Locator<'_> {
                     .find(hosts, settings.cluster.as_deref())
                     .await
             } else {
-                self.find_as_user(hosts).await
+                self.find_as_user(host.as_deref(), hosts).await
             }
         };
         if (is_secure || settings.join_peers) && hosts.is_empty() {
@@ -134,10 +148,19 @@ impl Locator<'_> {
     }
 
     /// Finds the cluster through client ports, with the user's credentials.
-    async fn find_as_user(&self, seeds: &[String]) -> Result<ClusterView, CommandError> {
+    async fn find_as_user(
+        &self,
+        host: Option<&str>,
+        seeds: &[String],
+    ) -> Result<ClusterView, CommandError> {
         let wanted = self.settings.cluster.as_deref();
-        let found = match self.host {
-            Some(host) => discover::via_hosts(host).await,
+        let found = match host {
+            Some(host) => match discover::via_hosts(host).await {
+                // A local node binds its port before it registers the credentials for it, but
+                // responds only afterward.
+                Err(error) if error.code == ErrorCode::TlsFailed => discover::via_hosts(host).await,
+                found => found,
+            },
             None => discover::clusters(self.registry, seeds)
                 .await
                 .and_then(|clusters| discover::select_one(clusters, wanted, seeds)),
@@ -149,7 +172,7 @@ impl Locator<'_> {
             ),
             _ => error,
         })?;
-        if let (Some(host), Some(wanted)) = (self.host, wanted)
+        if let (Some(host), Some(wanted)) = (host, wanted)
             && !view.matches(wanted)
         {
             let found = describe_cluster(&view);

@@ -55,6 +55,9 @@ const STICKY_UNLESS: [(&str, &str); 8] = [
     ("advertise-peer-urls", "advertise-peer"),
 ];
 
+/// How long `join` looks for a cluster by default. A script may start it together with the first node.
+const JOIN_WAIT: Duration = Duration::from_secs(10);
+
 /// How long a resuming member tries to confirm that the join host belongs to its cluster.
 const HOST_CHECK_MAX: Duration = Duration::from_secs(1);
 
@@ -427,10 +430,12 @@ impl Planner<'_> {
             registry: self.registry,
         };
         let wait = match self.join.wait {
-            Duration::ZERO if settings.join_peers || *self.mode == StartMode::Start => {
+            None | Some(Duration::ZERO)
+                if settings.join_peers || *self.mode == StartMode::Start =>
+            {
                 Duration::MAX
             }
-            wait => wait,
+            wait => wait.unwrap_or(JOIN_WAIT),
         };
         let discovered = locator.wait_for_cluster(wait, self.progress).await?;
         let location = self.choose(&settings, &discovered.member_names())?;

@@ -1,4 +1,4 @@
-//! The last phase of startup: complete the join, register the node locally and print the banner.
+//! The last phase of startup: complete the join, update the node's local record and print the banner.
 //!
 //! The banner is printed once, and reflects the node's state at that time.
 
@@ -41,8 +41,8 @@ const NAME_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
 const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Completes the join, waits for a leader and sets `had_leader`, then registers the node and prints
-/// the banner.
+/// Completes the join, waits for a leader and sets `had_leader`, then updates the node's record and
+/// prints the banner.
 pub(super) async fn become_ready(
     server: &mut RunningServer,
     options: &ServeOptions,
@@ -53,7 +53,10 @@ pub(super) async fn become_ready(
     let wants_token = server.settings.bootstrap_expect.is_none();
     let token = founding::replicate_ca(server, wants_token).await?;
     if joined {
-        join_cluster(server, options.progress).await?;
+        if let Err(error) = join_cluster(server, options.progress).await {
+            let _only_a_hint = registry.withdraw(&server.registry_entry());
+            return Err(error);
+        }
         server.node.await_lag(Instant::now() + LEADER_TIMEOUT).await;
         if server.settings.is_replica {
             Box::pin(record_learner(server)).await;
@@ -63,7 +66,7 @@ pub(super) async fn become_ready(
     }
     let formed = async {
         if server.record.forming {
-            founding::wait_for_members(server, options.progress).await;
+            founding::wait_for_members(server, registry, options.progress).await;
         }
         wait_for_leader(server).await
     };
@@ -78,14 +81,13 @@ pub(super) async fn become_ready(
         // A new cluster records the times of writes only once it has raised its version.
         let raised = server
             .node
-            .await_cluster_version(ClusterVersion::SUPPORTED, Instant::now() + LEADER_TIMEOUT);
+            .await_cluster_version(ClusterVersion::TOPOLOGY, Instant::now() + LEADER_TIMEOUT);
         let _serves_anyway = Box::pin(raised).await;
     }
     if std::mem::take(&mut server.record.forming) {
         write_record(server);
     }
     let running = server.registry_entry();
-    let _only_a_hint = registry.waiting().withdraw(&running);
     if let Err(error) = registry.publish(&running) {
         let dir = registry.dir().display();
         tracing::warn!(%error, folder = %dir, "failed to register the node for local discovery");

@@ -62,24 +62,23 @@ impl RunningServer {
     }
 }
 
-/// Registers a resumed member, so that commands find it while it waits for a leader. A copy of a
-/// running node's data directory must not replace that node's entry.
-pub(crate) fn register_resumed(
-    registry: &Registry,
-    member: &Member,
-    identity: &Identity,
-    data: &Path,
-) {
-    let entry = registry_entry(member, identity, data);
+/// Registers a node before it serves, so that commands find every node that a client can use. A copy
+/// of a running node's data directory must not replace that node's entry.
+pub(crate) fn register(registry: &Registry, entry: &RunningNode, is_joining: bool) {
     let is_same = |other: &RunningNode| {
         other.cluster_id == entry.cluster_id && other.node_id == entry.node_id
     };
     if !registry.running().iter().any(is_same) {
-        let _repeated_when_ready = registry.publish(&entry);
+        let _repeated_when_ready = if is_joining {
+            registry.publish_joining(entry)
+        } else {
+            registry.publish(entry)
+        };
     }
+    let _only_a_hint = registry.waiting().withdraw(entry);
 }
 
-/// Registers a node that has no cluster yet, so that `list` and `stop` find it until it is ready.
+/// Registers a node that has no cluster yet, so that `list` and `stop` find it until it serves.
 pub(crate) fn register_waiting(own: &ProbeResponse, data: &Path) {
     let pid = std::process::id();
     let entry = RunningNode {
@@ -94,7 +93,7 @@ pub(crate) fn register_waiting(own: &ProbeResponse, data: &Path) {
     let _only_a_hint = Registry::for_current_user().waiting().publish(&entry);
 }
 
-fn registry_entry(member: &Member, identity: &Identity, data: &Path) -> RunningNode {
+pub(crate) fn registry_entry(member: &Member, identity: &Identity, data: &Path) -> RunningNode {
     let pid = std::process::id();
     RunningNode {
         name: member.name.clone(),

@@ -161,7 +161,7 @@ async fn stand_by(
 ) -> Result<ShutdownMode, CommandError> {
     let (mut standby, mut entry) = (Standby::new(&server), server.registry_entry());
     entry.name = server.node.effective().name.to_string();
-    // A new node that was still waiting for a leader has not registered yet.
+    // A new node that was still waiting for its cluster to form has not registered yet.
     let _only_a_hint = registry.publish(&entry);
     let identity = server.identity.clone();
     let _lock = shut_down(server, ShutdownMode::Standby).await;
