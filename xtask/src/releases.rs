@@ -45,6 +45,14 @@ pub const RELEASES: &[Release] = &[
         has_tls: true,
         promises_hidden_items: false,
     },
+    Release {
+        name: "861a12ab",
+        commit: "861a12abad282cfe13dd60ff8122304ee4ca1857",
+        version: "0.4.0",
+        cluster_version: 5,
+        has_tls: true,
+        promises_hidden_items: false,
+    },
 ];
 
 /// Where [`Release::export`] puts the protobuf code of a release that generates it in a build

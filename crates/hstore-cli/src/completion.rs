@@ -32,6 +32,7 @@ pub const SETTINGS: &[&str] = &[
     "name",
     "quota-bytes",
     "replace-voter-after",
+    "rollback-window",
     "scrub-interval",
     "scrub-rate",
     "self-replacements",

@@ -1,6 +1,7 @@
 //! The Rust client for hstore. It depends only on the wire protocol, not on server internals.
 //!
-#![doc = include_str!("../README.md")]
+// An unconditional include would recompile both programs whenever the README changes.
+#![cfg_attr(any(doc, doctest), doc = include_str!("../README.md"))]
 #![allow(
     clippy::disallowed_methods,
     reason = "the client runs outside the simulator and may use the application's tasks and clocks"
@@ -34,6 +35,7 @@ mod snapshot;
 mod stamps;
 mod takeover;
 pub mod txn;
+mod upgrade;
 mod watch;
 
 use hstore_net::{address, dial, error, tls};

@@ -4,6 +4,7 @@
 
 mod security;
 mod standby;
+mod upgrade;
 
 use std::error::Error;
 use std::net::SocketAddr;

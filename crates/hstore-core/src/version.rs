@@ -2,6 +2,7 @@
 //!
 //! It is replicated state and never decreases. A release that adds a command, or changes the result
 //! of one, raises [`ClusterVersion::SUPPORTED`] and uses the feature only from that version on.
+//! So does a new format of any local file: until then, the previous release must be able to run.
 
 use std::fmt;
 
@@ -39,9 +40,21 @@ impl ClusterVersion {
     #[doc(hidden)]
     pub const TOPOLOGY: ClusterVersion = ClusterVersion(5);
 
+    /// The highest version that an upgraded cluster reaches without a rollback window (ADR 0039).
+    #[doc(hidden)]
+    pub const IMMEDIATE_MAX: ClusterVersion = ClusterVersion(5);
+
     /// The highest version that this build supports. From version 2 on, every member stops at a
     /// committed command that it does not know.
-    pub const SUPPORTED: ClusterVersion = ClusterVersion(5);
+    pub const SUPPORTED: ClusterVersion = ClusterVersion(6);
+
+    /// Returns the oldest release that supports this version, unless it is newer than this build.
+    #[doc(hidden)]
+    pub fn first_release(self) -> Option<&'static str> {
+        const RELEASES: [&str; ClusterVersion::SUPPORTED.0 as usize] =
+            ["0.1.0", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+        RELEASES.get(self.0.checked_sub(1)? as usize).copied()
+    }
 }
 
 impl fmt::Display for ClusterVersion {

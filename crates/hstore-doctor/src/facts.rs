@@ -76,6 +76,8 @@ pub(crate) struct NodeFacts {
     pub(crate) takeover: Option<Takeover>,
     /// The cluster settings, if this node is the leader.
     pub(crate) settings: Vec<Setting>,
+    /// The state of the upgrade, if this node is the leader.
+    pub(crate) upgrade: Option<hstore_client::v1::UpgradeStatus>,
 }
 
 /// The result of probing a node's client port.

@@ -107,6 +107,7 @@ codes! {
     LoopbackAddress = "loopback_address", "Other hosts cannot use a member's client address.";
     Elections = "elections", "The leader keeps changing.";
     CredentialExpiring = "credential_expiring", "A user's last credentials expire soon, or just have.";
+    RollbackWindow = "rollback_window", "An upgrade can still be rolled back.";
 }
 
 /// A diagnosed problem and its suggested fix.

@@ -282,7 +282,9 @@ async fn probe_node(
     let (scrub, security) = join(direct.scrub_status(), direct.security_status()).await;
     (node.scrub, node.security) = (scrub.ok(), security.unwrap_or_default());
     if leader == node.id {
-        node.settings = direct.settings().await.unwrap_or_default().settings;
+        let (settings, upgrade) = join(direct.settings(), direct.upgrade_status()).await;
+        node.settings = settings.unwrap_or_default().settings;
+        node.upgrade = upgrade.ok();
     }
     Ok(())
 }

@@ -23,6 +23,8 @@ use hstore_term::phrase as text;
 #[doc(hidden)]
 pub use checks::slow_link::problem as slow_link_problem;
 #[doc(hidden)]
+pub use checks::upgrade::describe_window;
+#[doc(hidden)]
 pub use checks::{expiry as certificate_expiry, limit_problem, reported};
 pub use facts::Facts;
 use facts::{ClockOffset, DiskFacts, Endpoint, Examination, NodeFacts, Probe, Process, median};

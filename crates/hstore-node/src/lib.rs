@@ -37,6 +37,7 @@ mod propose;
 mod raft;
 mod read;
 mod repair;
+mod rollback_window;
 mod runtime;
 mod shared;
 mod status;
@@ -79,8 +80,12 @@ pub use raft::{FOLLOWER_COMMIT, is_vote_outdated};
 pub use raft::{Replay, ReplayError, ReplayTarget, encoded_proposals, without_signing_keys};
 pub use read::response_budget::ResponsePermit;
 pub use repair::{RepairConfig, ScrubStatus};
+#[doc(hidden)]
+pub use rollback_window::WindowLength;
 pub use shared::archive::ArchiveStatus;
 pub use shared::settings::EffectiveSettings;
+#[doc(hidden)]
+pub use shared::upgrade::UpgradeStatus;
 #[doc(hidden)]
 pub use status::SlowLink;
 pub use status::{

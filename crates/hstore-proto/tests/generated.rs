@@ -36,6 +36,7 @@ const FILES: &[&str] = &[
     "hstore/v1/settings.proto",
     "hstore/v1/standby.proto",
     "hstore/v1/trust.proto",
+    "hstore/v1/upgrade.proto",
 ];
 
 /// Messages that contain secrets. `src/secret.rs` implements a redacted `Debug` for them.

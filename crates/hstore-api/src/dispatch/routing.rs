@@ -25,6 +25,7 @@ use hstore_proto::hstore::v1::scrub_server::ScrubServer;
 use hstore_proto::hstore::v1::settings_server::SettingsServer;
 use hstore_proto::hstore::v1::standby_server::StandbyServer;
 use hstore_proto::hstore::v1::trust_server::TrustServer;
+use hstore_proto::hstore::v1::upgrade_server::UpgradeServer;
 use hstore_proto::v3electionpb::election_server::ElectionServer as EtcdElectionServer;
 use hstore_proto::v3lockpb::lock_server::LockServer as EtcdLockServer;
 use tonic::codegen::{Service, http};
@@ -60,6 +61,7 @@ use crate::services::scrub::ScrubService;
 use crate::services::settings::SettingsService;
 use crate::services::standby::StandbyService;
 use crate::services::trust::TrustService;
+use crate::services::upgrade::UpgradeService;
 use crate::services::watch::WatchService;
 use crate::stats::StatsHistory;
 
@@ -199,6 +201,7 @@ impl Services {
             entry!(LoadServer::new(LoadService), small),
             entry!(QuorumServer::new(QuorumService { node: node() }), small),
             entry!(ScrubServer::new(ScrubService { node: node() }), small),
+            entry!(UpgradeServer::new(UpgradeService { node: node() }), small),
             entry!(node_service, small),
             entry!(ServerReflectionServer::new(ReflectionService), small),
             ("grpc.reflection.v1alpha.ServerReflection", (v1alpha, small)),

@@ -107,6 +107,8 @@ pub(crate) static METHODS: &[Method] = &numbered([
     row(Root,       Diagnostic, Client, All,     Unary,    Free,     Small,    Denials, "/hstore.v1.Trust/GetTrust"),
     row(Root,       Security,   Client, All,     Unary,    Request,  Small,    Change,  "/hstore.v1.Trust/IssueCertificate"),
     row(Root,       Security,   Client, All,     Unary,    Request,  Small,    Change,  "/hstore.v1.Trust/RevokeToken"),
+    row(Root,       Security,   Client, All,     Unary,    Request,  Small,    Change,  "/hstore.v1.Upgrade/FinishUpgrade"),
+    row(User,       Admin,      Client, All,     Unary,    Request,  Small,    Denials, "/hstore.v1.Upgrade/GetUpgrade"),
     row(Keys,       Data,       Client, Serving, Blocking, Request,  Small,    Denials, "/v3electionpb.Election/Campaign"),
     row(Keys,       Data,       Client, Serving, Unary,    Request,  Copied,   Denials, "/v3electionpb.Election/Leader"),
     row(Keys,       Data,       Client, Serving, Updates,  Watch,    Paced,    Denials, "/v3electionpb.Election/Observe"),

@@ -218,7 +218,7 @@ implement!(
         ) -> RpcResult<DowngradeResponse> {
             CallContext::new(&request, &self.node)?;
             let DowngradeRequest { action, version } = request.into_inner();
-            let detail = "downgrades are not supported";
+            let detail = "a rollback needs no request; see hstore-server upgrade status";
             let reject = |code, grpc, text| Err(status::failure_as(code, grpc, text, detail));
             match DowngradeAction::try_from(action) {
                 Ok(DowngradeAction::Validate | DowngradeAction::Enable)

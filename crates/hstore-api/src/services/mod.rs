@@ -1,6 +1,6 @@
 //! The gRPC services on the client port: etcd's KV, Watch, Lease, Auth, Lock, Election, Cluster and
 //! Maintenance, and hstore's own Backup, Cluster, Credentials, Discovery, Functions, Kv, Load,
-//! Node, Scrub, Settings, Standby and Trust.
+//! Node, Scrub, Settings, Standby, Trust and Upgrade.
 //!
 //! A handler parses the request, calls one `Node` method and renders the response. Store logic
 //! never belongs in a handler.
@@ -47,4 +47,5 @@ pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trust;
+pub(crate) mod upgrade;
 pub(crate) mod watch;

@@ -280,7 +280,7 @@ fn state_encoding_and_hash_are_stable() {
     assert_eq!(decoded.compacted(), machine.compacted());
     let decode = |bytes| Machine::decode_state(bytes).map(|machine| machine.encode_state());
     let mut upgraded = machine.clone();
-    for version in [2, 3, 4, 5] {
+    for version in [2, 3, 4, 5, 6] {
         upgraded.raise_cluster_version(ClusterVersion(version.into()));
         assert_eq!(
             upgraded.encode_state(),

@@ -11,6 +11,7 @@ mod scrub;
 mod security;
 pub(crate) mod slow_link;
 mod takeover;
+pub(crate) mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,6 +55,7 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
     limits::check(facts, &mut findings);
     priority::check(facts, &mut findings);
     backup::check(facts, &mut findings);
+    upgrade::check(facts, &mut findings);
     reported::check(facts, &mut findings);
     security::check(facts, &mut findings);
     if let Some(local) = &facts.local_disk {

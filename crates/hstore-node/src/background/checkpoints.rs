@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use hstore_core::id::NodeId;
 use hstore_core::membership::Membership;
+use hstore_core::version::ClusterVersion;
 use tokio::time::{Instant, sleep};
 
 use crate::config::NodeConfig;
@@ -38,6 +39,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let mut purge_at = None;
     let mut was_low = false;
     let (mut topology, mut required) = (Arc::default(), None);
+    let mut version = store.cluster_version();
     loop {
         sleep(POLL).await;
         let total_bytes = initial_bytes + consensus.appended_bytes();
@@ -72,6 +74,12 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             if lists.any(|urls| urls.peer.len() > 1) {
                 required = store.stats().applied;
             }
+        }
+        let previous = std::mem::replace(&mut version, store.cluster_version());
+        if previous >= ClusterVersion::IMMEDIATE_MAX && version > previous {
+            // The previous release refuses to open this snapshot. With an older one, it would
+            // report a successful start, and stop only when it reaches the new version's entry.
+            required = store.stats().applied;
         }
         let stats = store.stats();
         let log_bytes = total_bytes.saturating_sub(baseline);

@@ -1,12 +1,20 @@
-//! Raises the cluster version once every member supports a higher one.
+//! Raises the cluster version once every member supports a higher one, and the rollback window has
+//! passed (ADR 0039).
+//!
+//! Invariant: the window advances only while every member is known to run this release.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use hstore_core::version::ClusterVersion;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use crate::rollback_window::RollbackWindow;
 use crate::shared::Shared;
+
+/// A restart of all members lengthens the window by up to this time.
+const SAVE_INTERVAL_MS: u64 = 60_000;
 
 /// Runs until the cluster version is the highest that this node supports, and revisions are stamped.
 pub(crate) async fn raise(shared: Arc<Shared>) {
@@ -19,12 +27,17 @@ pub(crate) async fn raise(shared: Arc<Shared>) {
             .stamp_clock()
             .is_some_and(|it| it.since_ms > 0)
     };
+    let mut counted_until = Instant::now();
     while current() < ClusterVersion::SUPPORTED || !is_stamping() {
+        // A suspended host, or a jump of its clock, must not use up the window.
+        let step = counted_until.elapsed().min(2 * interval);
+        counted_until = Instant::now();
         // A new leader first applies its predecessors' entries, which may raise the version.
         if timeout(interval, consensus.own_term_applied())
             .await
             .is_err()
         {
+            copy_window_from_leader(&shared).await;
             continue;
         }
         let members = consensus.membership().members.into_keys();
@@ -40,8 +53,11 @@ pub(crate) async fn raise(shared: Arc<Shared>) {
         consensus
             .peers_store_stamps
             .store(can_stamp, Ordering::Relaxed);
-        let common = common_version(peers.iter().map(|peer| shared.monitor.version(*peer)));
-        if let Some(version) = common.filter(|version| *version > current()) {
+        let versions: Vec<_> = peers.iter().map(|it| shared.monitor.version(*it)).collect();
+        let window = advance(shared.rollback_window(), &versions, step);
+        let version_max = window.version_max(current(), shared.window_length());
+        let allowed = common_version(versions.into_iter()).map(|common| common.min(version_max));
+        if let Some(version) = allowed.filter(|version| *version > current()) {
             tracing::info!(%version, "raising the cluster version");
             consensus.propose_cluster_version(version).await;
         }
@@ -49,7 +65,52 @@ pub(crate) async fn raise(shared: Arc<Shared>) {
             // The history of times starts with this entry, even if the cluster is idle.
             let _retried = consensus.propose(Vec::new(), None).await;
         }
+        record_window(&shared, window).await;
         sleep(interval).await;
+    }
+    shared.history.lock().rollback_window = None;
+}
+
+/// Adds `step` of running time. `peers` has the version that each one supports, if it responds.
+fn advance(
+    mut window: RollbackWindow,
+    peers: &[Option<ClusterVersion>],
+    step: Duration,
+) -> RollbackWindow {
+    let mut known = peers.iter().flatten();
+    if known.any(|version| *version < ClusterVersion::SUPPORTED) {
+        // The whole window follows the last member's upgrade, also after a rollback.
+        return RollbackWindow::UNSTARTED;
+    }
+    if peers.iter().all(Option::is_some) {
+        window.elapsed_ms = window.elapsed_ms.saturating_add(step.as_millis() as u64);
+    }
+    window
+}
+
+/// Lets this node continue the window if it becomes the leader.
+async fn copy_window_from_leader(shared: &Shared) {
+    let leader = shared.consensus.leader();
+    if let Some(report) = leader.and_then(|leader| shared.monitor.report(leader)) {
+        let window = report.rollback_window.filter(|it| it.is_for_this_release());
+        record_window(shared, window.unwrap_or(RollbackWindow::UNSTARTED)).await;
+    }
+}
+
+async fn record_window(shared: &Shared, window: RollbackWindow) {
+    let previous = shared.rollback_window();
+    let is_held = (ClusterVersion::IMMEDIATE_MAX..ClusterVersion::SUPPORTED)
+        .contains(&shared.store().cluster_version());
+    if is_held && previous.elapsed_ms == 0 && window.elapsed_ms > 0 {
+        let length = shared.window_length();
+        tracing::info!(%length, "every member is upgraded; the rollback window is running");
+    }
+    if previous.elapsed_ms / SAVE_INTERVAL_MS == window.elapsed_ms / SAVE_INTERVAL_MS {
+        shared.history.lock().rollback_window = Some(window);
+    } else {
+        shared
+            .update_history(|it| it.rollback_window = Some(window))
+            .await;
     }
 }
 
@@ -66,6 +127,16 @@ fn common_version(
 mod tests {
 
     use super::*;
+
+    #[test]
+    fn window_pauses_for_an_absent_member_and_starts_over_for_an_old_one() {
+        let (old, own) = (Some(ClusterVersion(5)), Some(ClusterVersion::SUPPORTED));
+        let step = Duration::from_millis(3);
+        let started = advance(RollbackWindow::UNSTARTED, &[], step);
+        for (peers, expected) in [([own, own], 6), ([own, None], 3), ([None, old], 0)] {
+            assert_eq!(advance(started, &peers, step).elapsed_ms, expected);
+        }
+    }
 
     #[test]
     fn common_version_is_the_minimum_and_needs_every_member() {

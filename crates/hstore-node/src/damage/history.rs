@@ -6,6 +6,7 @@ use hstore_core::id::{Incarnation, NodeId};
 
 use super::{Cause, NoReplacement};
 use crate::raft::Tenure;
+use crate::rollback_window::RollbackWindow;
 
 /// The default limit. A disk that loses data more often is failing.
 pub(crate) const REPLACEMENTS_PER_DAY: u32 = 3;
@@ -46,6 +47,10 @@ pub(crate) struct History {
     /// The recent leaders, as far as `incarnation` knows them.
     #[prost(message, repeated, tag = "9")]
     pub(crate) lineage: Vec<Tenure>,
+    /// An earlier release drops this field when it records its first leader. The window therefore
+    /// starts over after a rollback, even if no upgraded member was left to see it.
+    #[prost(message, optional, tag = "10")]
+    pub(crate) rollback_window: Option<RollbackWindow>,
 }
 
 /// A node's change to a new member ID.

@@ -25,6 +25,7 @@ mod start;
 mod status;
 mod stop;
 mod trust;
+mod upgrade;
 mod usage;
 mod write;
 

@@ -22,6 +22,7 @@ use crate::raft::ReadIndex;
 use crate::read::history;
 use crate::repair;
 use crate::shared::Shared;
+use crate::shared::upgrade::UpgradeOp;
 
 /// The maximum number of concurrent control requests per connection. At the limit, the connection
 /// is not read.
@@ -158,6 +159,8 @@ async fn handle_rpc(
         kind::SEGMENT_OFFER => Ok(Box::pin(consensus.snapshot_files().segment_offer()).await),
         kind::RECORDS => Box::pin(repair::respond_with_records(shared, &body)).await,
         kind::DIGEST => Box::pin(repair::respond_with_digest(shared, &body)).await,
+        kind::UPGRADE_STATUS => Box::pin(shared.respond_to_upgrade(UpgradeOp::Status)).await,
+        kind::FINISH_UPGRADE => Box::pin(shared.respond_to_upgrade(UpgradeOp::Finish)).await,
         _ => {
             let (op, is_own_report) = LeaderOp::decode(kind, &body)?;
             if is_own_report && let LeaderOp::Update(node, member) = &op {

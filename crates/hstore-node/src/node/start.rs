@@ -35,6 +35,7 @@ use crate::read::linearizable;
 use crate::read::response_budget::ResponsePool;
 use crate::repair::replacement::{self, Progress};
 use crate::repair::{self, ConfigSource, RepairConfig, RepairState};
+use crate::rollback_window::RollbackWindow;
 use crate::runtime::{Shutdown, Tasks};
 use crate::shared::Shared;
 use crate::status::{LeaderState, Recovered};
@@ -363,8 +364,22 @@ async fn open_directory(
             repair::make_room_to_start(disk, &config, &history);
         }
         let storage = recover(&config, &env, &identity, &mut history)?;
+        history.rollback_window = if is_founding(&identity, &storage) {
+            Some(RollbackWindow::NEW_CLUSTER)
+        } else {
+            history
+                .rollback_window
+                .filter(|it| it.is_for_this_release())
+        };
         Ok((identity, progress, history, storage))
     };
     let opened = executor.run(open).await;
     opened.map_err(|closed| StartError::Internal(closed.to_string()))?
+}
+
+/// Returns whether this start founds a cluster. A restored or converted directory already has a
+/// member's identity, but no vote.
+fn is_founding(identity: &Identity, storage: &Storage) -> bool {
+    identity.stage == Stage::Founding
+        || identity.stage == Stage::Member && storage.has_never_voted()
 }

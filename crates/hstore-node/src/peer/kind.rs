@@ -58,3 +58,7 @@ pub(crate) const STATE_HASH: u32 = 45;
 pub(crate) const SCRUB: u32 = 46;
 /// Requests the list of the segments that a new member has converted itself.
 pub(crate) const SEGMENT_OFFER: u32 = 47;
+/// Requests the state of an upgrade. Leader only.
+pub(crate) const UPGRADE_STATUS: u32 = 48;
+/// Ends the rollback window. Leader only.
+pub(crate) const FINISH_UPGRADE: u32 = 49;

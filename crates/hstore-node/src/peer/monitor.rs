@@ -13,6 +13,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use super::directory::REDIAL;
+use crate::rollback_window::RollbackWindow;
 use crate::sync::Mutex;
 
 /// Up to this many voters all probe each other. Beyond it, and for learners, only the links to the
@@ -64,6 +65,9 @@ pub(crate) struct Report {
     /// Not every build of cluster version 5 does.
     #[prost(bool, tag = "34")]
     pub(crate) stores_stamps: bool,
+    /// Absent before release 0.5.0, and once the window has ended.
+    #[prost(message, optional, tag = "35")]
+    pub(crate) rollback_window: Option<RollbackWindow>,
 }
 
 /// A member's use of its disk and its quota.

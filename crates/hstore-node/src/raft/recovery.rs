@@ -54,6 +54,12 @@ pub(crate) struct Storage {
     pub(crate) loss: Option<String>,
 }
 
+impl Storage {
+    pub(crate) fn has_never_voted(&self) -> bool {
+        self.recovered.vote.is_none() && self.loss.is_none() && self.repairs.is_empty()
+    }
+}
+
 enum FoundLog {
     Intact(Box<Wal>, Recovered),
     Damaged(Box<Salvage>, WalError),

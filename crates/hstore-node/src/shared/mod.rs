@@ -12,6 +12,7 @@ mod recovery;
 mod scans;
 pub(crate) mod settings;
 mod status;
+pub(crate) mod upgrade;
 mod write;
 
 use std::fmt;

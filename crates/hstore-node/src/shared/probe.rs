@@ -51,6 +51,7 @@ impl Shared {
             // Such a node must not attract leadership.
             links.clear();
         }
+        let rollback_window = self.history.lock().rollback_window;
         encode(&Report {
             version: ClusterVersion::SUPPORTED.0,
             links: links.into_iter().map(|peer| peer.0).collect(),
@@ -63,6 +64,7 @@ impl Shared {
             memory_bytes: self.config.memory_bytes.unwrap_or(0),
             is_replica: self.config.is_replica,
             stores_stamps: true,
+            rollback_window,
             is_caught_up: Some(self.members.is_caught_up()),
             applied: self.consensus.applied().borrow().index().0,
         })

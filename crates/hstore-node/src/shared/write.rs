@@ -134,11 +134,14 @@ impl Shared {
         if current >= version {
             return Ok(());
         }
+        let remedy = if version > ClusterVersion::IMMEDIATE_MAX {
+            "upgrade every member, and end the rollback window with hstore-server upgrade finish"
+        } else {
+            "upgrade every member first"
+        };
         Err(NodeError::refused(
             ErrorCode::Unsupported,
-            format!(
-                "this needs cluster version {version}, not {current}; upgrade every member first"
-            ),
+            format!("this needs cluster version {version}, not {current}; {remedy}"),
         ))
     }
 

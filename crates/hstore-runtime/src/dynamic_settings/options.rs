@@ -7,13 +7,15 @@ use hstore_core::options::Options;
 use hstore_core::user_limit::{self, UserLimit};
 use hstore_core::version::ClusterVersion;
 use hstore_encryption::Recipients;
-use hstore_node::LeaderPriorities;
+use hstore_node::{LeaderPriorities, WindowLength};
 
 use super::repair::{REPLACE_VOTER_AFTER, SCRUB_INTERVAL, SCRUB_RATE, SELF_REPLACEMENTS};
 use super::{BackupLocation, duration_within};
 
 /// The value that disables a feature.
 pub const OFF: &str = "off";
+
+const TEN_YEARS_MS: u64 = 3650 * 24 * 3_600_000;
 
 /// A cluster setting that is stored as a replicated option.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +40,7 @@ pub const OPTIONS: &[ClusterOption] = &[
     FOLLOWER_COMMIT,
     LEADER_PRIORITY,
     REPLACE_VOTER_AFTER,
+    ROLLBACK_WINDOW,
     SCRUB_INTERVAL,
     SCRUB_RATE,
     SELF_REPLACEMENTS,
@@ -64,6 +67,21 @@ const LEADER_PRIORITY: ClusterOption = ClusterOption {
         let expected = "use off, or one NAME=NUMBER for each of some members, such as n1=10,n3=0";
         LeaderPriorities::parse(text).ok_or(expected)?;
         Ok(text.split_whitespace().collect())
+    },
+};
+
+const ROLLBACK_WINDOW: ClusterOption = ClusterOption {
+    name: WindowLength::OPTION,
+    help: "Running time for which an upgrade can be rolled back, or \"hold\" for no limit",
+    default: WindowLength::DEFAULT,
+    validate: |text| {
+        let length = match text.trim() {
+            "hold" => Ok(WindowLength::Hold),
+            time => duration_within(time, (1000, TEN_YEARS_MS)).map(WindowLength::Limited),
+        };
+        let expected = "use hold, or a duration from 1s to 3650d with its unit, such as 14d; \
+                        hstore-server upgrade finish ends the window now";
+        Ok(length.map_err(|_| expected)?.to_string())
     },
 };
 
@@ -157,7 +175,6 @@ pub const BACKUP_RETENTION: ClusterOption = ClusterOption {
 
 /// Parses `backup-retention`.
 pub fn backup_retention(text: &str) -> Result<Duration, String> {
-    const TEN_YEARS_MS: u64 = 3650 * 24 * 3_600_000;
     duration_within(text, (1000, TEN_YEARS_MS))
         .map_err(|_| "use a duration from 1s to 3650d with its unit, such as 12h or 7d".to_owned())
 }

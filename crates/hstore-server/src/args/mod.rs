@@ -15,6 +15,7 @@ mod parse;
 
 mod restore;
 pub(crate) mod security;
+mod upgrade;
 
 use std::path::PathBuf;
 
@@ -27,6 +28,7 @@ pub(crate) use self::launch::{Join, Launch, Local};
 pub(crate) use self::migrate::Migrate;
 pub(crate) use self::nodes::{List, Logs, Remove, Restart, Status, Stop, Targets};
 pub(crate) use self::restore::{BackupCommand, BackupSource, Restore};
+pub(crate) use self::upgrade::UpgradeCommand;
 pub(crate) use crate::reach::connect::Certificates;
 pub(crate) use crate::reach::discover::ClusterSelector;
 pub(crate) use crate::render::Output;
@@ -132,6 +134,9 @@ pub(crate) enum CliCommand {
     /// Permanently remove a node from its cluster. Its data directory is kept.
     #[command(visible_alias = "rm")]
     Remove(Remove),
+    /// Show or end the window in which an upgrade can be rolled back.
+    #[command(subcommand, after_help = upgrade::AFTER_HELP)]
+    Upgrade(UpgradeCommand),
     /// Create, list or revoke the tokens that nodes join with.
     #[command(subcommand)]
     Token(security::TokenCommand),

@@ -79,6 +79,7 @@ impl CliCommand {
             | CliCommand::Logs(_)
             | CliCommand::Kill(_)
             | CliCommand::Remove(_)
+            | CliCommand::Upgrade(_)
             | CliCommand::Token(_)
             | CliCommand::Credentials(_)
             | CliCommand::Certificate(_)

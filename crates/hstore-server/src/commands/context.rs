@@ -12,7 +12,7 @@ use hstore_runtime::data_dir;
 use hstore_term::{CommandError, ErrorCode, output};
 
 use crate::args::security::{CertificateCommand, TlsCommand, TokenCommand};
-use crate::args::{Cli, CliCommand, ConfigCommand, Restart, Stop};
+use crate::args::{Cli, CliCommand, ConfigCommand, Restart, Stop, UpgradeCommand};
 use crate::reach::admin_credentials::{self, env_var};
 use crate::reach::context::{SELECTED, default_hosts};
 use crate::reach::registry::{self, registries};
@@ -95,6 +95,7 @@ fn only_reads(command: &CliCommand) -> bool {
         CliCommand::Logs(_)
         | CliCommand::Certificate(CertificateCommand::List(_))
         | CliCommand::Tls(TlsCommand::Status(_))
+        | CliCommand::Upgrade(UpgradeCommand::Status(_))
         | CliCommand::Token(TokenCommand::List(_)) => true,
         _ => false,
     }

@@ -25,6 +25,7 @@ mod security;
 mod start;
 mod status;
 mod stop;
+mod upgrade;
 
 use hstore_term::{CommandError, Exit};
 
@@ -50,6 +51,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, CommandError> {
         CliCommand::Kill(targets) => stop::kill(&targets, output).await,
         CliCommand::Restart(args) => restart::run(&args, output).await,
         CliCommand::Remove(remove) => remove::run(&remove, output).await,
+        CliCommand::Upgrade(command) => Box::pin(upgrade::run(command, output)).await,
         CliCommand::Migrate(args) => {
             Box::pin(migrate::run(args, cli.host, cli.certificates, output)).await
         }

@@ -309,3 +309,42 @@ fn durations_are_recorded_with_a_single_unit() {
         assert_eq!(record.settings[key].as_str(), Some(recorded));
     }
 }
+
+/// A release refuses to start from a record with an unknown setting, but ignores an unknown table.
+#[test]
+fn record_hides_new_settings_from_the_previous_release() {
+    const KNOWN_TO_0_4_0: &str = "\
+        advertise advertise-client advertise-client-urls advertise-peer advertise-peer-urls \
+        allowed-hosts audit-log-bytes auth-token-idle-timeout auth-token-lifetime \
+        auto-compaction bcrypt-cost bootstrap-expect cache-bytes cert-file certificate-lifetime \
+        cipher-suites client-cert-allowed-hostname client-cert-auth client-cert-file \
+        client-crl-file client-key-file cluster cors data election etcd-peer-urls heartbeat \
+        http-idle-timeout insecure join-peers jwt-private-key-file jwt-public-key-file \
+        jwt-sign-method keepalive-interval keepalive-timeout key-file listen listen-client-urls \
+        listen-metrics-urls listen-peer-urls log-format log-level max-concurrent-streams \
+        max-connections max-key-bytes max-request-bytes max-txn-ops memory-bytes name no-mdns \
+        otlp-endpoint password-hash peer-cert-allowed-cn peer-cert-allowed-hostname \
+        peer-cert-file peer-client-cert-auth peer-client-cert-file peer-client-key-file \
+        peer-crl-file peer-key-file peer-listen peer-skip-client-san-verification \
+        peer-skip-server-verification peer-trusted-ca-file quota-bytes ready-with-leader replica \
+        secret-file seeds serve-as-learner skip-server-verification snapshot-format \
+        snapshot-log-bytes stop-timeout tls tls-max-version tls-min-version trace-ratio \
+        trusted-ca-file watch-progress-interval";
+    let mut record = StartRecord::default();
+    record
+        .settings
+        .extend(KEYS.iter().map(|key| (key.name.to_owned(), "x".into())));
+    let dir = tempfile::tempdir().unwrap();
+    record.write(dir.path()).unwrap();
+    let text = fs::read_to_string(dir.path().join(StartRecord::FILE)).unwrap();
+    let file: toml::Table = text.parse().unwrap();
+    for table in ["settings", "later_settings", "url_settings"] {
+        for key in file[table].as_table().unwrap().keys() {
+            let is_known = KNOWN_TO_0_4_0.split(' ').any(|it| it == key);
+            assert!(
+                is_known,
+                "{key} would prevent a rollback; record it in a new table"
+            );
+        }
+    }
+}

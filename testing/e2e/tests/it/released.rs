@@ -13,12 +13,14 @@ use std::fs;
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use hstore_core::version::ClusterVersion;
 use hstore_harness::clock::compile_shim;
 use serde_json::{Value, json};
 use xtask::releases::{RELEASES, Release};
 
 use crate::harness::{
-    CommandOutput, Host, Node, STRACE, cli_binary, probe, require, server_binary, wait_for,
+    CommandOutput, Host, Node, STRACE, assert_contains, cli_binary, parse_json, probe, require,
+    server_binary, wait_for,
 };
 
 /// The properties that differ between samples.
@@ -35,7 +37,7 @@ struct Contents {
     is_extended: bool,
 }
 
-const SAMPLES: [Contents; 4] = [
+const SAMPLES: [Contents; 5] = [
     Contents {
         release: "7bff71c",
         user: "root",
@@ -70,6 +72,15 @@ const SAMPLES: [Contents; 4] = [
         versioned_at: 18,
         deleted_key: (4, 20),
         lease: "45ad9fe810f2542f",
+        is_extended: true,
+    },
+    Contents {
+        release: "861a12ab",
+        user: "ops",
+        revision: 26,
+        versioned_at: 18,
+        deleted_key: (3, 20),
+        lease: "15d6513c3ebfaa8d",
         is_extended: true,
     },
 ];
@@ -189,7 +200,46 @@ fn the_data_directory_of_a_killed_node_is_recovered() {
         sample.assert_export(&node);
         let written = sample.query(&node, "set after recovery");
         assert_eq!(written["revision"], 1_000_000_001 + contents.revision);
+        sample.assert_version(true);
     }
+}
+
+#[test]
+fn an_upgraded_cluster_has_a_rollback_window_until_it_is_finished() {
+    let sample = require!(Sample::unpack(SAMPLES.last().unwrap(), "killed"));
+    let node = sample.start("killed");
+    let run = |args: &str| {
+        sample
+            .host
+            .world
+            .run(&mut sample.command(server_binary(), args))
+    };
+    let note = || {
+        let report = parse_json(&sample.cli(&node, "--user ops:pw --json doctor").stdout);
+        let mut findings = report["findings"].as_array().unwrap().iter();
+        Some(findings.find(|it| it["code"] == "rollback_window")?["severity"].clone())
+    };
+    let release = Release::latest().version;
+    assert_contains(
+        &run("upgrade status").ok(),
+        &format!("can be rolled back to {release}"),
+    );
+    assert_eq!(note(), Some(json!("note")));
+    run("config set rollback-window off").failed(2, "invalid_config");
+    run("config set rollback-window hold").ok();
+    assert_contains(&run("upgrade status").ok(), "held open");
+
+    run("credentials app --dir app").ok();
+    let as_app = "--cacert app/ca.pem --cert app/cert.pem --key app/key.pem";
+    run(&format!("upgrade finish {as_app}")).failed(6, "permission_denied");
+    assert_eq!(
+        run(&format!("upgrade status --json {as_app}")).json()["can_roll_back"],
+        true
+    );
+    for _ in 0..2 {
+        assert_eq!(run("upgrade finish --json").json()["can_roll_back"], false);
+    }
+    assert_eq!(note(), None);
 }
 
 /// An unpacked sample on an isolated host.
@@ -271,6 +321,25 @@ impl Sample {
         assert!(export.lines().eq(expected.lines()), "{release} differs");
     }
 
+    /// Checks the cluster version that the running node rises to by itself.
+    #[track_caller]
+    fn assert_version(&self, is_new_cluster: bool) {
+        let Contents { release, user, .. } = self.contents;
+        let stored = Release::find(release).unwrap().cluster_version;
+        let expected = if is_new_cluster && stored < 5 {
+            ClusterVersion::SUPPORTED.0.into()
+        } else {
+            stored.max(5)
+        };
+        wait_for(&format!("{release} has version {expected}"), || {
+            let mut command = self.command(server_binary(), "upgrade status --json");
+            command
+                .env("HSTORE_USER", user)
+                .env("HSTORE_PASSWORD", "pw");
+            self.host.world.run(&mut command).json()["cluster_version"] == expected
+        });
+    }
+
     fn assert_complete(&self, directory: &str) {
         let contents = self.contents;
         let node = self.start(directory);
@@ -321,5 +390,6 @@ impl Sample {
         if contents.is_extended {
             assert_eq!(query("change hits counter")["result"], "43");
         }
+        self.assert_version(!matches!(directory, "stopped" | "killed"));
     }
 }

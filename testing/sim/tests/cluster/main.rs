@@ -28,6 +28,7 @@ mod repair;
 mod reserved_members;
 mod response_limits;
 mod rollback;
+mod rollback_window;
 mod round_trips;
 mod safety;
 mod seeds;

@@ -1,0 +1,120 @@
+//! `upgrade status` and `upgrade finish`: show or end the rollback window.
+
+use hstore_client::AdminClient;
+use hstore_proto::hstore::v1::UpgradeStatus;
+use hstore_term::{CommandError, ErrorCode, Exit, command_error, escape, output, prompt};
+use serde_json::json;
+
+use crate::args::{Output, UpgradeCommand};
+use crate::reach::connect::connect_member;
+use crate::reach::discover::{ClusterView, find_cluster};
+
+const NO_QUORUM_HINT: &str = "start the voters that are down; a rollback window is paused meanwhile\n\
+    trying the previous release is safe: after the window, it stops with format_too_new";
+
+pub(super) async fn run(command: UpgradeCommand, output: Output) -> Result<Exit, CommandError> {
+    let (UpgradeCommand::Status(selector) | UpgradeCommand::Finish { selector, .. }) = &command;
+    let view = find_cluster(selector, None).await?;
+    let (node, mut status) = query(&view).await.map_err(|error| match error.code {
+        ErrorCode::NoQuorum => error.hint(NO_QUORUM_HINT),
+        _ => error,
+    })?;
+    if let UpgradeCommand::Finish { yes, .. } = command {
+        let was_open = is_open(&status);
+        if !yes && was_open && prompt::is_interactive() {
+            confirm(&view, &status)?;
+        }
+        status = node.finish_upgrade().await.map_err(|error| {
+            let error = CommandError::from(error);
+            match error.code {
+                ErrorCode::Conflict | ErrorCode::OutcomeUnknown | ErrorCode::Timeout => error
+                    .hint("hstore-server upgrade status   shows whether the window is still open"),
+                _ => error,
+            }
+        })?;
+        if was_open && !output.is_json() {
+            output::print_line("the upgrade is finished");
+        }
+    }
+    print(&view, &status, output);
+    Ok(Exit::Ok)
+}
+
+fn is_open(status: &UpgradeStatus) -> bool {
+    status.cluster_version < status.target_version
+}
+
+/// Returns the status, and the member that reported it. Releases before 0.5.0 lack the request.
+async fn query(view: &ClusterView) -> Result<(AdminClient, UpgradeStatus), CommandError> {
+    let ask = async |node: AdminClient| match node.upgrade_status().await {
+        Err(error) if error.code == ErrorCode::Unsupported => None,
+        result => Some(result.map(|status| (node, status))),
+    };
+    if let Some(result) = ask(view.nodes[0].clone()).await {
+        return Ok(result?);
+    }
+    for member in view.member_refs().await {
+        if let Ok(node) = connect_member(&member).await
+            && let Some(result) = ask(node).await
+        {
+            return Ok(result?);
+        }
+    }
+    let cluster = &view.description.cluster_name;
+    Err(command_error!(
+        Unsupported,
+        "every responding member of cluster {cluster} runs a release before 0.5.0"
+    )
+    .hint("such a cluster has no rollback window; hstore-server list shows the releases"))
+}
+
+fn confirm(view: &ClusterView, status: &UpgradeStatus) -> Result<(), CommandError> {
+    let question = format!(
+        "Finish the upgrade of cluster {} ({})? It can then no longer be rolled back to {}.",
+        view.description.cluster_name,
+        view.id(),
+        status.oldest_release
+    );
+    if prompt::confirm(&escape::line(&question)) {
+        return Ok(());
+    }
+    Err(command_error!(InvalidArgument, "the rollback window stays open").exit(Exit::Failure))
+}
+
+fn print(view: &ClusterView, status: &UpgradeStatus, output: Output) {
+    let (cluster, release) = (&view.description.cluster_name, &status.oldest_release);
+    let (current, target) = (status.cluster_version, status.target_version);
+    if output.is_json() {
+        return output::print_line(json!({
+            "cluster": cluster,
+            "cluster_version": current,
+            "target_version": target,
+            "can_roll_back": is_open(status),
+            "oldest_release": release,
+            "remaining_ms": status.remaining_ms,
+            "outdated_members": status.outdated_members,
+            "unreachable_members": status.unreachable_members,
+        }));
+    }
+    let lines = if is_open(status) {
+        [
+            format!(
+                "cluster {cluster} is at version {current} of {target}, and can be rolled back to {release}"
+            ),
+            format!(
+                "the rollback window {}",
+                hstore_doctor::describe_window(status)
+            ),
+        ]
+    } else {
+        [
+            format!(
+                "cluster {cluster} is at version {current}, and needs release {release} or later"
+            ),
+            "no rollback window is open".to_owned(),
+        ]
+    };
+    for line in lines {
+        output::print_line(escape::line(&line));
+    }
+}
