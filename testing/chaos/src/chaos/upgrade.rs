@@ -3,8 +3,12 @@
 //!
 //! The history checker verifies that no acknowledged write is lost. This module checks that both
 //! versions serve and replicate the same data in either role, that `doctor` reports the mix, and
-//! that the cluster version rises only after the last upgrade. If it rises, the old server must be
-//! locked out from then on. Otherwise it must still be able to run.
+//! that the cluster version rises only after the last upgrade and the rollback window. If it rises,
+//! the old server must be locked out from then on.
+
+mod cluster_ca;
+mod programs;
+mod rollback;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +20,7 @@ use hstore_core::version::ClusterVersion;
 use hstore_harness::fleet::{
     Fleet, FleetConfig, Node, NodeConnection, POLL_INTERVAL, StartMode, eventually,
 };
-use hstore_harness::{http, interrupt, launch, shell};
+use hstore_harness::{http, interrupt, shell};
 use hstore_proto::etcdserverpb::cluster_client::ClusterClient;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
 use hstore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -26,18 +30,23 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use xtask::releases::Release;
 
+use self::programs::Programs;
 use super::nemesis::{self, World};
 use super::{LoadOptions, load, migration, recovery};
 use crate::{interfaces, released};
 
 const NODES: usize = 3;
 const NEW_VERSION: u64 = ClusterVersion::SUPPORTED.0 as u64;
+/// The lowest cluster version that has a rollback window.
+const WINDOW_VERSION: u64 = ClusterVersion::IMMEDIATE_MAX.0 as u64;
 /// Writes that must be acknowledged in each stage.
 const WRITES_MIN: u64 = 100;
 const DEADLINE: Duration = Duration::from_secs(30);
 /// How long a locked-out server is observed if it does not exit.
 const LOCKOUT_PERIOD: Duration = Duration::from_secs(8);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
+const FINISH: &str = "hstore-server upgrade finish";
+const CONFLICT_EXIT: i32 = 4;
 
 /// Options of `upgrade`.
 #[derive(clap::Args)]
@@ -77,51 +86,23 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         if options.from.cluster_version < u64::from(ClusterVersion::MANIFESTS.0) {
             migration::check(&old, &new).await?;
         }
-        let config = FleetConfig {
-            credentials: options.load.credentials(),
-            ..FleetConfig::new(old.clone(), NODES as u32)
-        };
-        let fleet = start(&config, options.from).await?;
-        let mut upgrade = Upgrade {
-            world: Arc::new(World::new(fleet)),
-            old: &old,
-            new: &new,
-            old_version: options.from.cluster_version,
-            credentials: options.load.credentials(),
-            hold: options.hold,
-        };
-        let mut summary = options.load.summary(config.nodes)?;
-        super::run_under_load(&options.load, &upgrade.world, upgrade.roll(), &mut summary).await;
-        println!("\n{summary}");
-        ensure!(
-            summary.passed(),
-            "the upgrade failed; see the findings above"
-        );
-        if upgrade.old_version == NEW_VERSION {
-            upgrade.check_rollback().await?;
-        } else {
+        let mut upgrade = Upgrade::start(options, &old, &new, NODES).await?;
+        upgrade.check_history(&options.load, upgrade.roll()).await?;
+        if upgrade.old_version < NEW_VERSION {
             upgrade.check_restart_lockout().await?;
             upgrade.check_join_lockout().await?;
+        }
+        drop(upgrade);
+        if options.from.cluster_version >= WINDOW_VERSION {
+            let single = Upgrade::start(options, &old, &new, 1).await?;
+            single
+                .check_history(&options.load, single.roll_single())
+                .await?;
+            cluster_ca::check(&old, &new).await?;
         }
         println!("upgrade: passed");
         Ok(())
     }))
-}
-
-/// Starts a cluster of the release.
-async fn start(config: &FleetConfig, release: &Release) -> Result<Fleet> {
-    let transport = if release.has_tls { "TLS" } else { "plaintext" };
-    println!(
-        "upgrade: starting release {} over {transport}",
-        release.name
-    );
-    let fleet = Fleet::prepare_with_tls(config, release.has_tls)?;
-    for index in 0..NODES {
-        fleet.start_node(index)?;
-        fleet.wait_until_healthy(index + 1).await?;
-        fleet.node(index).joined = true;
-    }
-    Ok(fleet)
 }
 
 struct Upgrade<'a> {
@@ -130,11 +111,57 @@ struct Upgrade<'a> {
     new: &'a Path,
     /// The cluster version that the old server supports.
     old_version: u64,
-    credentials: Option<(String, String)>,
+    programs: Programs,
     hold: Duration,
 }
 
-impl Upgrade<'_> {
+impl<'a> Upgrade<'a> {
+    /// Starts a cluster of the release.
+    async fn start(options: &Options, old: &'a Path, new: &'a Path, nodes: usize) -> Result<Self> {
+        let Release { name, has_tls, .. } = *options.from;
+        let transport = if has_tls { "TLS" } else { "plaintext" };
+        println!("upgrade: starting a cluster of {nodes} with release {name} over {transport}");
+        let config = FleetConfig {
+            credentials: options.load.credentials(),
+            ..FleetConfig::new(old.to_owned(), nodes as u32)
+        };
+        let fleet = Fleet::prepare_with_tls(&config, has_tls)?;
+        for index in 0..nodes {
+            if options.from.cluster_version >= WINDOW_VERSION {
+                fleet
+                    .node(index)
+                    .flags
+                    .push(rollback::FREQUENT_SNAPSHOTS.to_owned());
+            }
+            fleet.start_node(index)?;
+            fleet.wait_until_healthy(index + 1).await?;
+            fleet.node(index).joined = true;
+        }
+        Ok(Upgrade {
+            programs: Programs::for_fleet(&fleet, config.credentials),
+            world: Arc::new(World::new(fleet)),
+            old,
+            new,
+            old_version: options.from.cluster_version,
+            hold: options.hold,
+        })
+    }
+
+    async fn check_history(
+        &self,
+        load: &LoadOptions,
+        scenario: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let mut summary = load.summary(self.world.fleet.nodes.len() as u32)?;
+        super::run_under_load(load, &self.world, Box::pin(scenario), &mut summary).await;
+        println!("\n{summary}");
+        ensure!(
+            summary.passed(),
+            "the upgrade failed; see the findings above"
+        );
+        Ok(())
+    }
+
     /// Takes the cluster through every mix of versions.
     async fn roll(&self) -> Result<()> {
         self.restart(1, self.new).await?;
@@ -156,15 +183,53 @@ impl Upgrade<'_> {
         let mut last = self.world.fleet.nodes[2].lock().await;
         last.stop().await?;
         self.run_load().await?;
+        self.check_finish_is_refused().await?;
         self.check_version(&[0, 1], self.old_version).await?;
         last.server = self.new.to_path_buf();
         last.start(&StartMode::Start)?;
         drop(last);
 
         println!("upgrade: all members are new");
-        eventually(DEADLINE, || self.check_version(&[0, 1, 2], NEW_VERSION)).await?;
+        let held = self.old_version.max(WINDOW_VERSION);
+        eventually(DEADLINE, || self.check_version(&[0, 1, 2], held)).await?;
         eventually(DEADLINE, || self.check_doctor(false)).await?;
+        if held == self.old_version {
+            self.roll_back_and_forward().await?;
+        }
+        self.run_load().await?;
+        self.check_version(&[0, 1, 2], held).await?;
+
+        println!("upgrade: ending the rollback window");
+        eventually(DEADLINE, || self.programs.run(self.new, FINISH)).await?;
+        eventually(DEADLINE, || self.check_version(&[0, 1, 2], NEW_VERSION)).await?;
         self.run_load().await
+    }
+
+    /// Upgrades a cluster of one node, rolls it back, and lets the next window expire.
+    async fn roll_single(&self) -> Result<()> {
+        self.restart(0, self.new).await?;
+        self.roll_back_and_forward().await?;
+        self.check_version(&[0], self.old_version).await?;
+        self.programs
+            .run(self.new, "hstore-server config set rollback-window 3s")
+            .await?;
+        eventually(DEADLINE, || self.check_version(&[0], NEW_VERSION)).await?;
+        self.run_load().await
+    }
+
+    async fn check_finish_is_refused(&self) -> Result<()> {
+        if self.old_version == NEW_VERSION {
+            return Ok(());
+        }
+        eventually(DEADLINE, || async {
+            let output = self.programs.output(self.new, FINISH).await?;
+            ensure!(
+                output.status.code() == Some(CONFLICT_EXIT),
+                "`{FINISH}` must wait for the old members: {output:?}"
+            );
+            Ok(())
+        })
+        .await
     }
 
     async fn restart(&self, index: usize, server: &Path) -> Result<()> {
@@ -182,6 +247,7 @@ impl Upgrade<'_> {
         self.run_load().await?;
         eventually(DEADLINE, || self.check_hashes()).await?;
         eventually(DEADLINE, || self.check_doctor(true)).await?;
+        self.check_finish_is_refused().await?;
         self.check_version(upgraded, self.old_version).await
     }
 
@@ -262,22 +328,11 @@ impl Upgrade<'_> {
 
     /// Checks that `doctor` examines every node, and whether it reports `versions_mixed`.
     async fn check_doctor(&self, is_mixed: bool) -> Result<()> {
-        let fleet = &self.world.fleet;
-        // The fleet keeps its logs and certificates in one directory.
-        let dir = fleet.nodes[0].lock().await.log().with_file_name("");
-        let cli = std::path::absolute(self.new.with_file_name("hstore-cli"))?;
-        let mut doctor = tokio::process::Command::from(launch::isolated(cli, &dir));
-        let hosts: Vec<_> = fleet.endpoints.iter().map(ToString::to_string).collect();
-        doctor.args(["doctor", "--json", "-h", &hosts.join(",")]);
-        if fleet.tls().is_some() {
-            doctor.args(["--cacert=ca.pem", "--cert=cert.pem", "--key=key.pem"]);
-        } else if let Some((name, password)) = &self.credentials {
-            doctor
-                .env("HSTORE_USER", name)
-                .env("HSTORE_PASSWORD", password);
-        }
         // The exit code also reflects findings about the host.
-        let output = timeout(DEADLINE, doctor.kill_on_drop(true).output()).await??;
+        let output = self
+            .programs
+            .output(self.new, "hstore-cli doctor --json")
+            .await?;
         let report: serde_json::Value = serde_json::from_slice(&output.stdout)
             .with_context(|| format!("doctor printed no report: {output:?}"))?;
         let nodes = report["nodes"].as_array().into_iter().flatten();
@@ -290,14 +345,6 @@ impl Upgrade<'_> {
             if is_mixed { "must" } else { "must not" }
         );
         Ok(())
-    }
-
-    /// The old server must serve from a member's directory after the whole cluster was upgraded.
-    async fn check_rollback(&self) -> Result<()> {
-        println!("upgrade: rolling back a member of the upgraded cluster");
-        self.restart(0, self.old).await?;
-        eventually(DEADLINE, || self.check_hashes()).await?;
-        recovery::converge(&self.world).await
     }
 
     /// The old server must not serve from a member's directory, and must leave it usable.

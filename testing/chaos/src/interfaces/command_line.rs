@@ -76,7 +76,7 @@ pub(super) async fn variables(server: &Path, flags: &Items) -> Result<Items> {
 
 /// Returns the command for a line that starts with `hstore-server` or `hstore-cli`. A `+` stands
 /// for a space within an argument.
-pub(super) fn command(server: &Path, dir: &Path, line: &str) -> Command {
+pub(crate) fn command(server: &Path, dir: &Path, line: &str) -> Command {
     let mut words = line.split(' ');
     let mut command = match words.next() {
         Some("hstore-server") => launch::isolated(server, dir),

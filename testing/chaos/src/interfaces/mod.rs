@@ -3,7 +3,7 @@
 //! The programs of both answer the same questions. Each answer becomes a set of items, such as
 //! `hstore-cli get: --rev`, and this tree must have every item of the release.
 
-mod command_line;
+pub(crate) mod command_line;
 mod items;
 mod requests;
 
@@ -75,7 +75,7 @@ fn compare(subject: &str, old: &Items, new: &Items) -> Result<()> {
 }
 
 /// Runs a command to its end, whatever its exit code.
-async fn output(command: Command) -> Result<Output> {
+pub(crate) async fn output(command: Command) -> Result<Output> {
     let mut command = tokio::process::Command::from(command);
     let output = tokio::time::timeout(DEADLINE, command.kill_on_drop(true).output()).await;
     let output = output.unwrap_or_else(|elapsed| Err(elapsed.into()));

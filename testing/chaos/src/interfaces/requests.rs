@@ -38,6 +38,7 @@ impl Cluster {
         // The fleet keeps its logs and its registry of nodes in one directory.
         let dir = fleet.node(0).log().with_file_name("");
         std::fs::write(dir.join("f.wasm"), FUNCTION)?;
+        std::fs::write(dir.join("users.json"), r#"{"roles":{},"users":{}}"#)?;
         Ok(Cluster {
             fleet,
             server: server.to_owned(),
