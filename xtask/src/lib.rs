@@ -76,7 +76,7 @@ enum Task {
     /// Run the checks that a release needs in addition to CI. Takes hours, and resumes.
     ReleaseCheck(release_check::Options),
     /// Run the long versions of the simulator and fault tests. Takes hours.
-    Soak,
+    Soak(soak::Options),
     /// Build everything and run every test, or a selection with --quick.
     Test(test::Options),
     /// Check repository rules: crate dependencies, file sizes, module docs and paths.
@@ -112,7 +112,7 @@ pub fn run() -> Result<()> {
         Task::Fix => verify::fix(),
         Task::InstallCheck => dist::installation(),
         Task::ReleaseCheck(options) => release_check::run(&options),
-        Task::Soak => soak::run(),
+        Task::Soak(options) => soak::run(&options),
         Task::Test(options) => test::run(&options),
         Task::Tidy => tidy::run(),
         Task::Verify(options) => verify::run(&options),

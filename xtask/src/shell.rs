@@ -13,7 +13,8 @@ use anyhow::{Context, Result, bail};
 
 use crate::metadata::metadata;
 
-/// Passes the directory of a fresh debug build of the server and the CLI to tests.
+/// Names a directory with the server and the CLI, which tests and tools then run instead of a build
+/// of their own.
 pub const BUILT_VARIABLE: &str = "XTASK_BINARIES_BUILT";
 
 /// The packages that determine the dependency features of optimized builds. None of them enables
@@ -154,9 +155,16 @@ pub fn rebuild_and_exec(profile: &str, with_server: bool) -> Result<()> {
     exec(&build(profile, &binaries)?.join(&*tool), &["--built"])
 }
 
-/// Builds the server and the command-line client, and returns their directory.
+/// Builds the server and the command-line client, and returns their directory. [`BUILT_VARIABLE`]
+/// replaces the build.
 pub fn build_programs(profile: &str) -> Result<PathBuf> {
-    build(profile, &["hstore-server", "hstore-cli"])
+    given_programs().map_or_else(|| build(profile, &["hstore-server", "hstore-cli"]), Ok)
+}
+
+/// Returns the directory in [`BUILT_VARIABLE`].
+#[doc(hidden)]
+pub fn given_programs() -> Option<PathBuf> {
+    std::env::var_os(BUILT_VARIABLE).map(PathBuf::from)
 }
 
 /// Returns the given server binary, or builds this tree's.

@@ -1,9 +1,8 @@
 //! `cargo xtask soak`: the long versions of the fault tests that CI runs briefly.
 //!
-//! Each run is a step of the release check, and should take at most about 30 minutes on two cores.
+//! Each run is a step of `release-check --full`, and should take at most about 30 minutes on two cores.
 
 use std::collections::BTreeMap;
-use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
@@ -39,11 +38,12 @@ pub const ADDITIONAL_RUNS: &[&str] = &[
 ];
 
 /// The runs that the runner executes itself.
-const OWN_RUNS: [&str; 4] = [
+const OWN_RUNS: [&str; 5] = [
     "test --profile ci simultaneous_starts_found_exactly_one_cluster",
     "test --profile ci random_points_under_load",
     "test --profile ci restorable_archive_restores",
     "test --profile ci real_words_and_documents",
+    "test --profile ci readme_cluster_forms_from_a_script",
 ];
 
 /// Arguments of `cargo`. The test needs `.ci/install-tools patroni`.
@@ -52,6 +52,21 @@ const PATRONI: &str = "test --workspace --test it -- --ignored patroni";
 /// Arguments of `cargo`. The tests print their counts and times, so they run one at a time.
 const DAMAGE_MATRIX: &str =
     "test --workspace --test it -- --ignored --nocapture --test-threads=1 damage_matrix";
+
+/// Options of `soak`.
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Run only the simulator, or only the rest.
+    #[arg(value_parser = ["sim", "faults"])]
+    part: Option<String>,
+}
+
+/// The volume of a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Size {
+    Short,
+    Full,
+}
 
 /// Returns the name of each run, and its arguments of `cargo`. The runs of a task are numbered.
 pub(crate) fn runs() -> Vec<(String, String)> {
@@ -67,24 +82,39 @@ pub(crate) fn runs() -> Vec<(String, String)> {
     runs
 }
 
-/// Returns a `cargo` command whose tests run their long versions.
-pub(crate) fn command(arguments: &str) -> Command {
-    let mut command = shell::cargo();
-    command.env("HSTORE_TEST_BOOTSTRAP_ROUNDS", "100");
-    command.env("HSTORE_TEST_RESTORE_POINTS", "100");
-    command.env("HSTORE_TEST_ARCHIVE_SEEDS", "0..200");
-    command.env("HSTORE_TEST_DOCUMENTS_MB", "80");
-    command.args(arguments.split(' '));
-    command
+/// Returns whether a run or a step has the name `group`, or a name such as `group-1`.
+pub(crate) fn is_in_group(name: &str, group: &str) -> bool {
+    format!("{name}-").starts_with(&format!("{group}-"))
 }
 
-/// Executes every run, even after a failure, and reports those that failed.
-pub(crate) fn run() -> Result<()> {
+/// Returns the variables with which tests run longer than in CI.
+pub(crate) fn variables(size: Size) -> [(&'static str, &'static str); 4] {
+    let values = [
+        ("HSTORE_TEST_BOOTSTRAP_ROUNDS", "20", "100"),
+        ("HSTORE_TEST_RESTORE_POINTS", "20", "100"),
+        ("HSTORE_TEST_ARCHIVE_SEEDS", "0..40", "0..200"),
+        ("HSTORE_TEST_DOCUMENTS_MB", "80", "80"),
+    ];
+    values.map(|(name, short, full)| (name, if size == Size::Full { full } else { short }))
+}
+
+/// Executes every selected run, even after a failure, and reports those that failed.
+pub(crate) fn run(options: &Options) -> Result<()> {
     let mut failed = Vec::new();
-    for (_name, run) in runs() {
+    for (name, run) in runs() {
+        let part = if is_in_group(&name, "soak-sim") {
+            "sim"
+        } else {
+            "faults"
+        };
+        if options.part.as_ref().is_some_and(|it| it != part) {
+            continue;
+        }
         println!("soak: cargo {run}");
         let start = Instant::now();
-        if let Err(error) = shell::run(&mut command(&run)) {
+        let mut command = shell::cargo();
+        command.envs(variables(Size::Full)).args(run.split(' '));
+        if let Err(error) = shell::run(&mut command) {
             failed.push(format!("{error:#}"));
         }
         println!("soak: `{run}` took {} s", start.elapsed().as_secs());

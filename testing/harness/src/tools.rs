@@ -34,10 +34,7 @@ pub fn under_test(program: &str) -> PathBuf {
             .nth(2)
             .expect("tests run from PROFILE/deps");
         let built = match &*dir.file_name().unwrap_or_default().to_string_lossy() {
-            "debug" => match std::env::var_os(shell::BUILT_VARIABLE) {
-                Some(built) => Ok(built.into()),
-                None => shell::build_programs("dev"),
-            },
+            "debug" => shell::build_programs("dev"),
             profile => shell::build_programs(profile),
         };
         built.expect("cannot build the binaries under test")

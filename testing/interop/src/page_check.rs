@@ -46,7 +46,6 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         }
         Err(error) => return Err(error),
     };
-    shell::build_programs("dev")?;
     let cluster = DetachedCluster::start(&[])?;
     let tls_cluster = DetachedCluster::start(&["--tls"])?;
     let (_demo, demo_address) = start_demo(&cluster)?;
@@ -96,7 +95,7 @@ struct DetachedCluster {
 impl DetachedCluster {
     fn start(founder_flags: &[&str]) -> Result<DetachedCluster> {
         let dir = tempfile::Builder::new().prefix("hstore-page-").tempdir()?;
-        let server = shell::sibling_binary("hstore-server")?;
+        let server = shell::server_or_debug_build(None)?;
         let mut cluster = DetachedCluster {
             server,
             dir,

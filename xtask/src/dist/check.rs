@@ -20,16 +20,25 @@ use crate::shell;
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Unpacks both packages and runs a cluster from each.
-pub(super) fn packages(target: Target<'_>, tarball: &Path, deb: &Path) -> Result<()> {
-    let scratch = tempfile::tempdir()?;
-    let dir = scratch.path();
+/// The subdirectory of the target directory in which `install-check` leaves the programs.
+pub(crate) const INSTALLED: &str = "installed";
+
+/// Extracts a tarball without its top-level directory.
+pub(crate) fn unpack(tarball: &Path, dir: &Path) -> Result<()> {
+    fs::create_dir_all(dir)?;
     shell::run(
         Command::new("tar")
             .current_dir(dir)
             .args(["--extract", "--strip-components=1", "--file"])
             .arg(tarball),
-    )?;
+    )
+}
+
+/// Unpacks both packages and runs a cluster from each.
+pub(super) fn packages(target: Target<'_>, tarball: &Path, deb: &Path) -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let dir = scratch.path();
+    unpack(tarball, dir)?;
     shell::run(Command::new("dpkg-deb").arg("--extract").args([deb, dir]))?;
     for (package, prefix) in [(tarball, dir), (deb, &dir.join("usr"))] {
         for path in [tree::UNIT, tree::LICENSE, tree::MAN_PAGES] {
@@ -47,6 +56,10 @@ pub(super) fn packages(target: Target<'_>, tarball: &Path, deb: &Path) -> Result
 pub(crate) fn installation() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let dir = scratch.path();
+    let root = shell::target()?.join(INSTALLED);
+    if root.exists() {
+        fs::remove_dir_all(&root)?;
+    }
     let crates = ["hstore-core", "hstore-net", "hstore-proto", "hstore-client"];
     // In a used target directory, cargo could reuse an older package with the same version.
     shell::run(
@@ -60,11 +73,12 @@ pub(crate) fn installation() -> Result<()> {
     shell::run(
         shell::cargo()
             .current_dir(dir)
-            .args(["install", "--root=.", "--target-dir=target"])
+            .args(["install", "--target-dir=target", "--root"])
+            .arg(&root)
             .arg(format!("--git=file://{}", shell::root().display()))
             .args(PROGRAMS),
     )?;
-    run_cluster(Target::HOST, &dir.join("bin"))?;
+    run_cluster(Target::HOST, &root.join("bin"))?;
     println!("install-check: passed");
     Ok(())
 }

@@ -63,7 +63,7 @@ pub(super) fn build(
     shell::run(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(&root))?;
     fs::set_permissions(root.join(CONFFILE), fs::Permissions::from_mode(0o600))?;
 
-    let package = output.join(format!("hstore_{VERSION}_{architecture}.deb"));
+    let package = path(target, output)?;
     shell::read(
         Command::new("dpkg-deb")
             .arg("--root-owner-group")
@@ -72,6 +72,10 @@ pub(super) fn build(
             .args([&root, &package]),
     )?;
     Ok(package)
+}
+
+pub(super) fn path(target: Target<'_>, output: &Path) -> Result<PathBuf> {
+    Ok(output.join(format!("hstore_{VERSION}_{}.deb", target.debian_name()?)))
 }
 
 /// Returns the library packages, with minimum versions, that the binaries link to.

@@ -1,6 +1,6 @@
-//! `cargo xtask deploy-check`: builds a Debian package and runs `packaging/check` on it.
+//! `cargo xtask deploy-check`: runs `packaging/check` on a Debian package.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
@@ -29,22 +29,17 @@ pub(crate) struct Options {
     /// Use the binaries in this directory instead of building static, optimized ones.
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
+    /// Use this Debian package instead of building one.
+    #[arg(long, value_name = "FILE", conflicts_with = "binaries")]
+    package: Option<PathBuf>,
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let mut target = Target {
-        is_static: true,
-        ..Target::HOST
-    };
-    let binaries = match &options.binaries {
-        Some(dir) => dir.clone(),
-        None => target.build("dist")?,
-    };
-    target.is_static = shell::is_static(&binaries.join(PROGRAMS[0]))?;
     let scratch = tempfile::tempdir()?;
-    let prefix = scratch.path().join("prefix");
-    tree::write(target, &binaries, &prefix)?;
-    let package = deb::build(target, &prefix, scratch.path(), &["-Znone"])?;
+    let package = match &options.package {
+        Some(package) => package.clone(),
+        None => build_package(options, scratch.path())?,
+    };
     for deployment in &options.deployments {
         shell::run(
             Command::new(shell::root().join("packaging/check/run"))
@@ -54,4 +49,19 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         )?;
     }
     Ok(())
+}
+
+fn build_package(options: &Options, dir: &Path) -> Result<PathBuf> {
+    let mut target = Target {
+        is_static: true,
+        ..Target::HOST
+    };
+    let binaries = match &options.binaries {
+        Some(dir) => dir.clone(),
+        None => target.build("dist")?,
+    };
+    target.is_static = shell::is_static(&binaries.join(PROGRAMS[0]))?;
+    let prefix = dir.join("prefix");
+    tree::write(target, &binaries, &prefix)?;
+    deb::build(target, &prefix, dir, &["-Znone"])
 }

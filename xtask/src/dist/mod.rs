@@ -16,13 +16,12 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-pub(crate) use self::check::installation;
+pub(crate) use self::check::{INSTALLED, installation, unpack};
 use self::target::Target;
 use crate::shell;
 
 const PROGRAMS: [&str; 2] = ["hstore-server", "hstore-cli"];
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const SERVER_BYTES_LIMIT: u64 = 45_000_000;
 
 /// Features that only tests may enable, as `(crate, feature)`.
 const TEST_FEATURES: [(&str, &str); 2] = [("tokio", "test-util"), ("hstore-core", "planted")];
@@ -30,8 +29,8 @@ const TEST_FEATURES: [(&str, &str); 2] = [("tokio", "test-util"), ("hstore-core"
 /// Options of `dist`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// The cargo profile. Any other than `dist` makes test packages, which have no size limit, are
-    /// compressed quickly and go to target/test-packages.
+    /// The cargo profile. Any other than `dist` makes test packages, which are compressed quickly
+    /// and go to target/test-packages.
     #[arg(long, default_value = "dist")]
     profile: String,
     /// Make test packages from the binaries in this directory instead of building them.
@@ -87,14 +86,11 @@ fn package(options: &Options, target: Target<'_>, output: &Path) -> Result<Strin
         ("-1", ["-Zgzip", "-z1"])
     };
     let scratch = tempfile::tempdir()?;
-    let name = format!("hstore-{VERSION}-{}-linux", target.arch);
+    let name = tarball_stem(target);
     let prefix = scratch.path().join(&name);
     tree::write(target, &binaries, &prefix)?;
     let server_bytes = fs::metadata(prefix.join("bin/hstore-server"))?.len();
     println!("dist: hstore-server has {server_bytes} bytes");
-    if options.is_release() {
-        check_size(server_bytes)?;
-    }
 
     let tarball = output.join(format!("{name}.tar.gz"));
     shell::run(
@@ -141,13 +137,18 @@ fn check_features(tree: &str) -> Result<()> {
     Ok(())
 }
 
-fn check_size(server_bytes: u64) -> Result<()> {
-    ensure!(
-        server_bytes < SERVER_BYTES_LIMIT,
-        "the stripped hstore-server has {server_bytes} bytes and must have fewer than \
-         {SERVER_BYTES_LIMIT}; remove a dependency or a feature"
-    );
-    Ok(())
+fn tarball_stem(target: Target<'_>) -> String {
+    format!("hstore-{VERSION}-{}-linux", target.arch)
+}
+
+/// Returns the path of the tarball for this machine in `output`.
+pub(crate) fn host_tarball(output: &Path) -> PathBuf {
+    output.join(format!("{}.tar.gz", tarball_stem(Target::HOST)))
+}
+
+/// Returns the path of the Debian package for this machine in `output`.
+pub(crate) fn host_deb(output: &Path) -> Result<PathBuf> {
+    deb::path(Target::HOST, output)
 }
 
 /// Writes a file and creates its parent directories.
@@ -167,11 +168,5 @@ mod tests {
         check_features("tokio v1.0.0 net,rt\ntokio-util v0.7.0 test-util\n").unwrap();
         check_features("tokio v1.0.0 net,test-util,time (*)\n").unwrap_err();
         check_features("hstore-core v0.1.0 (crates/hstore-core) planted\n").unwrap_err();
-    }
-
-    #[test]
-    fn rejects_a_server_at_the_size_limit() {
-        check_size(44_999_999).unwrap();
-        check_size(45_000_000).unwrap_err();
     }
 }

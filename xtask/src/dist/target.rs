@@ -58,7 +58,7 @@ impl Target<'_> {
     /// Builds the programs and returns their directory.
     pub(super) fn build(self, profile: &str) -> Result<PathBuf> {
         if !self.is_static {
-            return shell::build_programs(profile);
+            return shell::build(profile, &PROGRAMS);
         }
         let triple = format!("{}-unknown-linux-gnu", self.arch);
         let mut cargo = shell::cargo();

@@ -2,22 +2,25 @@
 //!
 //! Invariants:
 //! - No step starts unless the tree is committed and the changelog describes its version.
-//! - No step repeats the work of another.
-//! - Every selected step runs, even if an earlier one failed, unless it has passed on this code.
+//! - A step that runs the server runs the file in the packages, unless it needs a dynamic one.
 
+mod inputs;
+mod programs;
 mod progress;
+mod runner;
+mod steps;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Instant;
 
 use anyhow::{Result, ensure};
 
 use self::progress::Progress;
-use crate::dist::deploy::DEPLOYMENTS;
-use crate::releases::{RELEASES, Release};
-use crate::{shell, soak};
+use self::runner::Runner;
+use self::steps::Step;
+use crate::shell;
+use crate::soak::{Size, is_in_group};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -27,10 +30,13 @@ pub(crate) struct Options {
     /// The steps to run, or groups such as `soak` and `soak-sim` [default: all].
     #[arg(value_name = "STEP")]
     steps: Vec<String>,
+    /// Run all seeds, faults and rounds of the soak, which takes many hours.
+    #[arg(long)]
+    full: bool,
     /// Print the steps instead of running them.
     #[arg(long)]
     list: bool,
-    /// Run the deployments with the binaries in this directory instead of building them.
+    /// Test the binaries in this directory instead of the packages, without recording the result.
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
     /// The record of passed steps; copy it to continue on another machine [default:
@@ -39,73 +45,45 @@ pub(crate) struct Options {
     progress: Option<PathBuf>,
 }
 
-struct Step {
-    name: String,
-    /// The arguments of `cargo`.
-    task: String,
-}
-
-impl Step {
-    /// Returns whether the step compiles the crates' tests or the end-to-end tests.
-    fn builds_tests(&self) -> bool {
-        let mut words = self.task.split(' ');
-        words.any(|word| matches!(word, "test" | "verify" | "api-check"))
-    }
-}
-
 /// Runs or lists the selected steps.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let steps = select(&options.steps)?;
+    let size = if options.full {
+        Size::Full
+    } else {
+        Size::Short
+    };
+    let steps = select(&options.steps, size)?;
     if options.list {
-        for Step { name, task } in &steps {
-            println!("{name:<20} cargo {task}");
+        for step in &steps {
+            println!("{:<20} cargo {}", step.name, step.task(size));
         }
         return Ok(());
     }
-    require_releasable(&shell::root(), VERSION)?;
-    let default = shell::target()?.join("release-check.txt");
-    let mut progress = Progress::open(
-        &shell::root(),
-        options.progress.as_ref().unwrap_or(&default),
-    )?;
-    let result = resume(&steps, &mut progress, |step| {
-        execute(step, options.binaries.as_deref())
-    });
-    let all = all_steps();
-    let remaining = all.iter().filter(|step| !progress.has_passed(step));
+    let (root, target) = (shell::root(), shell::target()?);
+    require_releasable(&root, VERSION)?;
+    let default = target.join("release-check.txt");
+    let runner = Runner {
+        progress: Progress::open(&root, options.progress.as_ref().unwrap_or(&default))?,
+        size,
+        target,
+        xtask: std::env::current_exe()?,
+        binaries: options
+            .binaries
+            .as_ref()
+            .map(std::path::absolute)
+            .transpose()?,
+    };
+    let failed = runner.run(&steps);
+    let all = select(&[], size)?;
+    let remaining = all
+        .iter()
+        .filter(|step| !runner.progress.has_passed(step, size));
     let remaining: Vec<_> = remaining.map(|step| step.name.as_str()).collect();
     if !remaining.is_empty() {
         println!("release-check: remaining: {}", remaining.join(" "));
     }
     let (passed, total) = (all.len() - remaining.len(), all.len());
     println!("release-check: {VERSION} passed {passed} of {total} steps");
-    result
-}
-
-/// Executes the steps that have not passed yet, and records each pass at once.
-fn resume(
-    steps: &[Step],
-    progress: &mut Progress,
-    mut execute: impl FnMut(&Step) -> Result<String>,
-) -> Result<()> {
-    let mut failed = Vec::new();
-    for step @ Step { name, task } in steps {
-        if progress.has_passed(step) {
-            println!("release-check: {name} has already passed on this code");
-            continue;
-        }
-        println!("release-check: {name}: cargo {task}");
-        match execute(step) {
-            Ok(note) => {
-                progress.record(step, &note)?;
-                println!("release-check: {name} {note}");
-            }
-            Err(error) => {
-                println!("release-check: {name} failed: {error:#}");
-                failed.push(name.as_str());
-            }
-        }
-    }
     ensure!(
         failed.is_empty(),
         "{} failed; run the command again to repeat only those steps",
@@ -114,69 +92,18 @@ fn resume(
     Ok(())
 }
 
-/// Runs a step, and returns the note for its record.
-fn execute(step: &Step, binaries: Option<&Path>) -> Result<String> {
-    let start = Instant::now();
-    let mut command = soak::command(&step.task);
-    let binaries = binaries.filter(|_| DEPLOYMENTS.contains(&step.name.as_str()));
-    if let Some(dir) = binaries {
-        command.arg("--binaries").arg(std::path::absolute(dir)?);
-    }
-    // With this variable, a check that lacks a tool fails instead of being skipped.
-    shell::run(command.env("CI", "true"))?;
-    let origin = binaries.map_or("", |_| " with --binaries");
-    Ok(format!(
-        "passed after {} s{origin}",
-        start.elapsed().as_secs()
-    ))
-}
-
-/// Returns the steps, with the soak last. The deployments reuse the build of the packages.
-fn all_steps() -> Vec<Step> {
-    let step = |name: &str, task: &str| Step {
-        name: name.to_owned(),
-        task: format!("xtask {task}"),
-    };
-    // The soak includes the upgrade from the latest release.
-    let earlier = RELEASES.iter().map(|release| release.name);
-    let earlier = earlier.filter(|name| *name != Release::latest().name);
-    let mut steps = vec![
-        step("lints", "verify --no-tests"),
-        step("api", "api-check"),
-        step("counts", "bench count"),
-        step("clients", "clients"),
-        step("dashboard", "page-check"),
-        step("rest", "rest-check"),
-        step("suites", "suites"),
-    ];
-    steps.extend(earlier.map(|name| {
-        step(
-            &format!("upgrade-{name}"),
-            &format!("upgrade --from {name} --hold 1m"),
-        )
-    }));
-    // Building the standard library for arm64 makes cargo discard an earlier build for x86-64.
-    steps.push(step("packages", "dist --static aarch64,x86_64 --check"));
-    steps.extend(DEPLOYMENTS.map(|name| step(name, &format!("deploy-check {name}"))));
-    steps.push(step("install", "install-check"));
-    steps.extend(
-        soak::runs()
-            .into_iter()
-            .map(|(name, task)| Step { name, task }),
-    );
-    steps
-}
-
-fn select(names: &[String]) -> Result<Vec<Step>> {
-    let mut steps = all_steps();
-    let matches = |step: &Step, name| format!("{}-", step.name).starts_with(&format!("{name}-"));
+fn select(names: &[String], size: Size) -> Result<Vec<Step>> {
+    let mut steps = steps::all();
     for name in names {
         ensure!(
-            steps.iter().any(|step| matches(step, name)),
+            steps.iter().any(|step| is_in_group(&step.name, name)),
             "unknown step `{name}`; `cargo xtask release-check --list` prints the steps"
         );
     }
-    steps.retain(|step| names.is_empty() || names.iter().any(|name| matches(step, name)));
+    steps.retain(|step| {
+        let is_selected = names.is_empty() || names.iter().any(|it| is_in_group(&step.name, it));
+        is_selected && step.belongs_to(size) || names.contains(&step.name)
+    });
     Ok(steps)
 }
 
@@ -202,31 +129,25 @@ fn require_releasable(root: &Path, version: &str) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::os::unix::fs::PermissionsExt as _;
 
-    #[test]
-    fn selects_steps_by_name() {
-        let selected = select(&["soak-sim-1".to_owned(), "api".to_owned()]).unwrap();
-        let tasks: Vec<_> = selected.iter().map(|step| step.task.as_str()).collect();
-        assert_eq!(tasks, ["xtask api-check", "xtask sim --seeds 1000"]);
-        assert_eq!(
-            select(&["soak".to_owned()]).unwrap().len(),
-            soak::runs().len()
-        );
-        assert_eq!(select(&[]).unwrap().len(), all_steps().len());
-        assert!(select(&["sook".to_owned()]).is_err());
+    use super::*;
+    use crate::soak;
+
+    fn named(names: &str, size: Size) -> Result<Vec<Step>> {
+        let names: Vec<_> = names.split(' ').map(str::to_owned).collect();
+        select(&names, size)
     }
 
     #[test]
-    fn upgrades_once_from_every_release() {
-        let steps = all_steps();
-        let tasks = steps.iter().map(|step| step.task.as_str());
-        let upgrades = tasks.filter_map(|task| {
-            let mut words = task.strip_prefix("xtask upgrade")?.split(' ');
-            let from = words.find(|word| *word == "--from").and(words.next());
-            Some(from.unwrap_or(Release::latest().name))
-        });
-        assert!(upgrades.eq(RELEASES.iter().map(|release| release.name)));
+    fn selects_steps_by_name() {
+        let selected = named("soak-sim-1 api", Size::Full).unwrap();
+        let tasks: Vec<_> = selected.iter().map(|step| step.task(Size::Full)).collect();
+        assert_eq!(tasks, ["xtask api-check", "xtask sim --seeds 1000"]);
+        assert_eq!(named("soak", Size::Full).unwrap().len(), soak::runs().len());
+        assert_eq!(named("soak-takeover", Size::Short).unwrap().len(), 1);
+        assert_eq!(named("soak-takeover-2", Size::Short).unwrap().len(), 1);
+        assert!(named("sook", Size::Short).is_err());
     }
 
     fn git(dir: &Path, line: &str) {
@@ -242,46 +163,64 @@ mod tests {
         );
     }
 
+    /// Logs its task and the programs that it is given, and then runs the commands in `hook`.
+    const XTASK: &str = r#"#!/bin/sh
+cd "${0%/*}"
+echo "$1${XTASK_BINARIES_BUILT#$PWD}" >>calls
+mkdir -p target/installed
+. ./hook
+"#;
+
     #[test]
-    fn resumes_in_any_clone_until_the_code_changes() {
-        let dir = tempfile::tempdir().unwrap();
-        let [first, second, record] = ["a", "b", "record"].map(|name| dir.path().join(name));
-        let steps = select(&["api".to_owned(), "install".to_owned()]).unwrap();
-        let run = |root: &Path, passes: &dyn Fn(&str) -> bool| {
-            let (mut progress, mut names) = (Progress::open(root, &record).unwrap(), Vec::new());
-            let result = resume(&steps, &mut progress, |step| {
-                names.push(step.name.clone());
-                ensure!(passes(&step.name));
-                Ok("passed".to_owned())
-            });
-            format!("{}: {}", names.join(" "), result.is_ok())
+    fn resumes_in_any_clone_until_the_inputs_change() {
+        let scratch = tempfile::tempdir().unwrap();
+        let path = |name: &str| scratch.path().canonicalize().unwrap().join(name);
+        fs::write(path("xtask"), XTASK).unwrap();
+        fs::set_permissions(path("xtask"), fs::Permissions::from_mode(0o755)).unwrap();
+        let run_with = |clone, size, hook: &str, binaries| {
+            fs::write(path("hook"), hook).unwrap();
+            fs::write(path("calls"), "").unwrap();
+            let runner = Runner {
+                progress: Progress::open(&path(clone), &path("record")).unwrap(),
+                size,
+                target: path("target"),
+                xtask: path("xtask"),
+                binaries,
+            };
+            let failed = runner.run(&named("api clocks", size).unwrap());
+            let calls = fs::read_to_string(path("calls")).unwrap();
+            let mut calls: Vec<_> = calls.lines().collect();
+            calls.sort_unstable();
+            format!("{}; {}", calls.join(" "), failed.join(" "))
         };
-        git(dir.path(), "init a");
-        commit(&first, "main.rs", "1");
-        assert_eq!(run(&first, &|name| name != "api"), "api install: false");
-        git(dir.path(), "clone a b");
-        fs::create_dir(second.join("docs")).unwrap();
-        commit(&second, "docs/chart.svg", "");
-        commit(&second, "README.md", "");
-        assert_eq!(run(&second, &|_| true), "api: true");
-        assert_eq!(run(&second, &|_| false), ": true");
+        let run = |clone, hook| run_with(clone, Size::Short, hook, None);
+        let chaos = "chaos/target/installed/bin";
+        git(scratch.path(), "init a");
+        commit(&path("a"), "Cargo.toml", "[workspace]");
+        assert_eq!(
+            run("a", "false"),
+            "api-check install-check; install clocks api"
+        );
+        assert_eq!(
+            run_with("a", Size::Short, "", Some(path("own"))),
+            "api-check chaos/own; "
+        );
+        assert_eq!(run("a", ""), format!("{chaos} install-check; "));
 
-        fs::create_dir_all(second.join("crates/a/src/tests")).unwrap();
-        for (file, repeated) in [
-            ("tests.rs", "api: true"),
-            ("tests/b.rs", "api: true"),
-            ("tests/fixture.json", "api install: true"),
-            ("contests.rs", "api install: true"),
-        ] {
-            commit(&second, &format!("crates/a/src/{file}"), "");
-            assert_eq!(run(&second, &|_| true), repeated, "{file}");
-        }
+        git(scratch.path(), "clone a b");
+        commit(&path("b"), "README.md", "");
+        assert_eq!(run("b", ""), "; ");
+        assert_eq!(run_with("b", Size::Full, "", None), format!("{chaos}; "));
+        commit(&path("b"), "clippy.toml", "");
+        assert_eq!(run("b", "echo >b/clippy.toml"), "api-check; api");
+        git(&path("b"), "restore clippy.toml");
 
-        commit(&second, "main.rs", "2");
-        let edits = |_: &str| fs::write(second.join("main.rs"), "3").is_ok();
-        assert_eq!(run(&second, &edits), "api: false");
-        git(&second, "restore main.rs");
-        assert_eq!(run(&second, &|_| true), "api install: true");
+        commit(&path("b"), "Cargo.toml", "[workspace]\n");
+        assert_eq!(
+            run_with("b", Size::Full, "", None),
+            format!("api-check {chaos} install-check; ")
+        );
+        assert_eq!(run("b", ""), "; ");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The record of the steps of `release-check` that have passed.
 //!
-//! Each line is `CODE STEP NOTE`. `CODE` is a hash of the committed files that the step depends on,
-//! so it is the same in every clone. Lines for other code are ignored.
+//! Each line is `KEY STEP NOTE`. `KEY` is a hash of the step's command, the compiler's version and
+//! the step's committed inputs, so it is the same in every clone. Lines with other keys are ignored.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -10,81 +10,74 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use super::Step;
+use super::steps::Step;
+use crate::metadata::{Metadata, metadata_of};
 use crate::shell;
-
-/// The pathspecs of the code. No step executes the CI script.
-const CODE: [&str; 5] = ["--", ":!*.md", ":!docs", ":!book.toml", ":!.ci/run"];
-/// The pathspecs that exclude the sources which are compiled only by `Step::builds_tests` steps.
-const WITHOUT_TESTS: [&str; 3] = [
-    ":!crates/*/tests.rs",
-    ":!crates/*/tests/*.rs",
-    ":!testing/e2e/tests/it/*.rs",
-];
+use crate::soak::Size;
 
 pub(super) struct Progress {
     root: PathBuf,
-    code: String,
-    code_without_tests: String,
+    metadata: Metadata,
+    compiler: String,
+    path: PathBuf,
     file: File,
-    text: String,
 }
 
 impl Progress {
-    /// Opens or creates the record at `path`, for the code of the repository at `root`.
+    /// Opens or creates the record at `path`, for the repository at `root`.
     pub(super) fn open(root: &Path, path: &Path) -> Result<Progress> {
         let file = File::options().create(true).append(true).open(path);
         Ok(Progress {
             root: root.to_owned(),
+            metadata: metadata_of(root)?,
+            compiler: shell::read(Command::new("rustc").arg("--version"))?,
+            path: path.to_owned(),
             file: file.with_context(|| format!("cannot write {}", path.display()))?,
-            code: code_hash(root, &[])?,
-            code_without_tests: code_hash(root, &WITHOUT_TESTS)?,
-            text: fs::read_to_string(path)?,
         })
     }
 
-    /// Returns the start of the step's line.
-    fn prefix(&self, step: &Step) -> String {
-        let code = if step.builds_tests() {
-            &self.code
-        } else {
-            &self.code_without_tests
+    /// Returns the key of a step. Fails if one of its inputs has uncommitted changes.
+    pub(super) fn key(&self, step: &Step, size: Size) -> Result<String> {
+        let git = |line: &str| {
+            let mut git = Command::new("git");
+            git.current_dir(&self.root)
+                .arg("--no-optional-locks")
+                .args(line.split(' '));
+            git
         };
-        format!("{code} {} ", step.name)
+        let inputs = step.inputs.resolve(&self.root, &self.metadata);
+        let status = shell::read(&mut git("status --porcelain -z --no-renames -uall"))?;
+        for path in status.split('\0').filter_map(|entry| entry.get(3..)) {
+            ensure!(
+                !inputs.contains(Path::new(path)),
+                "{path} has uncommitted changes; commit or remove them"
+            );
+        }
+        let (task, variables) = (step.task(size), step.variables(size));
+        let mut text = format!("{task} {variables:?} {}", self.compiler);
+        let files = shell::read(&mut git("ls-files --stage -z"))?;
+        text.extend(files.split('\0').filter(|entry| {
+            entry
+                .split_once('\t')
+                .is_some_and(|(_, path)| inputs.contains(Path::new(path)))
+        }));
+        let list = tempfile::NamedTempFile::new()?;
+        fs::write(&list, text)?;
+        let hash = shell::read(git("hash-object --no-filters").arg(list.path()))?;
+        Ok(hash.trim().to_owned())
     }
 
-    pub(super) fn has_passed(&self, step: &Step) -> bool {
-        let start = self.prefix(step);
-        self.text.lines().any(|line| line.starts_with(&start))
+    /// Returns whether the step has passed with its current inputs, in this size or the full one.
+    pub(super) fn has_passed(&self, step: &Step, size: Size) -> bool {
+        let text = fs::read_to_string(&self.path).unwrap_or_default();
+        let mut keys = [size, Size::Full]
+            .into_iter()
+            .flat_map(|size| self.key(step, size));
+        keys.any(|key| text.contains(&format!("{key} {} passed", step.name)))
     }
 
-    /// Records a pass. Fails if the code has changed, since the step may have tested either version.
-    pub(super) fn record(&mut self, step: &Step, note: &str) -> Result<()> {
-        ensure!(
-            code_hash(&self.root, &[])? == self.code,
-            "the code changed during `{}`; run the release check again",
-            step.name
-        );
-        let line = format!("{}{note}\n", self.prefix(step));
-        self.text.push_str(&line);
-        Ok(self.file.write_all(line.as_bytes())?)
+    pub(super) fn record(&self, key: &str, step: &Step, seconds: u64) -> Result<()> {
+        let line = format!("{key} {} passed after {seconds} s\n", step.name);
+        Ok((&self.file).write_all(line.as_bytes())?)
     }
-}
-
-fn code_hash(root: &Path, excluded: &[&str]) -> Result<String> {
-    let git = |line: &str| {
-        let mut git = Command::new("git");
-        git.current_dir(root).args(line.split(' '));
-        git
-    };
-    let changes = shell::read(git("status --porcelain --untracked-files=normal").args(CODE))?;
-    ensure!(
-        changes.is_empty(),
-        "the code has uncommitted changes; commit or remove them:\n{changes}"
-    );
-    let list = tempfile::NamedTempFile::new()?;
-    let files = shell::read(git("ls-files --stage -z").args(CODE).args(excluded))?;
-    fs::write(&list, files)?;
-    let hash = shell::read(git("hash-object --no-filters").arg(list.path()))?;
-    Ok(hash.trim().to_owned())
 }

@@ -97,6 +97,13 @@ pub(crate) struct Options {
     server: Option<PathBuf>,
 }
 
+impl Options {
+    fn given_server(&self) -> Option<PathBuf> {
+        let built = || Some(shell::given_programs()?.join("hstore-server"));
+        self.server.clone().or_else(built)
+    }
+}
+
 /// The workload options that `chaos` and `upgrade` share.
 #[derive(Clone, Debug, clap::Args)]
 struct LoadOptions {
@@ -140,7 +147,7 @@ impl LoadOptions {
 /// Runs the chaos test and prints its summary.
 pub(crate) fn run(options: &Options) -> Result<()> {
     if options.action.is_some() {
-        list(&HostCapabilities::probe(options.server.as_deref()));
+        list(&HostCapabilities::probe(options.given_server().as_deref()));
         return Ok(());
     }
     let rounds = options
@@ -155,7 +162,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         .transpose()?;
     if !options.built {
         let profile = if options.checked { "dev" } else { "release" };
-        return shell::rebuild_and_exec(profile, true);
+        return shell::rebuild_and_exec(profile, options.given_server().is_none());
     }
     let runtime = hstore_harness::runtime()?;
     let summary = runtime.block_on(interrupt::cancel_on_signal(run_faults(
@@ -187,7 +194,7 @@ async fn run_faults(
     rounds: Option<Vec<Rounds>>,
     selected: Option<Vec<Fault>>,
 ) -> Result<Summary> {
-    let capabilities = HostCapabilities::probe(options.server.as_deref());
+    let capabilities = HostCapabilities::probe(options.given_server().as_deref());
     let requested = match (&rounds, &selected) {
         (Some(rounds), _) => rounds.iter().flat_map(|r| r.faults.clone()).collect(),
         (None, Some(selected)) => selected.clone(),
@@ -218,8 +225,8 @@ async fn run_faults(
         capabilities.meets(requirement) && faults.iter().any(|f| f.requirement() == requirement)
     };
     let config = FleetConfig {
-        server: match &options.server {
-            Some(server) => server.clone(),
+        server: match options.given_server() {
+            Some(server) => server,
             None => shell::sibling_binary("hstore-server")?,
         },
         nodes: options.nodes,

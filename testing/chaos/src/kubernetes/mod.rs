@@ -39,6 +39,9 @@ pub(crate) struct Options {
     /// How often to repeat the sequence of faults. A round takes about a minute.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=20))]
     rounds: u32,
+    /// Only kill the leader once, and leave out the replica, kubeadm and the takeover.
+    #[arg(long, conflicts_with = "rounds")]
+    short: bool,
     /// The server to test [default: a debug build of this tree].
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
@@ -66,8 +69,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     };
     let faults = interrupt::cancel_on_signal(async {
         let fleet = Fleet::start(&config).await?;
-        let mut result = test(&fleet, &program, &logs, options.rounds).await;
-        if result.is_ok() {
+        let mut result = test(&fleet, &program, &logs, options).await;
+        if result.is_ok() && !options.short {
             result = replica::test(&fleet, &config, &program, &logs).await;
         }
         fleet.save_logs(&logs).await?;
@@ -75,6 +78,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     });
     // Both parts spend most of their time waiting.
     std::thread::scope(|scope| {
+        if options.short {
+            return hstore_harness::runtime()?.block_on(faults);
+        }
         let child = scope.spawn(|| kubeadm::run_in_namespace(&config.server));
         hstore_harness::runtime()?.block_on(faults)?;
         child.join().expect("the kubeadm test can run here")
@@ -84,7 +90,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-async fn test(fleet: &Fleet, program: &Path, logs: &Path, rounds: u32) -> Result<()> {
+async fn test(fleet: &Fleet, program: &Path, logs: &Path, options: &Options) -> Result<()> {
     let urls = fleet.endpoints.iter().map(|node| format!("http://{node}"));
     let store = format!("--etcd-servers={}", urls.collect::<Vec<_>>().join(","));
     let log = logs.join("apiserver.log");
@@ -93,7 +99,10 @@ async fn test(fleet: &Fleet, program: &Path, logs: &Path, rounds: u32) -> Result
     let workloads = RESOURCES.map(Workload::new);
     let faults = async {
         check_progress(&workloads, "no fault").await?;
-        for _ in 0..rounds {
+        if options.short {
+            return kill_leader(fleet, &workloads).await;
+        }
+        for _ in 0..options.rounds {
             inject_faults(fleet, &workloads).await?;
         }
         Ok(())
@@ -137,13 +146,16 @@ async fn run_under_load<T>(
     }
 }
 
-async fn inject_faults(fleet: &Fleet, workloads: &[Workload]) -> Result<()> {
-    let links = fleet.proxy.links();
-
+async fn kill_leader(fleet: &Fleet, workloads: &[Workload]) -> Result<()> {
     let leader = &fleet.nodes[fleet.healthy_leader(DEADLINE).await?];
     leader.lock().await.kill();
     check_progress(workloads, "leader killed").await?;
-    leader.lock().await.start(&StartMode::Start)?;
+    leader.lock().await.start(&StartMode::Start)
+}
+
+async fn inject_faults(fleet: &Fleet, workloads: &[Workload]) -> Result<()> {
+    let links = fleet.proxy.links();
+    kill_leader(fleet, workloads).await?;
 
     // The third node stays connected to both sides.
     let leader = fleet.healthy_leader(DEADLINE).await?;

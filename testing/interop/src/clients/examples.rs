@@ -33,7 +33,7 @@ struct Example {
 /// Returns the number of examples, if all pass.
 pub(super) fn run() -> Result<u64> {
     let (bin, temporary) = (shell::build_programs("dev")?, tempfile::tempdir()?);
-    let (dir, programs) = (temporary.path(), build(&bin)?);
+    let (dir, programs) = (temporary.path(), build()?);
     let (mut leader, _followers) = start_cluster(&bin, dir)?;
     let mut examples = Vec::new();
     for (language, command) in programs {
@@ -65,7 +65,7 @@ pub(super) fn run() -> Result<u64> {
     Ok(examples.len() as u64)
 }
 
-fn build(bin: &Path) -> Result<[(&'static str, Command); 4]> {
+fn build() -> Result<[(&'static str, Command); 4]> {
     let sources = shell::root().join("examples/tickets");
     let script = |interpreter: &str, file: &str| {
         let mut command = Command::new(interpreter);
@@ -77,7 +77,10 @@ fn build(bin: &Path) -> Result<[(&'static str, Command); 4]> {
         ("Python", script("python3", "tickets.py")),
         ("JavaScript", script("node", "tickets.mjs")),
         ("Go", Command::new(build_go_program(&sources, "tickets")?)),
-        ("Rust", Command::new(bin.join("examples/tickets"))),
+        (
+            "Rust",
+            Command::new(shell::target()?.join("debug/examples/tickets")),
+        ),
     ])
 }
 

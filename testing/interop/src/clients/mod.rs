@@ -64,7 +64,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 fn run_third_party(options: &Options, only: &str) -> Result<()> {
-    let mut clients = install_clients()?;
+    let mut clients = install_clients(only)?;
     clients.retain(|client| client.name.contains(only));
     let runtime = hstore_harness::runtime()?;
     let (endpoints, fleet) = if let Some(endpoints) = &options.endpoints {
@@ -106,7 +106,7 @@ fn run_third_party(options: &Options, only: &str) -> Result<()> {
     }
 }
 
-fn install_clients() -> Result<Vec<Client>> {
+fn install_clients(only: &str) -> Result<Vec<Client>> {
     let dir = shell::root().join("testing/interop/clients");
     let target = shell::target()?;
     let mut clients = Vec::new();
@@ -123,6 +123,10 @@ fn install_clients() -> Result<Vec<Client>> {
             name: "etcdctl".to_owned(),
             command,
         });
+    }
+    // The others take minutes to install.
+    if only == "etcdctl" {
+        return Ok(clients);
     }
     let requirements = dir.join("python/requirements.txt");
     let python = install::python(&requirements, &target.join("clients/python"));
