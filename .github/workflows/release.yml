@@ -15,37 +15,46 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
 
-  packages:
+  check:
+    uses: ./.github/workflows/run.yml
+    with:
+      jobs: release
+      minutes: 360
+
+  arm64:
     runs-on: ubuntu-latest
     container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - uses: ./.github/actions/setup
       - run: rustup target add aarch64-unknown-linux-gnu
-      - run: .ci/release "$TAG" packages chart
-      - uses: actions/upload-artifact@v4
+      - run: .ci/release "$TAG" arm64 chart
+      - uses: actions/upload-artifact@v6
         with:
-          name: packages
-          path: target/dist-packages
+          name: packages-arm64
+          path: target/dist-packages/hstore*
+          if-no-files-found: error
+          overwrite: true
 
   publish:
-    needs: [ci, packages]
+    needs: [ci, check, arm64]
     runs-on: ubuntu-latest
     permissions:
       contents: write
       packages: write
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
-          name: packages
+          pattern: packages-*
+          merge-multiple: true
           path: target/dist-packages
-      - uses: docker/setup-qemu-action@v3
-      - uses: docker/setup-buildx-action@v3
+      - uses: docker/setup-qemu-action@v4
+      - uses: docker/setup-buildx-action@v4
       - run: .ci/release "$TAG" images checksums publish
         env:
           GH_TOKEN: ${{ github.token }}
