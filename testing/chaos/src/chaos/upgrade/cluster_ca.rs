@@ -20,7 +20,7 @@ pub(super) async fn check(old: &Path, new: &Path) -> Result<()> {
     node.flags.push("--tls".to_owned());
     let mut start = async |server: &Path| {
         node.kill();
-        node.server = server.to_owned();
+        node.server = server.to_path_buf();
         node.start(&StartMode::Start)?;
         let create_token = || programs.json(server, "hstore-server token create");
         let token = eventually(DEADLINE, create_token).await;

@@ -143,7 +143,7 @@ impl Upgrade<'_> {
         }
         for node in nodes {
             let mut node = node.lock().await;
-            node.server = server.to_owned();
+            node.server = server.to_path_buf();
             node.start(&StartMode::Start)?;
         }
         for node in nodes {
