@@ -78,6 +78,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 fn read(root: &Path, includes_hidden: bool) -> Result<Api> {
     let mut source = Source::new(root.join(PROTOBUF_DIR), includes_hidden);
     for package in metadata_of(root)?.packages {
+        // Releases before 0.5.0 have a stub of this dependency, whose API is not hstore's.
+        if package.name == "base2histogram" {
+            continue;
+        }
         for target in package.targets.iter().filter(|target| target.is_library()) {
             source.add_crate(&target.name, &target.src_path)?;
         }
