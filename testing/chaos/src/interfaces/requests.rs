@@ -76,6 +76,7 @@ impl Cluster {
                     for value in Deserializer::from_str(&text)
                         .into_iter::<Value>()
                         .map_while(Result::ok)
+                        .filter(|value| !is_debug_build_note(value))
                     {
                         items.add_json(&format!("{request}: "), &value);
                         if let Some(code) = value.pointer("/error/code").or(value.get("code")) {
@@ -138,4 +139,10 @@ impl Cluster {
         let response = tokio::time::timeout(DEADLINE, response).await??;
         Ok((response.status().as_u16().into(), response.into_body()))
     }
+}
+
+/// A release is built without optimization, and its `bench` says so. The packages have no such note.
+fn is_debug_build_note(value: &Value) -> bool {
+    let note = value["note"].as_str().unwrap_or_default();
+    note.starts_with("this build is not optimized")
 }
