@@ -66,7 +66,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         progress: Progress::open(&root, options.progress.as_ref().unwrap_or(&default))?,
         size,
         target,
-        xtask: std::env::current_exe()?,
+        // A step's build may replace the file of this program.
+        xtask: format!("/proc/{}/exe", std::process::id()).into(),
         binaries: options
             .binaries
             .as_ref()
