@@ -72,7 +72,11 @@ enum Task {
     /// Format the code and apply clippy's automatic fixes.
     Fix,
     /// Build the packaged client crate, and run a cluster installed by `cargo install --git`.
-    InstallCheck,
+    InstallCheck {
+        /// Install without optimization, which takes a third of the time.
+        #[arg(long)]
+        debug: bool,
+    },
     /// Run the checks that a release needs in addition to CI. Takes hours, and resumes.
     ReleaseCheck(release_check::Options),
     /// Run the long versions of the simulator and fault tests. Takes hours.
@@ -110,7 +114,7 @@ pub fn run() -> Result<()> {
         Task::DeployCheck(options) => dist::deploy::run(&options),
         Task::Dist(options) => dist::run(&options),
         Task::Fix => verify::fix(),
-        Task::InstallCheck => dist::installation(),
+        Task::InstallCheck { debug } => dist::installation(debug),
         Task::ReleaseCheck(options) => release_check::run(&options),
         Task::Soak(options) => soak::run(&options),
         Task::Test(options) => test::run(&options),

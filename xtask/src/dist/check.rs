@@ -53,7 +53,7 @@ pub(super) fn packages(target: Target<'_>, tarball: &Path, deb: &Path) -> Result
 
 /// `cargo xtask install-check`: builds the packaged client library, then installs the committed
 /// programs with `cargo install --git` and runs a cluster.
-pub(crate) fn installation() -> Result<()> {
+pub(crate) fn installation(is_debug: bool) -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let dir = scratch.path();
     let root = shell::target()?.join(INSTALLED);
@@ -76,6 +76,7 @@ pub(crate) fn installation() -> Result<()> {
             .args(["install", "--target-dir=target", "--root"])
             .arg(&root)
             .arg(format!("--git=file://{}", shell::root().display()))
+            .args(is_debug.then_some("--debug"))
             .args(PROGRAMS),
     )?;
     run_cluster(Target::HOST, &root.join("bin"))?;

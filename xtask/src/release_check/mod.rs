@@ -211,7 +211,10 @@ mkdir -p target/installed
         git(scratch.path(), "clone a b");
         commit(&path("b"), "README.md", "");
         assert_eq!(run("b", ""), "; ");
-        assert_eq!(run_with("b", Size::Full, "", None), format!("{chaos}; "));
+        assert_eq!(
+            run_with("b", Size::Full, "", None),
+            format!("{chaos} install-check; ")
+        );
         commit(&path("b"), "clippy.toml", "");
         assert_eq!(run("b", "echo >b/clippy.toml"), "api-check; api");
         git(&path("b"), "restore clippy.toml");

@@ -184,7 +184,9 @@ pub(super) fn all() -> Vec<Step> {
     };
     let mut steps = vec![
         package(Programs::Static.step(), ARCH),
-        Step::new(Programs::Dynamic.step(), "install-check").builds(Programs::Dynamic),
+        Step::new(Programs::Dynamic.step(), "install-check")
+            .short("install-check --debug")
+            .builds(Programs::Dynamic),
         // Building the standard library makes cargo discard other builds in the same directory.
         package("packages-cross", other)
             .short(&format!("dist --static {other} --check --profile dev"))
