@@ -5,6 +5,7 @@ use std::sync::Arc;
 use hstore_client::local::RunningNode;
 use hstore_runtime::data_dir::StartMode;
 use hstore_storage::os::OsDisk;
+use hstore_term::units::parse_duration;
 use hstore_term::{CommandError, Exit, command_error};
 use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
 
@@ -57,6 +58,15 @@ pub(super) async fn join(
                 .hint("pass it after --token: hstore-server join --token TOKEN"),
         );
     }
+    // `--wait 5m` would otherwise wait forever for a host of that name.
+    if let (Some(_), Some(time)) = (join.wait, &host)
+        && parse_duration(time).is_some()
+    {
+        return Err(
+            command_error!(InvalidArgument, "the argument is a time, not a host")
+                .hint(format!("write it with an equals sign: --wait={time}")),
+        );
+    }
     let options = JoinOptions {
         token: serve::join_token(join.token.as_deref(), join.token_file.as_deref())?,
         wait: join.wait,
@@ -86,6 +96,10 @@ async fn run(
     } else {
         output.into()
     };
+    // The process that spawned or restarted this one has already warned.
+    if !launch.background && !launch.recorded {
+        super::config::warn_about_cluster_variables();
+    }
     if launch.detach && !launch.background {
         let arguments = child_arguments();
         // Blocking on the pipe is fine because the process has no other work.

@@ -33,6 +33,12 @@ pub(crate) enum Problem {
         key: String,
         nearest: Option<String>,
     },
+    #[error("{}, line {line}: {key} is stored in the cluster; remove the line, and run hstore-server config set {key} VALUE", path.display())]
+    ClusterKey {
+        path: PathBuf,
+        line: usize,
+        key: &'static str,
+    },
     /// A variable is one edit away from a known one.
     #[error("unknown environment variable {variable}; did you mean {nearest}?")]
     UnknownVariable { variable: String, nearest: String },

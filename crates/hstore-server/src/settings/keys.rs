@@ -256,8 +256,13 @@ impl Key {
     }
 
     pub(crate) fn env_var(&self) -> String {
-        format!("HSTORE_{}", self.name.replace('-', "_").to_uppercase())
+        env_var_of(self.name)
     }
+}
+
+/// Returns the name of the environment variable for a setting.
+pub(crate) fn env_var_of(setting: &str) -> String {
+    format!("HSTORE_{}", setting.replace('-', "_").to_uppercase())
 }
 
 #[cfg(test)]

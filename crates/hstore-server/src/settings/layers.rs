@@ -8,6 +8,7 @@ use std::fmt::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use hstore_node::MemoryPlan;
+use hstore_runtime::dynamic_settings::options::ClusterOption;
 use hstore_term::text::{edit_distance, nearest, split_list};
 use hstore_term::units::format_bytes;
 
@@ -192,6 +193,11 @@ impl Layer {
         let mut problems = Vec::new();
         for (name, value) in &table {
             let (line, name) = (line_at(name.span().start), name.get_ref());
+            if let Some(option) = ClusterOption::find(name) {
+                let (path, key) = (path.to_owned(), option.name);
+                problems.push(Problem::ClusterKey { path, line, key });
+                continue;
+            }
             let Some(key) = Key::find(name) else {
                 problems.push(Problem::UnknownKey {
                     path: path.to_owned(),

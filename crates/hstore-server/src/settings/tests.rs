@@ -214,6 +214,7 @@ fn file_error_includes_location_and_suggestion() {
     for (text, part) in [
         ("cache_bytes = 1", "did you mean \"cache-bytes\"?"),
         ("colour = 1", "there is no setting \"colour\""),
+        ("backup = \"/a\"", "config set backup VALUE"),
         ("name = 3", "name must be a string"),
         ("seeds = [1]", "a list of strings"),
         ("insecure = 1", "true or false"),

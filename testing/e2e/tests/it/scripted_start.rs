@@ -66,6 +66,11 @@ fn join_gives_up_after_the_time_that_it_announces() {
 }
 
 #[test]
+fn join_refuses_a_time_in_place_of_the_host() {
+    World::new().server("join --wait 5m").failed(2, "--wait=5m");
+}
+
+#[test]
 fn node_is_registered_by_its_first_write() {
     let world = World::new();
     let mut nodes = Vec::new();
