@@ -59,6 +59,9 @@ pub struct NodeOptions {
     /// All advertised URLs, if the operator has listed them.
     #[doc(hidden)]
     pub urls: Urls,
+    /// The voters that a forming cluster needs before it leaves the previous release's version.
+    #[doc(hidden)]
+    pub initial_voters: usize,
 }
 
 impl NodeOptions {
@@ -111,6 +114,7 @@ impl From<NodeConfig> for NodeOptions {
             index_bytes_max: usize::MAX,
             has_default_retention: false,
             urls: Urls::default(),
+            initial_voters: 0,
         }
     }
 }

@@ -29,7 +29,11 @@ impl WindowLength {
     pub const DEFAULT: &str = "7d";
 
     pub(crate) fn of(options: &Options) -> WindowLength {
-        WindowLength::parse(options.get(Self::OPTION).unwrap_or(Self::DEFAULT))
+        WindowLength::from_option(options.get(Self::OPTION))
+    }
+
+    pub(crate) fn from_option(value: Option<&str>) -> WindowLength {
+        WindowLength::parse(value.unwrap_or(Self::DEFAULT))
     }
 
     fn parse(text: &str) -> WindowLength {
@@ -61,9 +65,9 @@ pub(crate) struct RollbackWindow {
     target: u32,
     #[prost(uint64, tag = "2")]
     pub(crate) elapsed_ms: u64,
-    /// Whether this release founded the cluster, with or without initial data.
+    /// Whether this release founded the cluster, which then needs no window.
     #[prost(bool, tag = "3")]
-    is_new_cluster: bool,
+    pub(crate) is_new_cluster: bool,
 }
 
 impl RollbackWindow {
@@ -93,15 +97,15 @@ impl RollbackWindow {
         }
     }
 
-    /// Returns the highest version to which a cluster at `current` may rise by itself.
-    pub(crate) fn version_max(
-        self,
-        current: ClusterVersion,
-        length: WindowLength,
-    ) -> ClusterVersion {
-        // A restore or a recovery also founds a cluster, but must not end the window of its data.
-        let is_exempt = self.is_new_cluster && current < ClusterVersion::IMMEDIATE_MAX;
-        if is_exempt || self.remaining(length) == Some(Duration::ZERO) {
+    /// Returns whether a window of this length is over.
+    pub(crate) fn has_passed(self, length: WindowLength) -> bool {
+        self.remaining(length) == Some(Duration::ZERO)
+    }
+
+    /// Returns the highest version to which the cluster may rise by itself.
+    pub(crate) fn version_max(self, length: WindowLength, is_forming: bool) -> ClusterVersion {
+        // A founding member that has not joined yet may run the previous release.
+        if self.is_new_cluster && !is_forming || self.has_passed(length) {
             ClusterVersion::SUPPORTED
         } else {
             ClusterVersion::IMMEDIATE_MAX
@@ -134,17 +138,16 @@ mod tests {
         };
         let default = WindowLength::of(&Options::default());
         let newest = ClusterVersion::SUPPORTED.0;
-        for (window, current, length, expected) in [
-            (after(0), 1, default, 5),
-            (after(week_ms - 1), 5, default, 5),
-            (after(week_ms), 5, default, newest),
-            (after(u64::MAX), 5, WindowLength::Hold, 5),
-            (RollbackWindow::NEW_CLUSTER, 1, default, newest),
-            (RollbackWindow::NEW_CLUSTER, 4, default, newest),
-            (RollbackWindow::NEW_CLUSTER, 5, default, 5),
+        for (window, length, is_forming, expected) in [
+            (after(0), default, false, 5),
+            (after(week_ms - 1), default, false, 5),
+            (after(week_ms), default, false, newest),
+            (after(u64::MAX), WindowLength::Hold, false, 5),
+            (RollbackWindow::NEW_CLUSTER, default, false, newest),
+            (RollbackWindow::NEW_CLUSTER, default, true, 5),
         ] {
-            let version = window.version_max(ClusterVersion(current), length);
-            assert_eq!(version.0, expected, "{window:?} at {current}");
+            let version = window.version_max(length, is_forming);
+            assert_eq!(version.0, expected, "{window:?}, forming: {is_forming}");
         }
     }
 

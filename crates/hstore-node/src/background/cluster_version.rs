@@ -3,6 +3,7 @@
 //!
 //! Invariant: the window advances only while every member is known to run this release.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -40,7 +41,10 @@ pub(crate) async fn raise(shared: Arc<Shared>) {
             copy_window_from_leader(&shared).await;
             continue;
         }
-        let members = consensus.membership().members.into_keys();
+        let membership = consensus.membership();
+        let voters = membership.voters.iter().map(BTreeSet::len).min();
+        let is_forming = voters.unwrap_or(0) < shared.config.initial_voters;
+        let members = membership.members.into_keys();
         let peers: Vec<_> = members
             .filter(|node| *node != shared.identity.node)
             .collect();
@@ -55,9 +59,12 @@ pub(crate) async fn raise(shared: Arc<Shared>) {
             .store(can_stamp, Ordering::Relaxed);
         let versions: Vec<_> = peers.iter().map(|it| shared.monitor.version(*it)).collect();
         let window = advance(shared.rollback_window(), &versions, step);
-        let version_max = window.version_max(current(), shared.window_length());
+        let version_max = window.version_max(shared.window_length(), is_forming);
         let allowed = common_version(versions.into_iter()).map(|common| common.min(version_max));
         if let Some(version) = allowed.filter(|version| *version > current()) {
+            if version > ClusterVersion::IMMEDIATE_MAX && !window.is_new_cluster {
+                tracing::info!("the rollback window has ended");
+            }
             tracing::info!(%version, "raising the cluster version");
             consensus.propose_cluster_version(version).await;
         }
@@ -99,9 +106,11 @@ async fn copy_window_from_leader(shared: &Shared) {
 
 async fn record_window(shared: &Shared, window: RollbackWindow) {
     let previous = shared.rollback_window();
-    let is_held = (ClusterVersion::IMMEDIATE_MAX..ClusterVersion::SUPPORTED)
-        .contains(&shared.store().cluster_version());
-    if is_held && previous.elapsed_ms == 0 && window.elapsed_ms > 0 {
+    if shared.is_window_open()
+        && !window.is_new_cluster
+        && previous.elapsed_ms == 0
+        && window.elapsed_ms > 0
+    {
         let length = shared.window_length();
         tracing::info!(%length, "every member is upgraded; the rollback window is running");
     }

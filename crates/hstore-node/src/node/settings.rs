@@ -130,6 +130,7 @@ impl Node {
         }
         self.check_changes(&command.changes, &membership)?;
         check_priorities(&options, &membership)?;
+        self.shared.check_window_length(&options)?;
         // Names are changed before types.
         let (mut renames, mut types) = (Vec::new(), Vec::new());
         for change in &command.changes {

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use hstore_core::id::{LogIndex, Revision};
 use hstore_core::options::Options;
 use hstore_core::peer_url::host_port;
+use hstore_core::version::ClusterVersion;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 
@@ -364,7 +365,7 @@ async fn open_directory(
             repair::make_room_to_start(disk, &config, &history);
         }
         let storage = recover(&config, &env, &identity, &mut history)?;
-        history.rollback_window = if is_founding(&identity, &storage) {
+        history.rollback_window = if founds_new_cluster(&identity, &storage) {
             Some(RollbackWindow::NEW_CLUSTER)
         } else {
             history
@@ -377,9 +378,11 @@ async fn open_directory(
     opened.map_err(|closed| StartError::Internal(closed.to_string()))?
 }
 
-/// Returns whether this start founds a cluster. A restored or converted directory already has a
-/// member's identity, but no vote.
-fn is_founding(identity: &Identity, storage: &Storage) -> bool {
-    identity.stage == Stage::Founding
-        || identity.stage == Stage::Member && storage.has_never_voted()
+/// Returns whether this start founds a cluster that needs no rollback window.
+fn founds_new_cluster(identity: &Identity, storage: &Storage) -> bool {
+    // A restored or converted directory already has a member's identity, but no vote.
+    let is_founding = identity.stage == Stage::Founding
+        || identity.stage == Stage::Member && storage.has_never_voted();
+    // A restore or a recovery must not end the window of its data.
+    is_founding && storage.cluster_version() < ClusterVersion::IMMEDIATE_MAX
 }

@@ -15,6 +15,7 @@ use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_core::injected_bugs::ExtensionBug;
 use hstore_core::membership::Membership;
+use hstore_core::version::ClusterVersion;
 use hstore_storage::disk::io_code;
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
@@ -57,6 +58,10 @@ pub(crate) struct Storage {
 impl Storage {
     pub(crate) fn has_never_voted(&self) -> bool {
         self.recovered.vote.is_none() && self.loss.is_none() && self.repairs.is_empty()
+    }
+
+    pub(crate) fn cluster_version(&self) -> ClusterVersion {
+        self.store.cluster_version()
     }
 }
 

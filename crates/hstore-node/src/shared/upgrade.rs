@@ -9,6 +9,7 @@ use futures::future::join_all;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::membership::Membership;
+use hstore_core::options::SetOption;
 use hstore_core::version::ClusterVersion;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -72,6 +73,27 @@ impl Shared {
 
     pub(crate) fn window_length(&self) -> WindowLength {
         WindowLength::of(self.consensus.settings().borrow().options())
+    }
+
+    pub(crate) fn is_window_open(&self) -> bool {
+        (ClusterVersion::IMMEDIATE_MAX..ClusterVersion::SUPPORTED)
+            .contains(&self.store().cluster_version())
+    }
+
+    /// Refuses a length that would end the window at once, because that cannot be undone.
+    pub(crate) fn check_window_length(&self, options: &[SetOption]) -> Result<(), NodeError> {
+        let Some(option) = options.iter().find(|it| it.name == WindowLength::OPTION) else {
+            return Ok(());
+        };
+        let length = WindowLength::from_option(option.value.as_deref());
+        if !self.is_window_open() || !self.rollback_window().has_passed(length) {
+            return Ok(());
+        }
+        let reason = format!(
+            "the rollback window has already run for more than {length}; choose a longer time, or \
+             end it with hstore-server upgrade finish"
+        );
+        Err(NodeError::refused(ErrorCode::InvalidConfig, reason))
     }
 
     /// Runs `op` on the leader, and retries it across leader changes.
@@ -150,7 +172,8 @@ impl Shared {
             return Err(OpError::Retry);
         }
         let version = ClusterVersion(status.target);
-        tracing::info!(%version, "raising the cluster version on request");
+        tracing::info!("the rollback window has ended on request");
+        tracing::info!(%version, "raising the cluster version");
         self.consensus.propose_cluster_version(version).await;
         status.current = self.store().cluster_version().0;
         if status.current < status.target {

@@ -2,11 +2,14 @@
 //!
 //! A change is retried on the next node only if the previous node was unreachable.
 
+use hstore_client::AdminClient;
+use hstore_node::WindowLength;
 use hstore_proto::hstore::v1::{ChangeSettingsRequest, GetSettingsResponse, SettingChange};
 use hstore_runtime::dynamic_settings::options::ClusterOption;
 use hstore_term::{CommandError, Exit, Table, command_error, output};
 use serde_json::{Map, Value, json};
 
+use super::upgrade;
 use crate::args::{ClusterSelector, ConfigGet, ConfigTarget, Output};
 use crate::reach::connect::connect_member;
 use crate::reach::discover::{ClusterView, find_cluster};
@@ -29,9 +32,15 @@ pub(super) async fn change(
             value: value.clone(),
         }],
     };
-    let version = view
-        .on_first_reachable(async |node| node.change_settings(request.clone()).await)
-        .await?;
+    let (version, window) = if key == WindowLength::OPTION {
+        // A member that is not upgraded yet does not know this setting.
+        let (node, _before) = upgrade::query(&view).await?;
+        let version = node.change_settings(request).await?;
+        (version, node.upgrade_status().await.ok())
+    } else {
+        let change = async |node: &AdminClient| node.change_settings(request.clone()).await;
+        (view.on_first_reachable(change).await?, None)
+    };
     let cluster = &view.description.cluster_name;
     if output.is_json() {
         output::print_line(json!({
@@ -47,6 +56,9 @@ pub(super) async fn change(
         output::print_line(format_args!(
             "{key} of {scope}cluster {cluster} is {value} (settings version {version})"
         ));
+        if let Some(status) = &window {
+            upgrade::print_window(status);
+        }
     }
     Ok(Exit::Ok)
 }

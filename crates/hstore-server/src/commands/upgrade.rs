@@ -45,7 +45,9 @@ fn is_open(status: &UpgradeStatus) -> bool {
 }
 
 /// Returns the status, and the member that reported it. Releases before 0.5.0 lack the request.
-async fn query(view: &ClusterView) -> Result<(AdminClient, UpgradeStatus), CommandError> {
+pub(super) async fn query(
+    view: &ClusterView,
+) -> Result<(AdminClient, UpgradeStatus), CommandError> {
     let ask = async |node: AdminClient| match node.upgrade_status().await {
         Err(error) if error.code == ErrorCode::Unsupported => None,
         result => Some(result.map(|status| (node, status))),
@@ -96,25 +98,20 @@ fn print(view: &ClusterView, status: &UpgradeStatus, output: Output) {
             "unreachable_members": status.unreachable_members,
         }));
     }
-    let lines = if is_open(status) {
-        [
-            format!(
-                "cluster {cluster} is at version {current} of {target}, and can be rolled back to {release}"
-            ),
-            format!(
-                "the rollback window {}",
-                hstore_doctor::describe_window(status)
-            ),
-        ]
+    let summary = if is_open(status) {
+        format!("is at version {current} of {target}, and can be rolled back to {release}")
     } else {
-        [
-            format!(
-                "cluster {cluster} is at version {current}, and needs release {release} or later"
-            ),
-            "no rollback window is open".to_owned(),
-        ]
+        format!("is at version {current}, and needs release {release} or later")
     };
-    for line in lines {
-        output::print_line(escape::line(&line));
+    output::print_line(escape::line(&format!("cluster {cluster} {summary}")));
+    print_window(status);
+}
+
+pub(super) fn print_window(status: &UpgradeStatus) {
+    if is_open(status) {
+        let window = hstore_doctor::describe_window(status);
+        output::print_line(escape::line(&format!("the rollback window {window}")));
+    } else {
+        output::print_line("no rollback window is open");
     }
 }

@@ -113,11 +113,20 @@ pub(super) async fn start(
     let predecessors = hstore_runtime::recovery::predecessors(&data)?.into_iter();
     let predecessors = predecessors.map(|(cluster, _node)| cluster).collect();
     let split = Arc::new(SplitDetector::new(Arc::clone(&control.gate), predecessors));
-    let node = start_node(
-        options, &settings, &data, &member, &security, &threads, &split,
-    )
-    .await
-    .map_err(|error| undo_rename(error, location, &record))?;
+    let config = NodeConfig::new(
+        data.clone(),
+        member.name.clone(),
+        member.peer_address.clone(),
+        member.client_address.clone(),
+    );
+    let mut config = node_options(config, &settings, memory_bytes(options, &settings));
+    config.replaced_clusters.extend(&split.predecessors);
+    if record.forming {
+        config.initial_voters = initial_voters.unwrap_or_default();
+    }
+    let node = start_node(options, &settings, config, &security, &threads)
+        .await
+        .map_err(|error| undo_rename(error, location, &record))?;
     if record.forming {
         control.gate.set(Cause::Forming, true);
         node.pause_leases(true);
@@ -425,20 +434,11 @@ fn memory_bytes(options: &ServeOptions, settings: &Settings) -> Option<u64> {
 async fn start_node(
     options: &ServeOptions,
     settings: &Settings,
-    data: &Path,
-    member: &Member,
+    config: NodeOptions,
     security: &Security,
     threads: &Arc<ThreadExecutors>,
-    split: &SplitDetector,
 ) -> Result<Node, CommandError> {
-    let config = NodeConfig::new(
-        data.to_owned(),
-        member.name.clone(),
-        member.peer_address.clone(),
-        member.client_address.clone(),
-    );
-    let mut config = node_options(config, settings, memory_bytes(options, settings));
-    config.replaced_clusters.extend(&split.predecessors);
+    let data = &config.data_dir.clone();
     let disk = Arc::new(MeteredDisk(Arc::clone(&options.disk)));
     let transport = peer::PeerTransport::with_source(options.source_ip);
     let transport = transport.with_security(security.clone());

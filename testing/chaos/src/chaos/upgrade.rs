@@ -7,6 +7,7 @@
 //! the old server must be locked out from then on.
 
 mod cluster_ca;
+mod founding;
 mod programs;
 mod rollback;
 
@@ -99,6 +100,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
                 .check_history(&options.load, single.roll_single())
                 .await?;
             cluster_ca::check(&old, &new).await?;
+            founding::check(&old, &new).await?;
         }
         println!("upgrade: passed");
         Ok(())
@@ -210,9 +212,7 @@ impl<'a> Upgrade<'a> {
         self.restart(0, self.new).await?;
         self.roll_back_and_forward().await?;
         self.check_version(&[0], self.old_version).await?;
-        self.programs
-            .run(self.new, "hstore-server config set rollback-window 3s")
-            .await?;
+        self.shorten_window().await?;
         eventually(DEADLINE, || self.check_version(&[0], NEW_VERSION)).await?;
         self.run_load().await
     }
@@ -248,6 +248,11 @@ impl<'a> Upgrade<'a> {
         eventually(DEADLINE, || self.check_hashes()).await?;
         eventually(DEADLINE, || self.check_doctor(true)).await?;
         self.check_finish_is_refused().await?;
+        // The command must find an upgraded member by itself.
+        let unset = "hstore-server config unset rollback-window";
+        if self.old_version >= WINDOW_VERSION {
+            eventually(DEADLINE, || self.programs.run(self.new, unset)).await?;
+        }
         self.check_version(upgraded, self.old_version).await
     }
 

@@ -226,8 +226,18 @@ fn an_upgraded_cluster_has_a_rollback_window_until_it_is_finished() {
     );
     assert_eq!(note(), Some(json!("note")));
     run("config set rollback-window off").failed(2, "invalid_config");
-    run("config set rollback-window hold").ok();
-    assert_contains(&run("upgrade status").ok(), "held open");
+    wait_for("the window has run for two seconds", || {
+        let remaining = run("upgrade status --json").json()["remaining_ms"].as_u64();
+        remaining.unwrap() < 7 * 86_400_000 - 2_000
+    });
+    run("config set rollback-window 1s").failed(2, "upgrade finish");
+    assert_contains(&run("config set rollback-window hold").ok(), "held open");
+    let mut check = sample.command(server_binary(), "config check");
+    let output = sample
+        .host
+        .world
+        .run(check.env("HSTORE_ROLLBACK_WINDOW", "hold"));
+    assert_contains(&output.stderr, "config set rollback-window");
 
     run("credentials app --dir app").ok();
     let as_app = "--cacert app/ca.pem --cert app/cert.pem --key app/key.pem";
@@ -240,6 +250,10 @@ fn an_upgraded_cluster_has_a_rollback_window_until_it_is_finished() {
         assert_eq!(run("upgrade finish --json").json()["can_roll_back"], false);
     }
     assert_eq!(note(), None);
+    assert_contains(
+        &run("config set rollback-window 1s").ok(),
+        "no rollback window is open",
+    );
 }
 
 /// An unpacked sample on an isolated host.

@@ -182,13 +182,28 @@ impl Upgrade<'_> {
     }
 
     async fn check_window_started_after(&self, upgraded_at: Instant) -> Result<()> {
-        let status = || self.programs.json(self.new, "hstore-server upgrade status");
-        let status = eventually(DEADLINE, status).await?;
-        let remaining = Duration::from_millis(status["remaining_ms"].as_u64().unwrap_or(0));
+        let elapsed = eventually(DEADLINE, || self.window_elapsed()).await?;
         ensure!(
-            remaining + upgraded_at.elapsed() >= WINDOW,
-            "the window did not start over after the rollback: {status}"
+            elapsed <= upgraded_at.elapsed(),
+            "the window did not start over after the rollback, and has run for {elapsed:?}"
         );
         Ok(())
+    }
+
+    /// Makes the window end by itself in a few seconds.
+    pub(super) async fn shorten_window(&self) -> Result<()> {
+        eventually(DEADLINE, || async {
+            let seconds = self.window_elapsed().await?.as_secs() + 5;
+            let line = format!("hstore-server config set rollback-window {seconds}s");
+            self.programs.run(self.new, &line).await.map(drop)
+        })
+        .await
+    }
+
+    async fn window_elapsed(&self) -> Result<Duration> {
+        let line = "hstore-server upgrade status";
+        let status = self.programs.json(self.new, line).await?;
+        let remaining = status["remaining_ms"].as_u64().unwrap_or(0);
+        Ok(WINDOW.saturating_sub(Duration::from_millis(remaining)))
     }
 }
