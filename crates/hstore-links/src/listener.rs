@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::relay::{self, Endpoints};
-use crate::{Links, Origins, Route};
+use crate::{Links, Origins, Route, ports};
 
 /// The initial interval between checks for whether the node is listening again.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -24,12 +24,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks that the advertised address can be bound.
 pub(crate) fn check_bind(route: Route) -> io::Result<()> {
-    std::net::TcpListener::bind(route.advertised)
-        .map(drop)
-        .map_err(|error| {
-            let message = format!("cannot listen on {}: {error}", route.advertised);
-            io::Error::new(error.kind(), message)
-        })
+    ports::probe(route.advertised).map(drop).map_err(|error| {
+        let message = format!("cannot listen on {}: {error}", route.advertised);
+        io::Error::new(error.kind(), message)
+    })
 }
 
 /// Serves `route` until the task is aborted, which also closes all of its connections.

@@ -8,8 +8,10 @@
 //! No port is allocated twice, even by concurrent processes.
 
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU32, Ordering};
+
+use tokio::net::TcpSocket;
 
 /// The range lies above common service ports and below the ephemeral ports.
 const FIRST_PORT: u32 = 10_000;
@@ -24,7 +26,7 @@ pub fn take_port(hosts: &[Ipv4Addr]) -> io::Result<u16> {
     for _ in 0..PORT_COUNT {
         let offset = NEXT.fetch_add(1, Ordering::Relaxed);
         let port = (FIRST_PORT + start.wrapping_add(offset) % PORT_COUNT) as u16;
-        let is_free = |host: &Ipv4Addr| TcpListener::bind((*host, port)).is_ok();
+        let is_free = |host: &Ipv4Addr| probe((*host, port).into()).is_ok();
         // Reserve before binding: the port's owner may not be listening right now.
         if reserve(port)? && hosts.iter().all(is_free) {
             return Ok(port);
@@ -32,6 +34,18 @@ pub fn take_port(hosts: &[Ipv4Addr]) -> io::Result<u16> {
     }
     let message = format!("no port is free on {hosts:?}");
     Err(io::Error::new(io::ErrorKind::AddrInUse, message))
+}
+
+/// Binds `address` as a listener would, but does not listen. A child that another thread is spawning
+/// holds a copy of the socket until it executes its program, and a listener would block the port.
+pub(crate) fn probe(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
 }
 
 /// Reserves `port` until the process exits. Returns false if it is already reserved.
@@ -61,6 +75,8 @@ fn reserve(_port: u16) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
 
     const HOST: &[Ipv4Addr] = &[Ipv4Addr::LOCALHOST];
@@ -72,6 +88,15 @@ mod tests {
         TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
         // Another process would get the same result.
         assert!(!reserve(port).unwrap());
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn inherited_probe_does_not_block_the_port() {
+        let address = (Ipv4Addr::LOCALHOST, take_port(HOST).unwrap()).into();
+        let _inherited = probe(address).unwrap();
+        let _listener = TcpListener::bind(address).unwrap();
+        probe(address).unwrap_err();
     }
 
     #[test]
