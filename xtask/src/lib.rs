@@ -73,7 +73,7 @@ enum Task {
     Fix,
     /// Build the packaged client crate, and run a cluster installed by `cargo install --git`.
     InstallCheck {
-        /// Install without optimization, which takes a third of the time.
+        /// Install without optimization, which is faster.
         #[arg(long)]
         debug: bool,
     },
