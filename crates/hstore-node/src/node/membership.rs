@@ -39,7 +39,7 @@ impl Node {
     /// Returns a number that grows while this node receives and installs its first snapshot. Its
     /// lag behind the leader does not fall during that time, which can be minutes.
     pub fn snapshot_progress(&self) -> u64 {
-        self.shared.consensus.snapshot_progress()
+        self.shared.snapshot_inbox.progress()
     }
 
     /// Adds an allocated node as a learner and promotes it once it has caught up. The progress

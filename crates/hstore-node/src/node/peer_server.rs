@@ -73,7 +73,12 @@ async fn serve(shared: Arc<Shared>, hello: Hello, duplex: Duplex) {
                     |commits_early| shared.consensus.announce_next_commit(from, commits_early);
                 serve_forwards(queue, traces, duplex, on_request).await;
             }
-            Class::Snapshot => shared.consensus.serve_snapshot(from, duplex).await,
+            Class::Snapshot => {
+                shared
+                    .snapshot_inbox
+                    .serve(from, &shared.consensus, duplex)
+                    .await
+            }
         }
     };
     tokio::select! {

@@ -31,7 +31,9 @@ use crate::lease::{self, Renewer};
 use crate::membership::leader::Members;
 use crate::peer::{Directory, Monitor, RpcClient};
 use crate::propose::{Proposer, QueueLimits};
-use crate::raft::{ApplyHold, ConsensusBuilder, FastFailover, Fence, Lineage, Storage, recover};
+use crate::raft::{
+    ApplyHold, ConsensusBuilder, FastFailover, Fence, Lineage, SnapshotInbox, Storage, recover,
+};
 use crate::read::linearizable;
 use crate::read::response_budget::ResponsePool;
 use crate::repair::replacement::{self, Progress};
@@ -176,6 +178,11 @@ async fn start(
     });
     let shared = Arc::new(Shared {
         members: Members::new(&consensus, &rpc, &monitor, &tasks),
+        snapshot_inbox: SnapshotInbox::new(
+            identity.cluster,
+            consensus.snapshot_files().clone(),
+            &config,
+        ),
         monitor,
         process,
         recovered,

@@ -16,9 +16,8 @@ use hstore_core::injected_bugs::ExtensionBug;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::{mpsc, watch};
 
-use super::follower_commit::SyncedEntries;
 use super::lineage::Tenure;
-use super::types::{RpcError, TypeConfig, network_error};
+use super::types::{RaftLogId, RpcError, TypeConfig, Vote, network_error};
 use super::wire::{self, AppendResponse, AppendWire};
 use crate::env::{Duplex, FRAME_BYTES_MAX};
 use crate::peer::{RpcClient, Window, decode, read_frame};
@@ -145,7 +144,12 @@ impl AppendConnection {
             let is_small = self
                 .window
                 .try_send_whole(total_bytes(self.queued.front()?));
-            self.is_fragmented = !is_small && self.accepts_fragments?;
+            self.is_fragmented = match self.accepts_fragments {
+                _ if is_small => false,
+                Some(accepts) => accepts,
+                // Only the first response tells how the follower wants a large append.
+                None => return None,
+            };
             self.current = self.queued.pop_front()?.into();
             if !self.lineage.is_empty() {
                 self.current[0] =
@@ -158,10 +162,10 @@ impl AppendConnection {
         if !self.is_fragmented {
             return self.current.pop_front();
         }
-        let frame = self
-            .current
-            .front_mut()
-            .filter(|_| self.window.has_room())?;
+        if !self.window.has_room() {
+            return None;
+        }
+        let frame = self.current.front_mut()?;
         let fragment = frame.split_to(frame.len().min(self.window.fragment_bytes()));
         if frame.is_empty() {
             self.current.pop_front();
@@ -173,6 +177,15 @@ impl AppendConnection {
 
 fn total_bytes(frames: &[Bytes]) -> usize {
     frames.iter().map(Bytes::len).sum()
+}
+
+/// The entries that the two ends of one append connection have synced.
+#[derive(Clone, Copy, Default)]
+pub(super) struct SyncedEntries {
+    /// The leader's last announcement.
+    pub(super) leader: Option<(Vote, RaftLogId)>,
+    /// This node's last acknowledgment. It accepted that entry while it followed this leader.
+    pub(super) follower: Option<RaftLogId>,
 }
 
 /// The follower's end.
@@ -248,7 +261,7 @@ mod tests {
 
     use super::*;
     use crate::peer::Directory;
-    use crate::raft::types::{Entry, Vote, raft_log_id};
+    use crate::raft::types::{Entry, raft_log_id};
     use crate::runtime::{Shutdown, Tasks};
     use crate::testing::{DialFn, first_node, log_id};
 

@@ -1,7 +1,7 @@
 //! The handle through which the node proposes entries and observes its Raft replica.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,9 +22,11 @@ use tokio::sync::{Notify, RwLock, watch};
 use tokio::time::Instant;
 
 use super::announcer::Announcements;
+use super::applied::AppliedState;
 use super::apply_hold::ApplyHold;
 use super::codec;
 use super::config::Timing;
+use super::detector::Detector;
 use super::disk_health::DiskHealth;
 use super::fence::Fence;
 use super::followers::Followers;
@@ -32,10 +34,10 @@ use super::lease_clock::LeaseClock;
 use super::local_outcomes::LocalOutcomes;
 use super::log::Log;
 use super::reply_budget::ReplyBudget;
-use super::silence::Detector;
-use super::snapshot::{SnapshotFiles, SnapshotInbox};
-use super::state_machine::{AppliedState, OpenRaft};
+use super::snapshot::SnapshotFiles;
+use super::state_machine::OpenRaft;
 use super::types::{AppendHook, TypeConfig, Vote, core_log_id, core_membership, raft_log_id};
+use crate::damage::Cause;
 use crate::env::WallClock;
 use crate::peer::RpcClient;
 use crate::status::{LeaderState, Role};
@@ -64,7 +66,6 @@ pub(crate) struct Consensus {
     /// How often this node has committed entries before its leader told it to.
     pub(crate) follower_commits: Arc<AtomicU64>,
     pub(super) snapshots: SnapshotFiles,
-    pub(super) inbox: SnapshotInbox,
     pub(super) store: Arc<Store>,
     pub(super) applied: watch::Receiver<AppliedState>,
     pub(super) settings: watch::Receiver<Arc<Settings>>,
@@ -84,8 +85,8 @@ pub(crate) struct Consensus {
     pub(crate) fence: Fence,
     pub(crate) hold: Arc<ApplyHold>,
     pub(super) timing: Timing,
-    /// Each membership change that this node runs holds a weak reference until it ends.
-    pub(super) active_changes: Arc<()>,
+    /// The number of membership changes that this node is running.
+    pub(super) active_changes: Arc<AtomicUsize>,
     /// Shared by the batches in flight. A leadership transfer takes it to wait for them.
     pub(super) proposing: Arc<RwLock<()>>,
 }
@@ -129,6 +130,17 @@ impl Consensus {
     /// Subscribes to the trust document.
     pub(crate) fn trust(&self) -> watch::Receiver<TrustDocument> {
         self.trust.clone()
+    }
+
+    /// A fenced node never votes, campaigns or acknowledges anything again. It still tracks the
+    /// leader, to request its replacement.
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.fence.reason().is_some()
+    }
+
+    /// Waits until this node is fenced, and returns the cause. Cancel safe.
+    pub(crate) async fn fenced(&self) -> &Cause {
+        self.fence.raised().await
     }
 
     /// Returns whether this node is the leader of its term, with or without a quorum.
@@ -388,7 +400,7 @@ impl Consensus {
     /// Avoids openraft's `voter_ids`, which builds several sets, because every round of reads asks.
     pub(super) fn is_sole_voter_in(&self, server: &RaftServerMetrics<TypeConfig>) -> bool {
         let configs = server.membership_config.membership().get_joint_config();
-        super::read_index::is_quorum(configs, &[self.node])
+        super::quorum::is_quorum(configs, &[self.node])
     }
 
     /// Returns whether this leader is the only voter or a quorum responded within the lease.

@@ -9,10 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::admission::{Admission, Refused};
-use super::consensus::Consensus;
 use crate::sync::Mutex;
 
 /// An operation is slow once this many samples have seen it.
@@ -20,7 +18,7 @@ const SLOW: u32 = 4;
 /// The disk is unhealthy once consecutive slow operations add up to this many samples.
 const UNHEALTHY: u32 = 11;
 /// After one operation of this length, a leader accepts any successor with a healthy disk.
-const HUNG: u32 = 15;
+const ANY_HEALTHY_SUCCESSOR: u32 = 15;
 /// After one operation of this length, requests stop waiting for it.
 const BLOCKED: u32 = 30;
 /// The samples without a slow operation after which the disk is healthy again.
@@ -163,38 +161,17 @@ impl DiskHealth {
         state.any_problem()?;
         match state.longest_pending() {
             BLOCKED.. => Some(Grade::Unhealthy),
-            HUNG.. => Some(Grade::Healthy),
+            ANY_HEALTHY_SUCCESSOR.. => Some(Grade::Healthy),
             _ if state.shortage.is_some() => Some(Grade::Healthy),
             SLOW.. => Some(Grade::Fast),
             _ => None,
         }
     }
-}
 
-impl Consensus {
-    pub(crate) fn disk(&self) -> &DiskHealth {
-        &self.disk
-    }
-
-    /// Returns the interval at which [`Consensus::sample_disk`] must be called.
-    pub(crate) fn disk_sample_interval(&self) -> Duration {
-        (self.timing.lease / 10).max(Duration::from_millis(100))
-    }
-
-    /// Updates the verdict on the disk.
-    pub(crate) fn sample_disk(&self) {
-        // A flush matters only while apply waits for it. Each of its steps shrinks the buffer.
-        let flushes = self.store.needs_flush().then(|| Activity {
-            completed: self.store.stats().recent_bytes,
-            pending: 1,
-        });
-        let activities = [
-            ("WAL syncs", self.log.writer().activity()),
-            ("WAL reads", self.log.read_activity()),
-            ("store flushes", flushes.unwrap_or_default()),
-        ];
-        let mut guard = self.disk.state.lock();
-        let state = &mut *guard;
+    /// Updates the verdict. Returns whether the disk needs an operation, because a slow disk would
+    /// otherwise recover by being idle.
+    pub(super) fn sample(&self, activities: [(&str, Activity); 3], interval: Duration) -> bool {
+        let state = &mut *self.state.lock();
         state.calm = state.calm.map(|calm| calm + 1).filter(|calm| *calm < FAST);
         for (tracker, (name, activity)) in state.trackers.iter_mut().zip(activities) {
             let run = tracker.sample(activity);
@@ -207,48 +184,48 @@ impl Consensus {
                 } else {
                     "been slow"
                 };
-                let seconds = (self.disk_sample_interval() * (run - 1)).as_secs();
+                let seconds = (interval * (run - 1)).as_secs();
                 state.problem = Some(format!(
                     "unhealthy disk: {name} have {verb} for {seconds} s"
                 ));
             }
         }
-        state.problem.take_if(|_| state.calm == Some(RECOVERED));
-        let (is_slow, pending) = (state.problem.is_some(), state.longest_pending());
-        let needs_test = is_slow && pending == 0 && state.calm == Some(RECOVERED - SLOW - 1);
-        let refused = self.disk.admission.refused();
-        state.shortage = describe_shortage(refused, self.disk.is_short.load(Relaxed));
-        let is_unhealthy = state.any_problem().is_some();
-        drop(guard);
-        if needs_test {
-            // Otherwise a slow disk would recover by being idle.
-            drop(self.log.writer().rewrite_vote());
+        if state.calm == Some(RECOVERED) {
+            state.problem = None;
         }
-        self.disk.is_unhealthy.store(is_unhealthy, Relaxed);
-        let is_hung = pending >= BLOCKED && !self.is_leader()
-            || pending >= UNHEALTHY && self.unsaved_leader().is_some();
-        self.disk.is_hung.store(is_hung, Relaxed);
-        let is_blocked = is_hung || refused.is_some() && !self.is_leader();
-        self.disk.is_blocked.store(is_blocked, Relaxed);
+        state.shortage = describe_shortage(self.admission.refused(), self.is_short.load(Relaxed));
+        self.is_unhealthy
+            .store(state.any_problem().is_some(), Relaxed);
+        state.problem.is_some()
+            && state.longest_pending() == 0
+            && state.calm == Some(RECOVERED - SLOW - 1)
+    }
+
+    /// Decides after a sample whether requests stop waiting for the disk.
+    pub(super) fn update_blocked(&self, is_leader: bool, is_saving_vote: bool) {
+        let pending = self.state.lock().longest_pending();
+        let is_hung = pending >= BLOCKED && !is_leader || pending >= UNHEALTHY && is_saving_vote;
+        self.is_hung.store(is_hung, Relaxed);
+        let is_blocked = is_hung || self.admission.refused().is_some() && !is_leader;
+        self.is_blocked.store(is_blocked, Relaxed);
         if is_blocked {
-            self.disk.blocked.notify_waiters();
+            self.blocked.notify_waiters();
         }
     }
 
-    /// Syncs the WAL, because an idle disk may have failed unnoticed, and grades the disk.
-    pub(crate) async fn test_disk(&self) -> Option<Grade> {
-        if self.disk.state.lock().longest_pending() >= UNHEALTHY {
-            return None;
-        }
-        let started_at = Instant::now();
-        self.log.writer().rewrite_vote().await.ok()?.ok()?;
-        let is_fast = started_at.elapsed() < 2 * self.disk_sample_interval();
-        let state = self.disk.state.lock();
-        Some(match (state.any_problem(), state.calm) {
+    /// Returns whether an operation has been pending for so long that a test would only wait.
+    pub(super) fn is_stuck(&self) -> bool {
+        self.state.lock().longest_pending() >= UNHEALTHY
+    }
+
+    /// Grades the disk, given whether it has just completed a sync quickly.
+    pub(super) fn grade(&self, is_fast: bool) -> Grade {
+        let state = self.state.lock();
+        match (state.any_problem(), state.calm) {
             (Some(_), _) => Grade::Unhealthy,
             (None, None) if is_fast => Grade::Fast,
             (None, _) => Grade::Healthy,
-        })
+        }
     }
 }
 

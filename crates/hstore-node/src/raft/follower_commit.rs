@@ -13,8 +13,9 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::watch;
 
+use super::append_connection::SyncedEntries;
 use super::consensus::Consensus;
-use super::read_index::is_quorum;
+use super::quorum::is_quorum;
 use super::types::{RaftLogId, StoredMembership, Vote};
 
 /// The name of the cluster option that disables follower commit with the value `off`.
@@ -22,15 +23,6 @@ pub const FOLLOWER_COMMIT: &str = "follower-commit";
 
 /// Below this round trip, the additional messages cost more time than they save.
 const ROUND_TRIP_MIN: Duration = Duration::from_millis(1);
-
-/// The entries that the two ends of one append connection have synced.
-#[derive(Clone, Copy, Default)]
-pub(super) struct SyncedEntries {
-    /// The leader's last announcement.
-    pub(super) leader: Option<(Vote, RaftLogId)>,
-    /// This node's last acknowledgment. It accepted that entry while it followed this leader.
-    pub(super) follower: Option<RaftLogId>,
-}
 
 impl Consensus {
     /// Returns whether this node asks `leader` for announcements. Safety does not depend on it.

@@ -15,11 +15,10 @@ use openraft::raft::AppendError;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::append_connection::AppendReader;
+use super::append_connection::{AppendReader, SyncedEntries};
 use super::codec::encode_payload;
 use super::consensus::Consensus;
 use super::election::NO_SUCCESSOR;
-use super::follower_commit::SyncedEntries;
 use super::types::core_log_id;
 use super::wire;
 use crate::damage::Cause;
@@ -180,13 +179,6 @@ impl Consensus {
                 self.sync_deferred();
                 return;
             }
-        }
-    }
-
-    /// Serves a snapshot connection from a leader.
-    pub(crate) async fn serve_snapshot(&self, from: NodeId, duplex: Duplex) {
-        if !self.is_fenced() {
-            self.inbox.serve(from, self, duplex).await;
         }
     }
 }

@@ -9,11 +9,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
-use super::pacer::entry_bytes;
-use super::types::{RaftLogId, TypeConfig};
+use super::types::{Entry, RaftLogId, TypeConfig};
 
 /// A request that is waiting for its response.
 struct SentAppend {
@@ -78,13 +78,20 @@ pub(super) fn end_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<RaftL
     last.or(request.prev_log_id)
 }
 
+pub(super) fn entry_bytes(entry: &Entry) -> usize {
+    match &entry.payload {
+        EntryPayload::Normal(payload) => payload.bytes.len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    }
+}
+
 #[cfg(test)]
 mod tests {
 
     use openraft::entry::RaftEntry;
 
     use super::*;
-    use crate::raft::types::{Entry, Vote, raft_log_id};
+    use crate::raft::types::{Vote, raft_log_id};
     use crate::testing::log_id;
 
     fn id(index: u64) -> RaftLogId {

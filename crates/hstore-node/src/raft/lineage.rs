@@ -10,8 +10,7 @@ use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
-use super::types::{LeaderId, RaftLogId};
-use super::wire::{LogIdWire, decode_log_id, encode_log_id};
+use super::types::{LeaderId, LogIdWire, RaftLogId, decode_log_id, encode_log_id};
 
 const TENURES_MAX: usize = 128;
 

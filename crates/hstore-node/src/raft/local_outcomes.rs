@@ -11,8 +11,7 @@ use hstore_core::injected_bugs::ExtensionBug;
 use hstore_core::reply::Outcome;
 use tokio::sync::oneshot;
 
-use super::types::core_log_id;
-use super::wire::{LogIdWire, decode_log_id};
+use super::types::{LogIdWire, core_log_id, decode_log_id};
 use crate::sync::Mutex;
 
 pub(super) type Subscriber = oneshot::Sender<Vec<Outcome>>;

@@ -25,14 +25,14 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
-use super::archive::Backlog;
+use super::applied::AppliedState;
+use super::backlog::Backlog;
 use super::codec;
 use super::disk_health::Activity;
 use super::lineage::Lineage;
 use super::log_damage::LogDamage;
 use super::log_writer::LogWriter;
 use super::snapshot::SnapshotFiles;
-use super::state_machine::AppliedState;
 use super::types::{
     Entry, Payload, RaftLogId, TypeConfig, Vote, core_log_id, encode_log_id, raft_log_id,
 };

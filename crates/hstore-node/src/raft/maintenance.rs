@@ -1,10 +1,13 @@
-//! The access to the replica's files that self-repair and joining need.
+//! The access to the replica's files and disk that self-repair and health checks need.
 
 use std::io;
+use std::time::Duration;
 
 use hstore_storage::wal::{Wal, WalError};
+use tokio::time::Instant;
 
 use super::consensus::Consensus;
+use super::disk_health::{Activity, DiskHealth, Grade};
 use super::log_damage::LogDamage;
 use super::snapshot::SnapshotFiles;
 
@@ -17,14 +20,43 @@ impl Consensus {
         &self.log.damage
     }
 
-    pub(crate) fn snapshot_progress(&self) -> u64 {
-        self.inbox.progress()
+    pub(crate) fn disk(&self) -> &DiskHealth {
+        &self.disk
     }
 
-    /// Returns whether a snapshot transfer temporarily takes disk space. An interrupted transfer
-    /// is discarded, so call this only if the space is needed.
-    pub(crate) fn release_transfer_space(&self) -> bool {
-        self.inbox.release_space()
+    /// Returns the interval at which [`Consensus::sample_disk`] must be called.
+    pub(crate) fn disk_sample_interval(&self) -> Duration {
+        (self.timing.lease / 10).max(Duration::from_millis(100))
+    }
+
+    /// Updates the verdict on the disk.
+    pub(crate) fn sample_disk(&self) {
+        // A flush matters only while apply waits for it. Each of its steps shrinks the buffer.
+        let flushes = self.store.needs_flush().then(|| Activity {
+            completed: self.store.stats().recent_bytes,
+            pending: 1,
+        });
+        let activities = [
+            ("WAL syncs", self.log.writer().activity()),
+            ("WAL reads", self.log.read_activity()),
+            ("store flushes", flushes.unwrap_or_default()),
+        ];
+        if self.disk.sample(activities, self.disk_sample_interval()) {
+            drop(self.log.writer().rewrite_vote());
+        }
+        self.disk
+            .update_blocked(self.is_leader(), self.unsaved_leader().is_some());
+    }
+
+    /// Syncs the WAL, because an idle disk may have failed unnoticed, and grades the disk.
+    pub(crate) async fn test_disk(&self) -> Option<Grade> {
+        if self.disk.is_stuck() {
+            return None;
+        }
+        let started_at = Instant::now();
+        self.log.writer().rewrite_vote().await.ok()?.ok()?;
+        let is_fast = started_at.elapsed() < 2 * self.disk_sample_interval();
+        Some(self.disk.grade(is_fast))
     }
 
     /// Runs `job` between two writes to the WAL. An error stops the node.

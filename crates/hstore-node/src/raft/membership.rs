@@ -6,7 +6,7 @@
 //! - Changes are idempotent.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use hstore_core::id::{LogId, LogIndex, NodeId};
 use hstore_core::membership::{Member, Membership};
@@ -144,7 +144,7 @@ impl Consensus {
         let mut joint = from.clone();
         joint.voters.push(voters);
         let config = raft_membership(&joint).ok_or(ChangeError::Busy)?;
-        let _active = Arc::downgrade(&self.active_changes);
+        let _active = ActiveChange::begin(&self.active_changes);
         let entering = self
             .raft
             .append_membership(config, EntryPayload::Blank, [unchanged(from)]);
@@ -158,7 +158,7 @@ impl Consensus {
         change: ChangeMembers<u64, Member>,
         retain: bool,
     ) -> Result<(), ChangeError> {
-        let _active = Arc::downgrade(&self.active_changes);
+        let _active = ActiveChange::begin(&self.active_changes);
         self.raft
             .change_membership_if(change, retain, [unchanged(from)])
             .await?;
@@ -178,7 +178,7 @@ impl Consensus {
 
     /// Returns whether this node is running a membership change.
     pub(crate) fn is_changing(&self) -> bool {
-        Arc::weak_count(&self.active_changes) > 0
+        self.active_changes.load(Relaxed) > 0
     }
 
     /// Returns the number of entries by which a member lags this leader, or `None` if it has never
@@ -219,6 +219,22 @@ impl Consensus {
     /// Returns the last log index, or 0 if the log is empty.
     pub(crate) fn last_index(&self) -> LogIndex {
         self.positions().last.unwrap_or_default()
+    }
+}
+
+/// Counts a membership change until it ends or is canceled.
+struct ActiveChange<'a>(&'a AtomicUsize);
+
+impl ActiveChange<'_> {
+    fn begin(count: &AtomicUsize) -> ActiveChange<'_> {
+        count.fetch_add(1, Relaxed);
+        ActiveChange(count)
+    }
+}
+
+impl Drop for ActiveChange<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
     }
 }
 

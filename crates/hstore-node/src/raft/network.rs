@@ -494,7 +494,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let sending = send_snapshot(
-            &self.network,
+            &self.network.rpc,
+            &self.network.snapshots,
+            &self.network.lineage,
             self.target,
             vote,
             snapshot,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use super::applied::AppliedState;
 use super::apply_hold::ApplyHold;
 use super::codec;
 use super::config::{Timing, raft_config};
@@ -19,8 +20,8 @@ use super::log_writer::LogWriter;
 use super::network::Network;
 use super::recovery::{Storage, start_error};
 use super::reply_budget::ReplyBudget;
-use super::snapshot::{SnapshotFiles, SnapshotInbox};
-use super::state_machine::{AppliedState, OpenRaft, StateMachine};
+use super::snapshot::SnapshotFiles;
+use super::state_machine::{OpenRaft, StateMachine};
 use crate::config::NodeOptions;
 use crate::env::{Env, Executor};
 use crate::error::StartError;
@@ -96,7 +97,6 @@ impl ConsensusBuilder<'_> {
             announcements: network.announcements,
             outcomes,
             follower_commits: Arc::default(),
-            inbox: SnapshotInbox::new(self.identity.cluster, snapshots.clone(), self.config),
             snapshots,
             store,
             applied,

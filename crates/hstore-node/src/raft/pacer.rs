@@ -16,12 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::id::{LogIndex, NodeId};
-use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
 use super::followers::{Follower, Followers};
-use super::inflight_appends::end_of;
+use super::inflight_appends::{end_of, entry_bytes};
 use super::types::{Entry, RaftLogId, TypeConfig};
 
 /// How long committed entries and the commit index may be held. Serializable reads on the follower
@@ -62,6 +61,14 @@ pub(super) enum Pace {
     Wait(Option<Instant>),
 }
 
+/// The entries and notices that the follower has not been asked to sync.
+#[derive(Clone, Copy)]
+struct Unsynced {
+    /// When it must sync them.
+    deadline: Instant,
+    count: usize,
+}
+
 pub(super) struct Pacer {
     node: NodeId,
     followers: Followers,
@@ -74,8 +81,7 @@ pub(super) struct Pacer {
     hedges: VecDeque<(Option<RaftLogId>, Instant)>,
     /// When the commit index in `held` must be sent, if it is new.
     notify_at: Option<Instant>,
-    /// When the follower must sync, and the number of entries and notices that wait for that.
-    unsynced: Option<(Instant, usize)>,
+    unsynced: Option<Unsynced>,
     last_append_at: Instant,
     steady_appends: u32,
     /// Whether another append is likely within [`COMMIT_DELAY_MAX`].
@@ -223,12 +229,10 @@ impl Pacer {
             self.back_off();
         }
         let state = *self.follower.state.lock();
-        let sync_at = self.unsynced.map(|(at, _count)| at);
+        let sync_at = self.unsynced.map(|it| it.deadline);
         let deadlines = [hedge_at, self.notify_at, sync_at];
         let deadline = deadlines.into_iter().flatten().min();
-        let is_full = self
-            .unsynced
-            .is_some_and(|(_, count)| count >= UNSYNCED_MAX);
+        let is_full = self.unsynced.is_some_and(|it| it.count >= UNSYNCED_MAX);
         if self.is_due || is_full || has_passed(sync_at) || state.is_urgent && deadline.is_some() {
             (self.is_due, self.unsynced) = (false, None);
             self.hedges.clear();
@@ -244,7 +248,12 @@ impl Pacer {
         let is_committed = |entry: &Entry| Some(entry.log_id) <= self.held.leader_commit;
         let count = self.held.entries.partition_point(is_committed);
         if count > 0 || self.unsynced.is_some() {
-            self.unsynced.get_or_insert((now + SYNC_DELAY_MAX, 0)).1 += count.max(1);
+            let unsynced = self.unsynced.get_or_insert(Unsynced {
+                deadline: now + SYNC_DELAY_MAX,
+                count: 0,
+            });
+            // A notice without entries also waits in the follower's queue.
+            unsynced.count += count.max(1);
         }
         Pace::Notify(self.take(count))
     }
@@ -262,13 +271,6 @@ impl Pacer {
         let usable = request.leader_commit.min(end_of(&request));
         self.follower.state.lock().sent_commit = LogIndex(usable.map_or(0, |id| id.index));
         request
-    }
-}
-
-pub(super) fn entry_bytes(entry: &Entry) -> usize {
-    match &entry.payload {
-        EntryPayload::Normal(payload) => payload.bytes.len(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     }
 }
 

@@ -7,7 +7,7 @@ use hstore_core::id::NodeId;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::Instant;
 
-use super::Consensus;
+use super::consensus::Consensus;
 use super::snapshot::SentSnapshot;
 
 /// How much of the log before the newest snapshot is retained. The default is none.

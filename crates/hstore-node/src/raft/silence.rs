@@ -8,9 +8,8 @@
 //! - Any message from the leader ends a suspicion.
 //! - A timeout that expires while this process is paused starts again.
 
-use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,49 +19,16 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::consensus::Consensus;
+use super::detector::{Detector, Suspicion};
 use super::fast_failover::{FastFailover, leader_of};
 use super::types::Vote;
 use crate::peer::{CallError, MESH_VOTERS_MAX, kind};
-use crate::sync::Mutex;
 
 /// A heartbeat or a timer is overdue when it is this late.
 const OVERDUE: Duration = Duration::from_millis(10);
 
-/// Longer than the 100 ms for which a CPU quota suspends a container.
-const PING_TIMEOUT_MIN: Duration = Duration::from_millis(120);
-
-/// A ping may take this multiple of the longest recent delay.
-const DELAY_FACTOR: u32 = 5;
-
-/// A delay counts half after this time.
-const HALF_LIFE: Duration = Duration::from_secs(10);
-
 /// The interval between polls, because the voters reach their timeouts at different times.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// The longest recent delay of a node, and when it was measured.
-#[derive(Clone, Copy)]
-struct Peak(Duration, Instant);
-
-impl Peak {
-    fn decayed(self) -> Duration {
-        let halvings = self.1.elapsed().as_secs() / HALF_LIFE.as_secs();
-        self.0 / (1 << halvings.min(31))
-    }
-}
-
-#[derive(Default)]
-pub(crate) struct Detector {
-    pub(crate) is_enabled: AtomicBool,
-    /// The elections that this node has started because of a silent leader.
-    pub(crate) elections: AtomicU64,
-    /// The delays of this node's timers and of recent leaders.
-    peaks: Mutex<BTreeMap<NodeId, Peak>>,
-    /// The leader that was probed last, and whether it consents to early elections.
-    probed: Mutex<Option<(Vote, bool)>>,
-    /// The suspected leader, and when the unanswered ping was sent.
-    suspicion: Mutex<Option<(Vote, Instant)>>,
-}
 
 impl Consensus {
     pub(crate) fn detector(&self) -> &Detector {
@@ -80,23 +46,23 @@ impl Consensus {
 
     /// Records a peer's response to a probe.
     pub(crate) fn record_probe(&self, peer: NodeId, round_trip: Duration, is_adaptive: bool) {
-        if let Some(vote) = self.leader_vote().filter(|vote| leader_of(vote) == peer) {
-            let mut probed = self.detector.probed.lock();
-            // The first probe may have waited for the end of the outage that caused the election.
-            let counts = probed.is_some_and(|(previous, _)| previous == vote);
-            if counts {
-                self.record_delay(peer, round_trip);
-            }
-            *probed = Some((vote, counts && is_adaptive));
+        let Some(vote) = self.leader_vote().filter(|vote| leader_of(vote) == peer) else {
+            return;
+        };
+        // The first probe may have waited for the end of the outage that caused the election.
+        let mut state = self.detector.state.lock();
+        let is_first = state.probed.replace(vote) != Some(vote);
+        state.has_consent = is_adaptive && !is_first;
+        drop(state);
+        if !is_first {
+            self.record_delay(peer, round_trip);
         }
     }
 
     fn record_delay(&self, node: NodeId, delay: Duration) {
-        let mut peaks = self.detector.peaks.lock();
         // A longer delay is an outage, which no timeout would have covered.
-        if delay < self.timing.lease && peaks.get(&node).is_none_or(|it| it.decayed() <= delay) {
-            peaks.retain(|_node, peak| !peak.decayed().is_zero());
-            peaks.insert(node, Peak(delay, Instant::now()));
+        if delay < self.timing.lease {
+            self.detector.state.lock().record_delay(node, delay);
         }
     }
 
@@ -109,12 +75,12 @@ impl Consensus {
             .membership_config
             .voter_ids()
             .count();
-        let applies = voters <= MESH_VOTERS_MAX
-            && self.is_adaptive()
-            && *self.detector.probed.lock() == Some((*vote, true));
-        let peaks = self.detector.peaks.lock();
-        let delay = |node| peaks.get(&node).map_or(Duration::ZERO, |it| it.decayed());
-        applies.then(|| PING_TIMEOUT_MIN.max(DELAY_FACTOR * delay(leader).max(delay(self.node))))
+        if voters > MESH_VOTERS_MAX || !self.is_adaptive() {
+            return None;
+        }
+        let state = self.detector.state.lock();
+        (state.probed == Some(*vote) && state.has_consent)
+            .then(|| state.ping_timeout(self.node, leader))
     }
 
     /// Returns the time after a heartbeat at which this node would give up on its leader.
@@ -126,16 +92,16 @@ impl Consensus {
 
     /// Returns whether this node follows the leader of `vote` and has found it silent.
     pub(super) fn suspects(&self, vote: &Vote) -> bool {
-        let suspicion = *self.detector.suspicion.lock();
+        let suspicion = self.detector.state.lock().suspicion;
         let last_seen = self.contact.lock().last_seen;
-        suspicion.is_some_and(|(suspect, since)| suspect == *vote && last_seen <= Some(since))
+        suspicion.is_some_and(|it| it.vote == *vote && last_seen <= Some(it.pinged_at))
             && self.leader_vote() == Some(*vote)
     }
 
     /// Returns how long to wait for the results of requests to a leader that has been replaced.
     pub(crate) fn drain_timeout(&self, former: NodeId) -> Duration {
-        match *self.detector.suspicion.lock() {
-            Some((vote, _since)) if leader_of(&vote) == former => Duration::ZERO,
+        match self.detector.state.lock().suspicion {
+            Some(Suspicion { vote, .. }) if leader_of(&vote) == former => Duration::ZERO,
             _ => self.timing.election,
         }
     }
@@ -158,11 +124,12 @@ impl FastFailover {
                 }
                 continue;
             }
-            if let Some(vote) = vote.filter(|_| consensus.has_leader_contact())
+            if let Some(vote) = vote
+                && consensus.has_leader_contact()
                 && let Some(timeout) = consensus.ping_timeout(&vote)
             {
                 self.ping_leader(vote, timeout).await;
-                *consensus.detector.suspicion.lock() = None;
+                consensus.detector.state.lock().suspicion = None;
             }
             checked_at = Instant::now();
         }
@@ -180,7 +147,10 @@ impl FastFailover {
                 due = Instant::now() + timeout;
                 sleep_until(due).await;
             }
-            *consensus.detector.suspicion.lock() = Some((vote, sent_at));
+            consensus.detector.state.lock().suspicion = Some(Suspicion {
+                vote,
+                pinged_at: sent_at,
+            });
             self.replace_silent_leader(vote).await;
             pending::<()>().await;
         };

@@ -7,7 +7,6 @@
 //! - A store fault stops the node and is never returned as an outcome.
 //! - Potentially slow entries are applied on an executor, so they cannot stall heartbeats.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{io, vec};
@@ -17,7 +16,7 @@ use futures::{Stream, TryStreamExt};
 use hstore_core::auth::Auth;
 use hstore_core::codec::BatchSummary;
 use hstore_core::error::ErrorCode;
-use hstore_core::id::{LogId, LogIndex, NodeId, Term};
+use hstore_core::id::{LogId, NodeId, Term};
 use hstore_core::membership::Membership;
 use hstore_core::reply::Outcome;
 use hstore_core::settings::Settings;
@@ -29,6 +28,7 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
+use super::applied::AppliedState;
 use super::apply_hold::ApplyHold;
 use super::codec::{self, Body};
 use super::fence::Fence;
@@ -36,9 +36,9 @@ use super::lease_clock::LeaseClock;
 use super::local_outcomes::LocalOutcomes;
 use super::log::{Log, is_placeholder};
 use super::reply_budget::ReplyBudget;
-use super::snapshot::{Builder, Meta, Snapshot, SnapshotData, SnapshotFiles};
+use super::snapshot::{Builder, Snapshot, SnapshotData, SnapshotFiles};
 use super::types::{
-    Entry, RaftLogId, StoredMembership, TypeConfig, core_log_id, core_membership,
+    Entry, Meta, RaftLogId, StoredMembership, TypeConfig, core_log_id, core_membership,
     core_membership_at, raft_log_id, stored_membership,
 };
 use crate::env::Executor;
@@ -59,24 +59,6 @@ const SLOW_CHUNK: Duration = Duration::from_millis(100);
 const FLUSH_POLL: Duration = Duration::from_millis(5);
 
 type Flush = oneshot::Receiver<Result<(), StoreFault>>;
-
-/// The progress of the state machine, published to waiting tasks.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct AppliedState {
-    pub(crate) last: Option<LogId>,
-    pub(crate) membership: Arc<Membership>,
-    /// The members removed since this process started.
-    pub(crate) removed: BTreeSet<NodeId>,
-    /// The chunks that took longer than `SLOW_CHUNK` since then.
-    pub(crate) slow_chunks: u64,
-}
-
-impl AppliedState {
-    /// Returns the applied index, or 0 if nothing has been applied.
-    pub(crate) fn index(&self) -> LogIndex {
-        self.last.map_or(LogIndex(0), |id| id.index)
-    }
-}
 
 pub(crate) struct StateMachine {
     pub(super) store: Arc<Store>,

@@ -51,6 +51,7 @@ pub(crate) type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
 /// A membership with the ID of its log entry.
 pub(crate) type StoredMembership = StoredMembershipOf<TypeConfig>;
 pub(crate) type RaftMembership = openraft::Membership<u64, Member>;
+pub(crate) type Meta = openraft::storage::SnapshotMeta<LeaderId, RaftMembership>;
 
 /// Receives the ID of an entry when the leader appends it.
 pub(crate) type AppendHook = mpsc::Sender<LogIdWire>;

@@ -14,9 +14,8 @@ use openraft::raft::{
 
 use super::codec::{VoteWire, decode_entry, encode_payload};
 use super::lineage::Tenure;
-use super::snapshot::Meta;
 pub(crate) use super::types::{LogIdWire, decode_log_id, encode_log_id};
-use super::types::{RaftLogId, TypeConfig, Vote, core_membership, stored_membership};
+use super::types::{Meta, RaftLogId, TypeConfig, Vote, core_membership, stored_membership};
 use crate::peer::{decode, encode};
 
 /// The payload size from which a separate frame is used.

@@ -44,8 +44,8 @@ pub(crate) struct Confirmer {
 /// The voters to ask in one round.
 #[derive(Default)]
 struct Selection {
-    /// This node, the leader and the witnesses.
-    quorum: Vec<NodeId>,
+    /// The voters that complete a quorum with this node and the leader.
+    witnesses: Vec<NodeId>,
     /// The witnesses, and any nearer voters that were late or have never responded.
     asked: Vec<NodeId>,
     /// The time after which the fallback starts.
@@ -78,18 +78,14 @@ impl Confirmer {
             return view.index;
         }
         let selection = self.select(&view);
-        let polling = self.poll(
-            &view,
-            &selection,
-            |confirmed| view.is_quorum(confirmed),
-            deadline,
-        );
-        self.with_fallback(
-            &selection,
-            async { polling.await.and(view.index) },
-            fallback,
-        )
-        .await
+        let round = async {
+            let is_complete = |confirmed: &[NodeId]| view.is_quorum(confirmed);
+            // The index was taken before the poll. If a quorum still follows this leader afterward,
+            // no later leader had committed anything when the read began.
+            let is_confirmed = self.poll(&view, &selection, is_complete, deadline).await;
+            if is_confirmed { view.index } else { None }
+        };
+        self.with_fallback(&selection, round, fallback).await
     }
 
     /// Sends a request to the leader, and returns the response once the leader is confirmed.
@@ -127,13 +123,14 @@ impl Confirmer {
         let selection = self.select(&view);
         // The leader counts on all of them, and its membership may differ from this one.
         let is_complete = |confirmed: &[NodeId]| {
-            selection.quorum.iter().all(|it| confirmed.contains(it))
+            selection.witnesses.iter().all(|it| confirmed.contains(it))
                 || ExtensionBug::WitnessesNotAwaited.is_enabled()
         };
         let both = async {
             let polling = self.poll(&view, &selection, is_complete, deadline);
-            let (response, confirmed) = futures::join!(call(&selection.quorum[2..]), polling);
-            confirmed.and(response)
+            let (response, is_confirmed) = futures::join!(call(&selection.witnesses), polling);
+            // The leader has only assumed that the witnesses follow it.
+            if is_confirmed { response } else { None }
         };
         Box::pin(self.with_fallback(&selection, both, || call(&[]))).await
     }
@@ -149,8 +146,11 @@ impl Confirmer {
         let view = self.consensus.view().await?;
         let witnesses = witnesses.iter().copied().map(NodeId);
         let nodes: Vec<_> = witnesses.chain([from, self.consensus.node()]).collect();
+        // The caller followed this term when it asked, and uses the index only if its witnesses do too.
+        if view.leader.term.0 != term || !view.is_quorum(&nodes) {
+            return None;
+        }
         view.index
-            .filter(|_| view.leader.term.0 == term && view.is_quorum(&nodes))
     }
 
     /// Responds as a witness.
@@ -164,20 +164,21 @@ impl Confirmer {
 
     /// Selects the nearest voters that complete a quorum.
     fn select(&self, view: &View) -> Selection {
-        let mut selection = Selection {
-            quorum: vec![self.consensus.node(), view.leader.node],
-            ..Selection::default()
-        };
-        let others = view.voters().filter(|it| !selection.quorum.contains(it));
+        let mut selection = Selection::default();
+        let mut quorum = vec![self.consensus.node(), view.leader.node];
+        let others = view.voters().filter(|it| !quorum.contains(it));
         let mut others: Vec<_> = others.map(|it| (self.rpc.round_trip(it), it)).collect();
         others.sort_by_key(|(round_trip, _voter)| round_trip.unwrap_or(Duration::MAX));
         let mut late = self.late.lock();
         late.retain(|node| others.iter().any(|(_, voter)| voter == node));
         for (round_trip, voter) in others {
             selection.asked.push(voter);
-            if let Some(round_trip) = round_trip.filter(|_| !late.contains(&voter)) {
-                selection.quorum.push(voter);
-                if view.is_quorum(&selection.quorum) {
+            if let Some(round_trip) = round_trip
+                && !late.contains(&voter)
+            {
+                selection.witnesses.push(voter);
+                quorum.push(voter);
+                if view.is_quorum(&quorum) {
                     let to_leader = self.rpc.round_trip(view.leader.node).unwrap_or(round_trip);
                     // A much nearer leader may be faster by itself, so the fallback is not delayed.
                     if round_trip <= 2 * to_leader + LATE_MARGIN {
@@ -189,19 +190,19 @@ impl Confirmer {
             }
         }
         // Too few voters respond to this node. Ask them all, and do not delay the fallback.
-        selection.quorum.truncate(2);
-        selection.quorum.extend(&selection.asked);
+        selection.witnesses.clone_from(&selection.asked);
         selection
     }
 
     /// Asks the selected voters until the nodes that follow the leader satisfy `is_complete`.
+    /// Returns false if they never do.
     async fn poll(
         &self,
         view: &View,
         selection: &Selection,
         is_complete: impl Fn(&[NodeId]) -> bool,
         deadline: Instant,
-    ) -> Option<()> {
+    ) -> bool {
         let ask = |voter: NodeId| async move {
             let call = self
                 .rpc
@@ -212,14 +213,17 @@ impl Confirmer {
             (follows_this_node || leader == Some(view.leader.into())).then_some(voter)
         };
         let mut calls: FuturesUnordered<_> = selection.asked.iter().copied().map(ask).collect();
-        let mut confirmed = selection.quorum[..2].to_vec();
+        let mut confirmed = vec![self.consensus.node(), view.leader.node];
         while !is_complete(&confirmed) {
-            if let Some(voter) = calls.next().await? {
+            let Some(response) = calls.next().await else {
+                return false;
+            };
+            if let Some(voter) = response {
                 self.late.lock().remove(&voter);
                 confirmed.push(voter);
             }
         }
-        Some(())
+        true
     }
 
     /// Runs `round`, and also `fallback` once that fails or is late. Returns the first success.
@@ -240,7 +244,7 @@ impl Confirmer {
             result => result.is_err(),
         };
         if !selection.timeout.is_zero() {
-            self.late.lock().extend(&selection.quorum[2..]);
+            self.late.lock().extend(&selection.witnesses);
         }
         tokio::select! {
             // Either result is valid. A failed fallback ends the round, which is then repeated.

@@ -58,7 +58,7 @@ pub(super) async fn run(shared: Arc<Shared>, executor: Executor) {
             space = Space::measure(&shared, &executor).await;
         }
         let mut now = space.grade(before);
-        if now == DiskSpace::Exhausted && shared.consensus.release_transfer_space() {
+        if now == DiskSpace::Exhausted && shared.snapshot_inbox.release_space() {
             // The second copy of the data is temporary.
             now = before.max(DiskSpace::Low);
         }

@@ -37,7 +37,7 @@ use crate::lease::{RenewalQueue, Renewer};
 use crate::membership::leader::Members;
 use crate::peer::{Directory, Monitor, RpcClient};
 use crate::propose::Queue;
-use crate::raft::{Consensus, FastFailover};
+use crate::raft::{Consensus, FastFailover, SnapshotInbox};
 use crate::read::linearizable::ReadQueue;
 use crate::read::response_budget::ResponsePool;
 use crate::repair::RepairState;
@@ -66,6 +66,7 @@ pub(crate) struct Shared {
     pub(crate) is_behind: watch::Sender<bool>,
     pub(crate) slow_links: Mutex<Vec<SlowLink>>,
     pub(crate) consensus: Consensus,
+    pub(crate) snapshot_inbox: SnapshotInbox,
     pub(crate) members: Members,
     pub(crate) fast_failover: FastFailover,
     pub(crate) queue: Queue,

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use hstore_storage::store::Store;
 use openraft::storage::RaftSnapshotBuilder;
 
-use super::files::{Meta, Snapshot, SnapshotData, SnapshotFiles, file_snapshot};
+use super::files::{Snapshot, SnapshotData, SnapshotFiles, file_snapshot};
 use crate::raft::log_writer::LogWriter;
-use crate::raft::types::TypeConfig;
+use crate::raft::types::{Meta, TypeConfig};
 
 pub(crate) struct Builder {
     pub(crate) store: Arc<Store>,

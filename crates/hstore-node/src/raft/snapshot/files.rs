@@ -17,16 +17,14 @@ use hstore_core::membership::Membership;
 use hstore_storage::disk::{Disk, OpenMode, lacks_descriptors};
 use hstore_storage::snapshot::{self, SnapshotError, SnapshotHeader, SnapshotReader};
 use hstore_storage::store::{Store, UnpackedSnapshot};
-use openraft::storage::SnapshotMeta;
 use tokio::time::Instant;
 
 use crate::env::Executor;
-use crate::raft::types::{LeaderId, RaftMembership, raft_log_id, stored_membership};
+use crate::raft::types::{LeaderId, Meta, RaftMembership, raft_log_id, stored_membership};
 use crate::runtime::{Shutdown, io_error};
 use crate::sync::Mutex;
 
 pub(crate) type Snapshot = openraft::storage::Snapshot<LeaderId, RaftMembership, SnapshotData>;
-pub(crate) type Meta = SnapshotMeta<LeaderId, RaftMembership>;
 
 /// The snapshot contents passed through openraft.
 pub(crate) enum SnapshotData {
@@ -61,11 +59,11 @@ pub(crate) struct SnapshotFiles {
     sent: Arc<Mutex<BTreeMap<NodeId, SentSnapshot>>>,
     /// The time before which a follower is sent no snapshot.
     postponed: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
-    pub(super) store: Arc<Store>,
+    pub(in crate::raft) store: Arc<Store>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     executor: Executor,
-    pub(super) shutdown: Shutdown,
+    pub(in crate::raft) shutdown: Shutdown,
 }
 
 impl SnapshotFiles {
@@ -218,7 +216,7 @@ impl SnapshotFiles {
     }
 
     /// Returns the free disk space, or the maximum if it is unknown. Blocks.
-    pub(super) fn free_bytes(&self) -> u64 {
+    pub(in crate::raft) fn free_bytes(&self) -> u64 {
         self.disk.free_bytes(&self.dir).unwrap_or(u64::MAX)
     }
 

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 use super::files::{SentSnapshot, Snapshot, SnapshotData, SnapshotFiles};
 use crate::env::{Class, Duplex, TransportError};
 use crate::peer::{RpcClient, Window, decode, encode, kind};
-use crate::raft::network::Network;
+use crate::raft::lineage::Lineage;
 use crate::raft::types::{TypeConfig, Vote, network_error, unreachable};
 use crate::raft::wire::{SnapshotAck, SnapshotBegin, SnapshotChunk, encode_snapshot_begin};
 
@@ -32,18 +32,14 @@ type SendError = StreamingError<TypeConfig>;
 
 /// Sends a snapshot and waits until the peer installs or rejects it.
 pub(crate) async fn send_snapshot(
-    network: &Network,
+    rpc: &RpcClient,
+    snapshots: &SnapshotFiles,
+    lineage: &Lineage,
     to: NodeId,
     vote: Vote,
     snapshot: Snapshot,
     ttl: Duration,
 ) -> Result<SnapshotResponse<TypeConfig>, SendError> {
-    let Network {
-        rpc,
-        snapshots,
-        lineage,
-        ..
-    } = network;
     let SnapshotData::File(path) = snapshot.snapshot else {
         return Err(network_error("cannot send a snapshot that has no file").into());
     };

@@ -19,14 +19,15 @@ use hstore_storage::store::SnapshotReceiver;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::files::{Meta, Snapshot, SnapshotData, SnapshotFiles, meta};
+use super::admission::Refused;
+use super::codec::VoteWire;
+use super::consensus::Consensus;
+use super::snapshot::{Snapshot, SnapshotData, SnapshotFiles, meta};
+use super::types::{Meta, Vote, raft_log_id};
+use super::wire::{SnapshotAck, SnapshotChunk, decode_snapshot_begin};
 use crate::config::NodeConfig;
 use crate::env::Duplex;
 use crate::peer::{encode, read_frame};
-use crate::raft::codec::VoteWire;
-use crate::raft::types::{Vote, raft_log_id};
-use crate::raft::wire::{SnapshotAck, SnapshotChunk, decode_snapshot_begin};
-use crate::raft::{Consensus, Refused};
 use crate::sync::Mutex;
 
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -94,7 +95,8 @@ impl SnapshotInbox {
         *self.active_at.lock() = Some(Instant::now());
     }
 
-    /// See [`Consensus::release_transfer_space`].
+    /// Returns whether a transfer temporarily takes disk space. An interrupted transfer is
+    /// discarded, so call this only if the space is needed.
     pub(crate) fn release_space(&self) -> bool {
         let is_active = || {
             self.active_at
@@ -109,6 +111,9 @@ impl SnapshotInbox {
 
     /// Serves one snapshot connection.
     pub(crate) async fn serve(&self, from: NodeId, consensus: &Consensus, mut duplex: Duplex) {
+        if consensus.is_fenced() {
+            return;
+        }
         let first: Option<SnapshotChunk> = read_frame(&mut duplex.rx).await;
         let Some(begin) = first.and_then(|request| request.begin) else {
             return;
