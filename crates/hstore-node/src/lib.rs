@@ -44,6 +44,7 @@ mod status;
 mod sync;
 #[cfg(test)]
 mod testing;
+mod timing;
 mod trace;
 mod watch;
 

@@ -4,7 +4,6 @@
 //! a leader, over a one-way link, and while the log or a snapshot has yet to be applied.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_core::id::Term;
@@ -14,14 +13,9 @@ use crate::error::NodeError;
 use crate::peer::kind;
 use crate::shared::Shared;
 
-const INTERVAL: Duration = Duration::from_millis(500);
-
-/// The time limit of the read, unless an election may take longer.
-const LAG_MAX: Duration = Duration::from_secs(2);
-
 /// Runs until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>) {
-    let limit = LAG_MAX.max(3 * shared.config.election_max);
+    let limit = shared.consensus.timing().catch_up;
     let mut confirmed_by = None;
     loop {
         let (started_at, was_caught_up) = (Instant::now(), shared.members.is_caught_up());
@@ -37,7 +31,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 Err(NodeError::Overloaded) => was_caught_up,
                 Err(_) => false,
             };
-        let next_result_by = Instant::now() + INTERVAL + limit;
+        let next_result_by = Instant::now() + shared.consensus.timing().catch_up_interval + limit;
         shared
             .members
             .set_caught_up_until(is_caught_up.then_some(next_result_by));
@@ -45,7 +39,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         if is_caught_up && !was_caught_up {
             notify_leader(&shared).await;
         }
-        sleep_until(started_at + INTERVAL).await;
+        sleep_until(started_at + shared.consensus.timing().catch_up_interval).await;
     }
 }
 
@@ -96,7 +90,7 @@ async fn notify_leader(shared: &Shared) {
         .leader()
         .filter(|it| *it != shared.identity.node)
     {
-        let deadline = Instant::now() + INTERVAL;
+        let deadline = Instant::now() + shared.consensus.timing().catch_up_interval;
         let _missed = shared
             .rpc
             .call(leader, kind::PROBE_NOW, Bytes::new(), deadline)

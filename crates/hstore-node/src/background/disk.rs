@@ -19,7 +19,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             // Sampling continues during a handover.
             biased;
             () = &mut handover => continue,
-            () = sleep(consensus.disk_sample_interval()) => {}
+            () = sleep(consensus.timing().disk_sample) => {}
         }
         let was_unhealthy = disk.is_unhealthy();
         consensus.sample_disk();

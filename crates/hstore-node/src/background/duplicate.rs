@@ -10,7 +10,7 @@ use crate::shared::Shared;
 /// advertises the original's address. Runs until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
-        sleep(2 * shared.consensus.timing().lease).await;
+        sleep(shared.consensus.timing().duplicate_check).await;
         if shared.consensus.leader().is_none() {
             shared.halt_if_duplicate().await;
         }

@@ -11,10 +11,6 @@ use crate::membership::successor::Reason;
 use crate::raft::Quorum as _;
 use crate::shared::Shared;
 
-/// For how many leases a leader stays while a majority responds to probes but acknowledges nothing.
-/// That points at slow disks, which an election would not cure.
-const STALLED_LEASES_MAX: u32 = 10;
-
 /// Sends heartbeats at the configured interval while this node leads. Runs until the node stops.
 pub(crate) async fn send_heartbeats(shared: Arc<Shared>) {
     let mut changes = shared.consensus.changes();
@@ -57,16 +53,16 @@ pub(crate) async fn check_connectivity(shared: Arc<Shared>) {
             // Never at once: after a pause of this process, the next heartbeat restores the quorum.
             let is_reachable = |voter| !shared.monitor.is_unreachable(voter);
             let grace = if state.membership.is_quorum(is_reachable) {
-                STALLED_LEASES_MAX * timing.lease
+                timing.slow_quorum_grace
             } else {
-                timing.election / 4
+                timing.leader_check
             };
             if quorum_lost.get_or_insert_with(Instant::now).elapsed() >= grace {
                 tracing::warn!(term = %state.term, "stepping down: no response from a majority");
                 shared.consensus.step_down().await;
             }
         }
-        sleep(timing.election / 4).await;
+        sleep(timing.leader_check).await;
     }
 }
 

@@ -23,7 +23,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
         let now = Instant::now();
         if now >= due {
-            due = now + shared.consensus.timing().lease / 4;
+            due = now + shared.consensus.timing().probe_interval;
             let targets = targets(shared.identity.node, &shared.consensus.leader_state());
             shared.monitor.track(&targets);
             unreachable.retain(|peer| targets.contains(peer));

@@ -49,7 +49,7 @@ impl Renewer {
     /// Renews a batch on the leader. Returns `None` if that failed or the leader changed.
     pub(super) async fn renew(&self, request: RenewRequest) -> Option<RenewResponse> {
         let leader = self.consensus.leader()?;
-        let deadline = Instant::now() + self.consensus.timing().read_round();
+        let deadline = Instant::now() + self.consensus.timing().read_round;
         let renewing = async {
             if leader == self.consensus.node() {
                 self.reads.ready(deadline).await.ok()?;
@@ -88,7 +88,7 @@ impl Renewer {
     /// the follower does not acknowledge them.
     pub(crate) async fn serve_renew(&self, from: NodeId, body: &Bytes) -> Result<Bytes, Rejection> {
         let request: RenewRequest = decode_request(body)?;
-        let deadline = Instant::now() + self.consensus.timing().read_round();
+        let deadline = Instant::now() + self.consensus.timing().read_round;
         if self
             .apply_index_for(from, &request, deadline)
             .await
@@ -164,7 +164,7 @@ impl Renewer {
         if leader == self.consensus.node() {
             return self.local_age(request);
         }
-        let deadline = Instant::now() + self.consensus.timing().read_round();
+        let deadline = Instant::now() + self.consensus.timing().read_round;
         let call = self
             .rpc
             .call(leader, kind::LEASE_AGE, encode(&request), deadline);

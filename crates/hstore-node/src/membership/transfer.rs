@@ -96,7 +96,7 @@ impl Members {
                 .call(node, kind, Bytes::new(), Instant::now() + limit)
         };
         let test = async {
-            match call(kind::TEST_DISK, 20 * self.consensus.disk_sample_interval()).await {
+            match call(kind::TEST_DISK, self.consensus.timing().disk_test).await {
                 Ok(body) => Ok([Grade::Unhealthy, Grade::Healthy, Grade::Fast]
                     .into_iter()
                     .find(|grade| decode(&body) == Some(*grade as u32))),

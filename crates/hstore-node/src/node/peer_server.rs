@@ -199,7 +199,7 @@ async fn respond_with_read_index(
     } = if let Some(index) = witnessed.await {
         index
     } else {
-        let deadline = Instant::now() + consensus.timing().read_round();
+        let deadline = Instant::now() + consensus.timing().read_round;
         shared.reads.index(deadline).await?
     };
     let history = match common {

@@ -27,7 +27,7 @@ impl Node {
         if shared.shutdown.reason().is_none() {
             let half = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
             if shared.consensus.leader_state().role == Role::Leader {
-                let limit = half.min(Instant::now() + 2 * shared.config.election_max);
+                let limit = half.min(Instant::now() + shared.consensus.timing().transfer_at_stop);
                 let transfer = shared.members.transfer_leader(None);
                 let transfer = shared.tasks.seeded("transfer", transfer);
                 if let Ok(Ok(leader)) = timeout_at(limit, transfer).await {

@@ -1,45 +1,13 @@
-//! Raft timeouts and the openraft configuration.
-
-use std::time::Duration;
+//! The openraft configuration.
 
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 
-use crate::config::NodeConfig;
 use crate::error::StartError;
-
-/// Timeouts derived from the node's configuration.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Timing {
-    /// The heartbeat interval, unless a runtime setting overrides it.
-    pub(super) heartbeat: Duration,
-    /// The configured election timeout. Peer round trips may take up to three quarters of it.
-    pub(crate) election: Duration,
-    /// How long contact with a leader, a quorum or a peer stays valid. Reads never rely on it.
-    ///
-    /// openraft has one heartbeat in flight per follower and dates an acknowledgement from when the
-    /// heartbeat was requested, so this must cover two round trips and one heartbeat interval.
-    pub(crate) lease: Duration,
-}
-
-impl Timing {
-    pub(crate) fn from_config(config: &NodeConfig) -> Timing {
-        Timing {
-            heartbeat: config.heartbeat,
-            election: config.election_min,
-            lease: config.election_max.max(2 * config.election_min),
-        }
-    }
-
-    /// Returns the timeout of one ReadIndex round. A follower's round may wait for a connection,
-    /// the leader's round in progress and the leader's next round.
-    pub(crate) fn read_round(self) -> Duration {
-        (3 * self.lease).max(Duration::from_secs(1))
-    }
-}
+use crate::timing::Timing;
 
 /// Builds openraft's configuration. There is no `..Default::default()`, so an option added by an
 /// openraft upgrade does not compile until it has been reviewed.
-pub(super) fn raft_config(cluster_name: &str, timing: Timing) -> Result<Config, StartError> {
+pub(super) fn raft_config(cluster_name: &str, timing: &Timing) -> Result<Config, StartError> {
     let lease_ms = timing.lease.as_millis() as u64;
     Config {
         cluster_name: cluster_name.to_owned(),

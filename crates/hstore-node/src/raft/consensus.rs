@@ -25,7 +25,6 @@ use super::announcer::Announcements;
 use super::applied::AppliedState;
 use super::apply_hold::ApplyHold;
 use super::codec;
-use super::config::Timing;
 use super::detector::Detector;
 use super::disk_health::DiskHealth;
 use super::fence::Fence;
@@ -42,6 +41,7 @@ use crate::env::WallClock;
 use crate::peer::RpcClient;
 use crate::status::{LeaderState, Role};
 use crate::sync::Mutex;
+use crate::timing::Timing;
 use crate::trace::Timeline;
 
 /// The reason a batch has no outcomes.
@@ -84,7 +84,7 @@ pub(crate) struct Consensus {
     pub(super) resignations: Arc<Notify>,
     pub(crate) fence: Fence,
     pub(crate) hold: Arc<ApplyHold>,
-    pub(super) timing: Timing,
+    pub(super) timing: Arc<Timing>,
     /// The number of membership changes that this node is running.
     pub(super) active_changes: Arc<AtomicUsize>,
     /// Shared by the batches in flight. A leadership transfer takes it to wait for them.
@@ -108,8 +108,8 @@ impl Consensus {
         &self.store
     }
 
-    pub(crate) fn timing(&self) -> Timing {
-        self.timing
+    pub(crate) fn timing(&self) -> &Timing {
+        &self.timing
     }
 
     /// Subscribes to the applied index and membership.

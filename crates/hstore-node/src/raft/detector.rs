@@ -11,9 +11,6 @@ use tokio::time::Instant;
 use super::types::Vote;
 use crate::sync::Mutex;
 
-/// Longer than the 100 ms for which a CPU quota suspends a container.
-const PING_TIMEOUT_MIN: Duration = Duration::from_millis(120);
-
 /// A ping may take this multiple of the longest recent delay.
 const DELAY_FACTOR: u32 = 5;
 
@@ -69,9 +66,9 @@ impl DetectorState {
         }
     }
 
-    /// Returns the time that a ping between two nodes may take.
+    /// Returns the time that the delays of two nodes require for a ping between them.
     pub(super) fn ping_timeout(&self, from: NodeId, to: NodeId) -> Duration {
-        PING_TIMEOUT_MIN.max(DELAY_FACTOR * self.peak(from).max(self.peak(to)))
+        DELAY_FACTOR * self.peak(from).max(self.peak(to))
     }
 
     fn peak(&self, node: NodeId) -> Duration {
@@ -91,7 +88,7 @@ mod tests {
         for (node, delay_ms) in [(leader, 100), (leader, 30), (own, 60), (other, 400)] {
             state.record_delay(node, Duration::from_millis(delay_ms));
         }
-        for expected_ms in [500, 250, 125, 120] {
+        for expected_ms in [500, 250, 125, 62] {
             assert_eq!(state.ping_timeout(own, leader).as_millis(), expected_ms);
             tokio::time::advance(HALF_LIFE).await;
         }

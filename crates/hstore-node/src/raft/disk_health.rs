@@ -16,7 +16,7 @@ use crate::sync::Mutex;
 /// An operation is slow once this many samples have seen it.
 const SLOW: u32 = 4;
 /// The disk is unhealthy once consecutive slow operations add up to this many samples.
-const UNHEALTHY: u32 = 11;
+pub(crate) const UNHEALTHY: u32 = 11;
 /// After one operation of this length, a leader accepts any successor with a healthy disk.
 const ANY_HEALTHY_SUCCESSOR: u32 = 15;
 /// After one operation of this length, requests stop waiting for it.

@@ -27,7 +27,8 @@ impl Consensus {
     /// Campaigns whenever there is no leader. Runs until the node stops.
     pub(crate) async fn run_elections(self, rpc: RpcClient, tasks: Tasks) {
         let election = self.timing.election;
-        let jitter = || election / 4096 * (tasks.random("election jitter") % 1024) as u32;
+        let jitter =
+            || self.timing.election_jitter / 1024 * (tasks.random("election jitter") % 1024) as u32;
         let mut changes = self.changes();
         let mut vote = self.vote();
         let mut leader_vote: Option<Vote> = None;
@@ -48,7 +49,7 @@ impl Consensus {
                 }
                 due = now + timeout + jitter();
                 if !vote.committed {
-                    timeout = (timeout * 3 / 2).min(2 * self.timing.lease);
+                    timeout = (timeout * 3 / 2).min(self.timing.election_backoff_max);
                 }
             }
             if let Some(former) = leader_vote.take_if(|leader_vote| *leader_vote != vote) {
@@ -75,7 +76,9 @@ impl Consensus {
                 // State changes first: they may make the campaign unnecessary.
                 biased;
                 () = changes.next() => {}
-                () = self.resignations.notified() => due = Instant::now() + election / 8 + jitter(),
+                () = self.resignations.notified() => {
+                    due = Instant::now() + self.timing.after_resignation + jitter();
+                }
                 () = sleep_until(due) => {}
             }
         }

@@ -36,9 +36,6 @@ use super::types::{RaftLogId, Vote};
 use super::wire;
 use crate::peer::{RpcClient, kind};
 
-/// The minimum timeout of a poll. A third of the leader lease applies if that is longer.
-const POLL_TIMEOUT_MIN: Duration = Duration::from_millis(300);
-
 const POLL_FANOUT: usize = 4;
 
 /// The campaign delay for each voter that has priority over this one.
@@ -153,10 +150,9 @@ impl FastFailover {
             .rev()
             .filter(|node| *node != own.1 && *node != leader_of(vote));
         let others: Vec<NodeId> = others.collect();
-        let timeout = POLL_TIMEOUT_MIN.max(self.consensus.timing.lease / 3);
         let mut agreed = vec![own];
         for chunk in others.chunks(POLL_FANOUT) {
-            let deadline = Instant::now() + timeout;
+            let deadline = Instant::now() + self.consensus.timing.voter_poll;
             let polls = chunk.iter().map(|node| {
                 let body = request.clone();
                 let call = self.rpc.call(*node, kind, body, deadline);

@@ -1,7 +1,6 @@
 //! The access to the replica's files and disk that self-repair and health checks need.
 
 use std::io;
-use std::time::Duration;
 
 use hstore_storage::wal::{Wal, WalError};
 use tokio::time::Instant;
@@ -24,12 +23,7 @@ impl Consensus {
         &self.disk
     }
 
-    /// Returns the interval at which [`Consensus::sample_disk`] must be called.
-    pub(crate) fn disk_sample_interval(&self) -> Duration {
-        (self.timing.lease / 10).max(Duration::from_millis(100))
-    }
-
-    /// Updates the verdict on the disk.
+    /// Updates the verdict on the disk. Call it once per `Timing::disk_sample`.
     pub(crate) fn sample_disk(&self) {
         // A flush matters only while apply waits for it. Each of its steps shrinks the buffer.
         let flushes = self.store.needs_flush().then(|| Activity {
@@ -41,7 +35,7 @@ impl Consensus {
             ("WAL reads", self.log.read_activity()),
             ("store flushes", flushes.unwrap_or_default()),
         ];
-        if self.disk.sample(activities, self.disk_sample_interval()) {
+        if self.disk.sample(activities, self.timing.disk_sample) {
             drop(self.log.writer().rewrite_vote());
         }
         self.disk
@@ -55,7 +49,7 @@ impl Consensus {
         }
         let started_at = Instant::now();
         self.log.writer().rewrite_vote().await.ok()?.ok()?;
-        let is_fast = started_at.elapsed() < 2 * self.disk_sample_interval();
+        let is_fast = started_at.elapsed() < 2 * self.timing.disk_sample;
         Some(self.disk.grade(is_fast))
     }
 

@@ -64,6 +64,8 @@ pub(crate) use codec::encode_payload;
 pub use codec::{encoded_proposals, without_signing_keys};
 pub(crate) use consensus::{Consensus, ProposeError};
 pub(crate) use disk_health::Grade;
+#[cfg(test)]
+pub(crate) use disk_health::UNHEALTHY as UNHEALTHY_SAMPLES;
 pub(crate) use fast_failover::FastFailover;
 pub(crate) use fence::Fence;
 pub use follower_commit::FOLLOWER_COMMIT;

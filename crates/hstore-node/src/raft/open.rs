@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::applied::AppliedState;
 use super::apply_hold::ApplyHold;
 use super::codec;
-use super::config::{Timing, raft_config};
+use super::config::raft_config;
 use super::consensus::Consensus;
 use super::fence::Fence;
 use super::followers::Followers;
@@ -28,6 +28,7 @@ use crate::error::StartError;
 use crate::identity::Identity;
 use crate::peer::RpcClient;
 use crate::runtime::Shutdown;
+use crate::timing::Timing;
 use crate::trace::Timeline;
 
 /// The inputs for opening a replica.
@@ -61,13 +62,11 @@ impl ConsensusBuilder<'_> {
         let (replies, outcomes) = (machine.replies.clone(), machine.outcomes.clone());
         let (store, snapshots) = (machine.store.clone(), machine.snapshots.clone());
         let (clock, timeline) = (machine.clock.clone(), machine.timeline.clone());
-        let timing = Timing::from_config(self.config);
+        let timing = Arc::new(Timing::new(self.config));
         let network = Network {
             rpc,
             snapshots: snapshots.clone(),
-            // Longer than any election, so a slow sync on a follower does not fail a healthy
-            // stream.
-            append_timeout: 2 * timing.lease,
+            append_timeout: timing.append,
             progress: Arc::default(),
             server: Arc::default(),
             followers: Followers::default(),
@@ -75,7 +74,7 @@ impl ConsensusBuilder<'_> {
             announcements: Arc::default(),
         };
         let node = self.identity.node;
-        let config = Arc::new(raft_config(&self.identity.cluster_name, timing)?);
+        let config = Arc::new(raft_config(&self.identity.cluster_name, &timing)?);
         let raft = OpenRaft::new(node.0, config, network.clone(), log.clone(), machine);
         let raft = raft.await.map_err(|error| self.start_error(&error))?;
         // openraft publishes the membership and the vote before it handles its first request.

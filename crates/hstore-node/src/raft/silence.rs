@@ -24,9 +24,6 @@ use super::fast_failover::{FastFailover, leader_of};
 use super::types::Vote;
 use crate::peer::{CallError, MESH_VOTERS_MAX, kind};
 
-/// A heartbeat or a timer is overdue when it is this late.
-const OVERDUE: Duration = Duration::from_millis(10);
-
 /// The interval between polls, because the voters reach their timeouts at different times.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -79,14 +76,20 @@ impl Consensus {
             return None;
         }
         let state = self.detector.state.lock();
-        (state.probed == Some(*vote) && state.has_consent)
-            .then(|| state.ping_timeout(self.node, leader))
+        (state.probed == Some(*vote) && state.has_consent).then(|| {
+            state
+                .ping_timeout(self.node, leader)
+                .max(self.timing.ping_min)
+        })
     }
 
     /// Returns the time after a heartbeat at which this node would give up on its leader.
     pub(crate) fn leader_timeout(&self) -> Duration {
         let ping = self.leader_vote().and_then(|vote| self.ping_timeout(&vote));
-        let (lease, overdue) = (self.timing.lease, self.timing.heartbeat + OVERDUE);
+        let (lease, overdue) = (
+            self.timing.lease,
+            self.timing.heartbeat + self.timing.overdue,
+        );
         ping.map_or(lease, |ping| lease.min(overdue + ping))
     }
 
@@ -115,7 +118,7 @@ impl FastFailover {
         loop {
             let last = consensus.contact.lock().last_heartbeat;
             let since = last.map_or(checked_at, |last| last.max(checked_at));
-            let due = since + consensus.timing.heartbeat + OVERDUE;
+            let due = since + consensus.timing.heartbeat + consensus.timing.overdue;
             let vote = consensus.leader_vote();
             if Instant::now() < due {
                 sleep_until(due).await;
@@ -143,7 +146,7 @@ impl FastFailover {
             // A late timer means that this process was paused, and the leader may have been too.
             let mut due = sent_at + timeout;
             sleep_until(due).await;
-            while due.elapsed() > OVERDUE {
+            while due.elapsed() > consensus.timing.overdue {
                 due = Instant::now() + timeout;
                 sleep_until(due).await;
             }

@@ -123,7 +123,7 @@ impl LeaderClient {
     }
 
     async fn ask_hash(&self, voter: NodeId, index: LogIndex) -> Option<(NodeId, u64)> {
-        let deadline = Instant::now() + self.consensus.timing().read_round();
+        let deadline = Instant::now() + self.consensus.timing().read_round;
         let request = encode(&IndexWire { index: index.0 });
         let response = self
             .rpc

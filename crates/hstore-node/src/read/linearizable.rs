@@ -278,7 +278,7 @@ impl IndexSource {
             return Some(index);
         }
         let leader = self.consensus.leader()?;
-        let deadline = Instant::now() + self.consensus.timing().read_round();
+        let deadline = Instant::now() + self.consensus.timing().read_round;
         let round = async {
             if leader == self.consensus.node() {
                 self.confirmer.read_index(deadline).await

@@ -154,7 +154,7 @@ impl Shared {
 
     pub(crate) async fn respond_to_upgrade(&self, op: UpgradeOp) -> Result<Bytes, Rejection> {
         // The sender may have applied an entry before this node.
-        self.caught_up(Instant::now() + self.consensus.timing().read_round())
+        self.caught_up(Instant::now() + self.consensus.timing().read_round)
             .await?;
         let status = self.execute_upgrade(op).await;
         Ok(encode(&status.map_err(OpError::into_rejection)?))

@@ -1,0 +1,154 @@
+//! The timers of elections, replication and health, and what each must exceed.
+//!
+//! No timer affects safety: a wrong one can only cause or delay an election, a retry or a report.
+//! A *round trip* is the longest supported one, three quarters of the election timeout. The test
+//! checks every relation that a field states.
+
+use std::time::Duration;
+
+use crate::config::NodeConfig;
+
+/// The timers of one node. All follow from its heartbeat interval and election timeout.
+#[derive(Debug)]
+pub(crate) struct Timing {
+    /// The interval between heartbeats, unless a runtime setting overrides it.
+    pub(crate) heartbeat: Duration,
+    /// How late a heartbeat or a timer may be before a voter pings its leader.
+    pub(crate) overdue: Duration,
+    /// The shortest time allowed for that ping. Exceeds the 100 ms for which a CPU quota suspends a
+    /// container.
+    pub(crate) ping_min: Duration,
+    /// The time after which a candidate tries again. Exceeds a round trip.
+    pub(crate) election: Duration,
+    /// The bound of the random delay of each campaign.
+    pub(crate) election_jitter: Duration,
+    /// The limit to which `election` grows while elections fail. Exceeds a pre-vote and a vote.
+    pub(crate) election_backoff_max: Duration,
+    /// The wait for a campaign after the leader has resigned. With the jitter, it is less than
+    /// `election`, after which the former leader campaigns.
+    pub(crate) after_resignation: Duration,
+    /// The timeout for asking the voters whether the leader is down. An election by timeout
+    /// replaces this shortcut on a link that is too slow for it.
+    pub(crate) voter_poll: Duration,
+    /// How long contact with a leader, a quorum or a peer stays valid. Reads never rely on it.
+    ///
+    /// openraft has one heartbeat in flight per follower and dates an acknowledgment from when the
+    /// heartbeat was requested, so this covers two round trips and one heartbeat interval.
+    pub(crate) lease: Duration,
+    /// The interval at which a leader checks its quorum, and how long it waits before it steps
+    /// down. Less than `lease`.
+    pub(crate) leader_check: Duration,
+    /// How long a leader stays while a majority responds to probes but acknowledges nothing. That
+    /// points at slow disks, which an election would not cure. Exceeds `append`.
+    pub(crate) slow_quorum_grace: Duration,
+    /// How long a stream of appends may make no progress. Exceeds `lease`, so that a slow sync on a
+    /// follower does not fail a healthy stream.
+    pub(crate) append: Duration,
+    /// The timeout of one round of reads. A follower's round may wait for a connection, the
+    /// leader's round in progress and the leader's next round, so it covers three leases.
+    pub(crate) read_round: Duration,
+    /// The interval between probes. `lease` covers three, so that one lost probe cuts no link.
+    pub(crate) probe_interval: Duration,
+    /// The interval at which the disk is sampled.
+    pub(crate) disk_sample: Duration,
+    /// The timeout for a successor's test of its disk. Exceeds a round trip and an operation that
+    /// makes the disk unhealthy, so that a slow disk is graded and not taken for a silent member.
+    pub(crate) disk_test: Duration,
+    /// The interval at which a member tests whether it has caught up.
+    pub(crate) catch_up_interval: Duration,
+    /// The time limit of that test. Exceeds the replacement of a lost leader, which must not make
+    /// every member count as behind.
+    pub(crate) catch_up: Duration,
+    /// The interval at which a member without a leader looks for a copy of itself. Exceeds the
+    /// replacement of a lost leader.
+    pub(crate) duplicate_check: Duration,
+    /// How long a stopping leader waits for its successor. Exceeds the test of that successor and
+    /// its election, which take a round trip each.
+    pub(crate) transfer_at_stop: Duration,
+}
+
+impl Timing {
+    pub(crate) fn new(config: &NodeConfig) -> Timing {
+        let ms = Duration::from_millis;
+        let election = config.election_min;
+        let lease = config.election_max.max(2 * election);
+        let disk_sample = ms(100).max(lease / 10);
+        Timing {
+            heartbeat: config.heartbeat,
+            overdue: ms(10),
+            ping_min: ms(120),
+            election,
+            election_jitter: election / 4,
+            election_backoff_max: 2 * lease,
+            after_resignation: election / 8,
+            voter_poll: ms(300).max(lease / 3),
+            lease,
+            leader_check: election / 4,
+            slow_quorum_grace: 10 * lease,
+            append: 2 * lease,
+            read_round: ms(1000).max(3 * lease),
+            probe_interval: lease / 4,
+            disk_sample,
+            disk_test: 20 * disk_sample,
+            catch_up_interval: ms(500),
+            catch_up: ms(2000).max(3 * config.election_max),
+            duplicate_check: 2 * lease,
+            transfer_at_stop: 2 * config.election_max,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::NodeOptions;
+    use crate::raft::UNHEALTHY_SAMPLES;
+
+    fn check(config: &NodeConfig) {
+        let it = Timing::new(config);
+        let round_trip = it.election * 3 / 4;
+        // A pre-vote and a vote.
+        let campaign = 2 * round_trip;
+        let failover = it.lease + it.election_jitter + campaign;
+        let unhealthy_disk = UNHEALTHY_SAMPLES * it.disk_sample;
+        let resignation = it.after_resignation + it.election_jitter;
+        for (name, timer, minimum) in [
+            (
+                "ping_min",
+                it.ping_min,
+                Duration::from_millis(100) + it.overdue,
+            ),
+            ("election", it.election, round_trip.max(resignation)),
+            ("election_backoff_max", it.election_backoff_max, campaign),
+            ("lease", it.lease, 2 * round_trip + it.heartbeat),
+            ("lease", it.lease, 3 * it.probe_interval),
+            ("lease", it.lease, 2 * it.leader_check),
+            ("slow_quorum_grace", it.slow_quorum_grace, it.append),
+            ("append", it.append, it.lease + round_trip),
+            ("read_round", it.read_round, 3 * it.lease),
+            ("disk_test", it.disk_test, round_trip + unhealthy_disk),
+            ("catch_up", it.catch_up, failover),
+            ("duplicate_check", it.duplicate_check, failover),
+            ("transfer_at_stop", it.transfer_at_stop, 2 * round_trip),
+        ] {
+            assert!(
+                timer >= minimum,
+                "{name} is less than {minimum:?} in {it:#?}"
+            );
+        }
+    }
+
+    #[test]
+    fn each_timer_exceeds_what_it_waits_for() {
+        let mut config = NodeConfig::new("data".into(), "n1".into(), String::new(), String::new());
+        check(&config);
+        check(&NodeOptions::for_server(config.clone(), None));
+        for election_ms in [20, 100, 400, 500, 1_000, 5_000, 50_000] {
+            config.set_election_timeout(Duration::from_millis(election_ms));
+            for heartbeats in [2, 10] {
+                config.heartbeat = config.election_min / heartbeats;
+                check(&config);
+            }
+        }
+    }
+}
