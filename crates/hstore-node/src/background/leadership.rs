@@ -72,19 +72,15 @@ pub(crate) async fn check_connectivity(shared: Arc<Shared>) {
 /// may need its log. A crash can erase that knowledge, and openraft lets the winner lead forever.
 async fn transfer_to_voter(shared: &Shared, membership: &Membership) {
     let is_applied = shared.consensus.applied().borrow().membership.log_id == membership.log_id;
-    if is_applied
-        && !membership.is_joint()
-        && let Ok(leader) = shared.members.hand_over(Reason::Learner).await
-    {
-        tracing::info!(%leader, "transferred leadership from this learner to a voter");
+    if is_applied && !membership.is_joint() {
+        let _retried = shared.members.transfers.hand_over(Reason::Learner).await;
     }
 }
 
 async fn transfer_if_poorly_connected(shared: &Shared, membership: &Membership) {
     if let [voters] = &membership.voters[..]
         && voters.iter().any(|voter| shared.monitor.is_cut_off(*voter))
-        && let Ok(to) = shared.members.hand_over(Reason::Partition).await
     {
-        tracing::warn!(%to, "partial partition: transferred leadership to a better connected voter");
+        let _retried = shared.members.transfers.hand_over(Reason::Partition).await;
     }
 }

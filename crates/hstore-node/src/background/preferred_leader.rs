@@ -74,13 +74,15 @@ async fn enforce(shared: &Shared, priorities: &LeaderPriorities) {
         if stable.is_empty() || consensus.is_changing() || shared.members.is_leaving() {
             continue;
         }
-        match shared.members.hand_over(Reason::Priority(&stable)).await {
+        match shared
+            .members
+            .transfers
+            .hand_over(Reason::Priority(&stable))
+            .await
+        {
             // No transfer was started.
             Err(OpError::Rejected(_)) => continue,
-            Ok(leader) if stable.contains(&leader) => {
-                tracing::info!(%leader, "transferred leadership to a voter of higher priority");
-                last_leader = Some(leader);
-            }
+            Ok(leader) if stable.contains(&leader) => last_leader = Some(leader),
             Ok(_) | Err(_) => stable.into_iter().for_each(|node| losses.record(node)),
         }
         healthy_since.clear();

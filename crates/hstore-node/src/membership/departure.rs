@@ -21,6 +21,7 @@ use hstore_core::membership::Membership;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::leader::Members;
+use super::successor::Reason;
 use crate::peer::wire::decode_report;
 use crate::peer::{CallError, Rejection, kind};
 use crate::raft::Quorum as _;
@@ -112,7 +113,11 @@ impl Members {
             if Instant::now() >= deadline {
                 return Err(Denial::NoSuccessor);
             }
-            let transfer = timeout(TRANSFER_TIMEOUT, self.transfer_leader(None)).await;
+            let transfer = timeout(
+                TRANSFER_TIMEOUT,
+                self.transfers.hand_over(Reason::Departure),
+            )
+            .await;
             drop(leaving);
             if !matches!(transfer, Ok(Ok(_))) {
                 sleep(POLL_TIMEOUT).await;

@@ -19,6 +19,8 @@ use tokio::time::{Instant, timeout};
 
 use super::departure::Leaving;
 use super::op::{LeaderOp, OpError, OpReply};
+use super::successor::Reason;
+use super::transfer::Transfers;
 use crate::error::NodeError;
 use crate::peer::{Monitor, RpcClient};
 use crate::raft::{ChangeError, Consensus};
@@ -35,6 +37,7 @@ pub(crate) struct Members {
     pub(super) rpc: RpcClient,
     pub(super) monitor: Monitor,
     pub(super) tasks: Tasks,
+    pub(crate) transfers: Transfers,
     pub(super) caught_up_until: Mutex<Option<Instant>>,
     /// The number of [`Leaving`] guards.
     pub(super) departures: Arc<AtomicUsize>,
@@ -54,6 +57,7 @@ impl Members {
             rpc: rpc.clone(),
             monitor: monitor.clone(),
             tasks: tasks.clone(),
+            transfers: Transfers::new(consensus, rpc, monitor),
             caught_up_until: Mutex::default(),
             departures: Arc::default(),
             inquiries: Semaphore::new(1),
@@ -66,7 +70,11 @@ impl Members {
                 return self.advance_join(node, member).await.map(OpReply::Join);
             }
             LeaderOp::Transfer(to) => {
-                return self.transfer_leader(to).await.map(OpReply::NewLeader);
+                return self
+                    .transfers
+                    .hand_over(Reason::Operator(to))
+                    .await
+                    .map(OpReply::NewLeader);
             }
             LeaderOp::SetType(node, kind) => self.set_type(node, kind).await?,
             LeaderOp::CheckType(node, kind) => drop(self.check_type(node, kind).await?),
@@ -238,7 +246,7 @@ impl Members {
             (NodeType::Learner, true) if node == self.consensus.node() => {
                 // Another leader demotes this node, so that the cluster never waits for an
                 // election.
-                self.transfer_leader(None).await?;
+                self.transfers.hand_over(Reason::Departure).await?;
                 Err(OpError::Retry)
             }
             (NodeType::Learner, true) => commit(self.consensus.demote(&membership, node)).await,
@@ -375,7 +383,7 @@ impl Members {
         };
         if node == self.consensus.node() {
             // Another leader removes this node, so that the cluster never waits for an election.
-            self.transfer_leader(None).await?;
+            self.transfers.hand_over(Reason::Departure).await?;
             return Err(OpError::Retry);
         }
         commit(self.consensus.remove(&membership, node)).await

@@ -7,4 +7,4 @@ pub(crate) mod priority;
 mod quorum;
 mod readiness;
 pub(crate) mod successor;
-mod transfer;
+pub(crate) mod transfer;

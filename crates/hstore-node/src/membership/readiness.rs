@@ -13,7 +13,8 @@ use tokio::time::Instant;
 use super::leader::Members;
 use crate::error::NodeError;
 use crate::memory_plan::MemoryPlan;
-use crate::peer::Report;
+use crate::peer::{Monitor, Report};
+use crate::raft::Consensus;
 
 /// The maximum lag of a member whose release does not report whether it has caught up.
 const UNREPORTED_LAG_MAX: u64 = 128;
@@ -55,23 +56,20 @@ impl Members {
         Err(NodeError::refused(ErrorCode::InvalidConfig, reason))
     }
 
-    /// Returns whether a peer responds to this leader, has caught up and supports the cluster version.
     pub(crate) fn is_ready(&self, node: NodeId) -> bool {
-        let (report, lag) = (
-            self.monitor.report(node),
-            self.consensus.replication_lag(node),
-        );
-        self.consensus.is_responsive(node)
-            && is_ready(
-                report.as_ref(),
-                lag,
-                self.consensus.store().cluster_version(),
-            )
+        is_ready(&self.consensus, &self.monitor, node)
     }
 }
 
+/// Returns whether a peer responds to this leader, has caught up and supports the cluster version.
+pub(super) fn is_ready(consensus: &Consensus, monitor: &Monitor, node: NodeId) -> bool {
+    let (report, lag) = (monitor.report(node), consensus.replication_lag(node));
+    let version = consensus.store().cluster_version();
+    consensus.is_responsive(node) && reports_ready(report.as_ref(), lag, version)
+}
+
 /// `lag` is `None` until the peer has acknowledged an entry to this leader.
-fn is_ready(report: Option<&Report>, lag: Option<u64>, version: ClusterVersion) -> bool {
+fn reports_ready(report: Option<&Report>, lag: Option<u64>, version: ClusterVersion) -> bool {
     report.zip(lag).is_some_and(|(report, lag)| {
         report.version >= version.0 && report.is_caught_up.unwrap_or(lag <= UNREPORTED_LAG_MAX)
     })
@@ -97,11 +95,11 @@ mod tests {
                 ..Report::default()
             };
             assert_eq!(
-                is_ready(Some(&report), lag, ClusterVersion(4)),
+                reports_ready(Some(&report), lag, ClusterVersion(4)),
                 expected,
                 "{report:?} {lag:?}"
             );
         }
-        assert!(!is_ready(None, Some(0), ClusterVersion(4)));
+        assert!(!reports_ready(None, Some(0), ClusterVersion(4)));
     }
 }

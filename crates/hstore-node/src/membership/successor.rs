@@ -11,11 +11,14 @@ use hstore_core::membership::Membership;
 use crate::peer::MESH_VOTERS_MAX;
 use crate::raft::{Grade, Quorum as _};
 
-/// Why a leader hands over, which determines the worst successor that it accepts.
+/// Why a leader hands over, and its wish for the successor. They determine the worst one that it
+/// accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason<'a> {
-    /// A stop, repair, removal, demotion or operator requires it, so any voter will do.
-    Required,
+    /// An operator has asked for this successor, or for any voter.
+    Operator(Option<NodeId>),
+    /// It stops, repairs itself, or is removed or demoted, so any voter will do.
+    Departure,
     /// Its disk is unhealthy, and the successor's needs at least this grade.
     Disk(Grade),
     /// It is not a voter.
@@ -80,7 +83,7 @@ impl View {
             let is_fit = reach == Reach::Quorum && is_healthy && candidate.is_ready;
             let connectivity = (reason == Reason::Partition).then(|| self.connectivity(node));
             let is_acceptable = match reason {
-                Reason::Required => true,
+                Reason::Operator(_) | Reason::Departure => true,
                 Reason::Disk(grade_min) => reach >= Reach::PossibleQuorum && grade >= grade_min,
                 Reason::Learner => is_fit,
                 Reason::Partition => is_fit && connectivity > Some(self.connectivity(self.leader)),
@@ -111,7 +114,9 @@ impl View {
             return Reach::Unreported;
         };
         let can_vote = |voter| match reason {
-            Reason::Required | Reason::Disk(_) => self.candidates.contains_key(&voter),
+            Reason::Operator(_) | Reason::Departure | Reason::Disk(_) => {
+                self.candidates.contains_key(&voter)
+            }
             Reason::Learner | Reason::Partition | Reason::Priority(_) => true,
         };
         let has_mesh = self.has_mesh();
@@ -191,7 +196,7 @@ mod tests {
 
     #[test]
     fn successor_is_the_best_acceptable_candidate() {
-        use Reason::{Disk, Learner, Partition, Priority, Required};
+        use Reason::{Departure, Disk, Learner, Partition, Priority};
         type Change = fn(&mut View);
         let all_behind: Change = |view| {
             view.candidates
@@ -204,15 +209,15 @@ mod tests {
         };
         let stable = BTreeSet::from([NodeId(3)]);
         let cases: [(Reason, Change, Option<u64>); 11] = [
-            (Required, |_| {}, Some(3)),
-            (Required, |it| third(it).priority = 2, Some(2)),
-            (Required, |it| third(it).is_ready = false, Some(2)),
+            (Departure, |_| {}, Some(3)),
+            (Departure, |it| third(it).priority = 2, Some(2)),
+            (Departure, |it| third(it).is_ready = false, Some(2)),
             (
-                Required,
+                Departure,
                 |it| third(it).grade = Some(Grade::Unhealthy),
                 Some(2),
             ),
-            (Required, all_behind, Some(2)),
+            (Departure, all_behind, Some(2)),
             (Learner, all_behind, None),
             (
                 Disk(Grade::Fast),

@@ -1,8 +1,10 @@
-//! Tests a successor and transfers leadership to it.
+//! Owns every transfer of leadership: chooses the successor, tests it, and reports the result.
+//! Other modules only state a [`Reason`].
 //!
 //! Invariant: the successor has just responded and synced its WAL. openraft cannot cancel a
 //! transfer, so one to a node that cannot lead leaves the cluster without a leader.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,48 +12,99 @@ use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use tokio::time::{Instant, timeout};
 
-use super::leader::Members;
 use super::op::OpError;
 use super::priority::LeaderPriorities;
+use super::readiness::is_ready;
 use super::successor::{Candidate, Reason, View};
 use crate::error::NodeError;
-use crate::peer::{CallError, decode, kind};
-use crate::raft::Grade;
+use crate::peer::{CallError, Monitor, RpcClient, decode, kind};
+use crate::raft::{Consensus, Grade};
 
 /// A node with a hung disk learns of its successor without an event from openraft.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 const NOT_RESPONDING: &str = "the member is not responding, or its disk is hung";
 
-impl Members {
-    /// Transfers leadership and waits for the new leader.
-    pub(crate) async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, OpError> {
-        let membership = self.consensus.membership();
-        if !self.consensus.is_leader() {
-            return Err(OpError::Retry);
-        }
-        match to {
-            Some(to) if to == self.consensus.node() => Ok(to),
-            Some(to) if !membership.members.contains_key(&to) => {
-                Err(NodeError::MemberNotFound(to).into())
-            }
-            Some(to) if !membership.is_voter(to) => Err(NodeError::CannotLead(to).into()),
-            Some(to) if !self.consensus.is_responsive(to) => {
-                Err(self.retry_or_reject(busy(NOT_RESPONDING)))
-            }
-            Some(to) => match self.examine(to).await {
-                Some(Grade::Healthy | Grade::Fast) => self.transfer_to(to).await,
-                Some(Grade::Unhealthy) => Err(busy(
-                    "the member's disk is unhealthy; choose another member",
-                )),
-                None => Err(busy(NOT_RESPONDING)),
-            },
-            None => self.hand_over(Reason::Required).await,
+/// Transfers this node's leadership.
+#[derive(Clone)]
+pub(crate) struct Transfers {
+    consensus: Consensus,
+    rpc: RpcClient,
+    monitor: Monitor,
+}
+
+impl Transfers {
+    pub(crate) fn new(consensus: &Consensus, rpc: &RpcClient, monitor: &Monitor) -> Transfers {
+        Transfers {
+            consensus: consensus.clone(),
+            rpc: rpc.clone(),
+            monitor: monitor.clone(),
         }
     }
 
-    /// Transfers leadership to the best successor that is acceptable for `reason`.
+    /// Transfers leadership and waits for the new leader. After [`OpError::Rejected`], no transfer
+    /// was started.
     pub(crate) async fn hand_over(&self, reason: Reason<'_>) -> Result<NodeId, OpError> {
+        if !self.consensus.is_leader() {
+            return Err(OpError::Retry);
+        }
+        let disk_problem = self.consensus.disk().problem();
+        let leader = match reason {
+            Reason::Operator(Some(to)) => self.transfer_to_named(to).await?,
+            _ => self.transfer_to_best(reason).await?,
+        };
+        match reason {
+            Reason::Operator(_) | Reason::Departure => {
+                tracing::info!(%leader, "transferred leadership");
+            }
+            Reason::Disk(_) => {
+                self.consensus
+                    .disk()
+                    .handovers
+                    .fetch_add(1, Ordering::Relaxed);
+                tracing::warn!(%leader, reason = disk_problem, "transferred leadership");
+            }
+            Reason::Learner => {
+                tracing::info!(%leader, "transferred leadership from this learner to a voter");
+            }
+            Reason::Partition => {
+                tracing::warn!(to = %leader, "partial partition: transferred leadership to a better connected voter");
+            }
+            Reason::Priority(preferred) if preferred.contains(&leader) => {
+                tracing::info!(%leader, "transferred leadership to a voter of higher priority");
+            }
+            Reason::Priority(_) => {}
+        }
+        Ok(leader)
+    }
+
+    async fn transfer_to_named(&self, to: NodeId) -> Result<NodeId, OpError> {
+        let membership = self.consensus.membership();
+        if to == self.consensus.node() {
+            return Ok(to);
+        }
+        if !membership.members.contains_key(&to) {
+            return Err(NodeError::MemberNotFound(to).into());
+        }
+        if !membership.is_voter(to) {
+            return Err(NodeError::CannotLead(to).into());
+        }
+        if !self.consensus.is_responsive(to) {
+            if self.consensus.is_newly_elected() {
+                return Err(OpError::Retry);
+            }
+            return Err(busy(NOT_RESPONDING));
+        }
+        match self.examine(to).await {
+            Some(Grade::Healthy | Grade::Fast) => self.transfer_to(to).await,
+            Some(Grade::Unhealthy) => Err(busy(
+                "the member's disk is unhealthy; choose another member",
+            )),
+            None => Err(busy(NOT_RESPONDING)),
+        }
+    }
+
+    async fn transfer_to_best(&self, reason: Reason<'_>) -> Result<NodeId, OpError> {
         let mut view = self.view();
         while let Some(to) = view.successor(reason)
             && let Some(mut candidate) = view.candidates.remove(&to)
@@ -75,7 +128,7 @@ impl Members {
         let priorities = LeaderPriorities::read(self.consensus.settings().borrow().options());
         let candidate = |node| Candidate {
             lag: self.consensus.replication_lag(node).unwrap_or(u64::MAX),
-            is_ready: self.is_ready(node),
+            is_ready: is_ready(&self.consensus, &self.monitor, node),
             priority: priorities.of(membership.members.get(&node)),
             grade: None,
         };
@@ -112,6 +165,7 @@ impl Members {
     }
 
     async fn transfer_to(&self, to: NodeId) -> Result<NodeId, OpError> {
+        assert_ne!(to, self.consensus.node(), "a successor is another node");
         self.consensus.transfer_leadership(to).await;
         let succeeded = async {
             let mut changes = self.consensus.changes();

@@ -301,7 +301,10 @@ async fn start(
     tasks.spawn_critical("log maintenance", checkpoints::run(state()));
     tasks.spawn_critical("join pacing", join_pacing::run(state()));
     tasks.spawn_critical("renewal rounds", renewal_rounds.run());
-    tasks.spawn_critical("disk health", disk::run(state()));
+    tasks.spawn_critical(
+        "disk health",
+        disk::run(shared.consensus.clone(), shared.members.transfers.clone()),
+    );
     tasks.spawn_critical("silence", shared.fast_failover.clone().watch_heartbeats());
     tasks.spawn_critical(
         "segment repair",

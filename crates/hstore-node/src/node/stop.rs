@@ -11,6 +11,7 @@ use super::Node;
 use crate::env::Executor;
 use crate::error::{Halt, NodeError, StopReason};
 use crate::membership::departure::{Denial, Departure, Leaving};
+use crate::membership::successor::Reason;
 use crate::raft::Consensus;
 use crate::shared::Shared;
 use crate::status::{Recovered, Role};
@@ -28,11 +29,9 @@ impl Node {
             let half = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
             if shared.consensus.leader_state().role == Role::Leader {
                 let limit = half.min(Instant::now() + shared.consensus.timing().transfer_at_stop);
-                let transfer = shared.members.transfer_leader(None);
+                let transfer = shared.members.transfers.hand_over(Reason::Departure);
                 let transfer = shared.tasks.seeded("transfer", transfer);
-                if let Ok(Ok(leader)) = timeout_at(limit, transfer).await {
-                    tracing::info!(%leader, "transferred leadership");
-                } else {
+                if !matches!(timeout_at(limit, transfer).await, Ok(Ok(_))) {
                     tracing::info!("stopping without a leadership transfer");
                 }
             }

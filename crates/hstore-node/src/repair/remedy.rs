@@ -16,6 +16,7 @@ use super::verify::{Finding, Findings, rewrite_identity};
 use super::{Obstacle, POLL, TICK, old_files, save_status, segments, supersede};
 use crate::damage::{COPIES_DIR, Cause, Component, Condition, Damage, Remedy};
 use crate::error::Halt;
+use crate::membership::successor::Reason;
 use crate::repair::ScrubStatus;
 use crate::shared::Shared;
 
@@ -275,7 +276,8 @@ async fn apply(
             || !voters.contains(&shared.identity.node)
             || ExtensionBug::RebuildWithoutConsent.is_enabled() =>
         {
-            let _elapsed = timeout(TICK, shared.members.transfer_leader(None)).await;
+            let _elapsed =
+                timeout(TICK, shared.members.transfers.hand_over(Reason::Departure)).await;
             shared.shutdown.halt(Halt::Rebuilding);
             None
         }

@@ -17,6 +17,7 @@ use super::{Obstacle, save_status};
 use crate::damage::{Cause, Component, Damage};
 use crate::env::Executor;
 use crate::error::StopReason;
+use crate::membership::successor::Reason;
 use crate::peer::{Rejection, decode_request, encode, kind};
 use crate::shared::Shared;
 
@@ -74,7 +75,7 @@ async fn give_up_replica(shared: &Shared, executor: &Executor, cause: &Obstacle)
         return shared.shutdown.trigger(reason);
     }
     // As the leader it would stall the cluster, even if it cannot be spared as a voter.
-    let _not_leader = shared.members.transfer_leader(None).await;
+    let _not_leader = shared.members.transfers.hand_over(Reason::Departure).await;
     // The peers that consent may have been unreachable before.
     replace(shared, Cause::Damage(reason), async {
         repair_all(shared, executor).await.is_err()
