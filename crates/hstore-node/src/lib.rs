@@ -5,20 +5,21 @@
 //!
 //! Each layer imports only the layers below it:
 //!
-//! 1. `node`: the public API, one file per job.
-//! 2. `background` and `concurrency`: long-running tasks, locks and elections.
-//! 3. `shared`: the state of a node and the operations on it.
-//! 4. `propose`, `read`, `lease`, `watch` and `membership`: the request paths.
-//! 5. `raft`: consensus, the log and snapshots.
-//! 6. `damage`: the choice of a remedy.
-//! 7. `peer`: connections and RPCs.
-//! 8. `runtime` and `env`: tasks and I/O interfaces.
-//!
-//! `repair` spans the first three layers: it has the API, the tasks and the state of self-repair.
+//! 1. `node`: the public API, one file per job, and the assembly of a node.
+//! 2. `concurrency`: locks and elections.
+//! 3. `shared`: all parts of a node, and the operations that several kinds of requests need.
+//! 4. `repair` and `background`: long-running tasks, which receive only the parts that they use.
+//! 5. `propose`, `read`, `lease`, `watch` and `membership`: the request paths.
+//! 6. `capacity`, `local_member` and `metadata_files`: this node's own state.
+//! 7. `raft`: consensus, the log and snapshots.
+//! 8. `damage`: the choice of a remedy.
+//! 9. `peer`: connections and RPCs.
+//! 10. `runtime`, `env` and `timing`: tasks, I/O interfaces and timers.
 
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests may panic"))]
 
 mod background;
+mod capacity;
 mod client;
 mod concurrency;
 mod config;
@@ -29,8 +30,10 @@ mod error;
 mod fuzz;
 mod identity;
 mod lease;
+mod local_member;
 mod membership;
 mod memory_plan;
+mod metadata_files;
 mod node;
 mod peer;
 mod propose;
@@ -67,6 +70,7 @@ pub use fuzz::fuzz_peer_frame;
 #[doc(hidden)]
 pub use hstore_storage::store::TimeRefusal;
 pub use identity::{Identity, IdentityError, Stage};
+pub use local_member::EffectiveSettings;
 #[doc(hidden)]
 pub use membership::departure::Leaving;
 #[doc(hidden)]
@@ -84,7 +88,6 @@ pub use repair::{RepairConfig, ScrubStatus};
 #[doc(hidden)]
 pub use rollback_window::WindowLength;
 pub use shared::archive::ArchiveStatus;
-pub use shared::settings::EffectiveSettings;
 #[doc(hidden)]
 pub use shared::upgrade::UpgradeStatus;
 #[doc(hidden)]

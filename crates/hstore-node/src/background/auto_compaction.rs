@@ -20,7 +20,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::config::KeepHistory;
 use crate::env::Executor;
-use crate::shared::Shared;
+use crate::local_member::LocalMember;
+use crate::propose::InternalProposer;
+use crate::raft::Consensus;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -30,46 +32,54 @@ const STEPS: u32 = 20;
 /// The maximum interval between age-based compactions.
 const AGE_INTERVAL_MAX: Duration = Duration::from_mins(5);
 
-/// Runs until the node stops.
-pub(crate) async fn run(shared: Arc<Shared>, executor: Executor) {
-    let mut settings = shared.consensus.settings();
-    let mut age_checked_at: Option<Instant> = None;
-    loop {
-        settings.borrow_and_update();
-        let retention = shared.effective().keep_history;
-        if retention == KeepHistory::default() {
-            if settings.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-            continue;
-        }
-        let interval = retention
-            .age
-            .map_or(POLL_INTERVAL, |age| (age / STEPS).min(AGE_INTERVAL_MAX));
-        sleep(POLL_INTERVAL).await;
-        if !shared.consensus.leads_quorum() {
-            continue;
-        }
-        let store = shared.store().clone();
-        let (revision, compacted) = (store.revision(), store.compacted());
-        let mut target = retention
-            .revisions
-            .and_then(|retained| target_by_count(retained, revision, compacted));
-        if let Some(age) = retention.age
-            && age_checked_at.is_none_or(|at| at.elapsed() >= interval)
-        {
-            let now = shared.consensus.lease_clock().now();
-            if let Some(cutoff) = age_cutoff(now, age) {
-                let expired = executor.run(move || store.revision_as_of(cutoff)).await;
-                let Ok(expired) = expired else {
+pub(crate) struct AutoCompaction {
+    pub(crate) consensus: Consensus,
+    pub(crate) local: Arc<LocalMember>,
+    pub(crate) proposer: InternalProposer,
+}
+
+impl AutoCompaction {
+    /// Runs until the node stops.
+    pub(crate) async fn run(self, executor: Executor) {
+        let mut settings = self.consensus.settings();
+        let mut age_checked_at: Option<Instant> = None;
+        loop {
+            settings.borrow_and_update();
+            let retention = self.local.effective().keep_history;
+            if retention == KeepHistory::default() {
+                if settings.changed().await.is_err() {
                     return std::future::pending().await;
-                };
-                target = target.max(expired);
+                }
+                continue;
             }
-            age_checked_at = Some(Instant::now());
-        }
-        if let Some(target) = target.filter(|target| *target > compacted) {
-            propose(&shared, target).await;
+            let interval = retention
+                .age
+                .map_or(POLL_INTERVAL, |age| (age / STEPS).min(AGE_INTERVAL_MAX));
+            sleep(POLL_INTERVAL).await;
+            if !self.consensus.leads_quorum() {
+                continue;
+            }
+            let store = self.consensus.store().clone();
+            let (revision, compacted) = (store.revision(), store.compacted());
+            let mut target = retention
+                .revisions
+                .and_then(|retained| target_by_count(retained, revision, compacted));
+            if let Some(age) = retention.age
+                && age_checked_at.is_none_or(|at| at.elapsed() >= interval)
+            {
+                let now = self.consensus.lease_clock().now();
+                if let Some(cutoff) = age_cutoff(now, age) {
+                    let expired = executor.run(move || store.revision_as_of(cutoff)).await;
+                    let Ok(expired) = expired else {
+                        return std::future::pending().await;
+                    };
+                    target = target.max(expired);
+                }
+                age_checked_at = Some(Instant::now());
+            }
+            if let Some(target) = target.filter(|target| *target > compacted) {
+                propose(&self.proposer, target).await;
+            }
         }
     }
 }
@@ -90,10 +100,10 @@ fn age_cutoff(now: LeaseTime, age: Duration) -> Option<LeaseTime> {
 }
 
 /// Returns whether the history was compacted. If not, the caller retries on a later poll.
-pub(super) async fn propose(shared: &Shared, revision: Revision) -> bool {
+pub(super) async fn propose(proposer: &InternalProposer, revision: Revision) -> bool {
     let command = Command::Compact(Compact { revision });
-    let result = shared
-        .propose_internal(command)
+    let result = proposer
+        .propose(command)
         .await
         .map(|outcome| outcome.result);
     tracing::debug!(%revision, ?result, "proposed a compaction");

@@ -11,71 +11,110 @@ use std::time::Duration;
 use hstore_core::version::ClusterVersion;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::local_member::LocalMember;
+use crate::metadata_files::MetadataFiles;
+use crate::peer::Monitor;
+use crate::raft::Consensus;
 use crate::rollback_window::RollbackWindow;
-use crate::shared::Shared;
 
 /// A restart of all members lengthens the window by up to this time.
 const SAVE_INTERVAL_MS: u64 = 60_000;
 
-/// Runs until the cluster version is the highest that this node supports, and revisions are stamped.
-pub(crate) async fn raise(shared: Arc<Shared>) {
-    let consensus = &shared.consensus;
-    let interval = consensus.timing().election;
-    let current = || consensus.store().cluster_version();
-    let is_stamping = || {
-        consensus
-            .store()
-            .stamp_clock()
-            .is_some_and(|it| it.since_ms > 0)
-    };
-    let mut counted_until = Instant::now();
-    while current() < ClusterVersion::SUPPORTED || !is_stamping() {
-        // A suspended host, or a jump of its clock, must not use up the window.
-        let step = counted_until.elapsed().min(2 * interval);
-        counted_until = Instant::now();
-        // A new leader first applies its predecessors' entries, which may raise the version.
-        if timeout(interval, consensus.own_term_applied())
-            .await
-            .is_err()
-        {
-            copy_window_from_leader(&shared).await;
-            continue;
-        }
-        let membership = consensus.membership();
-        let voters = membership.voters.iter().map(BTreeSet::len).min();
-        let is_forming = voters.unwrap_or(0) < shared.config.initial_voters;
-        let members = membership.members.into_keys();
-        let peers: Vec<_> = members
-            .filter(|node| *node != shared.identity.node)
-            .collect();
-        let can_stamp = peers.iter().all(|it| {
-            shared
-                .monitor
-                .report(*it)
-                .is_some_and(|it| it.stores_stamps)
-        });
-        consensus
-            .peers_store_stamps
-            .store(can_stamp, Ordering::Relaxed);
-        let versions: Vec<_> = peers.iter().map(|it| shared.monitor.version(*it)).collect();
-        let window = advance(shared.rollback_window(), &versions, step);
-        let version_max = window.version_max(shared.window_length(), is_forming);
-        let allowed = common_version(versions.into_iter()).map(|common| common.min(version_max));
-        if let Some(version) = allowed.filter(|version| *version > current()) {
-            if version > ClusterVersion::IMMEDIATE_MAX && !window.is_new_cluster {
-                tracing::info!("the rollback window has ended");
+pub(crate) struct VersionRaiser {
+    pub(crate) consensus: Consensus,
+    pub(crate) local: Arc<LocalMember>,
+    pub(crate) monitor: Monitor,
+    pub(crate) files: Arc<MetadataFiles>,
+}
+
+impl VersionRaiser {
+    /// Runs until the cluster version is the highest that this node supports, and revisions are stamped.
+    pub(crate) async fn run(self) {
+        let consensus = &self.consensus;
+        let interval = consensus.timing().election;
+        let current = || consensus.store().cluster_version();
+        let is_stamping = || {
+            consensus
+                .store()
+                .stamp_clock()
+                .is_some_and(|it| it.since_ms > 0)
+        };
+        let mut counted_until = Instant::now();
+        while current() < ClusterVersion::SUPPORTED || !is_stamping() {
+            // A suspended host, or a jump of its clock, must not use up the window.
+            let step = counted_until.elapsed().min(2 * interval);
+            counted_until = Instant::now();
+            // A new leader first applies its predecessors' entries, which may raise the version.
+            if timeout(interval, consensus.own_term_applied())
+                .await
+                .is_err()
+            {
+                self.copy_window_from_leader().await;
+                continue;
             }
-            tracing::info!(%version, "raising the cluster version");
-            consensus.propose_cluster_version(version).await;
+            let membership = consensus.membership();
+            let voters = membership.voters.iter().map(BTreeSet::len).min();
+            let is_forming = voters.unwrap_or(0) < self.local.config.initial_voters;
+            let members = membership.members.into_keys();
+            let peers: Vec<_> = members
+                .filter(|node| *node != self.consensus.node())
+                .collect();
+            let can_stamp = peers
+                .iter()
+                .all(|it| self.monitor.report(*it).is_some_and(|it| it.stores_stamps));
+            consensus
+                .peers_store_stamps
+                .store(can_stamp, Ordering::Relaxed);
+            let versions: Vec<_> = peers.iter().map(|it| self.monitor.version(*it)).collect();
+            let window = advance(self.files.rollback_window(), &versions, step);
+            let version_max = window.version_max(self.local.rollback_window_length(), is_forming);
+            let allowed =
+                common_version(versions.into_iter()).map(|common| common.min(version_max));
+            if let Some(version) = allowed.filter(|version| *version > current()) {
+                if version > ClusterVersion::IMMEDIATE_MAX && !window.is_new_cluster {
+                    tracing::info!("the rollback window has ended");
+                }
+                tracing::info!(%version, "raising the cluster version");
+                consensus.propose_cluster_version(version).await;
+            }
+            if can_stamp && current() >= ClusterVersion::TOPOLOGY && !is_stamping() {
+                // The history of times starts with this entry, even if the cluster is idle.
+                let _retried = consensus.propose(Vec::new(), None).await;
+            }
+            self.record_window(window).await;
+            sleep(interval).await;
         }
-        if can_stamp && current() >= ClusterVersion::TOPOLOGY && !is_stamping() {
-            // The history of times starts with this entry, even if the cluster is idle.
-            let _retried = consensus.propose(Vec::new(), None).await;
-        }
-        record_window(&shared, window).await;
-        sleep(interval).await;
+        self.files.history.lock().rollback_window = None;
     }
-    shared.history.lock().rollback_window = None;
+
+    /// Lets this node continue the window if it becomes the leader.
+    async fn copy_window_from_leader(&self) {
+        let leader = self.consensus.leader();
+        if let Some(report) = leader.and_then(|leader| self.monitor.report(leader)) {
+            let window = report.rollback_window.filter(|it| it.is_for_this_release());
+            self.record_window(window.unwrap_or(RollbackWindow::UNSTARTED))
+                .await;
+        }
+    }
+
+    async fn record_window(&self, window: RollbackWindow) {
+        let previous = self.files.rollback_window();
+        if self.local.is_rollback_window_open()
+            && !window.is_new_cluster
+            && previous.elapsed_ms == 0
+            && window.elapsed_ms > 0
+        {
+            let length = self.local.rollback_window_length();
+            tracing::info!(%length, "every member is upgraded; the rollback window is running");
+        }
+        if previous.elapsed_ms / SAVE_INTERVAL_MS == window.elapsed_ms / SAVE_INTERVAL_MS {
+            self.files.history.lock().rollback_window = Some(window);
+        } else {
+            self.files
+                .update_history(|it| it.rollback_window = Some(window))
+                .await;
+        }
+    }
 }
 
 /// Adds `step` of running time. `peers` has the version that each one supports, if it responds.
@@ -93,34 +132,6 @@ fn advance(
         window.elapsed_ms = window.elapsed_ms.saturating_add(step.as_millis() as u64);
     }
     window
-}
-
-/// Lets this node continue the window if it becomes the leader.
-async fn copy_window_from_leader(shared: &Shared) {
-    let leader = shared.consensus.leader();
-    if let Some(report) = leader.and_then(|leader| shared.monitor.report(leader)) {
-        let window = report.rollback_window.filter(|it| it.is_for_this_release());
-        record_window(shared, window.unwrap_or(RollbackWindow::UNSTARTED)).await;
-    }
-}
-
-async fn record_window(shared: &Shared, window: RollbackWindow) {
-    let previous = shared.rollback_window();
-    if shared.is_window_open()
-        && !window.is_new_cluster
-        && previous.elapsed_ms == 0
-        && window.elapsed_ms > 0
-    {
-        let length = shared.window_length();
-        tracing::info!(%length, "every member is upgraded; the rollback window is running");
-    }
-    if previous.elapsed_ms / SAVE_INTERVAL_MS == window.elapsed_ms / SAVE_INTERVAL_MS {
-        shared.history.lock().rollback_window = Some(window);
-    } else {
-        shared
-            .update_history(|it| it.rollback_window = Some(window))
-            .await;
-    }
 }
 
 /// Returns the highest version that this node and all its peers support, if all are known.

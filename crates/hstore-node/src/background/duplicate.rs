@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use tokio::time::sleep;
 
-use crate::shared::Shared;
+use crate::membership::prober::Prober;
+use crate::raft::Consensus;
 
 /// Keeps checking while no leader contacts this node. That is the only symptom of a copy that
 /// advertises the original's address. Runs until the node stops.
-pub(crate) async fn run(shared: Arc<Shared>) {
+pub(crate) async fn run(consensus: Consensus, prober: Arc<Prober>) {
     loop {
-        sleep(shared.consensus.timing().duplicate_check).await;
-        if shared.consensus.leader().is_none() {
-            shared.halt_if_duplicate().await;
+        sleep(consensus.timing().duplicate_check).await;
+        if consensus.leader().is_none() {
+            prober.halt_if_duplicate().await;
         }
     }
 }

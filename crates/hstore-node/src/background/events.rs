@@ -1,6 +1,5 @@
 //! Publishes the node's role, leader and membership, and logs their changes.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::id::NodeId;
@@ -8,7 +7,8 @@ use hstore_core::membership::Membership;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::shared::Shared;
+use crate::peer::Monitor;
+use crate::raft::Consensus;
 use crate::status::LeaderState;
 
 /// Gaining or losing a quorum raises no event in openraft, so it is polled.
@@ -18,14 +18,18 @@ const POLL: Duration = Duration::from_millis(100);
 const POLL_NEW_LEADER: Duration = Duration::from_millis(10);
 
 /// Runs until the node stops.
-pub(crate) async fn publish(shared: Arc<Shared>, published: watch::Sender<LeaderState>) {
-    let mut changes = shared.consensus.changes();
+pub(crate) async fn publish(
+    consensus: Consensus,
+    monitor: Monitor,
+    published: watch::Sender<LeaderState>,
+) {
+    let mut changes = consensus.changes();
     loop {
-        let now = shared.reported_state();
+        let now = consensus.reported_state(&monitor);
         if *published.borrow() != now {
             log_change(&published.send_replace(now.clone()), &now);
         }
-        let is_new_leader = !now.quorum && shared.consensus.is_leader();
+        let is_new_leader = !now.quorum && consensus.is_leader();
         let poll = if is_new_leader { POLL_NEW_LEADER } else { POLL };
         let _elapsed = timeout(poll, changes.next()).await;
     }

@@ -15,8 +15,11 @@ use hstore_storage::store::IndexUsage;
 use tokio::time::{Instant, sleep};
 
 use super::auto_compaction;
-use super::quota::{Verdict, quota_verdict};
-use crate::shared::Shared;
+use crate::capacity::Capacity;
+use crate::capacity::{Verdict, quota_verdict};
+use crate::local_member::LocalMember;
+use crate::propose::InternalProposer;
+use crate::raft::Consensus;
 
 /// Long keys can add several MiB in this time.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -30,50 +33,64 @@ const DIVISORS: [i64; 3] = [4, 2, 1];
 /// How long the watchers of all members get to read a large delete, if memory allows.
 const DELETE_GRACE: Duration = Duration::from_mins(5);
 
-/// Runs until the node stops.
-pub(crate) async fn run(shared: Arc<Shared>) {
-    let (max, mut policy) = (shared.config.index_bytes_max, Policy::default());
-    loop {
-        let usage = shared.store().index_usage();
-        let (is_voter, was_full) = (shared.is_voter(), policy.is_full);
-        let target = policy.update(&usage, max, is_voter && has_default_retention(&shared));
-        let (mib, budget_mib) = (usage.bytes >> 20, max >> 20);
-        if policy.is_full && !was_full {
-            let name = &*shared.own_name();
-            tracing::warn!(
-                name,
-                mib,
-                budget_mib,
-                "the key index exceeds its memory budget; give this node more memory, or delete keys and compact"
-            );
-        }
-        let stops_writes = is_voter && policy.is_full;
-        if shared.is_index_full.swap(stops_writes, Ordering::Relaxed) != stops_writes {
-            shared.repair.disk_space_changed.notify_one();
-        }
-        if let Some(revision) = target.filter(|_| is_voter)
-            && auto_compaction::propose(&shared, revision).await
-        {
-            tracing::warn!(%revision, mib, budget_mib, "compacted history early to fit the key index in memory");
-        }
-        if usage.is_sweeping && usage.bytes > max {
-            shared.wake_compaction.notify_one();
-        }
-        sleep(if usage.bytes > max / 4 {
-            POLL_INTERVAL
-        } else {
-            SLOW_POLL_INTERVAL
-        })
-        .await;
-    }
+pub(crate) struct IndexBudget {
+    pub(crate) consensus: Consensus,
+    pub(crate) local: Arc<LocalMember>,
+    pub(crate) proposer: InternalProposer,
+    pub(crate) capacity: Arc<Capacity>,
 }
 
-fn has_default_retention(shared: &Shared) -> bool {
-    let settings = shared.store().settings();
-    shared.config.has_default_retention
-        && settings
-            .effective(shared.identity.node, SettingKey::AutoCompaction)
-            .is_none()
+impl IndexBudget {
+    /// Runs until the node stops.
+    pub(crate) async fn run(self) {
+        let (max, mut policy) = (self.local.config.index_bytes_max, Policy::default());
+        loop {
+            let usage = self.consensus.store().index_usage();
+            let (is_voter, was_full) = (self.local.is_voter(), policy.is_full);
+            let target = policy.update(&usage, max, is_voter && self.has_default_retention());
+            let (mib, budget_mib) = (usage.bytes >> 20, max >> 20);
+            if policy.is_full && !was_full {
+                let name = &*self.local.own_name();
+                tracing::warn!(
+                    name,
+                    mib,
+                    budget_mib,
+                    "the key index exceeds its memory budget; give this node more memory, or delete keys and compact"
+                );
+            }
+            let stops_writes = is_voter && policy.is_full;
+            if self
+                .capacity
+                .is_index_full
+                .swap(stops_writes, Ordering::Relaxed)
+                != stops_writes
+            {
+                self.capacity.changed.notify_one();
+            }
+            if let Some(revision) = target.filter(|_| is_voter)
+                && auto_compaction::propose(&self.proposer, revision).await
+            {
+                tracing::warn!(%revision, mib, budget_mib, "compacted history early to fit the key index in memory");
+            }
+            if usage.is_sweeping && usage.bytes > max {
+                self.capacity.wake_compaction.notify_one();
+            }
+            sleep(if usage.bytes > max / 4 {
+                POLL_INTERVAL
+            } else {
+                SLOW_POLL_INTERVAL
+            })
+            .await;
+        }
+    }
+
+    fn has_default_retention(&self) -> bool {
+        let settings = self.consensus.store().settings();
+        self.local.config.has_default_retention
+            && settings
+                .effective(self.consensus.node(), SettingKey::AutoCompaction)
+                .is_none()
+    }
 }
 
 #[derive(Default)]

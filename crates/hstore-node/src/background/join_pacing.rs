@@ -14,9 +14,12 @@ use std::time::Duration;
 use hstore_core::id::NodeId;
 use tokio::time::{Instant, sleep};
 
-use super::quota::is_near_quota;
+use crate::capacity::Capacity;
+use crate::local_member::LocalMember;
+use crate::peer::Monitor;
+use crate::propose::Queue;
+use crate::raft::Consensus;
 use crate::raft::LearnerProgress;
-use crate::shared::Shared;
 
 const IDLE_POLL: Duration = Duration::from_millis(200);
 const TICK: Duration = Duration::from_millis(20);
@@ -40,55 +43,66 @@ const LAG_MAX: Duration = Duration::from_millis(500);
 /// The time to collect the garbage that an interrupted copy has retained.
 const COPY_PAUSE: Duration = Duration::from_secs(30);
 
-/// Runs until the node stops.
-pub(crate) async fn run(shared: Arc<Shared>) {
-    let (config, consensus) = (&shared.config, &shared.consensus);
-    let unit = (2 * u64::from(config.segment_bytes)).max(config.snapshot_log_bytes_min);
-    // A join stays as `None` once it has ended, so that another snapshot does not restart it.
-    let mut joins = BTreeMap::<NodeId, Option<Join>>::new();
-    let mut was_pacing = false;
-    loop {
-        sleep(if was_pacing { TICK } else { IDLE_POLL }).await;
-        let (now, members) = (Instant::now(), consensus.join_progress());
-        joins.retain(|node, _| members.contains_key(node));
-        let grants = members.into_iter().filter_map(|(node, progress)| {
-            let report = shared.monitor.report(node);
-            if report
-                .as_ref()
-                .is_some_and(|it| it.is_replica && it.applied > 0)
-            {
-                limit_copy(&shared, node, &progress);
-            } else if report.is_some() && progress.matched == 0 && progress.snapshot.len > 0 {
-                let join = || Some(Join::new(unit, now));
-                joins.entry(node).or_insert_with(join);
-            }
-            let join = joins.get_mut(&node)?;
-            join.take_if(|join| join.is_over(&progress, now));
-            let grant = join.as_mut()?.grant(progress, now);
-            grant.filter(|_| consensus.is_responsive(node))
-        });
-        let grant = grants.min();
-        shared.queue.throttle.grant(grant);
-        match (was_pacing, grant) {
-            (false, Some(_)) => tracing::info!("pacing writes until a new member has caught up"),
-            (true, None) => tracing::info!("writes are no longer paced"),
-            _ => {}
-        }
-        was_pacing = grant.is_some();
-    }
+pub(crate) struct JoinPacing {
+    pub(crate) consensus: Consensus,
+    pub(crate) local: Arc<LocalMember>,
+    pub(crate) monitor: Monitor,
+    pub(crate) capacity: Arc<Capacity>,
+    pub(crate) queue: Queue,
 }
 
-/// Interrupts a copy to a replica if this node needs the space of the replaced data that it retains.
-fn limit_copy(shared: &Shared, node: NodeId, progress: &LearnerProgress) {
-    let (sent, newest) = (progress.snapshot, shared.consensus.snapshot_log_id());
-    if sent.received < sent.len
-        && newest.is_some_and(|id| id.index.0 > sent.index)
-        && (shared.repair.is_disk_low() || is_near_quota(shared))
-    {
-        tracing::warn!(%node, "postponing a snapshot for a replica: the disk or the quota is nearly full");
-        shared
-            .consensus
-            .postpone_snapshot(node, Instant::now() + COPY_PAUSE);
+impl JoinPacing {
+    /// Runs until the node stops.
+    pub(crate) async fn run(self) {
+        let (config, consensus) = (&self.local.config, &self.consensus);
+        let unit = (2 * u64::from(config.segment_bytes)).max(config.snapshot_log_bytes_min);
+        // A join stays as `None` once it has ended, so that another snapshot does not restart it.
+        let mut joins = BTreeMap::<NodeId, Option<Join>>::new();
+        let mut was_pacing = false;
+        loop {
+            sleep(if was_pacing { TICK } else { IDLE_POLL }).await;
+            let (now, members) = (Instant::now(), consensus.join_progress());
+            joins.retain(|node, _| members.contains_key(node));
+            let grants = members.into_iter().filter_map(|(node, progress)| {
+                let report = self.monitor.report(node);
+                if report
+                    .as_ref()
+                    .is_some_and(|it| it.is_replica && it.applied > 0)
+                {
+                    self.limit_copy(node, &progress);
+                } else if report.is_some() && progress.matched == 0 && progress.snapshot.len > 0 {
+                    let join = || Some(Join::new(unit, now));
+                    joins.entry(node).or_insert_with(join);
+                }
+                let join = joins.get_mut(&node)?;
+                join.take_if(|join| join.is_over(&progress, now));
+                let grant = join.as_mut()?.grant(progress, now);
+                grant.filter(|_| consensus.is_responsive(node))
+            });
+            let grant = grants.min();
+            self.queue.throttle.grant(grant);
+            match (was_pacing, grant) {
+                (false, Some(_)) => {
+                    tracing::info!("pacing writes until a new member has caught up")
+                }
+                (true, None) => tracing::info!("writes are no longer paced"),
+                _ => {}
+            }
+            was_pacing = grant.is_some();
+        }
+    }
+
+    /// Interrupts a copy to a replica if this node needs the space of the replaced data that it retains.
+    fn limit_copy(&self, node: NodeId, progress: &LearnerProgress) {
+        let (sent, newest) = (progress.snapshot, self.consensus.snapshot_log_id());
+        if sent.received < sent.len
+            && newest.is_some_and(|id| id.index.0 > sent.index)
+            && (self.capacity.is_disk_low() || self.capacity.is_near_quota())
+        {
+            tracing::warn!(%node, "postponing a snapshot for a replica: the disk or the quota is nearly full");
+            self.consensus
+                .postpone_snapshot(node, Instant::now() + COPY_PAUSE);
+        }
     }
 }
 

@@ -16,67 +16,77 @@ use hstore_core::reply::Reply;
 use tokio::time::sleep;
 
 use super::renewal_log::RenewalLog;
+use crate::lease::Renewer;
+use crate::propose::InternalProposer;
+use crate::raft::Consensus;
 use crate::raft::{LeaseClock, STAMP_INTERVAL};
-use crate::shared::Shared;
 
 /// How often a non-leader checks whether it has become leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Runs until the node stops.
-pub(crate) async fn run(shared: Arc<Shared>) {
-    let clock = shared.consensus.lease_clock().clone();
-    let mut next_expiry = clock.next_expiry();
-    let mut changes = shared.consensus.changes();
-    let mut renewal_log = RenewalLog::new();
-    loop {
-        let expiry = *next_expiry.borrow_and_update();
-        let wait = match expiry {
-            Some(expiry) if shared.consensus.leads_quorum() => {
-                time_until_due(&clock, expiry, shared.store().lease_clock().0)
-                    .min(renewal_log.time_until_due(&shared))
-            }
-            // Another node is responsible, but leadership can change at any time.
-            Some(_) => POLL_INTERVAL,
-            None => Duration::MAX,
-        };
-        tokio::select! {
-            biased;
-            changed = next_expiry.changed() => {
-                if changed.is_err() {
-                    return;
+pub(crate) struct LeaseExpiry {
+    pub(crate) consensus: Consensus,
+    pub(crate) proposer: InternalProposer,
+    pub(crate) renewer: Arc<Renewer>,
+}
+
+impl LeaseExpiry {
+    /// Runs until the node stops.
+    pub(crate) async fn run(self) {
+        let clock = self.consensus.lease_clock().clone();
+        let mut next_expiry = clock.next_expiry();
+        let mut changes = self.consensus.changes();
+        let mut renewal_log = RenewalLog::new(self.consensus.clone(), self.renewer.clone());
+        loop {
+            let expiry = *next_expiry.borrow_and_update();
+            let wait = match expiry {
+                Some(expiry) if self.consensus.leads_quorum() => {
+                    time_until_due(&clock, expiry, self.consensus.store().lease_clock().0)
+                        .min(renewal_log.time_until_due())
                 }
+                // Another node is responsible, but leadership can change at any time.
+                Some(_) => POLL_INTERVAL,
+                None => Duration::MAX,
+            };
+            tokio::select! {
+                biased;
+                changed = next_expiry.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    continue;
+                }
+                () = changes.next() => continue,
+                () = self.renewer.backlog_grew() => continue,
+                () = sleep(wait) => {}
+            }
+            if !self.consensus.leads_quorum() {
                 continue;
             }
-            () = changes.next() => continue,
-            () = shared.renewer.backlog_grew() => continue,
-            () = sleep(wait) => {}
-        }
-        if !shared.consensus.leads_quorum() {
-            continue;
-        }
-        // This comes first, because an open lease cannot expire.
-        match renewal_log.write(&shared).await {
-            Ok(true) if next_expiry.borrow().is_none_or(|due| due > clock.now()) => continue,
-            Ok(_appended) => {}
-            Err(error) => {
-                tracing::debug!("failed to log lease renewals: {error}");
-                sleep(RETRY_DELAY).await;
-                continue;
-            }
-        }
-        match shared.propose_internal(Command::ExpireLeases).await {
-            Ok(outcome) => {
-                if let Ok(Reply::Lease(LeaseReply::Expired { count, .. })) = outcome.result
-                    && count > 0
-                {
-                    tracing::debug!(count, "expired leases");
+            // This comes first, because an open lease cannot expire.
+            match renewal_log.write().await {
+                Ok(true) if next_expiry.borrow().is_none_or(|due| due > clock.now()) => continue,
+                Ok(_appended) => {}
+                Err(error) => {
+                    tracing::debug!("failed to log lease renewals: {error}");
+                    sleep(RETRY_DELAY).await;
+                    continue;
                 }
             }
-            Err(error) => {
-                tracing::debug!("failed to expire leases: {error}");
-                sleep(RETRY_DELAY).await;
+            match self.proposer.propose(Command::ExpireLeases).await {
+                Ok(outcome) => {
+                    if let Ok(Reply::Lease(LeaseReply::Expired { count, .. })) = outcome.result
+                        && count > 0
+                    {
+                        tracing::debug!(count, "expired leases");
+                    }
+                }
+                Err(error) => {
+                    tracing::debug!("failed to expire leases: {error}");
+                    sleep(RETRY_DELAY).await;
+                }
             }
         }
     }

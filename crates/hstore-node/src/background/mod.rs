@@ -1,4 +1,4 @@
-//! The long-running tasks of a node. `node::start` spawns them.
+//! The long-running tasks of a node. Each receives only the parts that it uses, from `node::tasks`.
 
 pub(crate) mod auto_compaction;
 pub(crate) mod catch_up;

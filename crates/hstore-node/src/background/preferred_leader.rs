@@ -11,10 +11,12 @@ use std::time::Duration;
 use hstore_core::id::NodeId;
 use tokio::time::{Instant, sleep};
 
+use crate::membership::leader::Members;
 use crate::membership::op::OpError;
 use crate::membership::priority::LeaderPriorities;
 use crate::membership::successor::Reason;
-use crate::shared::Shared;
+use crate::peer::Monitor;
+use crate::raft::Consensus;
 
 /// How long a voter must have been healthy, by the number of times that it recently lost leadership.
 const STABLE_SECONDS: [u64; 6] = [10, 10, 20, 120, 600, 1800];
@@ -22,70 +24,79 @@ const STABLE_SECONDS: [u64; 6] = [10, 10, 20, 120, 600, 1800];
 /// A voter's losses are forgotten this long after the last one.
 const LOSS_MEMORY: Duration = Duration::from_hours(1);
 
-/// Runs until the node stops. A change of the priorities forgets all losses.
-pub(crate) async fn run(shared: Arc<Shared>) {
-    let mut settings = shared.consensus.settings();
-    loop {
-        let priorities = LeaderPriorities::read(settings.borrow().options());
-        let changed = settings.wait_for(|it| LeaderPriorities::read(it.options()) != priorities);
-        let changed = async { changed.await.is_ok() };
-        let is_set = priorities != LeaderPriorities::default();
-        tokio::select! {
-            // Canceling a transfer only ends the wait for its result.
-            biased;
-            true = changed => {}
-            () = enforce(&shared, &priorities), if is_set => {}
-            else => return,
-        }
-    }
+pub(crate) struct PreferredLeader {
+    pub(crate) consensus: Consensus,
+    pub(crate) monitor: Monitor,
+    pub(crate) members: Arc<Members>,
 }
 
-async fn enforce(shared: &Shared, priorities: &LeaderPriorities) {
-    let (consensus, me) = (&shared.consensus, shared.identity.node);
-    let mut losses = Losses::default();
-    let mut healthy_since = BTreeMap::<NodeId, Instant>::new();
-    let mut last_leader = consensus.leader();
-    loop {
-        let applied = consensus.applied().borrow().index();
-        // An interruption resets a voter's links for longer than this, so none goes unnoticed.
-        sleep(consensus.timing().lease).await;
-        let (leader, membership) = (consensus.leader(), consensus.membership());
-        let priority = |node| priorities.of(membership.members.get(&node));
-        if let Some(leader) = leader
-            && let Some(former) = last_leader.replace(leader)
-            && priority(former) > priority(leader)
-        {
-            losses.record(former);
+impl PreferredLeader {
+    /// Runs until the node stops. A change of the priorities forgets all losses.
+    pub(crate) async fn run(self) {
+        let mut settings = self.consensus.settings();
+        loop {
+            let priorities = LeaderPriorities::read(settings.borrow().options());
+            let changed =
+                settings.wait_for(|it| LeaderPriorities::read(it.options()) != priorities);
+            let changed = async { changed.await.is_ok() };
+            let is_set = priorities != LeaderPriorities::default();
+            tokio::select! {
+                // Canceling a transfer only ends the wait for its result.
+                biased;
+                true = changed => {}
+                () = self.enforce(&priorities), if is_set => {}
+                else => return,
+            }
         }
-        let voters = membership.voters.iter().flatten().copied();
-        let preferred = voters.filter(|it| leader == Some(me) && priority(*it) > priority(me));
-        // A voter that is leaving, or has an unhealthy disk, reports no links.
-        let healthy = preferred.filter(|node| {
-            let report = shared.monitor.report(*node);
-            report.is_some_and(|it| it.links.contains(&me.0) && it.applied >= applied.0)
-        });
-        let since = |node| healthy_since.get(&node).copied().unwrap_or(Instant::now());
-        healthy_since = healthy.map(|node| (node, since(node))).collect();
-        let stable: BTreeSet<NodeId> = healthy_since
-            .iter()
-            .filter(|(node, since)| since.elapsed() >= losses.wait(**node, priority(me)))
-            .map(|(node, _)| *node)
-            .collect();
-        if stable.is_empty() || consensus.is_changing() || shared.members.is_leaving() {
-            continue;
+    }
+
+    async fn enforce(&self, priorities: &LeaderPriorities) {
+        let (consensus, me) = (&self.consensus, self.consensus.node());
+        let mut losses = Losses::default();
+        let mut healthy_since = BTreeMap::<NodeId, Instant>::new();
+        let mut last_leader = consensus.leader();
+        loop {
+            let applied = consensus.applied().borrow().index();
+            // An interruption resets a voter's links for longer than this, so none goes unnoticed.
+            sleep(consensus.timing().lease).await;
+            let (leader, membership) = (consensus.leader(), consensus.membership());
+            let priority = |node| priorities.of(membership.members.get(&node));
+            if let Some(leader) = leader
+                && let Some(former) = last_leader.replace(leader)
+                && priority(former) > priority(leader)
+            {
+                losses.record(former);
+            }
+            let voters = membership.voters.iter().flatten().copied();
+            let preferred = voters.filter(|it| leader == Some(me) && priority(*it) > priority(me));
+            // A voter that is leaving, or has an unhealthy disk, reports no links.
+            let healthy = preferred.filter(|node| {
+                let report = self.monitor.report(*node);
+                report.is_some_and(|it| it.links.contains(&me.0) && it.applied >= applied.0)
+            });
+            let since = |node| healthy_since.get(&node).copied().unwrap_or(Instant::now());
+            healthy_since = healthy.map(|node| (node, since(node))).collect();
+            let stable: BTreeSet<NodeId> = healthy_since
+                .iter()
+                .filter(|(node, since)| since.elapsed() >= losses.wait(**node, priority(me)))
+                .map(|(node, _)| *node)
+                .collect();
+            if stable.is_empty() || consensus.is_changing() || self.members.is_leaving() {
+                continue;
+            }
+            match self
+                .members
+                .transfers
+                .hand_over(Reason::Priority(&stable))
+                .await
+            {
+                // No transfer was started.
+                Err(OpError::Rejected(_)) => continue,
+                Ok(leader) if stable.contains(&leader) => last_leader = Some(leader),
+                Ok(_) | Err(_) => stable.into_iter().for_each(|node| losses.record(node)),
+            }
+            healthy_since.clear();
         }
-        match shared
-            .members
-            .transfers
-            .hand_over(Reason::Priority(&stable))
-            .await
-        {
-            // No transfer was started.
-            Err(OpError::Rejected(_)) => continue,
-            Ok(leader) if stable.contains(&leader) => last_leader = Some(leader),
-            Ok(_) | Err(_) => stable.into_iter().for_each(|node| losses.record(node)),
-        }
-        healthy_since.clear();
     }
 }
 

@@ -8,74 +8,85 @@ use futures::stream::FuturesUnordered;
 use hstore_core::id::NodeId;
 use tokio::time::{Instant, sleep_until};
 
+use crate::capacity::Capacity;
+use crate::membership::prober::Prober;
+use crate::peer::Monitor;
 use crate::peer::{CallError, MESH_VOTERS_MAX, Report};
-use crate::shared::Shared;
+use crate::raft::Consensus;
 use crate::status::LeaderState;
 
-/// Runs until the node stops.
-pub(crate) async fn run(shared: Arc<Shared>) {
-    let shared = &*shared;
-    let mut changes = shared.consensus.changes();
-    let mut probes = FuturesUnordered::new();
-    let mut in_flight = BTreeSet::new();
-    let mut unreachable = BTreeSet::new();
-    let mut due = Instant::now();
-    loop {
-        let now = Instant::now();
-        if now >= due {
-            due = now + shared.consensus.timing().probe_interval;
-            let targets = targets(shared.identity.node, &shared.consensus.leader_state());
-            shared.monitor.track(&targets);
-            unreachable.retain(|peer| targets.contains(peer));
-            for peer in targets.into_iter().filter(|peer| in_flight.insert(*peer)) {
-                probes.push(async move { (peer, now, shared.probe(peer).await) });
-            }
-        }
-        tokio::select! {
-            // Results first: they free the peer for its next probe.
-            biased;
-            Some((peer, sent, result)) = probes.next() => {
-                in_flight.remove(&peer);
-                record(shared, peer, sent, result, &mut unreachable).await;
-            }
-            () = changes.next() => due = now,
-            () = shared.monitor.demand.requested.notified() => due = now,
-            () = sleep_until(due) => {}
-        }
-    }
+pub(crate) struct Probes {
+    pub(crate) consensus: Consensus,
+    pub(crate) monitor: Monitor,
+    pub(crate) capacity: Arc<Capacity>,
+    pub(crate) prober: Arc<Prober>,
 }
 
-async fn record(
-    shared: &Shared,
-    peer: NodeId,
-    sent: Instant,
-    result: Result<Report, CallError>,
-    unreachable: &mut BTreeSet<NodeId>,
-) {
-    let result = match result {
-        Ok(report) if report.is_fenced => Err("it lost data and is being replaced".to_owned()),
-        result => result.map_err(|error| error.to_string()),
-    };
-    if let Ok(report) = &result {
-        if report.space.is_some_and(|space| space.is_short) {
-            shared.repair.disk_space_changed.notify_one();
+impl Probes {
+    /// Runs until the node stops.
+    pub(crate) async fn run(self) {
+        let mut changes = self.consensus.changes();
+        let mut probes = FuturesUnordered::new();
+        let mut in_flight = BTreeSet::new();
+        let mut unreachable = BTreeSet::new();
+        let mut due = Instant::now();
+        loop {
+            let now = Instant::now();
+            if now >= due {
+                due = now + self.consensus.timing().probe_interval;
+                let targets = targets(self.consensus.node(), &self.consensus.leader_state());
+                self.monitor.track(&targets);
+                unreachable.retain(|peer| targets.contains(peer));
+                for peer in targets.into_iter().filter(|peer| in_flight.insert(*peer)) {
+                    let prober = &self.prober;
+                    probes.push(async move { (peer, now, prober.probe(peer).await) });
+                }
+            }
+            tokio::select! {
+                // Results first: they free the peer for its next probe.
+                biased;
+                Some((peer, sent, result)) = probes.next() => {
+                    in_flight.remove(&peer);
+                    self.record(peer, sent, result, &mut unreachable).await;
+                }
+                () = changes.next() => due = now,
+                () = self.monitor.demand.requested.notified() => due = now,
+                () = sleep_until(due) => {}
+            }
         }
-        let is_adaptive = !report.needs_full_timeout;
-        shared
-            .consensus
-            .record_probe(peer, sent.elapsed(), is_adaptive);
     }
-    let error = result.as_ref().err().cloned();
-    shared.monitor.record_outbound(peer, sent, result.ok());
-    let member = || shared.recorded_member(peer).unwrap_or_default();
-    if let Some(error) = error {
-        if shared.monitor.is_unreachable(peer) && unreachable.insert(peer) {
-            let (name, address) = (member().name, member().peer_address);
-            tracing::warn!(%peer, name, address, error, "peer is unreachable");
+
+    async fn record(
+        &self,
+        peer: NodeId,
+        sent: Instant,
+        result: Result<Report, CallError>,
+        unreachable: &mut BTreeSet<NodeId>,
+    ) {
+        let result = match result {
+            Ok(report) if report.is_fenced => Err("it lost data and is being replaced".to_owned()),
+            result => result.map_err(|error| error.to_string()),
+        };
+        if let Ok(report) = &result {
+            if report.space.is_some_and(|space| space.is_short) {
+                self.capacity.changed.notify_one();
+            }
+            let is_adaptive = !report.needs_full_timeout;
+            self.consensus
+                .record_probe(peer, sent.elapsed(), is_adaptive);
         }
-    } else if unreachable.remove(&peer) {
-        tracing::info!(%peer, name = member().name, "peer is reachable again");
-        shared.consensus.resume_replication(peer).await;
+        let error = result.as_ref().err().cloned();
+        self.monitor.record_outbound(peer, sent, result.ok());
+        let member = || self.consensus.recorded_member(peer).unwrap_or_default();
+        if let Some(error) = error {
+            if self.monitor.is_unreachable(peer) && unreachable.insert(peer) {
+                let (name, address) = (member().name, member().peer_address);
+                tracing::warn!(%peer, name, address, error, "peer is unreachable");
+            }
+        } else if unreachable.remove(&peer) {
+            tracing::info!(%peer, name = member().name, "peer is reachable again");
+            self.consensus.resume_replication(peer).await;
+        }
     }
 }
 

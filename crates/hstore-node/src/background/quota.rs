@@ -24,193 +24,189 @@ use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::proposal::Command;
 use tokio::time::timeout;
 
+use crate::capacity::Capacity;
+use crate::capacity::{Verdict, find_alarm, quota_verdict};
 use crate::env::Executor;
+use crate::local_member::LocalMember;
+use crate::membership::prober::Prober;
+use crate::peer::Monitor;
 use crate::peer::PeerSpace;
-use crate::shared::Shared;
+use crate::propose::InternalProposer;
+use crate::raft::Consensus;
+use crate::runtime::Shutdown;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The alarm is cleared below this fraction of the quota.
-const CLEAR_BELOW_TENTHS: u64 = 9;
+pub(crate) struct Quota {
+    pub(crate) consensus: Consensus,
+    pub(crate) local: Arc<LocalMember>,
+    pub(crate) monitor: Monitor,
+    pub(crate) proposer: InternalProposer,
+    pub(crate) capacity: Arc<Capacity>,
+    pub(crate) prober: Arc<Prober>,
+    pub(crate) shutdown: Shutdown,
+}
 
-/// Runs until the node stops.
-pub(crate) async fn run(shared: Arc<Shared>, flusher: Executor) {
-    loop {
-        if let Some(below) = shared.config.strict_quota_below_bytes {
-            let quota = shared.effective().quota_bytes;
-            shared.set_strict_quota(quota.is_some_and(|bytes| bytes < below));
-        }
-        let _elapsed = timeout(POLL_INTERVAL, shared.repair.disk_space_changed.notified()).await;
-        // Waiting for the regular flush would delay the alarm by seconds.
-        if is_over_quota_only_with_buffer(&shared) {
-            let store = shared.store().clone();
-            if let Ok(Err(fault)) = flusher.run(move || store.flush()).await {
-                shared.fail_stop(&fault);
+impl Quota {
+    /// Runs until the node stops.
+    pub(crate) async fn run(self, flusher: Executor) {
+        loop {
+            if let Some(below) = self.local.config.strict_quota_below_bytes {
+                let quota = self.local.effective().quota_bytes;
+                self.capacity
+                    .set_strict_quota(quota.is_some_and(|bytes| bytes < below));
+            }
+            let _elapsed = timeout(POLL_INTERVAL, self.capacity.changed.notified()).await;
+            // Waiting for the regular flush would delay the alarm by seconds.
+            if self.is_over_quota_only_with_buffer() {
+                let store = self.consensus.store().clone();
+                if let Ok(Err(fault)) = flusher.run(move || store.flush()).await {
+                    self.shutdown.store_failed(self.consensus.store(), &fault);
+                }
+            }
+            for change in self.changes() {
+                if self.is_outdated(change).await {
+                    continue;
+                }
+                let (verb, kind, node) = match change {
+                    AlarmChange::Raise(alarm) => ("raising", alarm.kind, alarm.node),
+                    AlarmChange::Clear { kind, node } => ("clearing", kind, node),
+                };
+                tracing::warn!(alarm = kind.as_str(), %node, "{verb} an alarm");
+                if let Err(error) = self.proposer.propose(Command::Alarm(change)).await {
+                    // The next poll retries.
+                    tracing::debug!("failed to change the alarm: {error}");
+                }
             }
         }
-        for change in changes(&shared) {
-            if is_outdated(&shared, change).await {
-                continue;
-            }
-            let (verb, kind, node) = match change {
-                AlarmChange::Raise(alarm) => ("raising", alarm.kind, alarm.node),
-                AlarmChange::Clear { kind, node } => ("clearing", kind, node),
-            };
-            tracing::warn!(alarm = kind.as_str(), %node, "{verb} an alarm");
-            if let Err(error) = shared.propose_internal(Command::Alarm(change)).await {
-                // The next poll retries.
-                tracing::debug!("failed to change the alarm: {error}");
-            }
-        }
     }
-}
 
-fn is_over_quota_only_with_buffer(shared: &Shared) -> bool {
-    shared.effective().quota_bytes.is_some_and(|quota| {
-        let stats = shared.store().stats();
-        stats.block_bytes <= quota && stats.used_bytes() > quota
-    })
-}
-
-/// Returns whether this node uses so much of its quota that an alarm would not be cleared.
-pub(super) fn is_near_quota(shared: &Shared) -> bool {
-    let bytes = shared.store().stats().block_bytes;
-    quota_verdict(shared.effective().quota_bytes, bytes) != Verdict::Clear
-}
-
-/// Returns whether this node has an active `NoSpace` alarm.
-pub(crate) fn has_own_alarm(shared: &Shared) -> bool {
-    find_alarm(&shared.store().notices().alarms, shared.identity.node).is_some()
-}
-
-fn find_alarm(alarms: &[Alarm], node: NodeId) -> Option<&Alarm> {
-    alarms
-        .iter()
-        .find(|alarm| alarm.kind == AlarmKind::NoSpace && alarm.node == node)
-}
-
-/// A peer may have found room and cleared its alarm since its last report.
-async fn is_outdated(shared: &Shared, change: AlarmChange) -> bool {
-    match change {
-        AlarmChange::Raise(Alarm { node, .. }) if node != shared.identity.node => {
-            let space = shared.probe(node).await.ok().and_then(|it| it.space);
-            !space.is_some_and(|space| space.is_short)
-        }
-        _ => false,
-    }
-}
-
-fn changes(shared: &Shared) -> Vec<AlarmChange> {
-    let (me, consensus) = (shared.identity.node, &shared.consensus);
-    let own_space = shared.space_report();
-    // A full node applies nothing, so its view of the alarms and of the data is stale.
-    if own_space.is_full || injected_bugs::is_enabled(Bug::AlarmOnlyLocal) {
-        return Vec::new();
-    }
-    let (notices, membership) = (shared.store().notices(), consensus.membership());
-    let (leader, mut own_quota) = (consensus.leader(), check_quota(shared));
-    if shared.config.is_replica && !membership.is_voter(me) {
-        // It may be late to compact, which must not stop the voters' writes.
-        own_quota = Verdict::Clear;
-    }
-    let is_strict = own_quota == Verdict::Raise && shared.has_strict_quota.load(Ordering::Relaxed);
-    if shared.is_index_full.load(Ordering::Relaxed) {
-        own_quota = Verdict::Raise;
-    }
-    let leads = leader == Some(me);
-    let space = |node| {
-        if node == me {
-            PeerSpace::Reported(own_space)
-        } else {
-            shared.monitor.space(node)
-        }
-    };
-    let disks = if leads {
-        let is_active = |node| consensus.is_responsive(node) || consensus.is_newly_elected();
-        disk_verdict(&membership.voters, |node| {
-            if is_active(node) {
-                space(node)
-            } else {
-                PeerSpace::Unreachable
-            }
+    fn is_over_quota_only_with_buffer(&self) -> bool {
+        self.local.effective().quota_bytes.is_some_and(|quota| {
+            let stats = self.consensus.store().stats();
+            stats.block_bytes <= quota && stats.used_bytes() > quota
         })
-    } else if leader.map(space) == Some(PeerSpace::Unreported) {
-        // A leader of an earlier release relies on each voter to raise its own alarm.
-        Verdict::Raise
-    } else {
-        Verdict::Keep
-    };
-    let (kind, mut changes) = (AlarmKind::NoSpace, Vec::new());
-    let peers = membership
-        .members
-        .keys()
-        .copied()
-        .filter(|node| leads && *node != me);
-    for node in peers.chain([me]) {
-        let quota = (node == me).then_some(own_quota);
-        let disks = if membership.is_voter(node) {
-            disks
-        } else {
-            Verdict::Clear
-        };
-        match (
-            decide(space(node), quota, disks),
-            find_alarm(&notices.alarms, node),
-        ) {
-            (Verdict::Raise, None) => {
-                let automatic = node != me || !is_strict;
-                // Raising comes first, so that no write passes between two alarms.
-                changes.insert(
-                    0,
-                    AlarmChange::Raise(Alarm {
-                        kind,
-                        node,
-                        automatic,
-                    }),
-                );
+    }
+
+    /// A peer may have found room and cleared its alarm since its last report.
+    async fn is_outdated(&self, change: AlarmChange) -> bool {
+        match change {
+            AlarmChange::Raise(Alarm { node, .. }) if node != self.consensus.node() => {
+                let space = self.prober.probe(node).await.ok().and_then(|it| it.space);
+                !space.is_some_and(|space| space.is_short)
             }
-            (Verdict::Clear, Some(alarm))
-                if alarm.automatic && !injected_bugs::is_enabled(Bug::AlarmStays) =>
-            {
-                changes.push(AlarmChange::Clear { kind, node });
-            }
-            _ => {}
+            _ => false,
         }
     }
-    let orphaned = notices.alarms.iter().filter(|alarm| {
-        leads
-            && alarm.automatic
-            && alarm.node != me
-            && !membership.members.contains_key(&alarm.node)
-    });
-    changes.extend(orphaned.map(|&Alarm { kind, node, .. }| AlarmChange::Clear { kind, node }));
-    changes
-}
 
-/// Compares this node's usage with its quota, and has garbage reclaimed if that matters.
-fn check_quota(shared: &Shared) -> Verdict {
-    let (quota, stats) = (shared.effective().quota_bytes, shared.store().stats());
-    let bytes = if has_own_alarm(shared) {
-        shared.store().request_full_reclaim();
-        stats.used_bytes()
-    } else {
-        stats.block_bytes
-    };
-    let verdict = quota_verdict(quota, bytes);
-    // Garbage should not be what takes the node over its quota.
-    let garbage = stats.block_bytes - stats.live_bytes;
-    if verdict != Verdict::Clear && quota.is_some_and(|it| garbage > it / 10) {
-        shared.store().request_full_reclaim();
+    fn changes(&self) -> Vec<AlarmChange> {
+        let (me, consensus) = (self.consensus.node(), &self.consensus);
+        let own_space = self.capacity.space_report();
+        // A full node applies nothing, so its view of the alarms and of the data is stale.
+        if own_space.is_full || injected_bugs::is_enabled(Bug::AlarmOnlyLocal) {
+            return Vec::new();
+        }
+        let (notices, membership) = (self.consensus.store().notices(), consensus.membership());
+        let (leader, mut own_quota) = (consensus.leader(), self.check_quota());
+        if self.local.config.is_replica && !membership.is_voter(me) {
+            // It may be late to compact, which must not stop the voters' writes.
+            own_quota = Verdict::Clear;
+        }
+        let is_strict =
+            own_quota == Verdict::Raise && self.capacity.has_strict_quota.load(Ordering::Relaxed);
+        if self.capacity.is_index_full.load(Ordering::Relaxed) {
+            own_quota = Verdict::Raise;
+        }
+        let leads = leader == Some(me);
+        let space = |node| {
+            if node == me {
+                PeerSpace::Reported(own_space)
+            } else {
+                self.monitor.space(node)
+            }
+        };
+        let disks = if leads {
+            let is_active = |node| consensus.is_responsive(node) || consensus.is_newly_elected();
+            disk_verdict(&membership.voters, |node| {
+                if is_active(node) {
+                    space(node)
+                } else {
+                    PeerSpace::Unreachable
+                }
+            })
+        } else if leader.map(space) == Some(PeerSpace::Unreported) {
+            // A leader of an earlier release relies on each voter to raise its own alarm.
+            Verdict::Raise
+        } else {
+            Verdict::Keep
+        };
+        let (kind, mut changes) = (AlarmKind::NoSpace, Vec::new());
+        let peers = membership
+            .members
+            .keys()
+            .copied()
+            .filter(|node| leads && *node != me);
+        for node in peers.chain([me]) {
+            let quota = (node == me).then_some(own_quota);
+            let disks = if membership.is_voter(node) {
+                disks
+            } else {
+                Verdict::Clear
+            };
+            match (
+                decide(space(node), quota, disks),
+                find_alarm(&notices.alarms, node),
+            ) {
+                (Verdict::Raise, None) => {
+                    let automatic = node != me || !is_strict;
+                    // Raising comes first, so that no write passes between two alarms.
+                    changes.insert(
+                        0,
+                        AlarmChange::Raise(Alarm {
+                            kind,
+                            node,
+                            automatic,
+                        }),
+                    );
+                }
+                (Verdict::Clear, Some(alarm))
+                    if alarm.automatic && !injected_bugs::is_enabled(Bug::AlarmStays) =>
+                {
+                    changes.push(AlarmChange::Clear { kind, node });
+                }
+                _ => {}
+            }
+        }
+        let orphaned = notices.alarms.iter().filter(|alarm| {
+            leads
+                && alarm.automatic
+                && alarm.node != me
+                && !membership.members.contains_key(&alarm.node)
+        });
+        changes.extend(orphaned.map(|&Alarm { kind, node, .. }| AlarmChange::Clear { kind, node }));
+        changes
     }
-    verdict
-}
 
-/// The action on an alarm. Of two causes, the greater verdict applies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Verdict {
-    Clear,
-    Keep,
-    Raise,
+    /// Compares this node's usage with its quota, and has garbage reclaimed if that matters.
+    fn check_quota(&self) -> Verdict {
+        let (quota, stats) = (
+            self.local.effective().quota_bytes,
+            self.consensus.store().stats(),
+        );
+        let bytes = if self.capacity.has_own_alarm() {
+            self.consensus.store().request_full_reclaim();
+            stats.used_bytes()
+        } else {
+            stats.block_bytes
+        };
+        let verdict = quota_verdict(quota, bytes);
+        // Garbage should not be what takes the node over its quota.
+        let garbage = stats.block_bytes - stats.live_bytes;
+        if verdict != Verdict::Clear && quota.is_some_and(|it| garbage > it / 10) {
+            self.consensus.store().request_full_reclaim();
+        }
+        verdict
+    }
 }
 
 /// Decides on one member's alarm. `quota` is known only to that member. `disks` applies to it if it
@@ -227,14 +223,6 @@ fn decide(space: PeerSpace, quota: Option<Verdict>, disks: Verdict) -> Verdict {
             disks.max(quota.or(reported).unwrap_or(Verdict::Clear))
         }
         PeerSpace::Reported(_) => quota.unwrap_or(Verdict::Keep),
-    }
-}
-
-pub(super) fn quota_verdict(quota: Option<u64>, bytes: u64) -> Verdict {
-    match quota {
-        Some(quota) if bytes > quota => Verdict::Raise,
-        Some(quota) if bytes >= quota / 10 * CLEAR_BELOW_TENTHS => Verdict::Keep,
-        _ => Verdict::Clear,
     }
 }
 

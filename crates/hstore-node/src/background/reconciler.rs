@@ -23,8 +23,16 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::{Halt, StopReason};
 use crate::identity::{Identity, Stage};
+use crate::local_member::LocalMember;
+use crate::membership::leader::Members;
+use crate::membership::router::LeaderRouter;
+use crate::metadata_files::MetadataFiles;
+use crate::peer::RpcClient;
+use crate::propose::InternalProposer;
 use crate::raft::AppliedState;
-use crate::shared::Shared;
+use crate::raft::Consensus;
+use crate::runtime::Shutdown;
+use crate::runtime::Tasks;
 use crate::status::{LeaderState, Role};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -61,8 +69,21 @@ fn find_drift(settings: &Settings, membership: &Membership) -> Option<Drift> {
     })
 }
 
+/// The parts of a node that the reconciler observes and corrects.
+pub(crate) struct ReconcilerParts {
+    pub(crate) consensus: Consensus,
+    pub(crate) local: Arc<LocalMember>,
+    pub(crate) files: Arc<MetadataFiles>,
+    pub(crate) members: Arc<Members>,
+    pub(crate) proposer: InternalProposer,
+    pub(crate) router: Arc<LeaderRouter>,
+    pub(crate) rpc: RpcClient,
+    pub(crate) shutdown: Shutdown,
+    pub(crate) tasks: Tasks,
+}
+
 pub(crate) struct Reconciler {
-    shared: Arc<Shared>,
+    parts: Arc<ReconcilerParts>,
     identity: Identity,
     applied: watch::Receiver<AppliedState>,
     /// The index of the latest applied membership that includes this node.
@@ -79,15 +100,15 @@ pub(crate) struct Reconciler {
 }
 
 impl Reconciler {
-    pub(crate) fn new(shared: Arc<Shared>, identity: Identity) -> Reconciler {
+    pub(crate) fn new(parts: ReconcilerParts, identity: Identity) -> Reconciler {
         Reconciler {
-            applied: shared.consensus.applied(),
-            settings: shared.consensus.settings(),
+            applied: parts.consensus.applied(),
+            settings: parts.consensus.settings(),
             active_settings: None,
             is_upgraded: false,
             drift_since: None,
             seen_in: identity.member_since,
-            shared,
+            parts: Arc::new(parts),
             identity,
             joint_since: None,
             reported_at: None,
@@ -96,7 +117,7 @@ impl Reconciler {
 
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
-        let mut changes = self.shared.consensus.changes();
+        let mut changes = self.parts.consensus.changes();
         loop {
             self.reconcile().await;
             tokio::select! {
@@ -109,11 +130,11 @@ impl Reconciler {
     }
 
     async fn reconcile(&mut self) {
-        if let Some(error) = self.shared.consensus.fatal_error() {
-            self.shared.shutdown.trigger(StopReason::Internal(error));
+        if let Some(error) = self.parts.consensus.fatal_error() {
+            self.parts.shutdown.trigger(StopReason::Internal(error));
             return;
         }
-        let state = self.shared.consensus.leader_state();
+        let state = self.parts.consensus.leader_state();
         self.apply_settings();
         self.update_directory(&state);
         self.update_history(&state).await;
@@ -132,7 +153,7 @@ impl Reconciler {
         }
         let version = settings.version();
         if version > SettingsVersion(0) {
-            let effective = self.shared.effective();
+            let effective = self.parts.local.effective();
             tracing::info!(
                 %version,
                 name = &*effective.name,
@@ -144,7 +165,7 @@ impl Reconciler {
                 log_level = effective.log_level.as_deref(),
                 "applied cluster settings"
             );
-            let store = self.shared.store();
+            let store = self.parts.consensus.store();
             store.set_cache_bytes(effective.cache_bytes);
         }
         self.active_settings = Some(settings);
@@ -168,7 +189,7 @@ impl Reconciler {
         match drift {
             Drift::Type(..) if injected_bugs::is_enabled(Bug::SettingsWishForgotten) => {}
             Drift::Type(node, kind) => {
-                let change = self.shared.members.set_type(node, kind);
+                let change = self.parts.members.set_type(node, kind);
                 // The next pass checks the result.
                 if let Ok(Err(error)) = timeout(ACTION_TIMEOUT, change).await {
                     tracing::debug!(%node, ?kind, why = ?error, "failed to change the member to its configured type");
@@ -181,13 +202,13 @@ impl Reconciler {
 
     /// Deletes the settings of a former member.
     fn delete_settings(&self, node: NodeId, changes: Vec<SettingChange>) {
-        let shared = self.shared.clone();
-        self.shared.tasks.spawn("delete settings", async move {
+        let parts = self.parts.clone();
+        self.parts.tasks.spawn("delete settings", async move {
             let command = Command::ChangeSettings(ChangeSettings {
                 expected: None,
                 changes,
             });
-            if let Err(error) = shared.propose_internal(command).await {
+            if let Err(error) = parts.proposer.propose(command).await {
                 // A later pass retries.
                 tracing::debug!(%node, "failed to delete a former member's settings: {error}");
             }
@@ -195,26 +216,27 @@ impl Reconciler {
     }
 
     fn update_directory(&self, state: &LeaderState) {
-        self.shared
-            .directory
-            .set_topology(self.shared.store().topology());
+        self.parts
+            .rpc
+            .directory()
+            .set_topology(self.parts.consensus.store().topology());
         if !state.membership.members.is_empty() {
-            self.shared.directory.set_membership(&state.membership);
+            self.parts.rpc.directory().set_membership(&state.membership);
             let members = &state.membership.members;
-            self.shared.rpc.retain(|node| members.contains_key(&node));
+            self.parts.rpc.retain(|node| members.contains_key(&node));
         }
     }
 
     /// Saves what the next start needs to know if it finds the log or the store unreadable.
     async fn update_history(&self, state: &LeaderState) {
-        let (shared, members) = (&self.shared, &state.membership.members);
+        let (parts, members) = (&self.parts, &state.membership.members);
         if state.term.0 == 0
-            || shared.consensus.is_fenced()
+            || parts.consensus.is_fenced()
             || !members.contains_key(&self.identity.node)
         {
             return;
         }
-        let saving = shared.update_history(|history| {
+        let saving = parts.files.update_history(|history| {
             history.incarnation = self.identity.incarnation.0;
             history.has_peers = members.len() > 1;
         });
@@ -227,7 +249,7 @@ impl Reconciler {
             return;
         };
         if membership.members.contains_key(&self.identity.node) {
-            self.shared.directory.set_applied(membership);
+            self.parts.rpc.directory().set_applied(membership);
             self.seen_in = self.seen_in.max(Some(index));
             if self.identity.stage != Stage::Member {
                 self.become_member(index).await;
@@ -235,27 +257,31 @@ impl Reconciler {
             self.upgrade_identity().await;
         } else {
             if self.seen_in.is_some_and(|seen| seen < index) {
-                self.shared.shutdown.trigger(StopReason::Removed);
+                self.parts.shutdown.trigger(StopReason::Removed);
             }
-            self.shared.directory.set_applied(membership);
+            self.parts.rpc.directory().set_applied(membership);
         }
     }
 
     async fn become_member(&mut self, since: LogIndex) {
         let identity = self.identity.clone().member(since);
         self.identity = identity.clone();
-        self.shared
-            .write_files(move |disk, dir| identity.write(disk, dir))
+        self.parts
+            .files
+            .write_identity(move |disk, dir| identity.write(disk, dir))
             .await;
     }
 
     /// Locks older releases out of the data directory once the cluster version has been raised.
     async fn upgrade_identity(&mut self) {
-        if !self.is_upgraded && self.shared.store().cluster_version() > ClusterVersion::INITIAL {
+        if !self.is_upgraded
+            && self.parts.consensus.store().cluster_version() > ClusterVersion::INITIAL
+        {
             let identity = self.identity.clone();
             self.is_upgraded = self
-                .shared
-                .write_files(move |disk, dir| identity.upgrade(disk, dir))
+                .parts
+                .files
+                .write_identity(move |disk, dir| identity.upgrade(disk, dir))
                 .await;
         }
     }
@@ -264,7 +290,7 @@ impl Reconciler {
     async fn finish_joint(&mut self, state: &LeaderState) {
         let orphaned = state.role == Role::Leader
             && state.membership.is_joint()
-            && !self.shared.consensus.is_changing();
+            && !self.parts.consensus.is_changing();
         if !orphaned {
             self.joint_since = None;
             return;
@@ -274,7 +300,7 @@ impl Reconciler {
             return;
         }
         tracing::info!("finishing an interrupted membership change");
-        let finishing = self.shared.consensus.finish_joint(&state.membership);
+        let finishing = self.parts.consensus.finish_joint(&state.membership);
         // The next pass checks the result.
         let _result = timeout(ACTION_TIMEOUT, finishing).await;
         self.joint_since = None;
@@ -283,7 +309,7 @@ impl Reconciler {
     /// Reports this node's name and addresses to the leader if the membership has outdated ones.
     fn report_move(&mut self, state: &LeaderState) {
         let node = self.identity.node;
-        let current = self.shared.member();
+        let current = self.parts.local.member();
         let recorded: Option<&Member> = state.membership.members.get(&node);
         let moved = recorded.is_some_and(|recorded| *recorded != current);
         let tried = self
@@ -294,14 +320,14 @@ impl Reconciler {
             return;
         }
         self.reported_at = Some(Instant::now());
-        let shared = self.shared.clone();
-        self.shared.tasks.spawn("report new addresses", async move {
+        let parts = self.parts.clone();
+        self.parts.tasks.spawn("report new addresses", async move {
             let deadline = Instant::now() + ACTION_TIMEOUT;
-            match shared.report_addresses(current, deadline).await {
+            match parts.router.report_addresses(current, deadline).await {
                 Ok(()) => {}
                 Err(error) if error.code() == ErrorCode::DataInUse => {
-                    let address = shared.recorded_address(node).unwrap_or_default();
-                    shared.shutdown.halt(Halt::Duplicate(address));
+                    let address = parts.consensus.recorded_address(node).unwrap_or_default();
+                    parts.shutdown.halt(Halt::Duplicate(address));
                 }
                 Err(error) => tracing::warn!("failed to report the new addresses: {error}"),
             }

@@ -1,4 +1,4 @@
-//! Catches up with the cluster after a crash. `shared::recovery` holds requests back until then.
+//! Catches up with the cluster after a crash. `read::barrier` holds requests back until then.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::shared::Shared;
+use crate::raft::Consensus;
+use crate::read::barrier::ReadBarrier;
 use crate::status::Recovered;
 
 /// How often recovery checks for a leader.
@@ -17,14 +18,14 @@ const SCAN_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs until the node has recovered. `trusts_log` is false if an earlier member at this address
 /// may have applied entries that the log does not contain.
-pub(crate) async fn run(shared: Arc<Shared>, trusts_log: bool) {
+pub(crate) async fn run(consensus: Consensus, barrier: Arc<ReadBarrier>, trusts_log: bool) {
     let catch_up = async {
-        let mut changes = shared.consensus.changes();
+        let mut changes = consensus.changes();
         loop {
             // Long, because a new attempt would have to reach a newer read index.
             let deadline = Instant::now() + Duration::from_mins(1);
-            if shared.consensus.leader().is_some() && shared.reads.ready(deadline).await.is_ok() {
-                return shared.mark_recovered(Recovered::Everything);
+            if consensus.leader().is_some() && barrier.reads.ready(deadline).await.is_ok() {
+                return barrier.mark_recovered(Recovered::Everything);
             }
             let _elapsed = timeout(POLL, changes.next()).await;
         }
@@ -32,17 +33,17 @@ pub(crate) async fn run(shared: Arc<Shared>, trusts_log: bool) {
     let check_auth = async {
         sleep(SCAN_DELAY).await;
         tracing::info!("catching up with the cluster before serving data");
-        if trusts_log && !shared.consensus.has_unapplied_auth_change().await {
-            shared.mark_recovered(Recovered::Auth);
+        if trusts_log && !consensus.has_unapplied_auth_change().await {
+            barrier.mark_recovered(Recovered::Auth);
         }
         pending::<()>().await;
     };
     tokio::select! {
         // A fenced node never recovers.
         biased;
-        _ = shared.consensus.fenced() => {}
+        _ = consensus.fenced() => {}
         () = catch_up => {
-            let revision = shared.store().revision();
+            let revision = consensus.store().revision();
             tracing::info!(%revision, "caught up; serving data");
         }
         () = check_auth => {}

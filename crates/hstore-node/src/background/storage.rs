@@ -11,9 +11,11 @@ use hstore_core::id::LogId;
 use hstore_storage::store::Progress;
 use tokio::time::{Instant, sleep};
 
-use super::quota;
+use crate::capacity::Capacity;
 use crate::env::{Executor, ExecutorClosed};
-use crate::shared::Shared;
+use crate::local_member::LocalMember;
+use crate::raft::Consensus;
+use crate::runtime::Shutdown;
 use crate::sync::publish_if_changed;
 
 const FLUSH_POLL: Duration = Duration::from_millis(100);
@@ -43,72 +45,81 @@ const COMPACT_POLL: Duration = Duration::from_secs(1);
 /// The polling interval while compaction waits for a checkpoint.
 const CHECKPOINT_POLL: Duration = Duration::from_millis(50);
 
-/// Flushes the write buffer whenever it grows too large or too old.
-pub(crate) async fn flush(shared: Arc<Shared>, executor: Executor) {
-    let mut flushed_at = Instant::now();
-    let mut flushed: Option<LogId> = None;
-    let mut flushed_log_bytes = 0;
-    loop {
-        sleep(FLUSH_POLL).await;
-        let store = shared.store().clone();
-        let stats = store.stats();
-        let is_large = stats.recent_bytes >= (shared.config.recent_bytes_max / 4) as u64;
-        let age_max = match stats.recent_bytes {
-            FLUSH_EARLY_BYTES_MIN.. => FLUSH_EARLY_AFTER,
-            _ => FLUSH_AFTER,
-        };
-        let is_old = flushed_at.elapsed() >= age_max && stats.applied != flushed;
-        let log_bytes = shared.consensus.appended_bytes();
-        let new_bytes = stats.recent_bytes.max(log_bytes - flushed_log_bytes);
-        let is_due = is_old && new_bytes >= store.lease_count() * LEASE_BYTES;
-        if !is_large && !is_due {
-            continue;
-        }
-        if let Ok(Err(fault)) = executor.run(move || store.flush()).await {
-            shared.fail_stop(&fault);
-        }
-        (flushed, flushed_log_bytes) = (stats.applied, log_bytes);
-        flushed_at = Instant::now();
-    }
+pub(crate) struct StoreMaintenance {
+    pub(crate) consensus: Consensus,
+    pub(crate) local: Arc<LocalMember>,
+    pub(crate) capacity: Arc<Capacity>,
+    pub(crate) shutdown: Shutdown,
 }
 
-/// Incrementally reclaims the space of compacted records.
-pub(crate) async fn compact(shared: Arc<Shared>, executor: Executor) {
-    loop {
-        let store = shared.store().clone();
-        let step = move || {
-            let result = store.maintain_timed(Instant::now);
-            result.map(|(progress, started_at)| (progress, started_at.elapsed()))
-        };
-        let (progress, elapsed) = match executor.run(step).await {
-            Ok(Ok(done)) => done,
-            Ok(Err(fault)) => {
-                shared.fail_stop(&fault);
-                return std::future::pending().await;
+impl StoreMaintenance {
+    /// Flushes the write buffer whenever it grows too large or too old.
+    pub(crate) async fn flush(self, executor: Executor) {
+        let mut flushed_at = Instant::now();
+        let mut flushed: Option<LogId> = None;
+        let mut flushed_log_bytes = 0;
+        loop {
+            sleep(FLUSH_POLL).await;
+            let store = self.consensus.store().clone();
+            let stats = store.stats();
+            let is_large = stats.recent_bytes >= (self.local.config.recent_bytes_max / 4) as u64;
+            let age_max = match stats.recent_bytes {
+                FLUSH_EARLY_BYTES_MIN.. => FLUSH_EARLY_AFTER,
+                _ => FLUSH_AFTER,
+            };
+            let is_old = flushed_at.elapsed() >= age_max && stats.applied != flushed;
+            let log_bytes = self.consensus.appended_bytes();
+            let new_bytes = stats.recent_bytes.max(log_bytes - flushed_log_bytes);
+            let is_due = is_old && new_bytes >= store.lease_count() * LEASE_BYTES;
+            if !is_large && !is_due {
+                continue;
             }
-            Err(ExecutorClosed) => return std::future::pending().await,
-        };
-        let store = shared.store();
-        publish_if_changed(&shared.reclaimed, store.reclaimed());
-        if progress == Progress::More {
-            // A physical compaction subscribes while it waits.
-            let is_urgent = shared.reclaimed.receiver_count() > 0
-                || quota::has_own_alarm(&shared)
-                || shared.repair.is_disk_low()
-                || store.is_compaction_behind();
-            sleep(compaction_pause(elapsed, is_urgent)).await;
-            continue;
+            if let Ok(Err(fault)) = executor.run(move || store.flush()).await {
+                self.shutdown.store_failed(self.consensus.store(), &fault);
+            }
+            (flushed, flushed_log_bytes) = (stats.applied, log_bytes);
+            flushed_at = Instant::now();
         }
-        if store.needs_checkpoint() {
-            // openraft ignores the request while a build is in progress.
-            shared.consensus.build_snapshot().await;
-            sleep(CHECKPOINT_POLL).await;
-            continue;
-        }
-        tokio::select! {
-            biased;
-            () = shared.wake_compaction.notified() => {}
-            () = sleep(COMPACT_POLL) => {}
+    }
+
+    /// Incrementally reclaims the space of compacted records.
+    pub(crate) async fn compact(self, executor: Executor) {
+        loop {
+            let store = self.consensus.store().clone();
+            let step = move || {
+                let result = store.maintain_timed(Instant::now);
+                result.map(|(progress, started_at)| (progress, started_at.elapsed()))
+            };
+            let (progress, elapsed) = match executor.run(step).await {
+                Ok(Ok(done)) => done,
+                Ok(Err(fault)) => {
+                    self.shutdown.store_failed(self.consensus.store(), &fault);
+                    return std::future::pending().await;
+                }
+                Err(ExecutorClosed) => return std::future::pending().await,
+            };
+            let store = self.consensus.store();
+            publish_if_changed(&self.capacity.reclaimed, store.reclaimed());
+            if progress == Progress::More {
+                // A physical compaction subscribes while it waits.
+                let is_urgent = self.capacity.reclaimed.receiver_count() > 0
+                    || self.capacity.has_own_alarm()
+                    || self.capacity.is_disk_low()
+                    || store.is_compaction_behind();
+                sleep(compaction_pause(elapsed, is_urgent)).await;
+                continue;
+            }
+            if store.needs_checkpoint() {
+                // openraft ignores the request while a build is in progress.
+                self.consensus.build_snapshot().await;
+                sleep(CHECKPOINT_POLL).await;
+                continue;
+            }
+            tokio::select! {
+                biased;
+                () = self.capacity.wake_compaction.notified() => {}
+                () = sleep(COMPACT_POLL) => {}
+            }
         }
     }
 }

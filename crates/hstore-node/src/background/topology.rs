@@ -8,16 +8,55 @@ use hstore_core::topology::{Topology, Urls};
 use hstore_core::version::ClusterVersion;
 use tokio::time::sleep;
 
-use crate::shared::Shared;
+use crate::local_member::LocalMember;
+use crate::propose::InternalProposer;
+use crate::raft::Consensus;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
+pub(crate) struct TopologyPublisher {
+    pub(crate) consensus: Consensus,
+    pub(crate) local: Arc<LocalMember>,
+    pub(crate) proposer: InternalProposer,
+}
+
+impl TopologyPublisher {
+    /// Runs until the node stops, because it may yet apply the URLs of its previous start.
+    pub(crate) async fn run(self) {
+        loop {
+            let Some(change) = unpublished(&self.local) else {
+                sleep(10 * INTERVAL).await;
+                continue;
+            };
+            let has_quorum = self.local.leader_state.borrow().quorum;
+            if has_quorum
+                && self.consensus.store().cluster_version() >= ClusterVersion::TOPOLOGY
+                && self
+                    .consensus
+                    .recorded_member(self.consensus.node())
+                    .is_some()
+            {
+                let has_predecessors = !change.predecessors.is_empty();
+                let command = Command::ChangeTopology(Box::new(change));
+                if let Err(error) = self.proposer.propose(command).await {
+                    tracing::debug!(%error, "failed to publish this member's URLs");
+                } else if has_predecessors {
+                    tracing::info!("recorded the predecessors of this cluster");
+                }
+                // A lagging node sees its own entry only later.
+                sleep(10 * INTERVAL).await;
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+}
+
 /// Returns what this node's configuration adds to the replicated state, or changes in it.
-pub(crate) fn unpublished(shared: &Shared) -> Option<Topology> {
+pub(crate) fn unpublished(local: &LocalMember) -> Option<Topology> {
     let (known, config, node) = (
-        shared.store().topology(),
-        &shared.config,
-        shared.identity.node.0,
+        local.consensus.store().topology(),
+        &local.config,
+        local.consensus.node().0,
     );
     let mut change = Topology::default();
     if *known.advertised.get(&node).unwrap_or(&Urls::default()) != config.urls {
@@ -33,30 +72,4 @@ pub(crate) fn unpublished(shared: &Shared) -> Option<Topology> {
             .extend(config.replaced_clusters.iter().map(|it| it.0));
     }
     (change != Topology::default()).then_some(change)
-}
-
-/// Runs until the node stops, because it may yet apply the URLs of its previous start.
-pub(crate) async fn publish(shared: Arc<Shared>) {
-    loop {
-        let Some(change) = unpublished(&shared) else {
-            sleep(10 * INTERVAL).await;
-            continue;
-        };
-        let has_quorum = shared.leader_state.borrow().quorum;
-        if has_quorum
-            && shared.store().cluster_version() >= ClusterVersion::TOPOLOGY
-            && shared.recorded_member(shared.identity.node).is_some()
-        {
-            let has_predecessors = !change.predecessors.is_empty();
-            let command = Command::ChangeTopology(Box::new(change));
-            if let Err(error) = shared.propose_internal(command).await {
-                tracing::debug!(%error, "failed to publish this member's URLs");
-            } else if has_predecessors {
-                tracing::info!("recorded the predecessors of this cluster");
-            }
-            // A lagging node sees its own entry only later.
-            sleep(10 * INTERVAL).await;
-        }
-        sleep(INTERVAL).await;
-    }
 }

@@ -9,5 +9,5 @@ mod unlogged;
 mod wire;
 
 pub(crate) use leader::Renewer;
-pub(crate) use rounds::{RenewalQueue, pipeline};
+pub(crate) use rounds::{RenewalQueue, RenewalRounds, pipeline};
 pub(crate) use unlogged::Backlog;

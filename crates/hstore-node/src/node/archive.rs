@@ -62,7 +62,7 @@ impl Node {
         if leader == shared.identity.node {
             return None;
         }
-        let warning = warning.map(|text| format!("{}: {text}", shared.effective().name));
+        let warning = warning.map(|text| format!("{}: {text}", shared.local.effective().name));
         let body = Bytes::from(warning.unwrap_or_default());
         let response = shared.rpc.call(leader, kind::ARCHIVE, body, deadline);
         decode(&response.await.ok()?)

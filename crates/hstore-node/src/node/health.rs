@@ -47,7 +47,7 @@ impl Node {
         HealthStats {
             linked_peers: shared.monitor.links(),
             failed_heartbeats: shared.rpc.failed_heartbeats.load(Ordering::Relaxed),
-            failed_read_indexes: shared.failed_read_indexes.load(Ordering::Relaxed),
+            failed_read_indexes: shared.barrier.failed_read_indexes.load(Ordering::Relaxed),
             slow_applies: shared.consensus.applied().borrow().slow_chunks,
             is_disk_unhealthy: disk.is_unhealthy(),
             disk_handovers: disk.handovers.load(Ordering::Relaxed),
@@ -73,7 +73,7 @@ impl Node {
     /// Returns whether `member` is known to have only its reserve of disk space left.
     #[doc(hidden)]
     pub fn is_short_of_space(&self, member: NodeId) -> bool {
-        self.shared.is_short_of_space(member)
+        self.shared.capacity.is_short_of_space(member)
     }
 
     /// Sets whether a silent leader may be replaced before the election timeout, after a time

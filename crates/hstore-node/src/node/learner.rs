@@ -20,7 +20,7 @@ impl Node {
     /// Returns the lag of the learners that have responded to the current leader, by node ID.
     pub async fn learner_lags(&self, deadline: Instant) -> Option<BTreeMap<u64, u64>> {
         let shared = &self.shared;
-        let leader = shared.reported_state().leader?;
+        let leader = shared.consensus.reported_state(&shared.monitor).leader?;
         let body = if leader == shared.identity.node {
             encode_lags(&shared.consensus)
         } else {

@@ -97,7 +97,8 @@ impl Node {
             ))
         };
         shared
-            .read_barrier(Consistency::Linearizable, deadline)
+            .barrier
+            .wait(Consistency::Linearizable, deadline)
             .await?;
         let (open_under, mut found) = shared.read_short(deadline, read).await?;
         if let Some(permit) = permit {
@@ -155,7 +156,8 @@ impl Node {
     ) -> Result<(Header, Vec<i64>), NodeError> {
         let shared = &self.shared;
         shared
-            .read_barrier(Consistency::Linearizable, deadline)
+            .barrier
+            .wait(Consistency::Linearizable, deadline)
             .await?;
         let read = shared.read_within(principal, permit, deadline, |store, principal, budget| {
             Ok(store.leases_within(principal, budget))
@@ -182,7 +184,7 @@ impl Node {
     ) {
         let (state, recovered, node) = (
             self.leader_state(),
-            self.shared.recovered.subscribe(),
+            self.shared.barrier.recovered.subscribe(),
             self.shared.identity.node,
         );
         self.shared.store().observe_lease_ends(move |store, end| {

@@ -51,7 +51,7 @@ impl Node {
     ) -> Result<(Header, Result<KeyHash, Refusal>), NodeError> {
         let shared = &self.shared;
         shared.check_alive()?;
-        shared.recovered(deadline).await?;
+        shared.barrier.recovered(deadline).await?;
         // The semaphore is never closed.
         let Ok(_permit) = timeout_at(deadline, shared.hashes.acquire()).await else {
             return Err(NodeError::Timeout);
@@ -84,7 +84,7 @@ impl Node {
     /// normally not worth the rewrite. Returns immediately and does not block requests.
     pub fn defragment(&self) {
         self.shared.store().request_full_reclaim();
-        self.shared.wake_compaction.notify_one();
+        self.shared.capacity.wake_compaction.notify_one();
     }
 
     /// Like [`Node::defragment`], but waits for the result. The work continues after an error.
@@ -93,7 +93,7 @@ impl Node {
         let shared = &self.shared;
         let compacted = shared.store().stats().compacted;
         // Compaction barely pauses while it has a subscriber.
-        let _urgent = shared.reclaimed.subscribe();
+        let _urgent = shared.capacity.reclaimed.subscribe();
         let mut stalls_before = None;
         while Instant::now() < deadline {
             shared.check_alive()?;
@@ -117,13 +117,13 @@ impl Node {
     /// alarm lasts until it is disarmed.
     #[deprecated(note = "use `NodeOptions::strict_quota_below_bytes`")]
     pub fn set_strict_quota(&self, is_strict: bool) {
-        self.shared.set_strict_quota(is_strict);
+        self.shared.capacity.set_strict_quota(is_strict);
     }
 
     /// Waits until the history compacted up to `revision` has been removed from this node's disk.
     pub async fn reclaimed(&self, revision: Revision, deadline: Instant) -> Result<(), NodeError> {
         self.defragment();
-        let mut reclaimed = self.shared.reclaimed.subscribe();
+        let mut reclaimed = self.shared.capacity.reclaimed.subscribe();
         let result = reclaimed.wait_for(|reclaimed| *reclaimed >= revision);
         tokio::select! {
             biased;

@@ -56,7 +56,7 @@ impl Node {
             let op = LeaderOp::AdvanceJoin(node, member);
             let mut last_sent = None;
             loop {
-                let result = shared.run_on_leader(&op, deadline).await;
+                let result = shared.router.run_on_leader(&op, deadline).await;
                 let result = result.map(|reply| match reply {
                     OpReply::Join(progress) => progress,
                     OpReply::NewLeader(_) | OpReply::Done => JoinProgress::Learner,
@@ -94,9 +94,9 @@ impl Node {
         deadline: Instant,
     ) -> Result<(), NodeError> {
         self.shared.check_alive()?;
-        self.shared.check_moved(node, &member).await?;
+        self.shared.prober.check_moved(node, &member).await?;
         let op = LeaderOp::Update(node, member);
-        let moving = self.shared.run_on_leader(&op, deadline);
+        let moving = self.shared.router.run_on_leader(&op, deadline);
         self.shared
             .tasks
             .seeded("move member", moving)
@@ -147,6 +147,7 @@ impl Node {
             None => peer_address,
         };
         self.shared
+            .router
             .run_op(&LeaderOp::Update(node, member), deadline)
             .await
     }
@@ -168,7 +169,10 @@ impl Node {
             let changed = Box::pin(self.change_settings(&Principal::Node, command, deadline));
             return changed.await.map(|_version| ());
         }
-        self.shared.run_op(&LeaderOp::Promote(node), deadline).await
+        self.shared
+            .router
+            .run_op(&LeaderOp::Promote(node), deadline)
+            .await
     }
 
     /// Removes a member from the cluster.
@@ -178,7 +182,7 @@ impl Node {
         let is_released = is_reserved() && self.release(node, deadline).await?;
         // The leader may have added a joining member just before or after that.
         let op = LeaderOp::Remove(node);
-        match self.shared.run_op(&op, deadline).await {
+        match self.shared.router.run_op(&op, deadline).await {
             Ok(()) => Ok(()),
             Err(_not_found) if is_released => Ok(()),
             // The ID may just have been reserved through another node.
@@ -210,7 +214,7 @@ impl Node {
         let before = self.shared.consensus.leader();
         loop {
             let op = LeaderOp::Transfer(to);
-            let transfer = self.shared.run_on_leader(&op, deadline);
+            let transfer = self.shared.router.run_on_leader(&op, deadline);
             self.shared.tasks.seeded("transfer", transfer).await?;
             let limit = Instant::now() + self.shared.config.election_max;
             let arrived = timeout_at(limit.min(deadline), self.wait_for_leader(to, before)).await;

@@ -8,6 +8,7 @@
 //! second copy of the arguments in every request.
 
 mod archive;
+mod assemble;
 mod backup;
 mod change;
 mod concurrency;
@@ -18,12 +19,15 @@ mod maintenance;
 mod membership;
 mod peer_server;
 mod read;
+mod repair;
+mod replacement;
 mod reservation;
 mod settings;
 mod stamps;
 mod start;
 mod status;
 mod stop;
+mod tasks;
 mod trust;
 mod upgrade;
 mod usage;

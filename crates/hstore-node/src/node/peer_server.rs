@@ -162,14 +162,14 @@ async fn handle_rpc(
         }
         // Boxed to keep the future of every other request small.
         kind::SEGMENT_OFFER => Ok(Box::pin(consensus.snapshot_files().segment_offer()).await),
-        kind::RECORDS => Box::pin(repair::respond_with_records(shared, &body)).await,
-        kind::DIGEST => Box::pin(repair::respond_with_digest(shared, &body)).await,
+        kind::RECORDS => Box::pin(repair::respond_with_records(&shared.repair, &body)).await,
+        kind::DIGEST => Box::pin(repair::respond_with_digest(&shared.repair, &body)).await,
         kind::UPGRADE_STATUS => Box::pin(shared.respond_to_upgrade(UpgradeOp::Status)).await,
         kind::FINISH_UPGRADE => Box::pin(shared.respond_to_upgrade(UpgradeOp::Finish)).await,
         _ => {
             let (op, is_own_report) = LeaderOp::decode(kind, &body)?;
             if is_own_report && let LeaderOp::Update(node, member) = &op {
-                shared.check_moved(*node, member).await?;
+                shared.prober.check_moved(*node, member).await?;
             }
             let reply = shared.members.execute(op).await;
             reply.map(OpReply::encode).map_err(OpError::into_rejection)
@@ -185,7 +185,7 @@ async fn respond_with_read_index(
     let consensus = &shared.consensus;
     let unverified = request
         .last_index
-        .filter(|_| request.verified_process != Some(shared.process));
+        .filter(|_| request.verified_process != Some(shared.prober.process));
     // Read before the leadership is confirmed, because a former leader may truncate its log.
     let common =
         unverified.map(|it| LogIndex(it).min(consensus.last_log_id().unwrap_or_default().index));
@@ -206,7 +206,7 @@ async fn respond_with_read_index(
         Some(common) => Some(
             Box::pin(history::describe(
                 consensus,
-                shared.process,
+                shared.prober.process,
                 common.max(index),
             ))
             .await?,

@@ -71,7 +71,7 @@ impl Node {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<(Header, Result<Page, Refusal>), NodeError> {
-        self.shared.read_barrier(consistency, deadline).await?;
+        self.shared.barrier.wait(consistency, deadline).await?;
         let client = ClientId::of(&request.author);
         let read = move |store: &Store| store.page(&request);
         let (revision, page) = client.scope(self.shared.read_long(deadline, read)).await?;
@@ -111,7 +111,7 @@ impl Node {
         deadline: Instant,
         permit: &Arc<ResponsePermit>,
     ) -> Result<(Header, Vec<Record>), NodeError> {
-        self.shared.read_barrier(consistency, deadline).await?;
+        self.shared.barrier.wait(consistency, deadline).await?;
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let read = self.shared.read_within(
             principal,
@@ -145,7 +145,8 @@ impl Node {
         permit: &Arc<ResponsePermit>,
     ) -> Result<(Header, Outcome), NodeError> {
         self.shared
-            .read_barrier(Consistency::Linearizable, deadline)
+            .barrier
+            .wait(Consistency::Linearizable, deadline)
             .await?;
         // The read stops when this future is dropped.
         let caller = Arc::new(());
@@ -185,6 +186,6 @@ impl Node {
 
     /// Waits until this node has applied every entry committed before the call.
     pub fn caught_up(&self, deadline: Instant) -> impl Future<Output = Result<(), NodeError>> {
-        self.shared.caught_up(deadline)
+        self.shared.barrier.caught_up(deadline)
     }
 }

@@ -63,7 +63,7 @@ impl Node {
     /// Returns the members' URLs and the cluster's predecessors, including this node's own.
     #[doc(hidden)]
     pub fn topology(&self) -> Arc<Topology> {
-        let change = unpublished(&self.shared);
+        let change = unpublished(&self.shared.local);
         let mut topology = self.shared.store().topology();
         if let Some(change) = change {
             Arc::make_mut(&mut topology).apply(change);
@@ -123,7 +123,7 @@ impl Node {
                 peer_address: peer_address.clone(),
                 learner,
             });
-            self.shared.run_op(&op, deadline).await?;
+            self.shared.router.run_op(&op, deadline).await?;
         }
         self.check_address(None, &peer_address, deadline).await?;
         self.reserve(principal, None, &peer_address, learner, deadline)

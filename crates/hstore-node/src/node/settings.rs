@@ -23,9 +23,9 @@ use tokio::time::Instant;
 
 use super::Node;
 use crate::error::NodeError;
+use crate::local_member::{EffectiveSettings, HEARTBEATS_PER_ELECTION};
 use crate::membership::op::LeaderOp;
 use crate::membership::priority::LeaderPriorities;
-use crate::shared::settings::{EffectiveSettings, HEARTBEATS_PER_ELECTION};
 
 impl Node {
     /// Returns the cluster-wide and per-node settings that this node has applied.
@@ -58,13 +58,13 @@ impl Node {
 
     /// Returns the settings currently in effect on this node.
     pub fn effective(&self) -> EffectiveSettings {
-        self.shared.effective()
+        self.shared.local.effective()
     }
 
     /// Replaces the name that the node was started with. Used when a joining node finds its name
     /// taken. A name in the cluster settings still takes precedence.
     pub fn set_own_name(&self, name: &str) {
-        *self.shared.own_name.lock() = name.into();
+        *self.shared.local.own_name.lock() = name.into();
     }
 
     /// Changes cluster-wide or per-node settings. The caller must have validated the command and
@@ -137,7 +137,7 @@ impl Node {
             match (change.node, &change.value) {
                 (Some(node), Some(SettingValue::Type(kind))) => {
                     let check = LeaderOp::CheckType(node, *kind);
-                    self.shared.run_op(&check, deadline).await?;
+                    self.shared.router.run_op(&check, deadline).await?;
                     types.push(LeaderOp::SetType(node, *kind));
                 }
                 (Some(node), Some(SettingValue::Name(name))) => {
@@ -160,7 +160,7 @@ impl Node {
             _other => return Err(NodeError::Invalid("unexpected reply to a settings change")),
         };
         for op in renames.iter().chain(&types) {
-            let changed = self.shared.run_op(op, deadline).await;
+            let changed = self.shared.router.run_op(op, deadline).await;
             changed.map_err(|error| membership_pending(version, &error))?;
         }
         Ok(version)

@@ -24,19 +24,19 @@ impl Node {
         let shared = &self.shared;
         let positions = shared.consensus.positions();
         let stats = shared.store().stats();
-        let mut state = shared.reported_state();
+        let mut state = shared.consensus.reported_state(&shared.monitor);
         if shared.shutdown.reason().is_some() {
             state.role = Role::Stopped;
             state.quorum = false;
         }
         let notices = shared.store().notices();
-        let effective = shared.effective();
+        let effective = shared.local.effective();
         NodeStatus {
             cluster: shared.identity.cluster,
             cluster_name: shared.identity.cluster_name.clone(),
             node: shared.identity.node,
             incarnation: shared.identity.incarnation,
-            member: shared.member(),
+            member: shared.local.member(),
             standing: state,
             version: shared.config.version.clone(),
             uptime: shared.started.elapsed(),
@@ -115,7 +115,7 @@ impl Node {
 
     /// Subscribes to changes of role, term, leader and membership.
     pub fn leader_state(&self) -> watch::Receiver<LeaderState> {
-        self.shared.leader_state.clone()
+        self.shared.local.leader_state.clone()
     }
 
     /// Resolves once this node has had no leader with a quorum for three consecutive election
@@ -127,7 +127,7 @@ impl Node {
     /// Returns whether this node is a non-voting member.
     pub fn is_learner(&self) -> bool {
         let me = self.shared.identity.node;
-        let state = self.shared.leader_state.borrow();
+        let state = self.shared.local.leader_state.borrow();
         let membership = &state.membership;
         membership.members.contains_key(&me) && !membership.is_voter(me)
     }

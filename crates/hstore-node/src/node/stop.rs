@@ -1,7 +1,6 @@
 //! Stops a node and reports why it stopped.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use hstore_core::id::NodeId;
 use tokio::sync::watch;
@@ -21,7 +20,7 @@ impl Node {
     /// and closes the store. Work unfinished at the deadline is left to the next start.
     pub async fn stop(&self, deadline: Instant) {
         let shared = &self.shared;
-        shared.stopping.store(true, Ordering::SeqCst);
+        shared.shutdown.begin_draining();
         let _leaving = shared.members.announce_departure();
         // Watchers can reconnect to another node while this one transfers leadership and drains.
         shared.hub.close();
@@ -109,7 +108,7 @@ pub(super) async fn close(shared: Arc<Shared>, flusher: Executor, closed: watch:
         let log = consensus.close_log().await;
         let log =
             log.inspect_err(|error| tracing::warn!("the log was not closed cleanly: {error}"));
-        let is_current = log.is_ok() && shared.has_recovered(Recovered::Everything);
+        let is_current = log.is_ok() && shared.barrier.has_recovered(Recovered::Everything);
         let close = move || {
             if is_current {
                 store.close()
@@ -124,7 +123,7 @@ pub(super) async fn close(shared: Arc<Shared>, flusher: Executor, closed: watch:
         }
     } else if matches!(reason, StopReason::DataCorrupt(_)) {
         let failed_entry = consensus.hold.failed_entry.get().map(|index| index.0);
-        let saving = shared.update_history(|history| {
+        let saving = shared.files.update_history(|history| {
             history.record_stop(shared.env.clock.since_epoch());
             history.failed_entry = failed_entry.or(history.failed_entry);
         });

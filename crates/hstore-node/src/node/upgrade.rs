@@ -5,6 +5,7 @@ use tokio::time::Instant;
 
 use super::Node;
 use crate::error::NodeError;
+use crate::propose::require_cluster_version;
 use crate::shared::upgrade::{UpgradeOp, UpgradeStatus};
 
 impl Node {
@@ -29,7 +30,7 @@ impl Node {
 
     /// Fails unless the cluster has reached `version`.
     pub fn require_cluster_version(&self, version: ClusterVersion) -> Result<(), NodeError> {
-        self.shared.require_cluster_version(version)
+        require_cluster_version(self.shared.store(), version)
     }
 
     /// Reads the state of the cluster's upgrade linearizably.

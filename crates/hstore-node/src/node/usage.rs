@@ -13,7 +13,7 @@ impl Node {
     #[doc(hidden)]
     pub fn usage(&self) -> Vec<Usage> {
         let (shared, store) = (&self.shared, self.shared.store());
-        let quota_bytes = shared.effective().quota_bytes.unwrap_or(0);
+        let quota_bytes = shared.local.effective().quota_bytes.unwrap_or(0);
         let index_max = shared.config.index_bytes_max;
         let mut all = store.try_with_machine(Machine::usage).unwrap_or_default();
         all.extend(shared.hub.usage());

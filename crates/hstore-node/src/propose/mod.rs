@@ -11,6 +11,7 @@ mod calls;
 mod fair_queue;
 mod forward;
 mod forward_server;
+mod internal;
 mod outbox;
 mod pending;
 mod pipeline;
@@ -22,6 +23,7 @@ mod throttle;
 pub(crate) mod wire;
 
 pub(crate) use forward_server::serve_forwards;
+pub(crate) use internal::{InternalProposer, require_cluster_version};
 pub(crate) use proposer::Proposer;
 pub(crate) use queue::{Queue, QueueLimits};
 pub(crate) use share::Share;

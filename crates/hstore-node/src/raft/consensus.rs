@@ -38,7 +38,7 @@ use super::state_machine::OpenRaft;
 use super::types::{AppendHook, TypeConfig, Vote, core_log_id, core_membership, raft_log_id};
 use crate::damage::Cause;
 use crate::env::WallClock;
-use crate::peer::RpcClient;
+use crate::peer::{Monitor, RpcClient};
 use crate::status::{LeaderState, Role};
 use crate::sync::Mutex;
 use crate::timing::Timing;
@@ -340,6 +340,23 @@ impl Consensus {
             membership,
             quorum,
         }
+    }
+
+    /// Returns the leader state as clients see it: a node that cannot get a request to a quorum has
+    /// no leader and is not one.
+    pub(crate) fn reported_state(&self, monitor: &Monitor) -> LeaderState {
+        let mut state = self.leader_state();
+        let is_cut_off = state
+            .leader
+            .is_none_or(|leader| monitor.is_inbound_only(leader));
+        if !state.quorum || is_cut_off || self.is_fenced() {
+            state.quorum = false;
+            state.leader = None;
+            if state.role == Role::Leader {
+                state.role = Role::Follower;
+            }
+        }
+        state
     }
 
     /// Returns the leader if, as far as this node knows, it has a quorum. Cheap to call.

@@ -165,6 +165,15 @@ impl Consensus {
         Ok(())
     }
 
+    /// Returns a member's name and addresses according to the log.
+    pub(crate) fn recorded_member(&self, node: NodeId) -> Option<Member> {
+        self.membership().members.remove(&node)
+    }
+
+    pub(crate) fn recorded_address(&self, node: NodeId) -> Option<String> {
+        Some(self.recorded_member(node)?.peer_address)
+    }
+
     /// Returns the peer URL that an operator has assigned to this node, if any.
     pub(crate) fn assigned_url(&self) -> Option<String> {
         let server = self.raft.server_metrics();

@@ -1,5 +1,6 @@
 //! The read path: ReadIndex rounds and the memory limits of responses.
 
+pub(crate) mod barrier;
 pub(crate) mod confirm;
 pub(crate) mod history;
 pub(crate) mod linearizable;

@@ -18,8 +18,8 @@ use hstore_storage::store::HashWalk;
 use tokio::time::{Instant, timeout};
 
 use super::Obstacle;
+use super::context::Context;
 use crate::peer::{Rejection, decode, decode_request, encode, kind};
-use crate::shared::Shared;
 
 /// How long a replica may take to apply the entry at which hashes are compared.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,9 +74,9 @@ pub(super) enum Verdict {
 }
 
 /// Compares this replica with the voters. If its store is unreadable, it differs from all of them.
-pub(super) async fn compare(shared: &Shared, is_readable: bool) -> Result<Verdict, Obstacle> {
-    let node = shared.identity.node;
-    let voters = voters(shared)?;
+pub(super) async fn compare(context: &Context, is_readable: bool) -> Result<Verdict, Obstacle> {
+    let node = context.consensus.node();
+    let voters = voters(context)?;
     let (before, after) = (voters.range(..node), voters.range(node..));
     let others: Vec<NodeId> = after
         .chain(before)
@@ -86,9 +86,12 @@ pub(super) async fn compare(shared: &Shared, is_readable: bool) -> Result<Verdic
     if others.is_empty() {
         return Ok(Verdict::Consistent);
     }
-    shared.caught_up(Instant::now() + CATCH_UP_TIMEOUT).await?;
+    context
+        .barrier
+        .caught_up(Instant::now() + CATCH_UP_TIMEOUT)
+        .await?;
     if is_readable {
-        let (own, mut next) = collect(shared, &others[..1], true).await?;
+        let (own, mut next) = collect(context, &others[..1], true).await?;
         if next
             .pop_first()
             .zip(own)
@@ -99,7 +102,7 @@ pub(super) async fn compare(shared: &Shared, is_readable: bool) -> Result<Verdic
         }
     }
     for _ in 0..ROUNDS_MAX {
-        let (own, digests) = collect(shared, &others, is_readable).await?;
+        let (own, digests) = collect(context, &others, is_readable).await?;
         if let Some(verdict) = decide(own, &digests, voters.contains(&node), voters.len()) {
             return Ok(verdict);
         }
@@ -108,8 +111,8 @@ pub(super) async fn compare(shared: &Shared, is_readable: bool) -> Result<Verdic
 }
 
 /// Returns the voters, unless they are being changed.
-pub(super) fn voters(shared: &Shared) -> Result<BTreeSet<NodeId>, Obstacle> {
-    match <[_; 1]>::try_from(shared.consensus.membership().voters) {
+pub(super) fn voters(context: &Context) -> Result<BTreeSet<NodeId>, Obstacle> {
+    match <[_; 1]>::try_from(context.consensus.membership().voters) {
         Ok([voters]) => Ok(voters),
         Err(_joint) => Err(Obstacle::MembershipChanging),
     }
@@ -117,18 +120,18 @@ pub(super) fn voters(shared: &Shared) -> Result<BTreeSet<NodeId>, Obstacle> {
 
 /// Returns this replica's digest, if it is readable, and those of the peers that respond.
 async fn collect(
-    shared: &Shared,
+    context: &Context,
     peers: &[NodeId],
     is_readable: bool,
 ) -> Result<(Option<Digest>, BTreeMap<NodeId, Digest>), Obstacle> {
-    let stats = shared.store().stats();
+    let stats = context.consensus.store().stats();
     let request = DigestRequest {
         index: stats.applied.map_or(0, |id| id.index.0),
         revision: stats.revision.0,
     };
     let deadline = Instant::now() + HASH_TIMEOUT;
     let calls = peers.iter().map(|&peer| async move {
-        let call = shared
+        let call = context
             .rpc
             .call(peer, kind::DIGEST, encode(&request), deadline);
         let response = call.await.inspect_err(|error| {
@@ -140,8 +143,8 @@ async fn collect(
         if !is_readable {
             return Ok(None);
         }
-        let count = |bytes| shared.repair.count_verified(bytes);
-        digest(shared, request, count).await.map(Some)
+        let count = |bytes| context.state.count_verified(bytes);
+        digest(context, request, count).await.map(Some)
     };
     let (own, digests) = join(own, join_all(calls)).await;
     Ok((own?, digests.into_iter().flatten().collect()))
@@ -178,12 +181,15 @@ fn decide(
 }
 
 /// Handles a peer's request for a digest.
-pub(crate) async fn respond_with_digest(shared: &Shared, body: &Bytes) -> Result<Bytes, Rejection> {
+pub(crate) async fn respond_with_digest(
+    context: &Context,
+    body: &Bytes,
+) -> Result<Bytes, Rejection> {
     let request = decode_request(body)?;
-    let permit = shared.repair.peer_hashes.try_acquire();
+    let permit = context.state.peer_hashes.try_acquire();
     let busy = |_full| Rejection::new(ErrorCode::Overloaded, "too many hashes are being computed");
     let _permit = permit.map_err(busy)?;
-    match digest(shared, request, |_bytes| {}).await {
+    match digest(context, request, |_bytes| {}).await {
         Ok(digest) => Ok(encode(&digest)),
         Err(reason) => Err(Rejection::new(ErrorCode::Internal, reason.to_string())),
     }
@@ -191,26 +197,26 @@ pub(crate) async fn respond_with_digest(shared: &Shared, body: &Bytes) -> Result
 
 /// Hashes the store at the configured rate.
 async fn digest(
-    shared: &Shared,
+    context: &Context,
     request: DigestRequest,
     on_progress: impl Fn(u64),
 ) -> Result<Digest, Obstacle> {
-    let mut applied = shared.consensus.applied();
+    let mut applied = context.consensus.applied();
     let reached = applied.wait_for(|applied| applied.index().0 >= request.index);
     if !matches!(timeout(CATCH_UP_TIMEOUT, reached).await, Ok(Ok(_))) {
         return Err(Obstacle::Lagging);
     }
-    let stats = shared.store().stats();
+    let stats = context.consensus.store().stats();
     // A lower revision is itself a divergence, which shows in the hash.
     let revision = stats.revision.min(Revision(request.revision));
-    let mut walk = HashWalk::begin(shared.store().clone(), revision)??;
+    let mut walk = HashWalk::begin(context.consensus.store().clone(), revision)??;
     loop {
-        if needs_compaction(shared) {
+        if needs_compaction(context) {
             return Err(Obstacle::CompactionDue);
         }
         let step = move || (walk.step(STEP_BYTES as usize), walk);
         let result;
-        (result, walk) = shared.repair.run(step).await?;
+        (result, walk) = context.state.run(step).await?;
         if let Some(hash) = result? {
             return Ok(Digest {
                 key_hash: hash.hash,
@@ -221,18 +227,21 @@ async fn digest(
         }
         on_progress(STEP_BYTES.into());
         // Hashing holds up a compaction, and the disk use grows meanwhile.
-        let now = shared.store().stats();
+        let now = context.consensus.store().stats();
         if now.compacted == stats.compacted || now.block_bytes < stats.block_bytes / 8 * 9 {
-            shared.repair.throttle(STEP_BYTES.into()).await;
+            context.state.throttle(STEP_BYTES.into()).await;
         }
     }
 }
 
 /// Returns whether space is waiting to be reclaimed while the disk or the quota is nearly full.
-fn needs_compaction(shared: &Shared) -> bool {
-    let (store, quota) = (shared.store(), shared.effective().quota_bytes);
+fn needs_compaction(context: &Context) -> bool {
+    let (store, quota) = (
+        context.consensus.store(),
+        context.local.effective().quota_bytes,
+    );
     store.reclaimed() < store.compacted()
-        && (shared.repair.is_disk_low()
+        && (context.capacity.is_disk_low()
             || quota.is_some_and(|quota| store.stats().used_bytes() > quota / 4 * 3))
 }
 

@@ -10,13 +10,12 @@ use hstore_core::alarm::AlarmKind;
 use hstore_storage::wal::Wal;
 use tokio::time::sleep;
 
+use super::context::Context;
 use super::make_room::RoomMaker;
 use super::{Obstacle, POLL, supersede};
-use crate::background::quota;
+use crate::capacity::DiskSpace;
 use crate::env::Executor;
 use crate::raft::Room;
-use crate::repair::DiskSpace;
-use crate::shared::Shared;
 
 /// The WAL needs this many segments to continue. They always count as used.
 const WAL_SEGMENTS_MIN: u64 = 2;
@@ -46,62 +45,65 @@ struct Space {
 }
 
 /// Runs until the node stops.
-pub(super) async fn run(shared: Arc<Shared>, executor: Executor) {
+pub(super) async fn run(context: Arc<Context>, executor: Executor) {
     let mut room_maker = RoomMaker::default();
     loop {
-        let before = shared.repair.disk_space();
-        let mut space = Space::measure(&shared, &executor).await;
+        let before = context.capacity.disk_space();
+        let mut space = Space::measure(&context, &executor).await;
         if space.grade(before) != DiskSpace::Ample
-            && shared.consensus.log_stats().segments > WAL_SEGMENTS_MIN
-            && remove_spares(&shared).await.is_ok()
+            && context.consensus.log_stats().segments > WAL_SEGMENTS_MIN
+            && remove_spares(&context).await.is_ok()
         {
-            space = Space::measure(&shared, &executor).await;
+            space = Space::measure(&context, &executor).await;
         }
         let mut now = space.grade(before);
-        if now == DiskSpace::Exhausted && shared.snapshot_inbox.release_space() {
+        if now == DiskSpace::Exhausted && context.snapshot_inbox.release_space() {
             // The second copy of the data is temporary.
             now = before.max(DiskSpace::Low);
         }
         if now != before {
-            shared.repair.set_disk_space(now);
+            context.capacity.set_disk_space(now);
             let (free_bytes, reserve_bytes) = (space.free, space.reserve);
             tracing::warn!(free_bytes, reserve_bytes, "{}", describe(now));
         }
         // A pass over a large store is not worth a little garbage.
-        let stats = shared.store().stats();
+        let stats = context.consensus.store().stats();
         if now != DiskSpace::Ample && stats.block_bytes - stats.live_bytes > space.reserve / 8 {
-            shared.store().request_full_reclaim();
-            shared.wake_compaction.notify_one();
+            context.consensus.store().request_full_reclaim();
+            context.capacity.wake_compaction.notify_one();
         }
-        let disk = shared.consensus.disk();
+        let disk = context.consensus.disk();
         // During its alarm the cluster depends on this node, and clients need it to delete keys.
-        disk.set_short(now == DiskSpace::Exhausted && !quota::has_own_alarm(&shared));
+        disk.set_short(now == DiskSpace::Exhausted && !context.capacity.has_own_alarm());
         disk.admission
             .set_room(space.is_limited().then_some(space.room));
         room_maker
-            .poll(&shared, space.for_data..space.capacity, space.reserve)
+            .poll(&context, space.for_data..space.capacity, space.reserve)
             .await;
-        let pace = space.pace(&shared);
-        shared.consensus.pace_log(pace);
+        let pace = space.pace(&context);
+        context.consensus.pace_log(pace);
         sleep(if pace.is_some() { POLL } else { 10 * POLL }).await;
     }
 }
 
-async fn remove_spares(shared: &Shared) -> Result<(), Obstacle> {
+async fn remove_spares(context: &Context) -> Result<(), Obstacle> {
     let has_spares = |wal: &mut Wal| Ok(wal.stats().segments > wal.segments().count() as u64);
-    if shared.consensus.with_wal(has_spares).await? {
-        supersede::remove_spares(shared).await?;
+    if context.consensus.with_wal(has_spares).await? {
+        supersede::remove_spares(context).await?;
     }
     Ok(())
 }
 
 impl Space {
-    async fn measure(shared: &Shared, executor: &Executor) -> Space {
-        let (disk, dir) = (shared.env.disk.clone(), shared.config.data_dir.clone());
+    async fn measure(context: &Context, executor: &Executor) -> Space {
+        let (disk, dir) = (
+            context.env.disk.clone(),
+            context.local.config.data_dir.clone(),
+        );
         let free = executor.run(move || disk.free_bytes(&dir)).await;
         let free = free.ok().and_then(Result::ok).unwrap_or(u64::MAX);
-        let (store, log) = (shared.store(), shared.consensus.log_stats());
-        let segment = u64::from(shared.config.segment_bytes);
+        let (store, log) = (context.consensus.store(), context.consensus.log_stats());
+        let segment = u64::from(context.local.config.segment_bytes);
         let (wal, wal_min) = (log.segments * segment, WAL_SEGMENTS_MIN * segment);
         let total = free.saturating_add(wal + store.segment_bytes());
         let flushed = free.saturating_sub(store.stats().recent_bytes);
@@ -140,8 +142,8 @@ impl Space {
     }
 
     /// Returns by how much the log may grow until the next measurement, if there is a limit.
-    fn pace(&self, shared: &Shared) -> Option<u64> {
-        let alarms = &shared.store().notices().alarms;
+    fn pace(&self, context: &Context) -> Option<u64> {
+        let alarms = &context.consensus.store().notices().alarms;
         let room = if alarms.iter().any(|it| it.kind == AlarmKind::NoSpace) {
             // The full disk may be a follower's.
             self.for_log.min(WAL_SEGMENTS_MIN * self.segment)

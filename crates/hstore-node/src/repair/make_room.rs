@@ -6,12 +6,12 @@ use std::time::Duration;
 use hstore_storage::disk::Disk;
 use tokio::time::Instant;
 
+use super::context::Context;
 use super::old_files;
 use crate::config::NodeConfig;
 use crate::damage::{Cause, History};
 use crate::peer::PeerSpace;
 use crate::raft::Refused;
-use crate::shared::Shared;
 
 /// How long compaction and the leader's retries get before each request for a replacement.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -27,27 +27,27 @@ pub(super) struct RoomMaker {
 
 impl RoomMaker {
     /// `gain` ranges from the space beside this node's data to the space without it.
-    pub(super) async fn poll(&mut self, shared: &Shared, gain: Range<u64>, reserve: u64) {
-        let consensus = &shared.consensus;
+    pub(super) async fn poll(&mut self, context: &Context, gain: Range<u64>, reserve: u64) {
+        let consensus = &context.consensus;
         let refused = consensus.disk().admission.refused();
         let Some(refused) = refused.filter(|_| !consensus.is_fenced()) else {
             self.waiting_since = None;
             return;
         };
         let Some(since) = self.waiting_since else {
-            old_files::remove(shared, 0).await;
+            old_files::remove(&context.files, 0).await;
             self.waiting_since = Some(Instant::now());
             return;
         };
-        let leader = consensus.leader().map(|it| shared.monitor.space(it));
-        let has_data = shared.store().stats().block_bytes > 0;
+        let leader = consensus.leader().map(|it| context.monitor.space(it));
+        let has_data = context.consensus.store().stats().block_bytes > 0;
         let needed = needed_bytes(refused, leader, reserve);
         if !has_data || !needed.is_some_and(|it| gain.contains(&it)) {
             // If space is freed, the leader's next retry must come before a replacement.
             self.waiting_since = Some(Instant::now());
         } else if since.elapsed() >= PATIENCE {
             self.waiting_since = None;
-            shared.request_replacement(Cause::NoRoom);
+            context.request_replacement(Cause::NoRoom);
         }
     }
 }

@@ -3,13 +3,12 @@
 //! A repair may need a restart, so these tasks run only if the host program asks for them. Scrubs,
 //! repairs and reclamation share one task, and therefore never overlap.
 
-mod api;
 mod compare;
+mod context;
 mod disk_space;
-mod history;
 mod make_room;
 mod obstacle;
-mod old_files;
+pub(crate) mod old_files;
 mod reclaim;
 mod remedy;
 pub(crate) mod replacement;
@@ -28,14 +27,13 @@ use tokio::time::{Instant, sleep, timeout};
 use self::obstacle::Obstacle;
 use self::reclaim::Reclaimer;
 use crate::damage::file;
-use crate::shared::Shared;
 use crate::status::Recovered;
 
 pub(crate) use compare::respond_with_digest;
-pub(crate) use history::save_lineage;
+pub(crate) use context::Context;
 pub(crate) use make_room::make_room_to_start;
 pub(crate) use segments::{repair_segments, respond_with_records};
-pub(crate) use state::{DiskSpace, RepairState};
+pub(crate) use spare::SpareLearner;
 pub use state::{RepairConfig, ScrubStatus};
 
 const STATUS_FILE: &str = "last-scrub";
@@ -56,11 +54,11 @@ const RETRY_MAX: Duration = Duration::from_hours(1);
 pub(crate) type ConfigSource = Box<dyn Fn(&Options) -> RepairConfig + Send>;
 
 /// Configures self-repair now, and again whenever the settings change.
-pub(crate) fn follow_settings(shared: &Arc<Shared>, source: ConfigSource) {
-    let (state, mut settings) = (shared.clone(), shared.consensus.settings());
-    let configure = move |options: &Options| state.repair.configure(source(options));
+pub(crate) fn follow_settings(context: &Arc<Context>, source: ConfigSource) {
+    let (state, mut settings) = (context.state.clone(), context.consensus.settings());
+    let configure = move |options: &Options| state.configure(source(options));
     configure(settings.borrow_and_update().options());
-    shared.tasks.spawn("repair settings", async move {
+    context.tasks.spawn("repair settings", async move {
         while settings.changed().await.is_ok() {
             configure(settings.borrow_and_update().options());
         }
@@ -68,56 +66,56 @@ pub(crate) fn follow_settings(shared: &Arc<Shared>, source: ConfigSource) {
 }
 
 /// Loads the result of the last scrub and spawns the tasks.
-pub(crate) async fn start(shared: &Arc<Shared>) {
-    let executor = shared.env.lanes.lane("scrub");
-    if shared.repair.executor.set(executor).is_err() {
+pub(crate) async fn start(context: &Arc<Context>, spare: SpareLearner) {
+    let executor = context.env.lanes.lane("scrub");
+    if context.state.executor.set(executor).is_err() {
         return;
     }
     let (disk, path) = (
-        shared.env.disk.clone(),
-        shared.config.data_dir.join(STATUS_FILE),
+        context.env.disk.clone(),
+        context.local.config.data_dir.join(STATUS_FILE),
     );
     let load = move || file::load::<ScrubStatus>(&*disk, &path);
-    let mut status = shared.repair.run(load).await.unwrap_or_default();
+    let mut status = context.state.run(load).await.unwrap_or_default();
     let has_restarted = status.is_running;
-    let repaired_at_start = shared.repair.status().damage;
+    let repaired_at_start = context.state.status().damage;
     if !repaired_at_start.is_empty() {
         status.repairs += repaired_at_start.len() as u64;
         status.damage.retain(|it| !it.is_repaired);
         status.damage.extend(repaired_at_start);
-        save_status(shared, status.clone()).await;
+        save_status(context, status.clone()).await;
     }
-    shared.repair.progress.lock().status = status;
-    shared.consensus.log_damage().enable_repair();
-    let tasks = &shared.tasks;
-    tasks.spawn_critical("scrub", run(shared.clone(), has_restarted));
-    let executor = shared.env.lanes.lane("disk space");
-    tasks.spawn_critical("disk space", disk_space::run(shared.clone(), executor));
-    tasks.spawn_critical("spare learner", spare::run(shared.clone()));
+    context.state.progress.lock().status = status;
+    context.consensus.log_damage().enable_repair();
+    let tasks = &context.tasks;
+    tasks.spawn_critical("scrub", run(context.clone(), has_restarted));
+    let executor = context.env.lanes.lane("disk space");
+    tasks.spawn_critical("disk space", disk_space::run(context.clone(), executor));
+    tasks.spawn_critical("spare learner", spare.run());
 }
 
 /// Runs until the node stops. `has_restarted` is set if a repair restarted it, and stays set while
 /// the damage remains, so that a repair that does not help is repeated only on request.
-async fn run(shared: Arc<Shared>, mut has_restarted: bool) {
-    let repair = &shared.repair;
+async fn run(context: Arc<Context>, mut has_restarted: bool) {
+    let repair = &context.state;
     // A restart may have repaired the damage that was last reported.
     let is_damaged = repair.status().damage.iter().any(|it| !it.is_repaired);
     let mut retry = is_damaged.then_some(RETRY_MIN);
     if has_restarted {
-        while !shared.has_recovered(Recovered::Everything) || has_predecessor(&shared) {
+        while !context.barrier.has_recovered(Recovered::Everything) || has_predecessor(&context) {
             sleep(POLL).await;
         }
-        has_restarted = !remedy::scrub(&shared, true).await;
+        has_restarted = !remedy::scrub(&context, true).await;
         retry = has_restarted.then_some(RETRY_MIN);
     }
     // Members are started together, and should not all scrub at once.
-    let stagger = 1.0 + (shared.tasks.random("scrub stagger") % 100) as f64 / 1000.0;
+    let stagger = 1.0 + (context.tasks.random("scrub stagger") % 100) as f64 / 1000.0;
     let mut interval_max = RETRY_MAX;
     let mut scrubbed_at = Instant::now();
-    let mut reclaimer = Reclaimer::new(&shared);
+    let mut reclaimer = Reclaimer::new(&context);
     loop {
         let _elapsed = timeout(TICK, repair.wake.notified()).await;
-        if shared.consensus.is_fenced() {
+        if context.consensus.is_fenced() {
             continue;
         }
         let interval = repair.config().scrub_interval;
@@ -126,25 +124,25 @@ async fn run(shared: Arc<Shared>, mut has_restarted: bool) {
         let is_requested = repair.progress.lock().is_requested;
         if is_requested || pauses.any(|pause| scrubbed_at.elapsed() >= pause) {
             has_restarted &= !is_requested;
-            let is_intact = remedy::scrub(&shared, has_restarted).await;
+            let is_intact = remedy::scrub(&context, has_restarted).await;
             has_restarted &= !is_intact;
             retry = (!is_intact).then(|| back_off(retry));
             (scrubbed_at, interval_max) = (Instant::now(), Duration::from_secs(u32::MAX.into()));
         } else if retry.is_none() {
             // Reclamation deletes redundant data, which may be needed while damage remains.
-            reclaimer.poll(&shared).await;
+            reclaimer.poll(&context).await;
         }
     }
 }
 
 /// Saves `status`. If it is running, the next start continues with a scrub.
-async fn save_status(shared: &Shared, status: ScrubStatus) {
+async fn save_status(context: &Context, status: ScrubStatus) {
     let (disk, path) = (
-        shared.env.disk.clone(),
-        shared.config.data_dir.join(STATUS_FILE),
+        context.env.disk.clone(),
+        context.local.config.data_dir.join(STATUS_FILE),
     );
     let save = move || file::save(&*disk, &path, &status);
-    let _not_started = shared.repair.run(save).await;
+    let _not_started = context.state.run(save).await;
 }
 
 fn back_off(previous: Option<Duration>) -> Duration {
@@ -152,8 +150,8 @@ fn back_off(previous: Option<Duration>) -> Duration {
 }
 
 /// Returns whether this node has yet to take over from its former ID.
-fn has_predecessor(shared: &Shared) -> bool {
-    let members = shared.consensus.membership().members;
-    let mut older = members.range(..shared.identity.node);
-    older.any(|(_, member)| *member.startup_name() == *shared.own_name())
+fn has_predecessor(context: &Context) -> bool {
+    let members = context.consensus.membership().members;
+    let mut older = members.range(..context.consensus.node());
+    older.any(|(_, member)| *member.startup_name() == *context.local.own_name())
 }

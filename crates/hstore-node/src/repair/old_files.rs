@@ -10,7 +10,7 @@ use hstore_core::id::NodeId;
 use hstore_storage::disk::Disk;
 
 use crate::damage::History;
-use crate::shared::Shared;
+use crate::metadata_files::MetadataFiles;
 
 const PREFIX: &str = "replaced-";
 
@@ -18,7 +18,7 @@ const PREFIX: &str = "replaced-";
 const DURABLE_DIRS: [&str; 2] = ["wal", "snapshots"];
 
 /// The number of former IDs whose redundant files are kept while there is room.
-pub(super) const KEPT_IDS: usize = 2;
+pub(crate) const KEPT_IDS: usize = 2;
 
 pub(super) fn path(dir: &Path, node: NodeId) -> PathBuf {
     dir.join(format!("{PREFIX}{node}"))
@@ -55,11 +55,11 @@ fn empty_volume(disk: &dyn Disk, volume: &Path, node: NodeId) -> io::Result<()> 
 }
 
 /// Deletes the redundant files, except those of the newest `kept` IDs.
-pub(super) async fn remove(shared: &Shared, kept: usize) {
-    let (disk, dir) = (shared.env.disk.clone(), shared.config.data_dir.clone());
-    let history = shared.history.lock().clone();
+pub(crate) async fn remove(files: &MetadataFiles, kept: usize) {
+    let (disk, dir) = (files.env.disk.clone(), files.dir.clone());
+    let history = files.history.lock().clone();
     let remove = move || remove_blocking(&*disk, &dir, &history, kept);
-    let _stopping = shared.identity_executor.run(remove).await;
+    let _stopping = files.executor.run(remove).await;
 }
 
 pub(super) fn remove_blocking(disk: &dyn Disk, dir: &Path, history: &History, kept: usize) {

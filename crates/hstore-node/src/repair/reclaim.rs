@@ -8,9 +8,9 @@ use std::time::Duration;
 use hstore_core::id::Revision;
 use tokio::time::Instant;
 
+use super::context::Context;
 use super::{Obstacle, TICK, back_off, supersede};
-use crate::background::checkpoints::{self, Purge};
-use crate::shared::Shared;
+use crate::background::checkpoints::Purge;
 
 /// A node is idle while its log grows more slowly than this.
 const IDLE_BYTES_PER_SECOND: u64 = 64 << 10;
@@ -27,28 +27,28 @@ pub(super) struct Reclaimer {
 }
 
 impl Reclaimer {
-    pub(super) fn new(shared: &Shared) -> Reclaimer {
+    pub(super) fn new(context: &Context) -> Reclaimer {
         Reclaimer {
-            appended: (shared.consensus.appended_bytes(), Instant::now()),
+            appended: (context.consensus.appended_bytes(), Instant::now()),
             settled: Revision(0),
             retry: None,
             engine_bytes: 0,
         }
     }
 
-    pub(super) async fn poll(&mut self, shared: &Shared) {
+    pub(super) async fn poll(&mut self, context: &Context) {
         let (before, since) = self.appended;
         if since.elapsed() < TICK {
             return;
         }
-        self.appended = (shared.consensus.appended_bytes(), Instant::now());
+        self.appended = (context.consensus.appended_bytes(), Instant::now());
         let is_idle = self.appended.0 - before < IDLE_BYTES_PER_SECOND * since.elapsed().as_secs();
         if self.retry.is_some_and(|(at, pause)| at.elapsed() < pause) {
             return;
         }
-        let wal = self.shrink_wal(shared, is_idle).await;
+        let wal = self.shrink_wal(context, is_idle).await;
         self.retry = self
-            .shrink_engine(shared)
+            .shrink_engine(context)
             .await
             .and(wal)
             .err()
@@ -58,37 +58,38 @@ impl Reclaimer {
             });
     }
 
-    async fn shrink_wal(&mut self, shared: &Shared, is_idle: bool) -> Result<(), Obstacle> {
-        let (consensus, compacted) = (&shared.consensus, shared.store().reclaimed());
-        let is_due = is_idle && (compacted > self.settled || shared.repair.is_disk_low());
-        if !is_due || checkpoints::is_log_needed(shared) {
+    async fn shrink_wal(&mut self, context: &Context, is_idle: bool) -> Result<(), Obstacle> {
+        let (consensus, compacted) = (&context.consensus, context.consensus.store().reclaimed());
+        let is_due = is_idle && (compacted > self.settled || context.capacity.is_disk_low());
+        if !is_due || context.checkpoints.is_log_needed() {
             return Ok(());
         }
         if consensus.log_stats().segments > 1 {
             let segments = consensus.with_wal(|wal| Ok(wal.segments())).await?;
             // The spare files go first, because the snapshot may need their space.
-            supersede::remove_spares(shared).await?;
-            supersede::write_snapshot(shared).await?;
+            supersede::remove_spares(context).await?;
+            supersede::write_snapshot(context).await?;
             consensus.snapshot_files().remove_old().await?;
-            supersede::purge_before(shared, *segments.end(), Purge::Idle).await?;
+            supersede::purge_before(context, *segments.end(), Purge::Idle).await?;
             tracing::info!("reclaimed disk space from the WAL");
         }
         self.settled = compacted;
         Ok(())
     }
 
-    async fn shrink_engine(&mut self, shared: &Shared) -> Result<(), Obstacle> {
+    async fn shrink_engine(&mut self, context: &Context) -> Result<(), Obstacle> {
         let measure = || {
-            let store = shared.store().clone();
-            shared.repair.run(move || store.engine_file_bytes())
+            let store = context.consensus.store().clone();
+            context.state.run(move || store.engine_file_bytes())
         };
-        if measure().await? <= 4 * self.engine_bytes + u64::from(shared.config.segment_bytes) {
+        if measure().await? <= 4 * self.engine_bytes + u64::from(context.local.config.segment_bytes)
+        {
             return Ok(());
         }
-        supersede::check_free_space(shared, self.engine_bytes).await?;
-        let store = shared.store().clone();
-        if !shared
-            .repair
+        supersede::check_free_space(context, self.engine_bytes).await?;
+        let store = context.consensus.store().clone();
+        if !context
+            .state
             .run(move || store.rewrite_engine(&|| true))
             .await??
         {

@@ -12,48 +12,48 @@ use hstore_storage::scrub::{ScrubError, keep_copy};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::compare::{Verdict, compare, voters};
+use super::context::Context;
 use super::verify::{Finding, Findings, rewrite_identity};
 use super::{Obstacle, POLL, TICK, old_files, save_status, segments, supersede};
 use crate::damage::{COPIES_DIR, Cause, Component, Condition, Damage, Remedy};
 use crate::error::Halt;
 use crate::membership::successor::Reason;
 use crate::repair::ScrubStatus;
-use crate::shared::Shared;
 
 /// Scrubs and repairs the node, and returns whether no damage remains. `has_restarted` means that
 /// the node was already restarted for the known damage, and must not be restarted again.
-pub(super) async fn scrub(shared: &Shared, has_restarted: bool) -> bool {
+pub(super) async fn scrub(context: &Context, has_restarted: bool) -> bool {
     let started_at = Instant::now();
-    let mut known = shared.repair.status().damage;
+    let mut known = context.state.status().damage;
     known.retain(|damage| !damage.is_repaired);
-    begin(shared).await;
+    begin(context).await;
     let mut findings = Findings::default();
-    findings.verify_identity(shared).await;
-    findings.verify_durable_files(shared).await;
-    findings.verify_store(shared).await;
-    findings.add_failed_read(shared);
+    findings.verify_identity(context).await;
+    findings.verify_durable_files(context).await;
+    findings.verify_store(context).await;
+    findings.add_failed_read(context);
     let verified = findings.damage.len();
-    preserve(shared, &findings.damage, &known).await;
-    let mut segments = repair_segments(shared).await;
-    let mut remedy = choose(shared, &mut findings, segments.as_ref().err()).await;
+    preserve(context, &findings.damage, &known).await;
+    let mut segments = repair_segments(context).await;
+    let mut remedy = choose(context, &mut findings, segments.as_ref().err()).await;
     if segments.is_err() && matches!(remedy, Ok(Remedy::Replace)) {
         // The comparison waited for the peers and their compactions, which the repair did not.
-        segments = retry_segments(shared).await;
-        remedy = choose(shared, &mut findings, segments.as_ref().err()).await;
+        segments = retry_segments(context).await;
+        remedy = choose(context, &mut findings, segments.as_ref().err()).await;
     }
-    preserve(shared, &findings.damage[verified..], &known).await;
+    preserve(context, &findings.damage[verified..], &known).await;
     if has_restarted && matches!(remedy, Ok(Remedy::Rebuild | Remedy::Replace)) {
         remedy = Err(Obstacle::RepairDidNotHelp);
     }
     let is_rewritten = findings.is_damaged(Component::Identity);
     let identity = if is_rewritten {
-        rewrite_identity(shared).await
+        rewrite_identity(context).await
     } else {
         Ok(())
     };
     let identity = identity.map(|()| "rewritten from memory");
     let data = match (remedy, &identity) {
-        (Ok(remedy), Ok(_)) => apply(shared, &findings, remedy).await,
+        (Ok(remedy), Ok(_)) => apply(context, &findings, remedy).await,
         (Ok(_), Err(_)) => Err(Obstacle::IdentityDamaged),
         (Err(obstacle), _) => Err(obstacle),
     };
@@ -69,7 +69,7 @@ pub(super) async fn scrub(shared: &Shared, has_restarted: bool) -> bool {
         Damage::new(finding.component, &finding.description, result)
     }));
     let is_intact = damage.iter().all(|it| it.is_repaired);
-    let status = finish(shared, damage, &findings).await;
+    let status = finish(context, damage, &findings).await;
     let (bytes, elapsed_s) = (status.verified_bytes, started_at.elapsed().as_secs());
     tracing::info!(
         bytes,
@@ -78,45 +78,45 @@ pub(super) async fn scrub(shared: &Shared, has_restarted: bool) -> bool {
         "scrub finished"
     );
     if is_intact {
-        old_files::remove(shared, old_files::KEPT_IDS).await;
+        old_files::remove(&context.files, old_files::KEPT_IDS).await;
     }
     is_intact
 }
 
 /// Returns the size of the snapshots and the log.
-async fn durable_bytes(shared: &Shared) -> u64 {
-    let snapshots = shared.consensus.snapshot_files().sizes().await;
-    snapshots.unwrap_or_default().values().sum::<u64>() + shared.consensus.log_stats().bytes
+async fn durable_bytes(context: &Context) -> u64 {
+    let snapshots = context.consensus.snapshot_files().sizes().await;
+    snapshots.unwrap_or_default().values().sum::<u64>() + context.consensus.log_stats().bytes
 }
 
-async fn begin(shared: &Shared) {
+async fn begin(context: &Context) {
     // The store is read once for its checksums and once for its hash.
-    let store = 2 * shared.store().stats().block_bytes;
-    let total_bytes = durable_bytes(shared).await + store;
-    let mut progress = shared.repair.progress.lock();
+    let store = 2 * context.consensus.store().stats().block_bytes;
+    let total_bytes = durable_bytes(context).await + store;
+    let mut progress = context.state.progress.lock();
     progress.is_requested = false;
     let status = &mut progress.status;
     (status.is_running, status.verified_bytes, status.total_bytes) = (true, 0, total_bytes);
 }
 
-async fn repair_segments(shared: &Shared) -> Result<&'static str, Obstacle> {
-    let executor = shared
-        .repair
+async fn repair_segments(context: &Context) -> Result<&'static str, Obstacle> {
+    let executor = context
+        .state
         .executor
         .get()
         .ok_or(Obstacle::SelfRepairOff)?;
-    segments::repair_all(shared, executor).await?;
-    supersede::release_segments(shared).await?;
+    segments::repair_all(context, executor).await?;
+    supersede::release_segments(context).await?;
     Ok(segments::ACTION)
 }
 
 /// Repeats a repair while the index drops the compacted records, which no peer may still have.
-async fn retry_segments(shared: &Shared) -> Result<&'static str, Obstacle> {
+async fn retry_segments(context: &Context) -> Result<&'static str, Obstacle> {
     let deadline = Instant::now() + TICK;
     loop {
-        shared.wake_compaction.notify_one();
+        context.capacity.wake_compaction.notify_one();
         sleep(5 * POLL).await;
-        let result = repair_segments(shared).await;
+        let result = repair_segments(context).await;
         if result.is_ok() || Instant::now() >= deadline {
             return result;
         }
@@ -125,22 +125,22 @@ async fn retry_segments(shared: &Shared) -> Result<&'static str, Obstacle> {
 
 /// Compares hashes where that is needed, and returns the remedy for the findings.
 async fn choose(
-    shared: &Shared,
+    context: &Context,
     findings: &mut Findings,
     unrepaired: Option<&Obstacle>,
 ) -> Result<Remedy, Obstacle> {
     let durable = [Component::Wal, Component::Snapshot];
-    let lost = unrepaired.filter(|_| shared.store().is_checkpoint_damaged());
+    let lost = unrepaired.filter(|_| context.consensus.store().is_checkpoint_damaged());
     let is_store_intact = !findings.is_damaged(Component::Store) && unrepaired.is_none();
     if is_store_intact && !findings.is_intact(Component::Store) {
         return Err(Obstacle::StoreUnverified);
     }
     let condition = Condition {
-        is_trusted: !is_store_intact || matches_majority(shared, findings).await?,
+        is_trusted: !is_store_intact || matches_majority(context, findings).await?,
         are_files_intact: lost.is_none() && !durable.iter().any(|it| findings.is_damaged(*it)),
         is_store_intact,
     };
-    match shared.remedy(condition) {
+    match context.remedy(condition) {
         _ if !is_store_intact && ExtensionBug::RebuildFromDamagedFiles.is_enabled() => {
             Ok(Remedy::Rebuild)
         }
@@ -148,7 +148,7 @@ async fn choose(
             Err(Obstacle::FilesUnverified)
         }
         Remedy::Replace if !is_store_intact => {
-            let Verdict::Outvoted(majority) = compare(shared, false).await? else {
+            let Verdict::Outvoted(majority) = compare(context, false).await? else {
                 return Err(Obstacle::NoIntactMajority);
             };
             findings.majority = majority;
@@ -159,12 +159,12 @@ async fn choose(
 }
 
 /// Returns false if a majority has other data. Fails if the hashes differ, but no majority agrees.
-async fn matches_majority(shared: &Shared, findings: &mut Findings) -> Result<bool, Obstacle> {
+async fn matches_majority(context: &Context, findings: &mut Findings) -> Result<bool, Obstacle> {
     // The comparison would wait for the member that is waiting for this repair.
     let verdict = if findings.blocks_replication {
         Err(Obstacle::ReplicationBlocked)
     } else {
-        compare(shared, true).await
+        compare(context, true).await
     };
     let (others, result) = match verdict {
         Ok(Verdict::Consistent) => {
@@ -181,7 +181,13 @@ async fn matches_majority(shared: &Shared, findings: &mut Findings) -> Result<bo
             return Ok(true);
         }
     };
-    let name = |node| shared.recorded_member(node).unwrap_or_default().name;
+    let name = |node| {
+        context
+            .consensus
+            .recorded_member(node)
+            .unwrap_or_default()
+            .name
+    };
     let names: Vec<String> = others.into_iter().map(name).collect();
     let message = format!("the data differs from that of {}", names.join(", "));
     let location = None;
@@ -190,7 +196,7 @@ async fn matches_majority(shared: &Shared, findings: &mut Findings) -> Result<bo
 }
 
 /// Logs new findings and copies their files.
-async fn preserve(shared: &Shared, findings: &[Finding], known: &[Damage]) {
+async fn preserve(context: &Context, findings: &[Finding], known: &[Damage]) {
     for finding in findings {
         let description = &finding.description;
         if known.iter().any(|it| it.description == *description) {
@@ -201,11 +207,11 @@ async fn preserve(shared: &Shared, findings: &[Finding], known: &[Damage]) {
             continue;
         };
         let (disk, dir) = (
-            shared.env.disk.clone(),
-            shared.config.data_dir.join(COPIES_DIR),
+            context.env.disk.clone(),
+            context.local.config.data_dir.join(COPIES_DIR),
         );
-        match shared
-            .repair
+        match context
+            .state
             .run(move || keep_copy(&*disk, &dir, &path, offset))
             .await
         {
@@ -218,7 +224,7 @@ async fn preserve(shared: &Shared, findings: &[Finding], known: &[Damage]) {
 
 /// Carries out a remedy and returns its description. Never returns if it restarts the node.
 async fn apply(
-    shared: &Shared,
+    context: &Context,
     findings: &Findings,
     remedy: Remedy,
 ) -> Result<&'static str, Obstacle> {
@@ -233,13 +239,13 @@ async fn apply(
     let action = match remedy {
         // A damaged snapshot that is not the newest needs no remedy, but is removed.
         Remedy::NotNeeded | Remedy::Supersede => {
-            supersede_damaged(shared, findings).await?;
+            supersede_damaged(context, findings).await?;
             return Ok("replaced by a new snapshot");
         }
         Remedy::Manual(reason) => {
             if findings.is_damaged(Component::Hash) {
                 // Wrong data must not be served, even if the node cannot replace itself.
-                shared.consensus.fence.raise(cause());
+                context.consensus.fence.raise(cause());
             }
             return Err(reason.into());
         }
@@ -250,16 +256,16 @@ async fn apply(
     let damage = damage.map(|it| Damage::new(it.component, &it.description, Err(action)));
     if remedy == Remedy::Rebuild {
         // A rebuild turns the log into new segments. A successor can delete the old files instead.
-        supersede::check_free_space(shared, durable_bytes(shared).await).await?;
+        supersede::check_free_space(context, durable_bytes(context).await).await?;
     }
-    shared.repair.progress.lock().status.damage = damage.collect();
-    save_status(shared, shared.repair.status()).await;
-    let voters = voters(shared)?;
+    context.state.progress.lock().status.damage = damage.collect();
+    save_status(context, context.state.status()).await;
+    let voters = voters(context)?;
     let _consent = match remedy {
         Remedy::Replace => {
-            let consent = shared.members.leave_for_repair().await?;
+            let consent = context.members.leave_for_repair().await?;
             // The leader sends the data.
-            if !shared
+            if !context
                 .consensus
                 .leader()
                 .is_some_and(|it| findings.majority.contains(&it))
@@ -267,47 +273,47 @@ async fn apply(
                 return Err(Obstacle::LeaderOutvoted);
             }
             tracing::warn!("replacing this member's data with that of the majority");
-            shared.consensus.fence.raise(cause());
+            context.consensus.fence.raise(cause());
             Some(consent)
         }
         // A learner is never needed. One of two voters can never be spared, and a short outage is
         // better than failing every read of the damaged block.
         _ if voters.len() <= 2
-            || !voters.contains(&shared.identity.node)
+            || !voters.contains(&context.consensus.node())
             || ExtensionBug::RebuildWithoutConsent.is_enabled() =>
         {
             let _elapsed =
-                timeout(TICK, shared.members.transfers.hand_over(Reason::Departure)).await;
-            shared.shutdown.halt(Halt::Rebuilding);
+                timeout(TICK, context.members.transfers.hand_over(Reason::Departure)).await;
+            context.shutdown.halt(Halt::Rebuilding);
             None
         }
         _ => {
-            let consent = shared.members.leave_for_repair().await?;
-            shared.shutdown.halt(Halt::Rebuilding);
+            let consent = context.members.leave_for_repair().await?;
+            context.shutdown.halt(Halt::Rebuilding);
             Some(consent)
         }
     };
     pending().await
 }
 
-async fn supersede_damaged(shared: &Shared, findings: &Findings) -> Result<(), Obstacle> {
-    let files = shared.consensus.snapshot_files();
+async fn supersede_damaged(context: &Context, findings: &Findings) -> Result<(), Obstacle> {
+    let files = context.consensus.snapshot_files();
     let components = [Component::Wal, Component::Snapshot, Component::OldSnapshot];
     let [wal, snapshot, old_snapshot] = components.map(|it| findings.is_damaged(it));
     if !(wal || snapshot || old_snapshot) {
         return Ok(());
     }
     if snapshot {
-        supersede::check_space_for_copy(shared).await?;
+        supersede::check_space_for_copy(context).await?;
         files.mark_damaged();
-        supersede::write_snapshot(shared).await?;
+        supersede::write_snapshot(context).await?;
     }
     if wal {
-        supersede::replace_wal(shared).await?;
+        supersede::replace_wal(context).await?;
     }
     files.remove_old().await?;
     let mut after = Findings::default();
-    after.verify_durable_files(shared).await;
+    after.verify_durable_files(context).await;
     match after.damage.pop() {
         Some(finding) => Err(Obstacle::StillDamaged {
             description: finding.description,
@@ -334,7 +340,7 @@ fn carry_over(mut known: Vec<Damage>, findings: &Findings, has_restarted: bool) 
 }
 
 /// Logs, saves and publishes the result.
-async fn finish(shared: &Shared, damage: Vec<Damage>, findings: &Findings) -> ScrubStatus {
+async fn finish(context: &Context, damage: Vec<Damage>, findings: &Findings) -> ScrubStatus {
     for Damage {
         description,
         action,
@@ -360,18 +366,18 @@ async fn finish(shared: &Shared, damage: Vec<Damage>, findings: &Findings) -> Sc
         );
         format!("{}: {reason}", component.name())
     };
-    let previous = shared.repair.status();
+    let previous = context.state.status();
     let status = ScrubStatus {
         is_running: false,
         total_bytes: previous.verified_bytes,
-        finished_ms: shared.env.clock.since_epoch().as_millis() as u64,
+        finished_ms: context.env.clock.since_epoch().as_millis() as u64,
         repairs: previous.repairs + damage.iter().filter(|it| it.is_repaired).count() as u64,
         skipped: findings.skipped.iter().map(describe).collect(),
         damage,
         ..previous
     };
-    save_status(shared, status.clone()).await;
-    let mut progress = shared.repair.progress.lock();
+    save_status(context, status.clone()).await;
+    let mut progress = context.state.progress.lock();
     progress.status = ScrubStatus {
         is_running: progress.is_requested,
         ..status.clone()

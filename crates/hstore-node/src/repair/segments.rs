@@ -13,13 +13,13 @@ use hstore_core::error::ErrorCode;
 use hstore_storage::store::DamagedSegment;
 use tokio::time::{Instant, sleep};
 
+use super::context::Context;
 use super::{Obstacle, save_status};
 use crate::damage::{Cause, Component, Damage};
 use crate::env::Executor;
 use crate::error::StopReason;
 use crate::membership::successor::Reason;
 use crate::peer::{Rejection, decode_request, encode, kind};
-use crate::shared::Shared;
 
 pub(super) const ACTION: &str = "replaced by a new segment";
 
@@ -29,70 +29,70 @@ const PAUSE_MAX: Duration = Duration::from_secs(8);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Repairs the damage that reads, apply and compaction come across. Runs until the node stops.
-pub(crate) async fn repair_segments(shared: Arc<Shared>, executor: Executor) {
+pub(crate) async fn repair_segments(context: Arc<Context>, executor: Executor) {
     let mut pause = POLL;
     loop {
         sleep(pause).await;
-        if shared.shutdown.needs_scrub.swap(false, Ordering::Relaxed)
-            || shared.consensus.log_damage().is_pending()
+        if context.shutdown.needs_scrub.swap(false, Ordering::Relaxed)
+            || context.consensus.log_damage().is_pending()
         {
-            request_scrub(&shared);
+            request_scrub(&context);
         }
-        let requested = shared.repair.progress.lock().requested_replacement.take();
+        let requested = context.state.progress.lock().requested_replacement.take();
         if let Some(reason) = requested {
-            let is_full = async { shared.consensus.disk().admission.refused().is_some() };
-            replace(&shared, reason, is_full).await;
+            let is_full = async { context.consensus.disk().admission.refused().is_some() };
+            replace(&context, reason, is_full).await;
         }
-        let Err(reason) = repair_all(&shared, &executor).await else {
+        let Err(reason) = repair_all(&context, &executor).await else {
             pause = POLL;
             continue;
         };
         if pause == POLL {
             tracing::error!(%reason, "cannot repair a damaged segment yet");
-        } else if shared.consensus.hold.is_active() {
-            give_up_replica(&shared, &executor, &reason).await;
+        } else if context.consensus.hold.is_active() {
+            give_up_replica(&context, &executor, &reason).await;
         } else {
-            request_scrub(&shared);
+            request_scrub(&context);
         }
         pause = PAUSE_MAX.min(2 * pause);
     }
 }
 
 /// Starts a scrub, which reports the damage and has other remedies, unless one has done so.
-fn request_scrub(shared: &Shared) {
-    let status = shared.repair.status();
+fn request_scrub(context: &Context) {
+    let status = context.state.status();
     let is_known = status.is_running || status.damage.iter().any(|it| !it.is_repaired);
-    if !is_known && shared.repair.executor.get().is_some() {
-        shared.repair.request_scrub();
+    if !is_known && context.state.executor.get().is_some() {
+        context.state.request_scrub();
     }
 }
 
 /// Replaces or stops a node that cannot apply its next entry.
-async fn give_up_replica(shared: &Shared, executor: &Executor, cause: &Obstacle) {
+async fn give_up_replica(context: &Context, executor: &Executor, cause: &Obstacle) {
     let reason = format!("a committed entry needs a damaged value, and {cause}");
-    if let Err(refusal) = shared.check_replacement() {
+    if let Err(refusal) = context.check_replacement() {
         let reason = StopReason::DataCorrupt(format!("{reason}; {refusal}"));
-        return shared.shutdown.trigger(reason);
+        return context.shutdown.trigger(reason);
     }
     // As the leader it would stall the cluster, even if it cannot be spared as a voter.
-    let _not_leader = shared.members.transfers.hand_over(Reason::Departure).await;
+    let _not_leader = context.members.transfers.hand_over(Reason::Departure).await;
     // The peers that consent may have been unreachable before.
-    replace(shared, Cause::Damage(reason), async {
-        repair_all(shared, executor).await.is_err()
+    replace(context, Cause::Damage(reason), async {
+        repair_all(context, executor).await.is_err()
     })
     .await;
 }
 
 /// Fences this node if the cluster can spare it, and that `is_still_needed` then.
-async fn replace(shared: &Shared, reason: Cause, is_still_needed: impl Future<Output = bool>) {
+async fn replace(context: &Context, reason: Cause, is_still_needed: impl Future<Output = bool>) {
     let permission = async {
-        shared.check_replacement()?;
-        Ok::<_, Obstacle>(shared.members.leave_for_repair().await?)
+        context.check_replacement()?;
+        Ok::<_, Obstacle>(context.members.leave_for_repair().await?)
     };
     match permission.await {
         Ok(_permission) => {
-            if is_still_needed.await && !shared.consensus.is_leader() {
-                shared.consensus.fence.raise(reason);
+            if is_still_needed.await && !context.consensus.is_leader() {
+                context.consensus.fence.raise(reason);
                 std::future::pending::<()>().await;
             }
         }
@@ -103,24 +103,27 @@ async fn replace(shared: &Shared, reason: Cause, is_still_needed: impl Future<Ou
 }
 
 /// Tries to repair each damaged segment, and returns the first failure.
-pub(super) async fn repair_all(shared: &Shared, executor: &Executor) -> Result<(), Obstacle> {
-    let (mut result, damaged) = (Ok(()), shared.store().damaged_segments());
-    let has_damage = &shared.shutdown.has_damaged_values;
+pub(super) async fn repair_all(context: &Context, executor: &Executor) -> Result<(), Obstacle> {
+    let (mut result, damaged) = (Ok(()), context.consensus.store().damaged_segments());
+    let has_damage = &context.shutdown.has_damaged_values;
     has_damage.store(!damaged.is_empty(), Ordering::Relaxed);
     for path in damaged {
-        result = result.and(repair(shared, executor, path).await);
+        result = result.and(repair(context, executor, path).await);
     }
     result
 }
 
-async fn repair(shared: &Shared, executor: &Executor, path: PathBuf) -> Result<(), Obstacle> {
-    let (store, name) = (shared.store().clone(), path.display().to_string());
+async fn repair(context: &Context, executor: &Executor, path: PathBuf) -> Result<(), Obstacle> {
+    let (store, name) = (
+        context.consensus.store().clone(),
+        path.display().to_string(),
+    );
     let Some(mut damaged) = executor.run(move || store.examine_segment(path)).await?? else {
         return Ok(());
     };
     let fetched_blocks = damaged.missing.len();
-    fetch_missing(shared, &mut damaged).await;
-    let store = shared.store().clone();
+    fetch_missing(context, &mut damaged).await;
+    let store = context.consensus.store().clone();
     if !executor
         .run(move || store.repair_segment(damaged))
         .await??
@@ -128,17 +131,17 @@ async fn repair(shared: &Shared, executor: &Executor, path: PathBuf) -> Result<(
         return Err(Obstacle::NoRecords { segment: name });
     }
     tracing::warn!(path = name, fetched_blocks, "repaired a damaged segment");
-    if report(shared, &name) {
-        save_status(shared, shared.repair.status()).await;
+    if report(context, &name) {
+        save_status(context, context.state.status()).await;
     }
-    shared.wake_compaction.notify_one();
+    context.capacity.wake_compaction.notify_one();
     Ok(())
 }
 
 /// Shows the latest repair to `doctor` and counts it, unless a scrub is responsible for the damage.
 /// Returns whether it did.
-fn report(shared: &Shared, name: &str) -> bool {
-    let status = &mut shared.repair.progress.lock().status;
+fn report(context: &Context, name: &str) -> bool {
+    let status = &mut context.state.progress.lock().status;
     if status.is_running || status.damage.iter().any(|it| !it.is_repaired) {
         return false;
     }
@@ -151,17 +154,22 @@ fn report(shared: &Shared, name: &str) -> bool {
     true
 }
 
-async fn fetch_missing(shared: &Shared, damaged: &mut DamagedSegment) {
-    let members = shared.consensus.membership().members.into_keys();
-    for peer in members.filter(|it| *it != shared.identity.node) {
+async fn fetch_missing(context: &Context, damaged: &mut DamagedSegment) {
+    let members = context.consensus.membership().members.into_keys();
+    for peer in members.filter(|it| *it != context.consensus.node()) {
         for range in damaged.missing.clone() {
             let deadline = Instant::now() + CALL_TIMEOUT;
-            match shared
+            match context
                 .rpc
                 .call(peer, kind::RECORDS, encode(&range), deadline)
                 .await
             {
-                Ok(records) => _ = shared.store().provide_records(damaged, &range, &records),
+                Ok(records) => {
+                    _ = context
+                        .consensus
+                        .store()
+                        .provide_records(damaged, &range, &records)
+                }
                 Err(error) => {
                     tracing::info!(%peer, %error, "a peer did not provide records for a repair");
                     break;
@@ -173,11 +181,11 @@ async fn fetch_missing(shared: &Shared, damaged: &mut DamagedSegment) {
 
 /// Handles a peer's request for records. If they are damaged here too, the response is empty.
 pub(crate) async fn respond_with_records(
-    shared: &Shared,
+    context: &Context,
     body: &Bytes,
 ) -> Result<Bytes, Rejection> {
-    let (store, range) = (shared.store().clone(), decode_request(body)?);
+    let (store, range) = (context.consensus.store().clone(), decode_request(body)?);
     let export = move || store.export_records(&range).unwrap_or_default();
-    let records = shared.readers.run_long(export).await;
+    let records = context.readers.run_long(export).await;
     records.map_err(|closed| Rejection::new(ErrorCode::ShuttingDown, closed.to_string()))
 }

@@ -66,17 +66,6 @@ pub struct ScrubStatus {
     pub repairs: u64,
 }
 
-/// The grade of the free space on the node's disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum DiskSpace {
-    #[default]
-    Ample,
-    /// The node keeps nothing that only serves speed.
-    Low,
-    /// Only the reserve is left. The node is *short* of space.
-    Exhausted,
-}
-
 /// The state behind the lock of [`RepairState`].
 #[derive(Default)]
 pub(crate) struct RepairProgress {
@@ -89,15 +78,12 @@ pub(crate) struct RepairProgress {
     pub(crate) is_requested: bool,
     /// When the rate limit allows the next read.
     next_read: Option<Instant>,
-    disk_space: DiskSpace,
 }
 
 pub(crate) struct RepairState {
     pub(crate) progress: Mutex<RepairProgress>,
     /// Wakes the scrub task for a request.
     pub(crate) wake: Notify,
-    /// Wakes the quota task.
-    pub(crate) disk_space_changed: Notify,
     /// Set when self-repair starts.
     pub(crate) executor: OnceLock<Executor>,
     pub(crate) peer_hashes: Semaphore,
@@ -108,7 +94,6 @@ impl Default for RepairState {
         RepairState {
             progress: Mutex::default(),
             wake: Notify::new(),
-            disk_space_changed: Notify::new(),
             executor: OnceLock::new(),
             peer_hashes: Semaphore::new(PEER_HASHES_MAX),
         }
@@ -126,19 +111,6 @@ impl RepairState {
 
     pub(crate) fn status(&self) -> ScrubStatus {
         self.progress.lock().status.clone()
-    }
-
-    pub(crate) fn disk_space(&self) -> DiskSpace {
-        self.progress.lock().disk_space
-    }
-
-    pub(crate) fn is_disk_low(&self) -> bool {
-        self.disk_space() >= DiskSpace::Low
-    }
-
-    pub(crate) fn set_disk_space(&self, space: DiskSpace) {
-        self.progress.lock().disk_space = space;
-        self.disk_space_changed.notify_one();
     }
 
     pub(crate) fn request_scrub(&self) {

@@ -9,9 +9,9 @@ use hstore_core::id::LogIndex;
 use hstore_storage::wal::Wal;
 use tokio::time::{Instant, sleep};
 
+use super::context::Context;
 use super::{Obstacle, POLL};
-use crate::background::checkpoints::{self, Purge};
-use crate::shared::Shared;
+use crate::background::checkpoints::Purge;
 
 /// How long to wait for entries to be applied, or for a purge.
 const WAIT_MAX: Duration = Duration::from_secs(15);
@@ -22,10 +22,13 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(30);
 const REQUEST_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Fails unless `bytes` more would leave space for a WAL segment. A full disk stops the node.
-pub(super) async fn check_free_space(shared: &Shared, bytes: u64) -> Result<(), Obstacle> {
-    let (disk, dir) = (shared.env.disk.clone(), shared.config.data_dir.clone());
-    let free = shared.repair.run(move || disk.free_bytes(&dir)).await??;
-    let needed = bytes + u64::from(shared.config.segment_bytes);
+pub(super) async fn check_free_space(context: &Context, bytes: u64) -> Result<(), Obstacle> {
+    let (disk, dir) = (
+        context.env.disk.clone(),
+        context.local.config.data_dir.clone(),
+    );
+    let free = context.state.run(move || disk.free_bytes(&dir)).await??;
+    let needed = bytes + u64::from(context.local.config.segment_bytes);
     if free < needed {
         return Err(Obstacle::NoSpace { needed, free });
     }
@@ -33,18 +36,18 @@ pub(super) async fn check_free_space(shared: &Shared, bytes: u64) -> Result<(), 
 }
 
 /// Replaces every current WAL segment.
-pub(super) async fn replace_wal(shared: &Shared) -> Result<(), Obstacle> {
-    let consensus = &shared.consensus;
-    check_free_space(shared, shared.config.segment_bytes.into()).await?;
+pub(super) async fn replace_wal(context: &Context) -> Result<(), Obstacle> {
+    let consensus = &context.consensus;
+    check_free_space(context, context.local.config.segment_bytes.into()).await?;
     let start = |wal: &mut Wal| wal.start_segment().map(|()| *wal.segments().end());
     let segment = consensus.with_wal(start).await?;
     // The last entries may commit only once a follower has a snapshot instead of the damaged ones.
-    write_snapshot(shared).await?;
-    checkpoints::purge(shared, Purge::Damage).await?;
+    write_snapshot(context).await?;
+    context.checkpoints.purge(Purge::Damage).await?;
     let (last, deadline) = (consensus.last_index(), Instant::now() + WAIT_MAX);
     let mut purged_at = Instant::now();
     // Uncommitted entries may be truncated instead of applied.
-    while applied(shared) < last.min(consensus.last_index()) {
+    while applied(context) < last.min(consensus.last_index()) {
         if Instant::now() >= deadline {
             return Err(Obstacle::Uncommitted);
         }
@@ -52,20 +55,20 @@ pub(super) async fn replace_wal(shared: &Shared) -> Result<(), Obstacle> {
         // damaged entry would delay it for good.
         if purged_at.elapsed() >= REQUEST_INTERVAL {
             purged_at = Instant::now();
-            checkpoints::purge(shared, Purge::Damage).await?;
+            context.checkpoints.purge(Purge::Damage).await?;
         }
         sleep(POLL).await;
     }
-    write_snapshot(shared).await?;
-    purge_before(shared, segment, Purge::Damage).await?;
+    write_snapshot(context).await?;
+    purge_before(context, segment, Purge::Damage).await?;
     consensus.log_damage().take();
     Ok(())
 }
 
 /// Waits until an undamaged snapshot covers everything that has been applied so far.
-pub(super) async fn write_snapshot(shared: &Shared) -> Result<(), Obstacle> {
-    let consensus = &shared.consensus;
-    let (applied, started_at) = (applied(shared), Instant::now());
+pub(super) async fn write_snapshot(context: &Context) -> Result<(), Obstacle> {
+    let consensus = &context.consensus;
+    let (applied, started_at) = (applied(context), Instant::now());
     let mut requested_at: Option<Instant> = None;
     while consensus.is_snapshot_damaged()
         || consensus.snapshot_log_id().map(|id| id.index) < Some(applied)
@@ -74,7 +77,7 @@ pub(super) async fn write_snapshot(shared: &Shared) -> Result<(), Obstacle> {
             return Err(Obstacle::SnapshotTimeout);
         }
         if requested_at.is_none() {
-            check_space_for_copy(shared).await?;
+            check_space_for_copy(context).await?;
         }
         if requested_at.is_none_or(|at| at.elapsed() >= REQUEST_INTERVAL) {
             requested_at = Some(Instant::now());
@@ -86,51 +89,51 @@ pub(super) async fn write_snapshot(shared: &Shared) -> Result<(), Obstacle> {
 }
 
 /// Waits until no snapshot needs a segment that has been repaired.
-pub(super) async fn release_segments(shared: &Shared) -> Result<(), Obstacle> {
-    if shared.store().is_checkpoint_damaged() {
-        shared.consensus.snapshot_files().mark_damaged();
-        write_snapshot(shared).await?;
+pub(super) async fn release_segments(context: &Context) -> Result<(), Obstacle> {
+    if context.consensus.store().is_checkpoint_damaged() {
+        context.consensus.snapshot_files().mark_damaged();
+        write_snapshot(context).await?;
     }
     Ok(())
 }
 
 /// Fails unless there is space for another snapshot.
-pub(super) async fn check_space_for_copy(shared: &Shared) -> Result<(), Obstacle> {
-    if shared.store().uses_manifests() {
+pub(super) async fn check_space_for_copy(context: &Context) -> Result<(), Obstacle> {
+    if context.consensus.store().uses_manifests() {
         return Ok(());
     }
-    let stats = shared.store().stats();
-    check_free_space(shared, stats.live_bytes + stats.recent_bytes).await
+    let stats = context.consensus.store().stats();
+    check_free_space(context, stats.live_bytes + stats.recent_bytes).await
 }
 
 /// Purges the log up to the newest snapshot, and removes the spare files and the segments before
 /// `segment`.
 pub(super) async fn purge_before(
-    shared: &Shared,
+    context: &Context,
     segment: u64,
     reason: Purge,
 ) -> Result<(), Obstacle> {
     let deadline = Instant::now() + WAIT_MAX;
     loop {
-        if remove_spares(shared).await? >= segment {
+        if remove_spares(context).await? >= segment {
             return Ok(());
         }
         if Instant::now() >= deadline {
             return Err(Obstacle::LogInUse);
         }
-        checkpoints::purge(shared, reason).await?;
+        context.checkpoints.purge(reason).await?;
         sleep(3 * POLL).await;
     }
 }
 
 /// Removes the WAL files that hold no entries, and returns the first remaining segment.
-pub(super) async fn remove_spares(shared: &Shared) -> Result<u64, Obstacle> {
+pub(super) async fn remove_spares(context: &Context) -> Result<u64, Obstacle> {
     let shrink = |wal: &mut Wal| Ok((wal.shrink()?, *wal.segments().start()));
-    let (obsolete, first) = shared.consensus.with_wal(shrink).await?;
-    shared.repair.run(move || obsolete.remove()).await??;
+    let (obsolete, first) = context.consensus.with_wal(shrink).await?;
+    context.state.run(move || obsolete.remove()).await??;
     Ok(first)
 }
 
-fn applied(shared: &Shared) -> LogIndex {
-    shared.consensus.applied().borrow().index()
+fn applied(context: &Context) -> LogIndex {
+    context.consensus.applied().borrow().index()
 }

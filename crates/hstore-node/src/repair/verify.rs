@@ -8,9 +8,9 @@ use hstore_core::version::ClusterVersion;
 use hstore_storage::scrub::{Scrub, ScrubError, SnapshotScrub};
 
 use super::Obstacle;
+use super::context::Context;
 use crate::damage::Component;
 use crate::identity::Identity;
-use crate::shared::Shared;
 
 /// The maximum number of findings and of skipped checks that a scrub records.
 const FINDINGS_MAX: usize = 64;
@@ -71,21 +71,21 @@ impl Findings {
     }
 
     /// Verifies the snapshots and the WAL, from which the store can be rebuilt.
-    pub(super) async fn verify_durable_files(&mut self, shared: &Shared) {
+    pub(super) async fn verify_durable_files(&mut self, context: &Context) {
         let wal = async {
-            let scrub = shared.consensus.with_wal(|wal| Ok(wal.scrub())).await?;
-            drive(shared, scrub).await
+            let scrub = context.consensus.with_wal(|wal| Ok(wal.scrub())).await?;
+            drive(context, scrub).await
         };
         self.add_all(Component::Wal, wal.await);
-        if let Err(obstacle) = self.verify_snapshots(shared).await {
+        if let Err(obstacle) = self.verify_snapshots(context).await {
             self.add_all(Component::Snapshot, Err(obstacle));
         }
     }
 
     /// Adds the damage that a read of the log has found. The scrub bypasses the page cache, and
     /// would miss damage there.
-    pub(super) fn add_failed_read(&mut self, shared: &Shared) {
-        let error = shared.consensus.log_damage().take();
+    pub(super) fn add_failed_read(&mut self, context: &Context) {
+        let error = context.consensus.log_damage().take();
         self.blocks_replication = error.is_some();
         if let Some(error) = error
             && !self.is_damaged(Component::Wal)
@@ -95,15 +95,15 @@ impl Findings {
         }
     }
 
-    async fn verify_snapshots(&mut self, shared: &Shared) -> Result<(), Obstacle> {
-        let files = shared.consensus.snapshot_files();
+    async fn verify_snapshots(&mut self, context: &Context) -> Result<(), Obstacle> {
+        let files = context.consensus.snapshot_files();
         let newest = || files.newest().map(|(path, _header)| path);
         let mut paths = files.sizes().await?;
         paths.extend(newest().map(|path| (path, 0)));
         for path in paths.into_keys() {
-            let (disk, file) = (shared.env.disk.clone(), path.clone());
+            let (disk, file) = (context.env.disk.clone(), path.clone());
             let open = move || SnapshotScrub::new(&*disk, file);
-            let errors = drive(shared, shared.repair.run(open).await?).await;
+            let errors = drive(context, context.state.run(open).await?).await;
             // A superseded file is unlinked before it is truncated, so if it is still listed after
             // an error, its removal did not cause that error.
             if newest().as_ref() == Some(&path) {
@@ -118,9 +118,9 @@ impl Findings {
         Ok(())
     }
 
-    pub(super) async fn verify_store(&mut self, shared: &Shared) {
-        let errors = drive(shared, shared.store().clone().scrub()).await;
-        let snapshots = shared.config.data_dir.join("snapshots");
+    pub(super) async fn verify_store(&mut self, context: &Context) {
+        let errors = drive(context, context.consensus.store().clone().scrub()).await;
+        let snapshots = context.local.config.data_dir.join("snapshots");
         for error in errors.unwrap_or_else(|reason| vec![ScrubError::Failed(reason.to_string())]) {
             let component = match &error {
                 ScrubError::Damaged {
@@ -133,10 +133,13 @@ impl Findings {
         }
     }
 
-    pub(super) async fn verify_identity(&mut self, shared: &Shared) {
-        let (disk, dir) = (shared.env.disk.clone(), shared.config.data_dir.clone());
-        let error = match shared
-            .repair
+    pub(super) async fn verify_identity(&mut self, context: &Context) {
+        let (disk, dir) = (
+            context.env.disk.clone(),
+            context.local.config.data_dir.clone(),
+        );
+        let error = match context
+            .state
             .run(move || Identity::find_damage(&*disk, &dir))
             .await
         {
@@ -152,14 +155,14 @@ impl Findings {
 }
 
 /// Writes the identity with which this node is running.
-pub(super) async fn rewrite_identity(shared: &Shared) -> Result<(), Obstacle> {
-    let membership = shared.store().applied().1;
-    let is_member = membership.members.contains_key(&shared.identity.node);
+pub(super) async fn rewrite_identity(context: &Context) -> Result<(), Obstacle> {
+    let membership = context.consensus.store().applied().1;
+    let is_member = membership.members.contains_key(&context.consensus.node());
     let since = membership.log_id.filter(|_| is_member);
     let since = since.ok_or(Obstacle::Joining)?.index;
-    let identity = shared.identity.clone().member(since);
-    let is_upgraded = shared.store().cluster_version() > ClusterVersion::INITIAL;
-    let written = shared.write_files(move |disk, dir| {
+    let identity = context.identity.clone().member(since);
+    let is_upgraded = context.consensus.store().cluster_version() > ClusterVersion::INITIAL;
+    let written = context.files.write_identity(move |disk, dir| {
         identity.write(disk, dir)?;
         if is_upgraded {
             identity.upgrade(disk, dir)?;
@@ -171,10 +174,10 @@ pub(super) async fn rewrite_identity(shared: &Shared) -> Result<(), Obstacle> {
 
 /// Runs a scrub to its end and returns its errors, of which there is at most one per file.
 async fn drive(
-    shared: &Shared,
+    context: &Context,
     mut scrub: impl Scrub + 'static,
 ) -> Result<Vec<ScrubError>, Obstacle> {
-    let repair = &shared.repair;
+    let repair = &context.state;
     let mut errors = Vec::new();
     loop {
         let result;

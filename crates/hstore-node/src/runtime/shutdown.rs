@@ -17,6 +17,7 @@ use crate::error::{Halt, NodeError, StopReason};
 pub(crate) struct Shutdown {
     reason: Arc<watch::Sender<Option<StopReason>>>,
     halt: Arc<OnceLock<Halt>>,
+    is_draining: Arc<AtomicBool>,
     /// Whether damage that stops the node asks for a restart, at which startup repairs it.
     restarts_for_damage: bool,
     /// Set when a read finds damage outside the segments, which record their own.
@@ -31,6 +32,28 @@ impl Shutdown {
             restarts_for_damage,
             ..Shutdown::default()
         }
+    }
+
+    /// Fails if the node has stopped.
+    pub(crate) fn check_alive(&self) -> Result<(), NodeError> {
+        match self.reason() {
+            None => Ok(()),
+            Some(_reason) => Err(self.stop_error()),
+        }
+    }
+
+    /// Fails if the node has stopped or is shutting down.
+    pub(crate) fn check_serving(&self) -> Result<(), NodeError> {
+        self.check_alive()?;
+        if self.is_draining.load(Ordering::SeqCst) {
+            return Err(NodeError::ShuttingDown);
+        }
+        Ok(())
+    }
+
+    /// Makes the node refuse new requests, ahead of a requested stop.
+    pub(crate) fn begin_draining(&self) {
+        self.is_draining.store(true, Ordering::SeqCst);
     }
 
     /// Stops the node, unless it has already stopped.

@@ -36,7 +36,7 @@ pub(crate) fn reject_by_local_quota(shared: &Shared, proposal: &Proposal) -> Opt
     {
         return None;
     }
-    let quota = shared.effective().quota_bytes?;
+    let quota = shared.local.effective().quota_bytes?;
     let stats = shared.store().stats();
     (stats.used_bytes() > quota).then_some(Outcome::new(stats.revision, Err(Refusal::NoSpace)))
 }

@@ -28,7 +28,7 @@ impl Shared {
             _ => {}
         }
         if !needed.0.is_empty() && !self.shutdown.has_damaged_values.load(Ordering::Relaxed) {
-            let is_alone = !self.history.lock().has_peers;
+            let is_alone = !self.files.history.lock().has_peers;
             needed.0.retain(|&(ref keys, revision)| {
                 let range = || Range {
                     revision,

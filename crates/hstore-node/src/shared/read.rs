@@ -1,11 +1,8 @@
 //! Reads the store with the requested consistency, from memory or on the read pool.
 
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use hstore_core::auth::Principal;
-use hstore_core::error::ErrorCode;
 use hstore_core::outcome::Refusal;
 use hstore_core::range::{Range, RangeResult};
 use hstore_storage::store::{Attempt, ReadOutcome, ResponseBudget, Store, StoreFault, Unbounded};
@@ -18,19 +15,12 @@ use crate::error::NodeError;
 use crate::read::response_budget::ResponsePermit;
 use crate::read::short_read;
 use crate::status::{Consistency, Header, Recovered};
-use crate::trace;
 use crate::watch::{HistorySource, WatchStream};
 
 /// After a read from memory of a range with more keys, the other clients' tasks run first.
 const YIELD_KEYS: u64 = 64;
 
 impl Shared {
-    pub(crate) async fn caught_up(&self, deadline: Instant) -> Result<(), NodeError> {
-        self.read_barrier(Consistency::Linearizable, deadline)
-            .await?;
-        self.check_alive()
-    }
-
     pub(crate) async fn range_within(
         &self,
         principal: &Principal,
@@ -39,7 +29,7 @@ impl Shared {
         deadline: Instant,
         permit: Option<Arc<ResponsePermit>>,
     ) -> Result<(Header, Result<RangeResult, Refusal>), NodeError> {
-        self.read_barrier(consistency, deadline).await?;
+        self.barrier.wait(consistency, deadline).await?;
         let attempt = if range.keys.is_one() {
             self.store()
                 .try_range_within(principal, &range, budget_of(permit.as_ref()))
@@ -113,8 +103,8 @@ impl Shared {
 
     pub(crate) fn watch(&self) -> Result<WatchStream, NodeError> {
         self.check_serving()?;
-        if !self.has_recovered(Recovered::Everything) {
-            return Err(self.not_recovered());
+        if !self.barrier.has_recovered(Recovered::Everything) {
+            return Err(self.barrier.not_recovered());
         }
         WatchStream::open(&self.hub, self.history_source())
     }
@@ -125,47 +115,6 @@ impl Shared {
             readers: self.readers.clone(),
             shutdown: self.shutdown.clone(),
         }
-    }
-
-    /// Waits until the store can be read with the given consistency.
-    pub(crate) async fn read_barrier(
-        &self,
-        consistency: Consistency,
-        deadline: Instant,
-    ) -> Result<(), NodeError> {
-        self.check_serving()?;
-        let is_recovered = self.has_recovered(Recovered::Everything);
-        if !is_recovered && self.consensus.is_fenced() {
-            return Err(self.not_recovered());
-        }
-        match consistency {
-            Consistency::Serializable => self.recovered(deadline).await,
-            Consistency::Linearizable => match self.wait_read_index(deadline).await {
-                Ok(()) if is_recovered => Ok(()),
-                Err(NodeError::ShuttingDown) => Err(self.stop_error()),
-                Err(NodeError::Timeout) if self.consensus.leader().is_none() => {
-                    Err(NodeError::NoQuorum)
-                }
-                result => result.inspect(|()| self.mark_recovered(Recovered::Everything)),
-            }
-            .inspect_err(|_error| {
-                self.failed_read_indexes.fetch_add(1, Ordering::Relaxed);
-            }),
-        }
-    }
-
-    /// Waits until a new read index has been applied, and records the wait in the current trace.
-    async fn wait_read_index(&self, deadline: Instant) -> Result<(), NodeError> {
-        let (trace, disk) = (trace::current(), self.consensus.disk());
-        if let Some(trace) = &trace {
-            trace.record(|times, now| times.asked = Some(now));
-        }
-        let ready = disk.unless_blocked(pin!(self.reads.ready(deadline))).await;
-        if let Some(trace) = &trace {
-            trace.record(|times, now| times.confirmed = Some(now));
-        }
-        let reason = "this node's disk is hung or full; use another node";
-        ready.unwrap_or_else(|| Err(NodeError::refused(ErrorCode::NoQuorum, reason.to_owned())))
     }
 
     /// Runs a read that returns `None` if its result does not fit in `permit`, and then waits for

@@ -17,7 +17,7 @@ use super::Shared;
 use crate::error::NodeError;
 use crate::membership::op::OpError;
 use crate::peer::{CallError, Rejection, decode, encode, kind};
-use crate::rollback_window::{RollbackWindow, WindowLength};
+use crate::rollback_window::WindowLength;
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -66,27 +66,14 @@ pub(crate) enum UpgradeOp {
 }
 
 impl Shared {
-    pub(crate) fn rollback_window(&self) -> RollbackWindow {
-        let recorded = self.history.lock().rollback_window;
-        recorded.unwrap_or(RollbackWindow::UNSTARTED)
-    }
-
-    pub(crate) fn window_length(&self) -> WindowLength {
-        WindowLength::of(self.consensus.settings().borrow().options())
-    }
-
-    pub(crate) fn is_window_open(&self) -> bool {
-        (ClusterVersion::IMMEDIATE_MAX..ClusterVersion::SUPPORTED)
-            .contains(&self.store().cluster_version())
-    }
-
     /// Refuses a length that would end the window at once, because that cannot be undone.
     pub(crate) fn check_window_length(&self, options: &[SetOption]) -> Result<(), NodeError> {
         let Some(option) = options.iter().find(|it| it.name == WindowLength::OPTION) else {
             return Ok(());
         };
         let length = WindowLength::from_option(option.value.as_deref());
-        if !self.is_window_open() || !self.rollback_window().has_passed(length) {
+        if !self.local.is_rollback_window_open() || !self.files.rollback_window().has_passed(length)
+        {
             return Ok(());
         }
         let reason = format!(
@@ -105,7 +92,7 @@ impl Shared {
         let mut maybe_applied = false;
         let error = loop {
             // A stale cluster version would promise a rollback that is no longer possible.
-            if let Err(error) = self.caught_up(deadline).await {
+            if let Err(error) = self.barrier.caught_up(deadline).await {
                 break error;
             }
             let attempt = timeout_at(deadline, self.try_upgrade(op, deadline)).await;
@@ -154,7 +141,8 @@ impl Shared {
 
     pub(crate) async fn respond_to_upgrade(&self, op: UpgradeOp) -> Result<Bytes, Rejection> {
         // The sender may have applied an entry before this node.
-        self.caught_up(Instant::now() + self.consensus.timing().read_round)
+        self.barrier
+            .caught_up(Instant::now() + self.consensus.timing().read_round)
             .await?;
         let status = self.execute_upgrade(op).await;
         Ok(encode(&status.map_err(OpError::into_rejection)?))
@@ -187,7 +175,10 @@ impl Shared {
         let probes = membership.members.keys().map(|it| self.supported_by(*it));
         let versions = join_all(probes).await;
         let known = versions.iter().flatten().copied();
-        let remaining = self.rollback_window().remaining(self.window_length());
+        let remaining = self
+            .files
+            .rollback_window()
+            .remaining(self.local.rollback_window_length());
         let mut status = UpgradeStatus {
             current: self.store().cluster_version().0,
             target: known.fold(ClusterVersion::SUPPORTED.0, u32::max),
@@ -208,6 +199,6 @@ impl Shared {
         if member == self.identity.node {
             return Some(ClusterVersion::SUPPORTED.0);
         }
-        Some(self.probe(member).await.ok()?.version)
+        Some(self.prober.probe(member).await.ok()?.version)
     }
 }

@@ -16,11 +16,8 @@ use super::{Shared, injected_bugs};
 use crate::client::ClientId;
 use crate::error::{NodeError, StopReason};
 use crate::memory_plan::{MemoryPlan, PROPOSAL_BYTES_BASE};
-use crate::propose::Share;
+use crate::propose::{Share, require_cluster_version};
 use crate::status::Header;
-
-/// The timeout for proposals of background tasks, which retry on their own schedule.
-const INTERNAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a request waits for the cluster version. A new cluster raises it after its first
 /// election.
@@ -128,23 +125,6 @@ impl Shared {
         Err(NodeError::refused(ErrorCode::RequestTooLarge, reason))
     }
 
-    /// Fails unless the cluster has reached `version`.
-    pub(crate) fn require_cluster_version(&self, version: ClusterVersion) -> Result<(), NodeError> {
-        let current = self.store().cluster_version();
-        if current >= version {
-            return Ok(());
-        }
-        let remedy = if version > ClusterVersion::IMMEDIATE_MAX {
-            "upgrade every member, and end the rollback window with hstore-server upgrade finish"
-        } else {
-            "upgrade every member first"
-        };
-        Err(NodeError::refused(
-            ErrorCode::Unsupported,
-            format!("this needs cluster version {version}, not {current}; {remedy}"),
-        ))
-    }
-
     /// Like `require_cluster_version`, but waits briefly for the version to be raised.
     pub(crate) async fn wait_for_cluster_version(
         &self,
@@ -153,7 +133,7 @@ impl Shared {
     ) -> Result<(), NodeError> {
         self.wait_for_startup(|| self.store().cluster_version() >= version, deadline)
             .await?;
-        self.require_cluster_version(version)
+        require_cluster_version(self.store(), version)
     }
 
     /// Waits briefly for something that the first leader of a new cluster logs.
@@ -163,7 +143,7 @@ impl Shared {
         deadline: Instant,
     ) -> Result<(), NodeError> {
         // Without a quorum, report that instead of asking for an upgrade.
-        self.caught_up(deadline).await?;
+        self.barrier.caught_up(deadline).await?;
         let mut applied = self.consensus.applied();
         let raised = async { while !is_done() && applied.changed().await.is_ok() {} };
         let _elapsed = timeout_at(deadline.min(Instant::now() + VERSION_WAIT), raised).await;
@@ -200,14 +180,6 @@ impl Shared {
         deadline: Instant,
     ) -> impl Future<Output = Result<(Header, Outcome), NodeError>> {
         self.propose(Proposal::new(principal.clone(), command), deadline)
-    }
-
-    /// Proposes a command of a background task. It is accepted even if the queue is full.
-    pub(crate) async fn propose_internal(&self, command: Command) -> Result<Outcome, NodeError> {
-        self.require_cluster_version(command.since())?;
-        let bytes = Proposal::new(Principal::Node, command).encode();
-        let deadline = Instant::now() + INTERNAL_TIMEOUT;
-        self.queue.propose_internal(bytes, deadline).await
     }
 }
 

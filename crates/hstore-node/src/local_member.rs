@@ -1,4 +1,4 @@
-//! Resolves the settings in effect on a node.
+//! This node's own name, addresses and role, and the settings in effect on it.
 //!
 //! Invariants:
 //! - Per-node settings override cluster-wide settings, which override startup options.
@@ -7,10 +7,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hstore_core::id::Incarnation;
+use hstore_core::membership::Member;
 use hstore_core::settings::{SettingKey, SettingValue};
+use hstore_core::version::ClusterVersion;
+use tokio::sync::watch;
 
-use super::Shared;
-use crate::config::KeepHistory;
+use crate::config::{KeepHistory, NodeOptions};
+use crate::raft::Consensus;
+use crate::rollback_window::WindowLength;
+use crate::status::LeaderState;
+use crate::sync::Mutex;
 
 /// The minimum number of heartbeats per election timeout. With fewer, one late heartbeat could
 /// depose the leader.
@@ -33,7 +40,53 @@ pub struct EffectiveSettings {
     pub log_level: Option<Arc<str>>,
 }
 
-impl Shared {
+pub(crate) struct LocalMember {
+    pub(crate) config: Arc<NodeOptions>,
+    pub(crate) consensus: Consensus,
+    pub(crate) incarnation: Incarnation,
+    /// The configured name, or its replacement if another member already had it.
+    pub(crate) own_name: Mutex<Arc<str>>,
+    /// The state that clients see.
+    pub(crate) leader_state: watch::Receiver<LeaderState>,
+}
+
+impl LocalMember {
+    /// Returns the record that the membership should contain for this node.
+    pub(crate) fn member(&self) -> Member {
+        let member = Member {
+            name: self.own_name().to_string(),
+            started_as: None,
+            peer_address: self.peer_address(),
+            client_address: self.config.client_address.clone(),
+            incarnation: self.incarnation,
+        };
+        member.with_name_override(Some(&self.effective().name))
+    }
+
+    /// Returns the address at which peers dial this node.
+    pub(crate) fn peer_address(&self) -> String {
+        let assigned = self.consensus.assigned_url();
+        assigned.unwrap_or_else(|| self.config.peer_address.clone())
+    }
+
+    pub(crate) fn is_voter(&self) -> bool {
+        let state = self.leader_state.borrow();
+        state.membership.is_voter(self.consensus.node())
+    }
+
+    pub(crate) fn own_name(&self) -> Arc<str> {
+        self.own_name.lock().clone()
+    }
+
+    pub(crate) fn rollback_window_length(&self) -> WindowLength {
+        WindowLength::of(self.consensus.settings().borrow().options())
+    }
+
+    pub(crate) fn is_rollback_window_open(&self) -> bool {
+        (ClusterVersion::IMMEDIATE_MAX..ClusterVersion::SUPPORTED)
+            .contains(&self.consensus.store().cluster_version())
+    }
+
     /// Returns the settings currently in effect on this node.
     pub(crate) fn effective(&self) -> EffectiveSettings {
         let settings = self.consensus.settings();
@@ -48,7 +101,7 @@ impl Shared {
             log_level: None,
         };
         for key in SettingKey::ALL {
-            let Some(setting) = settings.effective(self.identity.node, key) else {
+            let Some(setting) = settings.effective(self.consensus.node(), key) else {
                 continue;
             };
             match &setting.value {

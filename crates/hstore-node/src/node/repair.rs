@@ -2,10 +2,10 @@
 
 use hstore_core::error::ErrorCode;
 
+use super::Node;
+use super::tasks::start_repair;
 use crate::damage::Replacement;
 use crate::error::NodeError;
-use crate::node::Node;
-use crate::repair;
 use crate::repair::{RepairConfig, ScrubStatus};
 
 impl Node {
@@ -18,28 +18,28 @@ impl Node {
     /// [`Halt::Rebuilding`]: crate::Halt::Rebuilding
     /// [`Halt::Replaced`]: crate::Halt::Replaced
     pub async fn start_self_repair(&self) {
-        repair::start(&self.shared).await;
+        start_repair(&self.shared).await;
     }
 
     /// Changes the settings of self-repair on this node.
     pub fn configure_self_repair(&self, config: RepairConfig) {
-        self.shared.repair.configure(config);
+        self.shared.repair.state.configure(config);
     }
 
     /// Starts a scrub in the background. If one is running, another one follows it.
     pub fn start_scrub(&self) -> Result<(), NodeError> {
         self.shared.check_serving()?;
-        if self.shared.repair.executor.get().is_none() {
+        if self.shared.repair.state.executor.get().is_none() {
             let reason = "self-repair has not been started on this node".to_owned();
             return Err(NodeError::refused(ErrorCode::Unsupported, reason));
         }
-        self.shared.repair.request_scrub();
+        self.shared.repair.state.request_scrub();
         Ok(())
     }
 
     /// Returns the progress of the running scrub and the result of the last one.
     pub fn scrub_status(&self) -> ScrubStatus {
-        self.shared.repair.status()
+        self.shared.repair.state.status()
     }
 
     /// Returns why this node is out of service until it has rejoined under a new ID, if it is.
@@ -51,7 +51,7 @@ impl Node {
     /// Returns how often this data directory has changed its ID, and the changes of the last day.
     #[doc(hidden)]
     pub fn replacements(&self) -> (u64, Vec<Replacement>) {
-        let history = self.shared.history.lock();
+        let history = self.shared.files.history.lock();
         let recent = history.recent_replacements(self.shared.env.clock.since_epoch());
         (history.replacements_total, recent.cloned().collect())
     }
