@@ -2,6 +2,7 @@
 //!
 //! This module carries opaque bytes and must not interpret Raft messages.
 
+mod baseline;
 mod directory;
 mod frame;
 
@@ -13,6 +14,7 @@ mod rpc;
 mod window;
 pub(crate) mod wire;
 
+pub(crate) use baseline::Baseline;
 pub(crate) use directory::Directory;
 pub(crate) use frame::{
     Rejection, RpcRequest, RpcResponse, decode, decode_request, encode, read_frame,

@@ -1,7 +1,7 @@
 //! Limits the bytes of a transfer that are in flight to a peer (ADR 0035).
 //!
 //! TCP alone fills the queue in front of a slow link, and heartbeats then wait behind seconds of
-//! data. The window grows until the round trip exceeds that of the idle link by [`QUEUE_TARGET`].
+//! data. The window grows until the round trip exceeds that usual on the idle link by [`QUEUE_TARGET`].
 //!
 //! Invariant: the peer sends one receipt for each fragment, in order. It also covers the bytes
 //! that were sent before that fragment.
@@ -10,6 +10,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use super::baseline::Baseline;
 
 /// The delay that a transfer may add to other traffic.
 const QUEUE_TARGET: Duration = Duration::from_millis(50);
@@ -36,6 +38,8 @@ struct Fragment {
     bytes: usize,
     /// The bytes in flight once it was sent.
     in_flight_bytes: usize,
+    /// The bytes of the fragments that were in flight ahead of it.
+    queued_bytes: usize,
 }
 
 pub(crate) struct Window {
@@ -46,7 +50,7 @@ pub(crate) struct Window {
     /// The bytes sent since the last fragment.
     unconfirmed_bytes: usize,
     /// The round trip without this transfer's queue.
-    idle_round_trip: Duration,
+    baseline: Baseline,
 }
 
 impl Window {
@@ -56,7 +60,7 @@ impl Window {
             fragments: VecDeque::new(),
             in_flight_bytes: 0,
             unconfirmed_bytes: 0,
-            idle_round_trip: Duration::MAX,
+            baseline: Baseline::default(),
         }
     }
 
@@ -80,13 +84,14 @@ impl Window {
 
     pub(crate) fn on_fragment(&mut self, bytes: usize) {
         // Earlier messages may have arrived long ago, so they say nothing about the rate.
-        let in_flight_bytes = self.in_flight_bytes + bytes;
+        let (queued_bytes, in_flight_bytes) = (self.in_flight_bytes, self.in_flight_bytes + bytes);
         let bytes = bytes + std::mem::take(&mut self.unconfirmed_bytes);
         self.in_flight_bytes += bytes;
         self.fragments.push_back(Fragment {
             sent_at: Instant::now(),
             bytes,
             in_flight_bytes,
+            queued_bytes,
         });
     }
 
@@ -99,11 +104,11 @@ impl Window {
         // connection, and shares only the queue.
         let latency = fragment.sent_at.elapsed().max(Duration::from_micros(1));
         let round_trip = heartbeat.map_or(latency, |it| it.min(latency));
-        // The smallest window cannot cause much delay, so the route or other traffic has changed.
-        if round_trip < self.idle_round_trip || self.limit_bytes == LIMIT_BYTES_MIN {
-            self.idle_round_trip = round_trip;
+        // The smallest window cannot cause much delay, so the route or other traffic does.
+        if fragment.queued_bytes < LIMIT_BYTES_MIN {
+            self.baseline.record(round_trip);
         }
-        let limit_max = (self.idle_round_trip.as_micros() as usize * BYTES_PER_MICROSECOND_MAX)
+        let limit_max = (self.baseline.usual().as_micros() as usize * BYTES_PER_MICROSECOND_MAX)
             .clamp(LOCAL_BYTES_MAX, DISTANT_BYTES_MAX);
         let limit = self.next_limit(&fragment, latency, round_trip);
         self.limit_bytes = limit.clamp(LIMIT_BYTES_MIN, limit_max);
@@ -111,14 +116,25 @@ impl Window {
     }
 
     /// Over one round trip, the limit at most doubles or halves.
-    fn next_limit(&self, fragment: &Fragment, latency: Duration, round_trip: Duration) -> usize {
-        let target = self.idle_round_trip + QUEUE_TARGET;
+    fn next_limit(
+        &mut self,
+        fragment: &Fragment,
+        latency: Duration,
+        round_trip: Duration,
+    ) -> usize {
+        let target = self.baseline.usual() + QUEUE_TARGET;
         let delay = round_trip.max(latency / RECEIPT_DELAY_FACTOR);
-        if delay > target {
+        if self
+            .baseline
+            .shows_backlog(fragment.sent_at, delay > target)
+        {
             let excess = (1.0 - target.div_duration_f64(delay)).min(0.5);
             return self
                 .limit_bytes
                 .saturating_sub((fragment.bytes as f64 * excess) as usize);
+        }
+        if delay > target {
+            return self.limit_bytes;
         }
         // The heartbeat may predate a queue that has delayed this receipt.
         let step = if latency <= target {
@@ -129,7 +145,8 @@ impl Window {
         // The effect shows a round trip later, so full steps near the target would overshoot it.
         let headroom = target
             .saturating_sub(round_trip)
-            .div_duration_f64(QUEUE_TARGET);
+            .div_duration_f64(QUEUE_TARGET)
+            .min(1.0);
         let step = (step as f64 * headroom) as usize;
         // Light traffic must not open a window that the link has not been seen to carry.
         let proven = fragment.in_flight_bytes as f64 * target.div_duration_f64(latency).max(2.0);
@@ -146,6 +163,14 @@ mod tests {
     /// Saturates a link for ten seconds. Returns the used share of its bandwidth and the longest
     /// wait in its queue, both during the last five.
     async fn saturate(window: &mut Window, megabits: u32, round_trip_ms: u64) -> (f64, Duration) {
+        saturate_varying(window, megabits, |_elapsed| round_trip_ms).await
+    }
+
+    async fn saturate_varying(
+        window: &mut Window,
+        megabits: u32,
+        round_trip_ms: impl Fn(Duration) -> u64,
+    ) -> (f64, Duration) {
         let period = Duration::from_secs(5);
         let (from, until) = (Instant::now() + period, Instant::now() + 2 * period);
         let (mut idle_at, mut receipts) = (Instant::now(), VecDeque::new());
@@ -156,7 +181,7 @@ mod tests {
                 let time = Duration::from_micros(8 * window.fragment_bytes() as u64) / megabits;
                 window.on_fragment(window.fragment_bytes());
                 idle_at = idle_at.max(now) + time;
-                receipts.push_back(idle_at + Duration::from_millis(round_trip_ms));
+                receipts.push_back(idle_at + Duration::from_millis(round_trip_ms(until - now)));
                 if now >= from {
                     (used, queue_max) = (used + time, queue_max.max(idle_at - now));
                 }
@@ -188,5 +213,12 @@ mod tests {
             let case = format!("{megabits} Mbit/s, {round_trip_ms} ms: {used}, {queue:?}");
             assert!(used > 0.9 && queue < Duration::from_millis(300), "{case}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn varying_round_trip_does_not_close_the_window() {
+        let round_trip_ms = |time: Duration| 20 + (time.as_millis() as u64 / 40 * 53) % 130;
+        let (used, _queue) = saturate_varying(&mut Window::new(), 100, round_trip_ms).await;
+        assert!(used > 0.8, "{used}");
     }
 }

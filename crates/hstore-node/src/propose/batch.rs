@@ -198,7 +198,7 @@ mod tests {
                 std::iter::from_fn(|| {
                     batcher
                         .is_due(&pipeline)
-                        .then(|| pipeline.submit(0, Duration::ZERO))
+                        .then(|| pipeline.submit(0, 1, Duration::ZERO))
                 })
                 .count()
             })
@@ -217,7 +217,7 @@ mod tests {
         let (mut batcher, mut pipeline) = (Batcher::default(), Pipeline::for_frames());
         let _first = push(&mut batcher, 1, WINDOW_MIN);
         batcher.take(&pipeline);
-        pipeline.submit(WINDOW_MIN, Duration::ZERO);
+        pipeline.submit(WINDOW_MIN, 1, Duration::ZERO);
         let _queued = [(1, 300), (2, 900)].map(|(client, cost)| push(&mut batcher, client, cost));
         assert_eq!(batcher.take(&pipeline)[0].share.client, ClientId(2));
     }
@@ -263,7 +263,7 @@ mod tests {
                 tokio::time::advance(CLIENT_MEMORY / 2).await;
                 batcher.sweep(Instant::now());
             }
-            pipeline.submit(WINDOW_MIN, Duration::ZERO);
+            pipeline.submit(WINDOW_MIN, 1, Duration::ZERO);
             let _heavy = push(&mut batcher, 7, WINDOW_MIN);
             assert_eq!(batcher.is_due(&pipeline), !is_held, "{writes} of {share:?}");
         }
@@ -282,7 +282,7 @@ mod tests {
         let _heavy = [WINDOW_MIN; 3].map(|cost| push(&mut batcher, 1, cost));
         let _light = push(&mut batcher, 2, 1);
         assert_eq!(take(&mut batcher, &pipeline), [2, 1]);
-        pipeline.submit(WINDOW_MIN, Duration::ZERO);
+        pipeline.submit(WINDOW_MIN, 1, Duration::ZERO);
         assert!(!batcher.is_due(&pipeline));
         let _light = push(&mut batcher, 2, 1);
         assert_eq!(take(&mut batcher, &pipeline), [2]);

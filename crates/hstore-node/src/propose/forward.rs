@@ -131,8 +131,13 @@ impl ForwardStream {
             }
         }
         if unresolved > 0 {
-            self.frames
-                .insert(frame, (unresolved, self.pipeline.submit(cost, round_trip)));
+            self.frames.insert(
+                frame,
+                (
+                    unresolved,
+                    self.pipeline.submit(cost, unresolved, round_trip),
+                ),
+            );
         }
         permit.send(encode(&ForwardRequest {
             items,

@@ -1,20 +1,24 @@
 //! Tracks the batches that were submitted and have no result yet.
 //!
 //! They are processed in order, so a new proposal waits for all of them. The window is the cost in
-//! flight that takes twice the lowest recent latency plus `DELAY_TARGET`. It follows the disks and
-//! the network, as a delay-based congestion window does.
+//! flight that takes twice the usual latency without a backlog, plus `DELAY_TARGET`. It follows the
+//! disks and the network, as a delay-based congestion window does.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::peer::Overlap;
+use crate::peer::{Baseline, Overlap};
 
 const DELAY_TARGET: Duration = Duration::from_millis(10);
 
-/// How often the window shrinks to measure the latency without a backlog, which would otherwise
-/// become part of the baseline.
-const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// The time after which the window closes to measure the baseline, unless a lull has done so. That
+/// costs two round trips, so it is longer where they are.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(10);
+const PROBE_INTERVAL_ROUND_TRIPS: u32 = 300;
+
+/// The least duration of that measurement. It renews all samples of a fast disk.
+const PROBE_TIME: Duration = Duration::from_millis(50);
 
 pub(super) const WINDOW_MIN: u64 = 64 * 1024;
 const WINDOW_MAX: u64 = 32 * 1024 * 1024;
@@ -35,15 +39,21 @@ pub(super) struct Pipeline {
     batches: usize,
     cost: u64,
     window: u64,
-    /// The lowest latency of a batch since `probed_at`.
-    fastest: Duration,
-    probed_at: Instant,
+    baseline: Baseline,
+    /// When the baseline is next measured.
+    probe_at: Instant,
+    /// Set while the window is closed for that.
+    probe_until: Option<Instant>,
 }
 
 /// A batch in flight.
 #[derive(Debug)]
 pub(super) struct Submission {
     cost: u64,
+    /// The cost in flight once it was submitted.
+    load: u64,
+    /// Whether the smallest window would have admitted it.
+    is_unloaded: bool,
     sent_at: Instant,
 }
 
@@ -65,8 +75,9 @@ impl Pipeline {
             batches: 0,
             cost: 0,
             window: WINDOW_MIN,
-            fastest: Duration::MAX,
-            probed_at: Instant::now(),
+            baseline: Baseline::default(),
+            probe_at: Instant::now(),
+            probe_until: None,
         }
     }
 
@@ -85,20 +96,36 @@ impl Pipeline {
 
     /// Returns the unused part of the window.
     pub(super) fn room(&self) -> u64 {
-        self.window.saturating_sub(self.cost)
+        let window = match self.probe_until {
+            Some(_) => WINDOW_MIN,
+            None => self.window,
+        };
+        window.saturating_sub(self.cost)
     }
 
-    pub(super) fn submit(&mut self, cost: u64, round_trip: Duration) -> Submission {
+    /// Adds a batch of `proposals` that have `cost` together.
+    pub(super) fn submit(
+        &mut self,
+        cost: u64,
+        proposals: usize,
+        round_trip: Duration,
+    ) -> Submission {
         self.overlap.on_start(round_trip);
+        // A proposal cannot be split, so the last one of a batch may exceed any window.
+        let is_unloaded = self.cost < WINDOW_MIN && (proposals == 1 || cost <= 2 * WINDOW_MIN);
         self.batches += 1;
         self.cost += cost;
-        let sent_at = Instant::now();
-        Submission { cost, sent_at }
+        Submission {
+            cost,
+            load: self.cost,
+            is_unloaded,
+            sent_at: Instant::now(),
+        }
     }
 
     /// Removes a batch. Only a successful one adjusts the limits.
     pub(super) fn complete(&mut self, submission: &Submission, is_success: bool) {
-        let was_full = self.room() == 0;
+        let was_full = self.cost >= self.window;
         self.batches -= 1;
         self.cost -= submission.cost;
         if !is_success {
@@ -106,16 +133,33 @@ impl Pipeline {
         }
         self.overlap.on_success(submission.sent_at);
         let latency = submission.sent_at.elapsed();
-        self.fastest = self.fastest.min(latency);
-        if submission.sent_at > self.probed_at + PROBE_INTERVAL {
-            (self.fastest, self.probed_at) = (latency, submission.sent_at);
-            self.window = WINDOW_MIN.max(self.window / 8);
-        }
+        self.update_baseline(submission, latency);
         // Even without a backlog, a batch may wait for the sync of the previous one.
-        if latency > 2 * self.fastest + DELAY_TARGET {
+        let limit = 2 * self.baseline.usual() + DELAY_TARGET;
+        if self
+            .baseline
+            .shows_backlog(submission.sent_at, latency > limit)
+        {
             self.window = WINDOW_MIN.max(self.window.saturating_sub(submission.cost / 2));
-        } else if was_full && submission.sent_at > self.probed_at {
-            self.window = WINDOW_MAX.min(self.window + submission.cost.min(self.window) / 8);
+        } else if was_full && latency <= limit {
+            // Even if all of this latency were backlog, that load would stay well below the limit.
+            let proven = submission.load as f64 * 0.75 * limit.div_duration_f64(latency);
+            let step = submission.cost.min(self.window);
+            let grown = (proven as u64).clamp(self.window + step / 8, self.window + step);
+            self.window = WINDOW_MAX.min(grown);
+        }
+    }
+
+    fn update_baseline(&mut self, submission: &Submission, latency: Duration) {
+        let now = Instant::now();
+        if submission.is_unloaded {
+            self.baseline.record(latency);
+            let interval = PROBE_INTERVAL_ROUND_TRIPS * self.baseline.usual();
+            self.probe_at = now + PROBE_INTERVAL_MIN.max(interval);
+            self.probe_until
+                .take_if(|until| submission.sent_at >= *until);
+        } else if now >= self.probe_at {
+            self.probe_until.get_or_insert(now + PROBE_TIME);
         }
     }
 }
@@ -137,7 +181,7 @@ mod tests {
                 busy_until = busy_until.max(Instant::now()) + service;
                 in_flight.push_back((
                     busy_until + round_trip,
-                    pipeline.submit(WINDOW_MIN, round_trip),
+                    pipeline.submit(WINDOW_MIN, 1, round_trip),
                 ));
             }
             let (done_at, submission) = in_flight.pop_front().unwrap();
@@ -158,5 +202,56 @@ mod tests {
             assert!(latency < 3 * (round_trip + DELAY_TARGET), "{latency:?}");
             assert!(utilization > 0.8, "{utilization} at {round_trip:?}");
         }
+    }
+
+    /// Keeps the window full on a disk that syncs all waiting batches together. Its `nth` sync takes
+    /// `sync_ms(nth)`, and longer by 10 ms per MiB. Returns the MiB per second and the mean latency.
+    async fn saturate_disk(
+        pipeline: &mut Pipeline,
+        sync_ms: impl Fn(u64) -> u64,
+    ) -> (u64, Duration) {
+        let (start, syncs) = (Instant::now(), 2_000);
+        let mut total = 0;
+        for nth in 0..syncs {
+            let mut batches = Vec::new();
+            while pipeline.room() > 0 {
+                batches.push(pipeline.submit(WINDOW_MIN / 2, 8, Duration::ZERO));
+            }
+            let cost = pipeline.cost;
+            tokio::time::advance(Duration::from_micros(
+                1_000 * sync_ms(nth) + ((10_000 * cost) >> 20),
+            ))
+            .await;
+            for batch in &batches {
+                pipeline.complete(batch, true);
+            }
+            total += cost;
+        }
+        (
+            (total >> 20) / start.elapsed().as_secs(),
+            start.elapsed() / syncs as u32,
+        )
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn uneven_syncs_do_not_close_the_window() {
+        let mut pipeline = Pipeline::for_entries();
+        for slow_every in [2, 5, 30] {
+            let sync_ms = |nth| if nth % slow_every == 0 { 100 } else { 1 };
+            let (rate, _latency) = saturate_disk(&mut pipeline, sync_ms).await;
+            assert!(
+                rate >= 25,
+                "{rate} MiB/s if one of {slow_every} syncs is slow"
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn backlog_is_short_again_after_the_disk_has_been_slow() {
+        let mut pipeline = Pipeline::for_entries();
+        saturate_disk(&mut pipeline, |_| 100).await;
+        saturate_disk(&mut pipeline, |_| 1).await;
+        let (_rate, latency) = saturate_disk(&mut pipeline, |_| 1).await;
+        assert!(latency < 2 * DELAY_TARGET, "{latency:?}");
     }
 }

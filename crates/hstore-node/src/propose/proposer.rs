@@ -362,7 +362,8 @@ impl Proposer {
             let cost = batch.iter().map(|pending| pending.share.cost).sum();
             let (consensus, submission) = (
                 self.consensus.clone(),
-                self.pipeline.submit(cost, self.consensus.round_trip()),
+                self.pipeline
+                    .submit(cost, batch.len(), self.consensus.round_trip()),
             );
             self.in_flight.push(Box::pin(async move {
                 let result = replicate(&consensus, &batch).await;
