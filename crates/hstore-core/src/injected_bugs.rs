@@ -255,6 +255,8 @@ bugs! {
     RenewalDroppedWhileLogging = "renewal-dropped-while-logging";
     /// The scrub verifies only sealed WAL segments: damage stays in a node that is reported intact.
     ScrubSkipsActiveSegment = "scrub-skips-active-segment";
+    /// A stalled leader lowers its read index without hearing from a follower: a read misses a write.
+    SilentFollowerIgnored = "silent-follower-ignored";
     /// A new leader does not extend open leases: their unlogged renewals are lost.
     TakeoverIgnoresOpenLeases = "takeover-ignores-open-leases";
     /// A rewrite drops a tombstone before the older records of its key: a restart revives the key.

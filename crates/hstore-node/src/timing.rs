@@ -44,6 +44,21 @@ pub(crate) struct Timing {
     /// How long a stream of appends may make no progress. Exceeds `lease`, so that a slow sync on a
     /// follower does not fail a healthy stream.
     pub(crate) append: Duration,
+    /// How long a new connection may take, including its TLS handshake. Exceeds `append`.
+    pub(crate) connect: Duration,
+    /// How long a responding voter may receive none of the entries that it lacks. Reads then stop
+    /// relying on replication. Exceeds a round trip.
+    pub(crate) voter_stall: Duration,
+    /// How long a majority may do so before the leader gives way. Exceeds `append`, after which a
+    /// stream is reopened, and `connect`. With the default timing, a new leader serves within 5 s.
+    pub(crate) commit_stall: Duration,
+    /// The interval at which voters test whether their links carry large packets.
+    pub(crate) link_test_interval: Duration,
+    /// The time limit of one such test. Exceeds `connect` and a slow response.
+    pub(crate) link_test: Duration,
+    /// How long a leader that has given way, or a successor that has failed to take over, is not
+    /// chosen again. Exceeds the replacement of a lost leader.
+    pub(crate) successor_pause: Duration,
     /// The timeout of one round of reads. A follower's round may wait for a connection, the
     /// leader's round in progress and the leader's next round, so it covers three leases.
     pub(crate) read_round: Duration,
@@ -73,6 +88,7 @@ impl Timing {
         let election = config.election_min;
         let lease = config.election_max.max(2 * election);
         let disk_sample = ms(100).max(lease / 10);
+        let connect = ms(3000).max(2 * lease);
         Timing {
             heartbeat: config.heartbeat,
             overdue: ms(10),
@@ -86,6 +102,12 @@ impl Timing {
             leader_check: election / 4,
             slow_quorum_grace: 10 * lease,
             append: 2 * lease,
+            connect,
+            voter_stall: lease,
+            commit_stall: connect,
+            link_test_interval: ms(10_000).max(4 * connect),
+            link_test: connect + 2 * lease,
+            successor_pause: 5 * lease,
             read_round: ms(1000).max(3 * lease),
             probe_interval: lease / 4,
             disk_sample,
@@ -125,6 +147,16 @@ mod tests {
             ("lease", it.lease, 2 * it.leader_check),
             ("slow_quorum_grace", it.slow_quorum_grace, it.append),
             ("append", it.append, it.lease + round_trip),
+            ("connect", it.connect, it.append),
+            ("voter_stall", it.voter_stall, round_trip),
+            ("commit_stall", it.commit_stall, it.append.max(it.connect)),
+            (
+                "link_test_interval",
+                it.link_test_interval,
+                it.lease + it.link_test,
+            ),
+            ("link_test", it.link_test, it.connect + it.lease),
+            ("successor_pause", it.successor_pause, failover),
             ("read_round", it.read_round, 3 * it.lease),
             ("disk_test", it.disk_test, round_trip + unhealthy_disk),
             ("catch_up", it.catch_up, failover),
@@ -136,6 +168,14 @@ mod tests {
                 "{name} is less than {minimum:?} in {it:#?}"
             );
         }
+    }
+
+    #[test]
+    fn stalled_leader_is_replaced_within_five_seconds_by_default() {
+        let config = NodeConfig::new("data".into(), "n1".into(), String::new(), String::new());
+        let it = Timing::new(&NodeOptions::for_server(config, None));
+        let election = it.after_resignation + it.election_jitter + it.election;
+        assert!(it.leader_check + it.commit_stall + election < Duration::from_secs(4));
     }
 
     #[test]

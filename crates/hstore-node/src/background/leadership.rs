@@ -1,8 +1,9 @@
 //! The leader's periodic duties: sending heartbeats, stepping down without a quorum, and
-//! transferring leadership away from a learner, or to a better connected voter during a partial
-//! partition.
+//! transferring leadership away from a learner, from a node with faulty links or too little
+//! memory, or to a better connected voter during a partial partition.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use hstore_core::membership::Membership;
 use tokio::time::{Instant, sleep};
@@ -11,8 +12,7 @@ use crate::local_member::LocalMember;
 use crate::membership::successor::Reason;
 use crate::membership::transfer::Transfers;
 use crate::peer::Monitor;
-use crate::raft::Consensus;
-use crate::raft::Quorum as _;
+use crate::raft::{Consensus, Quorum as _};
 
 pub(crate) struct LeaderCheck {
     pub(crate) consensus: Consensus,
@@ -36,6 +36,7 @@ impl LeaderCheck {
             if state.quorum {
                 quorum_lost = None;
                 if state.membership.is_voter(self.consensus.node()) {
+                    self.transfer_if_unfit().await;
                     self.transfer_if_poorly_connected(&state.membership).await;
                 } else {
                     self.transfer_to_voter(&state.membership).await;
@@ -65,6 +66,15 @@ impl LeaderCheck {
         let is_applied = self.consensus.applied().borrow().membership.log_id == membership.log_id;
         if is_applied && !membership.is_joint() {
             let _retried = self.transfers.hand_over(Reason::Learner).await;
+        }
+    }
+
+    async fn transfer_if_unfit(&self) {
+        let fitness = &self.consensus.fitness;
+        if fitness.is_poorly_linked.load(Ordering::Relaxed) {
+            let _retried = self.transfers.hand_over(Reason::FaultyLinks).await;
+        } else if fitness.is_short_of_memory.load(Ordering::Relaxed) {
+            let _retried = self.transfers.hand_over(Reason::Memory).await;
         }
     }
 

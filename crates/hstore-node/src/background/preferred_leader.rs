@@ -12,7 +12,6 @@ use hstore_core::id::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::membership::leader::Members;
-use crate::membership::op::OpError;
 use crate::membership::priority::LeaderPriorities;
 use crate::membership::successor::Reason;
 use crate::peer::Monitor;
@@ -91,9 +90,9 @@ impl PreferredLeader {
                 .await
             {
                 // No transfer was started.
-                Err(OpError::Rejected(_)) => continue,
-                Ok(leader) if stable.contains(&leader) => last_leader = Some(leader),
-                Ok(_) | Err(_) => stable.into_iter().for_each(|node| losses.record(node)),
+                Err(_) => continue,
+                Ok(Some(leader)) if stable.contains(&leader) => last_leader = Some(leader),
+                Ok(_) => stable.into_iter().for_each(|node| losses.record(node)),
             }
             healthy_since.clear();
         }

@@ -8,6 +8,7 @@ use futures::stream::FuturesUnordered;
 use hstore_core::id::NodeId;
 use tokio::time::{Instant, sleep_until};
 
+use super::link_check::update_fitness;
 use crate::capacity::Capacity;
 use crate::membership::prober::Prober;
 use crate::peer::Monitor;
@@ -36,6 +37,7 @@ impl Probes {
                 due = now + self.consensus.timing().probe_interval;
                 let targets = targets(self.consensus.node(), &self.consensus.leader_state());
                 self.monitor.track(&targets);
+                update_fitness(&self.consensus, &self.monitor);
                 unreachable.retain(|peer| targets.contains(peer));
                 for peer in targets.into_iter().filter(|peer| in_flight.insert(*peer)) {
                     let prober = &self.prober;

@@ -119,7 +119,7 @@ impl Members {
             )
             .await;
             drop(leaving);
-            if !matches!(transfer, Ok(Ok(_))) {
+            if !matches!(transfer, Ok(Ok(Some(_)))) {
                 sleep(POLL_TIMEOUT).await;
             }
         }

@@ -70,11 +70,8 @@ impl Members {
                 return self.advance_join(node, member).await.map(OpReply::Join);
             }
             LeaderOp::Transfer(to) => {
-                return self
-                    .transfers
-                    .hand_over(Reason::Operator(to))
-                    .await
-                    .map(OpReply::NewLeader);
+                let leader = self.transfers.hand_over(Reason::Operator(to)).await?;
+                return Ok(leader.map_or(OpReply::Done, OpReply::NewLeader));
             }
             LeaderOp::SetType(node, kind) => self.set_type(node, kind).await?,
             LeaderOp::CheckType(node, kind) => drop(self.check_type(node, kind).await?),

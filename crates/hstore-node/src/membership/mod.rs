@@ -1,6 +1,7 @@
 //! Membership changes, departures and leadership transfers.
 
 pub(crate) mod departure;
+mod examination;
 pub(crate) mod leader;
 pub(crate) mod op;
 pub(crate) mod priority;

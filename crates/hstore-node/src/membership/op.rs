@@ -142,6 +142,8 @@ impl LeaderOp {
 pub(crate) enum OpError {
     /// The operation may succeed shortly, on this leader or another one.
     Retry,
+    /// Like `Retry`, with the error to report if the deadline passes first. Its code is `Timeout`.
+    Waiting(NodeError),
     /// Like `Retry`, but the operation may have been applied, or may still be.
     Unknown,
     /// The operation was rejected and must not be retried.
@@ -166,14 +168,17 @@ impl OpError {
                 ErrorCode::OutcomeUnknown,
                 "the operation may still be applied",
             ),
-            OpError::Rejected(error) => error.into(),
+            OpError::Waiting(error) | OpError::Rejected(error) => error.into(),
         }
     }
 
     /// Converts an error response from the leader.
     pub(crate) fn from_rejection(rejection: Rejection) -> OpError {
         match rejection.code {
-            ErrorCode::NoQuorum | ErrorCode::ShuttingDown | ErrorCode::Timeout => OpError::Retry,
+            ErrorCode::NoQuorum | ErrorCode::ShuttingDown => OpError::Retry,
+            code @ ErrorCode::Timeout => {
+                OpError::Waiting(NodeError::refused(code, rejection.reason))
+            }
             ErrorCode::OutcomeUnknown => OpError::Unknown,
             code => OpError::Rejected(NodeError::refused(code, rejection.reason)),
         }

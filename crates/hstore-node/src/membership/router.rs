@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hstore_core::error::ErrorCode;
+use hstore_core::id::NodeId;
 use hstore_core::membership::Member;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -14,12 +15,15 @@ use super::leader::Members;
 use super::op::{LeaderOp, OpError, OpReply};
 use crate::config::NodeOptions;
 use crate::error::NodeError;
-use crate::peer::wire::decode_progress;
-use crate::peer::{CallError, RpcClient, kind};
+use crate::peer::wire::{IndexWire, decode_progress};
+use crate::peer::{CallError, RpcClient, decode, kind};
 use crate::raft::Consensus;
 use crate::runtime::{Shutdown, Tasks};
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// The delay after an attempt that has tested a member, and found it not ready.
+const WAITING_DELAY: Duration = Duration::from_millis(200);
 
 /// The timeout for one attempt at a [`LeaderOp`].
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
@@ -52,7 +56,9 @@ impl LeaderRouter {
         deadline: Instant,
     ) -> Result<OpReply, NodeError> {
         let mut maybe_applied = false;
+        let mut obstacle = None;
         loop {
+            let mut delay = RETRY_DELAY;
             match self.try_on_leader(op, deadline).await {
                 Ok(reply) => return Ok(reply),
                 Err(OpError::Rejected(error)) if maybe_applied && op.is_already_applied(&error) => {
@@ -60,10 +66,14 @@ impl LeaderRouter {
                 }
                 Err(OpError::Rejected(error)) => return Err(error),
                 Err(OpError::Retry) => {}
+                Err(OpError::Waiting(error)) => {
+                    obstacle = Some(error);
+                    delay = WAITING_DELAY;
+                }
                 Err(OpError::Unknown) => maybe_applied = op.is_mutation(),
             }
             let has_stopped = self.shutdown.reason().is_some();
-            if has_stopped || Instant::now() + RETRY_DELAY >= deadline {
+            if has_stopped || Instant::now() + delay >= deadline {
                 return Err(if maybe_applied {
                     NodeError::OutcomeUnknown
                 } else if has_stopped {
@@ -71,10 +81,10 @@ impl LeaderRouter {
                 } else if self.consensus.leader().is_none() {
                     NodeError::NoQuorum
                 } else {
-                    NodeError::Timeout
+                    obstacle.unwrap_or(NodeError::Timeout)
                 });
             }
-            sleep(RETRY_DELAY).await;
+            sleep(delay).await;
         }
     }
 
@@ -90,6 +100,10 @@ impl LeaderRouter {
             Ok(body) if kind == kind::ADVANCE_JOIN => decode_progress(&body)
                 .map(OpReply::Join)
                 .ok_or(OpError::Retry),
+            Ok(body) if kind == kind::MOVE_LEADER => {
+                let leader = decode(&body).map(|IndexWire { index }| NodeId(index));
+                Ok(leader.map_or(OpReply::Done, OpReply::NewLeader))
+            }
             Ok(_body) => Ok(OpReply::Done),
             Err(CallError::Rejected(rejection)) => Err(OpError::from_rejection(rejection)),
             Err(CallError::Unreachable(_)) => Err(OpError::Retry),

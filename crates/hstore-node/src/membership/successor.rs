@@ -1,6 +1,6 @@
 //! Ranks the voters that could lead next, by their links, disks, priorities and logs (ADR 0007).
 //!
-//! Every transfer without an explicit target uses [`View::successor`], which is a pure function.
+//! Every transfer uses [`View::successor`], which is a pure function.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +27,22 @@ pub(crate) enum Reason<'a> {
     Partition,
     /// These voters have a higher priority, and have been stable.
     Priority(&'a BTreeSet<NodeId>),
+    /// It has less memory than a majority, and its index exceeds its budget.
+    Memory,
+    /// Its links to a majority fail their tests.
+    FaultyLinks,
+    /// Its entries reach no majority, so no successor has its whole log.
+    Stalled,
+}
+
+impl Reason<'_> {
+    /// Returns whether a successor must have a majority without the leader.
+    pub(super) fn excludes_leader(self) -> bool {
+        matches!(
+            self,
+            Reason::Departure | Reason::Disk(_) | Reason::FaultyLinks | Reason::Stalled
+        )
+    }
 }
 
 /// Another voter that responds to the leader.
@@ -83,9 +99,17 @@ impl View {
             let is_fit = reach == Reach::Quorum && is_healthy && candidate.is_ready;
             let connectivity = (reason == Reason::Partition).then(|| self.connectivity(node));
             let is_acceptable = match reason {
-                Reason::Operator(_) | Reason::Departure => true,
+                Reason::Departure => true,
+                // It does not wait for the links of a new member to be established.
+                Reason::Operator(to) => {
+                    to.is_none_or(|to| to == node)
+                        && reach > Reach::Minority
+                        && is_healthy
+                        && candidate.is_ready
+                }
+                Reason::Stalled => reach >= Reach::PossibleQuorum && is_healthy,
                 Reason::Disk(grade_min) => reach >= Reach::PossibleQuorum && grade >= grade_min,
-                Reason::Learner => is_fit,
+                Reason::Learner | Reason::Memory | Reason::FaultyLinks => is_fit,
                 Reason::Partition => is_fit && connectivity > Some(self.connectivity(self.leader)),
                 // A worse connected successor would hand leadership back.
                 Reason::Priority(stable) => {
@@ -113,12 +137,7 @@ impl View {
         let Some(peers) = self.links.get(&node) else {
             return Reach::Unreported;
         };
-        let can_vote = |voter| match reason {
-            Reason::Operator(_) | Reason::Departure | Reason::Disk(_) => {
-                self.candidates.contains_key(&voter)
-            }
-            Reason::Learner | Reason::Partition | Reason::Priority(_) => true,
-        };
+        let can_vote = |voter| !reason.excludes_leader() || self.candidates.contains_key(&voter);
         let has_mesh = self.has_mesh();
         let is_linked =
             |voter| voter == node || !has_mesh || !peers.is_empty() && self.are_linked(node, voter);
@@ -196,7 +215,9 @@ mod tests {
 
     #[test]
     fn successor_is_the_best_acceptable_candidate() {
-        use Reason::{Departure, Disk, Learner, Partition, Priority};
+        use Reason::{
+            Departure, Disk, FaultyLinks, Learner, Operator, Partition, Priority, Stalled,
+        };
         type Change = fn(&mut View);
         let all_behind: Change = |view| {
             view.candidates
@@ -207,8 +228,16 @@ mod tests {
             view.links
                 .extend([1, 3].map(|id| (NodeId(id), [NodeId(2)].into())));
         };
+        let without_third: Change = |view| drop(view.candidates.remove(&NodeId(3)));
         let stable = BTreeSet::from([NodeId(3)]);
-        let cases: [(Reason, Change, Option<u64>); 11] = [
+        let cases: [(Reason, Change, Option<u64>); 18] = [
+            (Operator(Some(NodeId(2))), |_| {}, Some(2)),
+            (Operator(Some(NodeId(2))), all_behind, None),
+            (Operator(None), all_behind, None),
+            (Stalled, all_behind, Some(2)),
+            (Stalled, without_third, None),
+            (FaultyLinks, without_third, None),
+            (Operator(None), without_third, Some(2)),
             (Departure, |_| {}, Some(3)),
             (Departure, |it| third(it).priority = 2, Some(2)),
             (Departure, |it| third(it).is_ready = false, Some(2)),

@@ -1,60 +1,95 @@
 //! Owns every transfer of leadership: chooses the successor, tests it, and reports the result.
 //! Other modules only state a [`Reason`].
 //!
-//! Invariant: the successor has just responded and synced its WAL. openraft cannot cancel a
-//! transfer, so one to a node that cannot lead leaves the cluster without a leader.
+//! Invariants:
+//! - The successor has just passed its examination. openraft cannot cancel a transfer, so one to a
+//!   node that cannot lead pauses the writes and ends in an election.
+//! - After a successor has failed to take over, only a transfer that cannot wait chooses it again
+//!   within `Timing::successor_pause`.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use tokio::time::{Instant, timeout};
 
+use super::examination::{Examiner, Unfit};
 use super::op::OpError;
 use super::priority::LeaderPriorities;
 use super::readiness::is_ready;
 use super::successor::{Candidate, Reason, View};
 use crate::error::NodeError;
-use crate::peer::{CallError, Monitor, RpcClient, decode, kind};
+use crate::peer::{Monitor, RpcClient};
 use crate::raft::{Consensus, Grade};
+use crate::sync::Mutex;
 
 /// A node with a hung disk learns of its successor without an event from openraft.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-const NOT_RESPONDING: &str = "the member is not responding, or its disk is hung";
-
-/// Transfers this node's leadership.
+/// Transfers this node's leadership. Clones share the state.
 #[derive(Clone)]
 pub(crate) struct Transfers {
     consensus: Consensus,
-    rpc: RpcClient,
     monitor: Monitor,
+    pub(crate) examiner: Examiner,
+    /// The successors that have failed to take over, and until when they are avoided.
+    failed: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
 }
 
 impl Transfers {
     pub(crate) fn new(consensus: &Consensus, rpc: &RpcClient, monitor: &Monitor) -> Transfers {
         Transfers {
             consensus: consensus.clone(),
-            rpc: rpc.clone(),
             monitor: monitor.clone(),
+            examiner: Examiner {
+                consensus: consensus.clone(),
+                rpc: rpc.clone(),
+            },
+            failed: Arc::default(),
         }
     }
 
-    /// Transfers leadership and waits for the new leader. After [`OpError::Rejected`], no transfer
-    /// was started.
-    pub(crate) async fn hand_over(&self, reason: Reason<'_>) -> Result<NodeId, OpError> {
+    /// Gives up the leadership, and returns the new leader if there is one within a lease. After an
+    /// error, this call has changed nothing.
+    pub(crate) async fn hand_over(&self, reason: Reason<'_>) -> Result<Option<NodeId>, OpError> {
         if !self.consensus.is_leader() {
             return Err(OpError::Retry);
         }
-        let disk_problem = self.consensus.disk().problem();
-        let leader = match reason {
-            Reason::Operator(Some(to)) => self.transfer_to_named(to).await?,
-            _ => self.transfer_to_best(reason).await?,
+        let (term, disk_problem) = (self.consensus.term(), self.consensus.disk().problem());
+        let to = match reason {
+            Reason::Operator(Some(to)) if to == self.consensus.node() => return Ok(Some(to)),
+            Reason::Operator(Some(to)) => self.check_named(to).await?,
+            _ => self.choose(reason).await?,
         };
+        assert_ne!(to, self.consensus.node(), "a successor is another node");
+        // The examination takes time, and a reason holds only for the term in which it was given.
+        if !self.consensus.is_leader() || self.consensus.term() != term {
+            return Err(OpError::Retry);
+        }
+        if reason == Reason::Stalled {
+            tracing::warn!(%term, "stepping down: this leader's entries reach no majority, but the other voters reach each other");
+            self.consensus.give_way().await;
+            return Ok(self.next_leader().await);
+        }
+        self.consensus.transfer_leadership(to).await;
+        let leader = self.next_leader().await;
+        if leader == Some(to) {
+            self.report(reason, to, disk_problem.as_deref());
+        } else {
+            tracing::warn!(%to, "the successor did not take over the leadership in time");
+            let (mut failed, now) = (self.failed.lock(), Instant::now());
+            failed.retain(|_node, until| now < *until);
+            failed.insert(to, now + self.consensus.timing().successor_pause);
+        }
+        Ok(leader)
+    }
+
+    fn report(&self, reason: Reason<'_>, leader: NodeId, disk_problem: Option<&str>) {
         match reason {
-            Reason::Operator(_) | Reason::Departure => {
+            Reason::Operator(_) | Reason::Departure | Reason::Stalled => {
                 tracing::info!(%leader, "transferred leadership");
             }
             Reason::Disk(_) => {
@@ -64,59 +99,70 @@ impl Transfers {
                     .fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(%leader, reason = disk_problem, "transferred leadership");
             }
+            Reason::Memory => {
+                tracing::warn!(%leader, reason = "too little memory", "transferred leadership");
+            }
+            Reason::FaultyLinks => {
+                tracing::warn!(%leader, reason = "faulty links to a majority", "transferred leadership");
+            }
             Reason::Learner => {
                 tracing::info!(%leader, "transferred leadership from this learner to a voter");
             }
             Reason::Partition => {
                 tracing::warn!(to = %leader, "partial partition: transferred leadership to a better connected voter");
             }
-            Reason::Priority(preferred) if preferred.contains(&leader) => {
+            Reason::Priority(_) => {
                 tracing::info!(%leader, "transferred leadership to a voter of higher priority");
             }
-            Reason::Priority(_) => {}
         }
-        Ok(leader)
     }
 
-    async fn transfer_to_named(&self, to: NodeId) -> Result<NodeId, OpError> {
-        let membership = self.consensus.membership();
-        if to == self.consensus.node() {
-            return Ok(to);
-        }
-        if !membership.members.contains_key(&to) {
+    /// Checks an operator's choice like any other successor, and names what it lacks.
+    async fn check_named(&self, to: NodeId) -> Result<NodeId, OpError> {
+        let (view, reason) = (self.view(), Reason::Operator(Some(to)));
+        if !view.membership.members.contains_key(&to) {
             return Err(NodeError::MemberNotFound(to).into());
         }
-        if !membership.is_voter(to) {
+        if !view.membership.is_voter(to) {
             return Err(NodeError::CannotLead(to).into());
         }
-        if !self.consensus.is_responsive(to) {
+        let Some(candidate) = view.candidates.get(&to) else {
             if self.consensus.is_newly_elected() {
                 return Err(OpError::Retry);
             }
-            return Err(busy(NOT_RESPONDING));
+            return Err(refusal(Unfit::Silent));
+        };
+        if self.has_failed(to) {
+            return Err(refusal(Unfit::RecentFailure));
         }
-        match self.examine(to).await {
-            Some(Grade::Healthy | Grade::Fast) => self.transfer_to(to).await,
-            Some(Grade::Unhealthy) => Err(busy(
-                "the member's disk is unhealthy; choose another member",
-            )),
-            None => Err(busy(NOT_RESPONDING)),
+        self.examiner.examine(to, reason).await.map_err(refusal)?;
+        if !candidate.is_ready {
+            return Err(refusal(Unfit::Behind));
         }
+        view.successor(reason).ok_or(refusal(Unfit::Links))
     }
 
-    async fn transfer_to_best(&self, reason: Reason<'_>) -> Result<NodeId, OpError> {
+    /// Returns the best successor that is acceptable for `reason`, and passes its examination.
+    async fn choose(&self, reason: Reason<'_>) -> Result<NodeId, OpError> {
         let mut view = self.view();
+        let has_candidates = !view.candidates.is_empty();
         while let Some(to) = view.successor(reason)
             && let Some(mut candidate) = view.candidates.remove(&to)
         {
             if candidate.grade.is_some() {
-                return self.transfer_to(to).await;
+                return Ok(to);
             }
             // A voter that has just exited still appears responsive, but fails this test.
-            candidate.grade = self.examine(to).await;
-            if candidate.grade.is_some() {
-                view.candidates.insert(to, candidate);
+            match self.examiner.examine(to, reason).await {
+                Ok(grade) => candidate.grade = Some(grade),
+                Err(Unfit::Silent) => continue,
+                // It can still vote for another successor.
+                Err(_) => candidate.grade = Some(Grade::Unhealthy),
             }
+            view.candidates.insert(to, candidate);
+        }
+        if has_candidates && matches!(reason, Reason::Operator(_)) {
+            return Err(waiting("no other voter has caught up and is healthy"));
         }
         Err(busy("no other voter is responding"))
     }
@@ -128,7 +174,7 @@ impl Transfers {
         let priorities = LeaderPriorities::read(self.consensus.settings().borrow().options());
         let candidate = |node| Candidate {
             lag: self.consensus.replication_lag(node).unwrap_or(u64::MAX),
-            is_ready: is_ready(&self.consensus, &self.monitor, node),
+            is_ready: is_ready(&self.consensus, &self.monitor, node) && !self.has_failed(node),
             priority: priorities.of(membership.members.get(&node)),
             grade: None,
         };
@@ -142,32 +188,15 @@ impl Transfers {
         }
     }
 
-    /// Returns the grade of a member's disk, or `None` if the member or its disk does not respond.
-    async fn examine(&self, node: NodeId) -> Option<Grade> {
-        let call = |kind, limit| {
-            self.rpc
-                .call(node, kind, Bytes::new(), Instant::now() + limit)
-        };
-        let test = async {
-            match call(kind::TEST_DISK, self.consensus.timing().disk_test).await {
-                Ok(body) => Ok([Grade::Unhealthy, Grade::Healthy, Grade::Fast]
-                    .into_iter()
-                    .find(|grade| decode(&body) == Some(*grade as u32))),
-                // An earlier release. Its responses to heartbeats show that its disk is not hung.
-                Err(CallError::Rejected(it)) if it.code == ErrorCode::Unsupported => {
-                    Ok(Some(Grade::Healthy))
-                }
-                Err(error) => Err(error),
-            }
-        };
-        let ping = call(kind::STATUS, self.consensus.timing().election);
-        futures::future::try_join(ping, test).await.ok()?.1
+    fn has_failed(&self, node: NodeId) -> bool {
+        self.failed
+            .lock()
+            .get(&node)
+            .is_some_and(|until| Instant::now() < *until)
     }
 
-    async fn transfer_to(&self, to: NodeId) -> Result<NodeId, OpError> {
-        assert_ne!(to, self.consensus.node(), "a successor is another node");
-        self.consensus.transfer_leadership(to).await;
-        let succeeded = async {
+    async fn next_leader(&self) -> Option<NodeId> {
+        let elected = async {
             let mut changes = self.consensus.changes();
             loop {
                 match self.consensus.leader() {
@@ -176,9 +205,23 @@ impl Transfers {
                 }
             }
         };
-        let waiting = timeout(self.consensus.timing().lease, succeeded);
-        waiting.await.map_err(|_elapsed| OpError::Retry)
+        timeout(self.consensus.timing().lease, elected).await.ok()
     }
+}
+
+/// An operator's request waits for a condition that passes by itself, and fails at once otherwise.
+fn refusal(cause: Unfit) -> OpError {
+    match cause {
+        Unfit::Silent | Unfit::Disk => busy(&cause.to_string()),
+        Unfit::Behind | Unfit::Links | Unfit::RecentFailure => waiting(&cause.to_string()),
+    }
+}
+
+fn waiting(cause: &str) -> OpError {
+    let reason = format!(
+        "the leader has not changed: {cause}; try again later, or run hstore-server doctor"
+    );
+    OpError::Waiting(NodeError::refused(ErrorCode::Timeout, reason))
 }
 
 fn busy(reason: &str) -> OpError {

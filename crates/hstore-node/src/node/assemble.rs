@@ -74,6 +74,7 @@ pub(super) fn assemble(foundation: Foundation) -> (Arc<Shared>, Workers, watch::
         process,
     } = foundation;
     let store = consensus.store().clone();
+    let monitor = Monitor::new(consensus.timing().lease);
     let limits = QueueLimits {
         proposals_max: config.proposals_max,
         bytes_max: config.proposal_bytes_max,
@@ -82,6 +83,7 @@ pub(super) fn assemble(foundation: Foundation) -> (Arc<Shared>, Workers, watch::
         limits,
         consensus.clone(),
         rpc.clone(),
+        monitor.clone(),
         tasks.clone(),
         &env,
         shutdown.clone(),
@@ -93,7 +95,6 @@ pub(super) fn assemble(foundation: Foundation) -> (Arc<Shared>, Workers, watch::
     let watches = WatchLimits::new(config.watches_max, config.watch_bytes_max);
     let leader_state = watch::Sender::new(LeaderState::default());
     let closed = watch::Sender::new(false);
-    let monitor = Monitor::new(consensus.timing().lease);
     let members = Arc::new(Members::new(&consensus, &rpc, &monitor, &tasks));
     let local = Arc::new(LocalMember {
         config: config.clone(),
@@ -138,11 +139,13 @@ pub(super) fn assemble(foundation: Foundation) -> (Arc<Shared>, Workers, watch::
             queue: queue.clone(),
             store: store.clone(),
         },
+        transfers: members.transfers.clone(),
         started: Instant::now(),
         closed: closed.subscribe(),
         note: Mutex::default(),
         directory: rpc.directory().clone(),
         slow_links: Arc::default(),
+        blocking_voters: Arc::default(),
         sessions: Arc::new(Semaphore::new(SESSIONS_MAX)),
         fast_failover: FastFailover::new(consensus.clone(), rpc.clone()),
         is_behind: watch::Sender::new(false),

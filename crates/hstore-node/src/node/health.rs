@@ -70,6 +70,38 @@ impl Node {
         self.shared.slow_links.lock().clone()
     }
 
+    /// Returns the peers that respond to heartbeats but would get no entries from this node, by
+    /// name and with the symptom.
+    #[doc(hidden)]
+    pub fn faulty_links(&self) -> Vec<(String, String)> {
+        let links = self.shared.monitor.faulty_links().into_iter();
+        links
+            .map(|(peer, fault)| (self.name_of(peer), fault.to_string()))
+            .collect()
+    }
+
+    /// Returns the names of the voters whose stalled replication keeps this leader from committing.
+    #[doc(hidden)]
+    pub fn blocking_voters(&self) -> Vec<String> {
+        let voters = self.shared.blocking_voters.lock().clone();
+        voters.into_iter().map(|it| self.name_of(it)).collect()
+    }
+
+    fn name_of(&self, node: NodeId) -> String {
+        let member = self.shared.consensus.recorded_member(node);
+        member.map_or_else(|| node.to_string(), |it| it.name)
+    }
+
+    /// Returns whether this node's index exceeds its budget, while a majority has more memory.
+    #[doc(hidden)]
+    pub fn is_short_of_memory(&self) -> bool {
+        self.shared
+            .consensus
+            .fitness
+            .is_short_of_memory
+            .load(Ordering::Relaxed)
+    }
+
     /// Returns whether `member` is known to have only its reserve of disk space left.
     #[doc(hidden)]
     pub fn is_short_of_space(&self, member: NodeId) -> bool {

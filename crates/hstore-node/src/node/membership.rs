@@ -204,7 +204,8 @@ impl Node {
         }
     }
 
-    /// Transfers leadership to `to`, or to the most suitable voter. Returns the new leader.
+    /// Transfers leadership to `to`, or to the most suitable voter, once it has caught up. Writes
+    /// continue until then. Returns the new leader.
     pub async fn transfer_leader(
         &self,
         to: Option<NodeId>,
@@ -212,17 +213,27 @@ impl Node {
     ) -> Result<NodeId, NodeError> {
         self.shared.check_alive()?;
         let before = self.shared.consensus.leader();
-        loop {
-            let op = LeaderOp::Transfer(to);
-            let transfer = self.shared.router.run_on_leader(&op, deadline);
-            self.shared.tasks.seeded("transfer", transfer).await?;
-            let limit = Instant::now() + self.shared.config.election_max;
-            let arrived = timeout_at(limit.min(deadline), self.wait_for_leader(to, before)).await;
-            match arrived {
-                Ok(leader) => return Ok(leader),
-                Err(_elapsed) if Instant::now() >= deadline => return Err(NodeError::Timeout),
-                Err(_elapsed) => {}
-            }
+        let op = LeaderOp::Transfer(to);
+        // The caller must get the reason for a wait before it gives up itself.
+        let margin = (deadline - Instant::now()).min(Duration::from_secs(1)) / 10;
+        let transfer = self.shared.router.run_on_leader(&op, deadline - margin);
+        let reply = self.shared.tasks.seeded("transfer", transfer).await?;
+        // The leader has given up its term. Another attempt would cost another pause.
+        let failed = || {
+            let reason = "the member did not take over the leadership; run hstore-server doctor";
+            NodeError::refused(ErrorCode::CannotLead, reason.to_owned())
+        };
+        if let (OpReply::NewLeader(leader), Some(to)) = (reply, to)
+            && leader != to
+        {
+            return Err(failed());
+        }
+        let limit = Instant::now() + self.shared.consensus.timing().successor_pause;
+        let arrived = timeout_at(limit.min(deadline), self.wait_for_leader(to, before)).await;
+        match (arrived, reply) {
+            (Ok(leader), _) | (Err(_), OpReply::NewLeader(leader)) => Ok(leader),
+            (Err(_), _) if Instant::now() >= deadline => Err(NodeError::Timeout),
+            (Err(_), _) => Err(failed()),
         }
     }
 

@@ -41,7 +41,8 @@ impl Node {
         shared.directory.admit(hello)?;
         // Each of the leader's attempts would leave another window of entries in memory.
         if matches!(hello.class, Class::Append | Class::Snapshot)
-            && shared.consensus.disk().refuses_replication()
+            && (shared.consensus.disk().refuses_replication()
+                || shared.consensus.is_out_of_memory())
         {
             return Err(AcceptError::Unavailable);
         }
@@ -147,6 +148,13 @@ async fn handle_rpc(
                 .await
                 .ok_or_else(Rejection::disk_hung)?;
             Ok(encode(&(grade as u32)))
+        }
+        kind::TEST_LINKS => {
+            let testing = shared
+                .transfers
+                .examiner
+                .could_lead(from, decode_request(&body)?);
+            Ok(encode(&Box::pin(testing).await))
         }
         kind::PROBE => Ok(shared.respond_to_probe(from, &body)),
         kind::PROBE_NOW => {

@@ -28,9 +28,9 @@ impl Node {
             let half = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
             if shared.consensus.leader_state().role == Role::Leader {
                 let limit = half.min(Instant::now() + shared.consensus.timing().transfer_at_stop);
-                let transfer = shared.members.transfers.hand_over(Reason::Departure);
+                let transfer = shared.transfers.hand_over(Reason::Departure);
                 let transfer = shared.tasks.seeded("transfer", transfer);
-                if !matches!(timeout_at(limit, transfer).await, Ok(Ok(_))) {
+                if !matches!(timeout_at(limit, transfer).await, Ok(Ok(Some(_)))) {
                     tracing::info!("stopping without a leadership transfer");
                 }
             }

@@ -14,11 +14,13 @@ use crate::background::join_pacing::JoinPacing;
 use crate::background::leadership::{LeaderCheck, send_heartbeats};
 use crate::background::lease_expiry::LeaseExpiry;
 use crate::background::least_memory::LeastMemory;
+use crate::background::link_check::LinkCheck;
 use crate::background::preferred_leader::PreferredLeader;
 use crate::background::probe::Probes;
 use crate::background::quota::Quota;
 use crate::background::reconciler::{Reconciler, ReconcilerParts};
 use crate::background::slow_links::SlowLinks;
+use crate::background::stall::StallCheck;
 use crate::background::storage::StoreMaintenance;
 use crate::background::topology::TopologyPublisher;
 use crate::background::{disk, duplicate, events, recovery};
@@ -142,12 +144,10 @@ fn spawn_leadership(shared: &Shared) {
         "heartbeats",
         send_heartbeats(consensus(), shared.local.clone()),
     );
-    let check = LeaderCheck {
-        consensus: consensus(),
-        monitor: shared.monitor.clone(),
-        transfers: shared.members.transfers.clone(),
-    };
+    let check = task!(shared => LeaderCheck(consensus, monitor, transfers));
     tasks.spawn_critical("connectivity", check.run());
+    let stalls = task!(shared => StallCheck(consensus, monitor, rpc, transfers, blocking_voters));
+    tasks.spawn_critical("stalls", stalls.run());
     tasks.spawn_critical("fast failover", shared.fast_failover.clone().run());
     tasks.spawn_critical("silence", shared.fast_failover.clone().watch_heartbeats());
     let preference = task!(shared => PreferredLeader(consensus, monitor, members));
@@ -155,7 +155,7 @@ fn spawn_leadership(shared: &Shared) {
 }
 
 fn spawn_health(shared: &Shared) {
-    let (tasks, transfers) = (&shared.tasks, shared.members.transfers.clone());
+    let (tasks, transfers) = (&shared.tasks, shared.transfers.clone());
     let probes = task!(shared => Probes(consensus, monitor, capacity, prober));
     tasks.spawn_critical("probes", probes.run());
     tasks.spawn_critical(
@@ -165,6 +165,8 @@ fn spawn_health(shared: &Shared) {
     let catch_up =
         task!(shared => CatchUp(consensus, local, monitor, rpc, members, reads, is_behind));
     tasks.spawn_critical("catch-up", catch_up.run());
+    let links = task!(shared => LinkCheck(consensus, monitor, rpc));
+    tasks.spawn_critical("link check", links.run());
     let slow_links = task!(shared => SlowLinks(consensus, monitor, rpc, slow_links));
     tasks.spawn_critical("slow links", slow_links.run());
 }

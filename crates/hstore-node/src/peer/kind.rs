@@ -62,3 +62,5 @@ pub(crate) const SEGMENT_OFFER: u32 = 47;
 pub(crate) const UPGRADE_STATUS: u32 = 48;
 /// Ends the rollback window. Leader only.
 pub(crate) const FINISH_UPGRADE: u32 = 49;
+/// Makes a possible successor test whether it could replicate to a majority.
+pub(crate) const TEST_LINKS: u32 = 50;

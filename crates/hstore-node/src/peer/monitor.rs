@@ -13,6 +13,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use super::directory::REDIAL;
+use super::link_test::LinkFault;
 use crate::rollback_window::RollbackWindow;
 use crate::sync::Mutex;
 
@@ -68,6 +69,15 @@ pub(crate) struct Report {
     /// Absent before release 0.5.0, and once the window has ended.
     #[prost(message, optional, tag = "35")]
     pub(crate) rollback_window: Option<RollbackWindow>,
+    /// The peers that respond to its probes, but fail its test of the link.
+    #[prost(uint64, repeated, tag = "36")]
+    pub(crate) faulty_links: Vec<u64>,
+    /// The size of its key index. Absent before release 0.5.0.
+    #[prost(uint64, tag = "37")]
+    pub(crate) index_bytes: u64,
+    /// Whether its entries or forwarded writes have just stalled, so that its peers test their links.
+    #[prost(bool, tag = "38")]
+    pub(crate) has_stalled: bool,
 }
 
 /// A member's use of its disk and its quota.
@@ -76,7 +86,7 @@ pub(crate) struct SpaceReport {
     /// Whether only its reserve is left.
     #[prost(bool, tag = "1")]
     pub(crate) is_short: bool,
-    /// Whether it refuses replication for lack of space.
+    /// Whether it refuses replication for lack of disk space or memory.
     #[prost(bool, tag = "2")]
     pub(crate) is_full: bool,
     #[prost(bool, tag = "3")]
@@ -125,6 +135,8 @@ struct Peer {
     round_trips: [Duration; 2],
     /// From the latest probe that succeeded.
     space: PeerSpace,
+    /// The result of the latest test of the link.
+    fault: Option<LinkFault>,
 }
 
 impl Peer {
@@ -161,6 +173,9 @@ pub(crate) struct Demand {
     pub(crate) requested: Notify,
     /// Notified when a peer's probe arrives.
     pub(crate) received: Notify,
+    /// Notified when entries or forwarded writes have stalled, so that the links are tested.
+    pub(crate) stalled: Notify,
+    stalled_at: Mutex<Option<Instant>>,
 }
 
 impl Monitor {
@@ -172,6 +187,8 @@ impl Monitor {
                 asking: Semaphore::new(1),
                 requested: Notify::new(),
                 received: Notify::new(),
+                stalled: Notify::new(),
+                stalled_at: Mutex::default(),
             }),
         }
     }
@@ -188,6 +205,7 @@ impl Monitor {
                 report: None,
                 round_trips: [Duration::ZERO; 2],
                 space: PeerSpace::Unknown,
+                fault: None,
             });
         }
     }
@@ -196,6 +214,9 @@ impl Monitor {
     pub(crate) fn record_outbound(&self, node: NodeId, sent: Instant, report: Option<Report>) {
         if let Some(peer) = self.peers.lock().get_mut(&node) {
             if let Some(report) = &report {
+                if report.has_stalled {
+                    self.demand.stalled.notify_one();
+                }
                 peer.space = report
                     .space
                     .map_or(PeerSpace::Unreported, PeerSpace::Reported);
@@ -212,6 +233,55 @@ impl Monitor {
             Streak::extend(&mut peer.inbound, self.timeout);
             self.demand.received.notify_waiters();
         }
+    }
+
+    /// Makes this node and its peers test their links. Only the results of all show which node is
+    /// at fault.
+    pub(crate) fn record_stall(&self) {
+        *self.demand.stalled_at.lock() = Some(Instant::now());
+        self.demand.stalled.notify_one();
+    }
+
+    pub(crate) fn has_stalled(&self) -> bool {
+        self.demand
+            .stalled_at
+            .lock()
+            .is_some_and(|at| at.elapsed() < self.timeout)
+    }
+
+    /// Records the result of a test of the link that began at `started_at`, and returns whether it
+    /// changes the verdict. A fault counts only if the peer responded to probes all the while.
+    pub(crate) fn record_link_test(
+        &self,
+        node: NodeId,
+        started_at: Instant,
+        fault: Option<LinkFault>,
+    ) -> bool {
+        let mut peers = self.peers.lock();
+        let Some(peer) = peers.get_mut(&node) else {
+            return false;
+        };
+        let has_responded = peer.report.is_some()
+            && peer.silence() < self.timeout
+            && peer
+                .outbound
+                .is_some_and(|streak| streak.first <= started_at);
+        if fault.is_some() && !has_responded {
+            return false;
+        }
+        let was_faulty = std::mem::replace(&mut peer.fault, fault).is_some();
+        was_faulty != peer.fault.is_some()
+    }
+
+    /// Returns the reachable peers to which this node's links have failed their last test.
+    pub(crate) fn faulty_links(&self) -> BTreeMap<NodeId, LinkFault> {
+        let peers = self.peers.lock();
+        let reachable = peers
+            .iter()
+            .filter(|(_, peer)| peer.silence() < self.timeout);
+        reachable
+            .filter_map(|(node, peer)| Some((*node, peer.fault.clone()?)))
+            .collect()
     }
 
     /// Returns whether a tracked peer has not responded within the timeout.

@@ -88,6 +88,12 @@ impl ForwardStream {
         self.in_flight.is_empty() && self.calls.is_empty()
     }
 
+    /// Returns whether a frame has had no result, and the leader has sent nothing, for `limit`.
+    pub(super) fn has_stalled(&self, limit: Duration) -> bool {
+        let oldest = self.frames.first_key_value();
+        oldest.is_some_and(|(_, (_, frame))| frame.sent_at.max(self.alive_at).elapsed() >= limit)
+    }
+
     /// Sends a batch, or returns it if the stream is full or closed.
     pub(super) fn send(
         &mut self,
@@ -218,8 +224,9 @@ impl ForwardStream {
             return;
         };
         for (position, outcome) in (0..).zip(outcomes) {
-            // The leader may have the memory for a reply that this node has dropped.
-            if !matches!(outcome.result, Ok(Reply::TooLarge))
+            // The leader may have the memory for a reply that this node has dropped. A change of
+            // permissions is acknowledged only once the leader enforces it too.
+            if !matches!(outcome.result, Ok(Reply::TooLarge | Reply::Auth))
                 && let Some(pending) = appended.ids.get(&position).and_then(|id| self.remove(*id))
             {
                 pending.complete(Ok(outcome));

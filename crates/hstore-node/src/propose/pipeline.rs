@@ -54,7 +54,7 @@ pub(super) struct Submission {
     load: u64,
     /// Whether the smallest window would have admitted it.
     is_unloaded: bool,
-    sent_at: Instant,
+    pub(super) sent_at: Instant,
 }
 
 impl Pipeline {

@@ -28,7 +28,7 @@ use super::queue::{Queue, QueueLimits};
 use super::throttle::Throttle;
 use super::wire::Failure;
 use crate::env::{Class, Duplex, Env, TransportError};
-use crate::peer::RpcClient;
+use crate::peer::{Monitor, RpcClient};
 use crate::raft::{Consensus, ProposeError, StateChanges};
 use crate::runtime::{Shutdown, Tasks};
 use crate::sync::{expired, or_pending};
@@ -54,6 +54,7 @@ pub(crate) struct Proposer {
     consensus: Consensus,
     changes: StateChanges,
     rpc: RpcClient,
+    monitor: Monitor,
     tasks: Tasks,
     rx: mpsc::Receiver<PendingProposal>,
     /// The receive buffer for `rx`.
@@ -95,6 +96,7 @@ impl Proposer {
         limits: QueueLimits,
         consensus: Consensus,
         rpc: RpcClient,
+        monitor: Monitor,
         tasks: Tasks,
         env: &Env,
         shutdown: Shutdown,
@@ -112,6 +114,7 @@ impl Proposer {
             changes: consensus.changes(),
             consensus,
             rpc,
+            monitor,
             tasks,
             rx,
             arrived: Vec::new(),
@@ -287,6 +290,10 @@ impl Proposer {
             self.batcher.sweep(now);
             for stream in [&mut self.stream, &mut self.retired].into_iter().flatten() {
                 stream.sweep();
+            }
+            let limit = self.consensus.timing().voter_stall;
+            if self.stream.as_ref().is_some_and(|it| it.has_stalled(limit)) {
+                self.monitor.record_stall();
             }
         }
         if !is_leader {

@@ -4,9 +4,12 @@
 //! - Only a synced entry is announced.
 //! - Read indexes cover an entry before its announcement is sent.
 
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use hstore_core::id::NodeId;
 use hstore_core::injected_bugs::ExtensionBug;
 use openraft::raft::LogProgress;
 use tokio::time::Instant;
@@ -28,14 +31,25 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 pub(super) struct Announcements {
     /// Available once openraft has started.
     pub(super) synced: OnceLock<LogProgress<TypeConfig>>,
-    highest: Mutex<Option<RaftLogId>>,
+    /// The last entry announced to each follower. None is removed, because a read in progress may
+    /// have taken its commit index before that entry was committed.
+    highest: Mutex<BTreeMap<NodeId, RaftLogId>>,
+    /// Whether a responding voter receives no entries. An announced entry might then never commit.
+    pub(super) is_stalled: AtomicBool,
     demanded_at: Mutex<Option<Instant>>,
 }
 
 impl Announcements {
     /// Returns the last entry that a follower may have committed on an announcement.
     pub(super) fn highest(&self) -> Option<RaftLogId> {
-        *self.highest.lock()
+        self.highest.lock().values().copied().max()
+    }
+
+    /// Returns the followers that have been announced an entry after `committed`.
+    pub(super) fn followers_beyond(&self, committed: RaftLogId) -> Vec<NodeId> {
+        let highest = self.highest.lock();
+        let beyond = highest.iter().filter(|(_, id)| **id > committed);
+        beyond.map(|(node, _)| *node).collect()
     }
 
     /// Starts the announcements to both followers. The reads of one without them would wait longer.
@@ -48,6 +62,7 @@ impl Announcements {
 pub(super) struct Announcer {
     shared: Arc<Announcements>,
     synced: Option<LogProgress<TypeConfig>>,
+    follower: NodeId,
     vote: Vote,
     /// The follower's last response.
     commits_early: bool,
@@ -64,10 +79,11 @@ pub(super) struct Announcer {
 }
 
 impl Announcer {
-    pub(super) fn new(shared: Arc<Announcements>, vote: Vote) -> Announcer {
+    pub(super) fn new(shared: Arc<Announcements>, follower: NodeId, vote: Vote) -> Announcer {
         Announcer {
             synced: shared.synced.get().cloned(),
             shared,
+            follower,
             vote,
             commits_early: false,
             is_watched: false,
@@ -104,6 +120,7 @@ impl Announcer {
             self.shared.demand();
         }
         self.is_active = self.commits_early
+            && !self.shared.is_stalled.load(Relaxed)
             && self.paused_until.is_none_or(|at| at <= Instant::now())
             && self
                 .shared
@@ -138,9 +155,11 @@ impl Announcer {
         if self.awaited.is_none() && id > self.acknowledged {
             self.awaited = id.zip(Some(Instant::now()));
         }
+        let id = id?;
         let mut highest = self.shared.highest.lock();
-        *highest = id.max(*highest);
-        id
+        let recorded = highest.entry(self.follower).or_insert(id);
+        *recorded = id.max(*recorded);
+        Some(id)
     }
 
     /// Waits until [`Self::next`] may have an entry. Cancel safe.

@@ -28,6 +28,7 @@ use super::codec;
 use super::detector::Detector;
 use super::disk_health::DiskHealth;
 use super::fence::Fence;
+use super::fitness::Fitness;
 use super::followers::Followers;
 use super::lease_clock::LeaseClock;
 use super::local_outcomes::LocalOutcomes;
@@ -79,6 +80,7 @@ pub(crate) struct Consensus {
     pub(crate) peers_store_stamps: Arc<AtomicBool>,
     pub(super) contact: Arc<Mutex<Contact>>,
     pub(super) disk: Arc<DiskHealth>,
+    pub(crate) fitness: Arc<Fitness>,
     pub(super) detector: Arc<Detector>,
     pub(super) changes: watch::Sender<()>,
     pub(super) resignations: Arc<Notify>,
@@ -147,6 +149,16 @@ impl Consensus {
     pub(crate) fn is_leader(&self) -> bool {
         self.unsaved_leader().is_none()
             && self.raft.server_metrics().borrow_watched().state == ServerState::Leader
+    }
+
+    /// Returns whether this node should lead only if no other one can.
+    pub(crate) fn avoids_leadership(&self) -> bool {
+        self.disk.is_unhealthy() || self.fitness.is_unfit()
+    }
+
+    /// Returns whether this node refuses entries and snapshots for lack of memory.
+    pub(crate) fn is_out_of_memory(&self) -> bool {
+        self.fitness.is_out_of_memory.load(Ordering::Relaxed)
     }
 
     /// Returns a newer leader whose vote an unhealthy disk has not saved yet. Until it has,

@@ -19,7 +19,7 @@ use crate::runtime::Tasks;
 /// followers' leases without starting an election by itself.
 pub(super) const NO_SUCCESSOR: u64 = 0;
 
-/// The campaigns that a node with an unhealthy disk leaves to the others. It then campaigns too,
+/// The campaigns that a node which avoids leadership leaves to the others. It then campaigns too,
 /// because it may be the only one that can win.
 const SKIPPED_CAMPAIGNS_MAX: u32 = 8;
 
@@ -66,7 +66,7 @@ impl Consensus {
                 due = lease_end.unwrap_or(now + election / 2) + jitter();
                 if lease_end.is_some() || is_leader {
                     skipped = 0;
-                } else if self.disk.is_unhealthy() && skipped < SKIPPED_CAMPAIGNS_MAX {
+                } else if self.avoids_leadership() && skipped < SKIPPED_CAMPAIGNS_MAX {
                     skipped += 1;
                 } else if !self.disk.is_blocked() {
                     self.campaign().await;
@@ -114,6 +114,13 @@ impl Consensus {
         let vote = Vote::new(self.term().0, u64::MAX);
         let request = VoteRequest::new(vote, self.last_log());
         let _stopped = self.vote_despite_lease(request).await;
+    }
+
+    /// Steps down, and leaves the next election to the others. Unlike a transfer, this needs no
+    /// successor with the whole log. The entries that only this node has are discarded.
+    pub(crate) async fn give_way(&self) {
+        *self.fitness.paused_until.lock() = Some(Instant::now() + self.timing.successor_pause);
+        self.step_down().await;
     }
 
     /// Handles a vote request as if this node's leader had transferred leadership to the candidate.

@@ -11,8 +11,8 @@
 //! Invariants:
 //! - An election starts only after a majority of voters, including this one, was refused at its
 //!   leader's address, found the leader silent, or was polled by that leader itself.
-//! - Among the voters that agree, the one with the most up-to-date log campaigns first. One with
-//!   an unhealthy disk does not campaign.
+//! - Among the voters that agree, the one with the most up-to-date log campaigns first. One that
+//!   avoids leadership does not campaign.
 //! - This module only starts elections earlier. Raft's voting rules alone decide the winner.
 //! - A node polls [`POLL_FANOUT`] voters at a time, to avoid a burst of all-to-all connections in a
 //!   large cluster.
@@ -134,7 +134,7 @@ impl FastFailover {
         vote: &Vote,
         membership: &Membership,
     ) -> bool {
-        if self.consensus.disk.is_unhealthy() {
+        if self.consensus.avoids_leadership() {
             return false;
         }
         let own = (self.consensus.last_log(), self.consensus.node());
@@ -204,7 +204,7 @@ impl FastFailover {
             self.consensus.assume_transfer(request.vote, leader).await;
         }
         // No voter needs to wait for one that will not campaign.
-        let competes = is_from_leader || !self.consensus.disk.is_unhealthy();
+        let competes = is_from_leader || !self.consensus.avoids_leadership();
         let last = self.consensus.last_log().filter(|_| competes);
         let response = VoteResponse::new(request.vote, last, agrees);
         Some(wire::encode_vote_response(&response))

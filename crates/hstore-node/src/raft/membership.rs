@@ -207,6 +207,24 @@ impl Consensus {
         node == self.node || acked_at.is_some_and(|at| at.elapsed() < self.timing.lease)
     }
 
+    /// Waits until a follower has synced every entry that this leader has now. Cancel safe.
+    pub(crate) async fn replicated_to(&self, node: NodeId) {
+        let (target, mut data) = (self.log.last(), self.raft.data_metrics());
+        loop {
+            let matched = {
+                let data = data.borrow_and_update();
+                let matched = data.replication.as_ref().and_then(|it| *it.get(&node.0)?);
+                matched.map(|id| LogIndex(id.index))
+            };
+            if matched >= target {
+                return;
+            }
+            if data.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
     /// Starts a leadership transfer. It is asynchronous and may not succeed.
     pub(crate) async fn transfer_leadership(&self, to: NodeId) {
         if self.disk.is_unhealthy() {

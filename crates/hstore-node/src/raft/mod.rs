@@ -23,6 +23,7 @@ mod disk_health;
 mod election;
 mod fast_failover;
 mod fence;
+mod fitness;
 mod follower_commit;
 mod followers;
 mod handlers;

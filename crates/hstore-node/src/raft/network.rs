@@ -66,6 +66,7 @@ pub(crate) struct Network {
     pub(super) rpc: RpcClient,
     pub(super) snapshots: SnapshotFiles,
     pub(super) append_timeout: Duration,
+    pub(super) connect_timeout: Duration,
     /// Replication progress, available once openraft has started.
     pub(super) progress: Arc<OnceLock<WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>>>,
     /// The membership, available once openraft has started.
@@ -202,7 +203,7 @@ impl Client {
     }
 
     async fn connect(&mut self, vote: Vote) -> Result<AppendConnection, RpcError> {
-        let ttl = self.network.append_timeout;
+        let ttl = self.network.connect_timeout;
         let directory = self.network.rpc.directory();
         let connecting = directory.connect(self.target, Class::Append);
         match timeout_at(Instant::now() + ttl, connecting).await {
@@ -446,7 +447,11 @@ impl RaftNetworkV2<TypeConfig> for Client {
             }
             let appends = AppendStream {
                 pacer,
-                announcer: Announcer::new(self.network.announcements.clone(), empty.vote),
+                announcer: Announcer::new(
+                    self.network.announcements.clone(),
+                    self.target,
+                    empty.vote,
+                ),
                 client: self,
                 connection,
                 input: Some(input),

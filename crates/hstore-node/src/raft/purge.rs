@@ -110,7 +110,7 @@ impl Consensus {
     }
 
     /// Returns the last index that each member is known to have, if this node leads.
-    fn matched_indexes(&self) -> Vec<(NodeId, u64)> {
+    pub(crate) fn matched_indexes(&self) -> Vec<(NodeId, u64)> {
         let data = self.raft.data_metrics();
         let data = data.borrow_watched();
         let members = data.replication.iter().flatten();

@@ -10,17 +10,23 @@
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::Bytes;
+use futures::future::join_all;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_core::injected_bugs::{self, Bug, ExtensionBug};
 use hstore_core::renewals::LeaderId;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::ReadPolicy;
+use tokio::time::Instant;
 
 use super::consensus::Consensus;
 use super::quorum::is_quorum;
 use super::types::{self, RaftLogId, StoredMembership};
+use crate::peer::kind;
+use crate::peer::wire::decode_report;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReadIndex {
@@ -87,9 +93,13 @@ impl Consensus {
             )
         }));
         let (leader, committed, membership) = self.disk.unless_blocked(state).await?.ok()?;
+        let index = match committed {
+            Some(id) => Some(self.cover_announced(id).await),
+            None => None,
+        };
         (!self.is_fenced()).then(|| View {
             leader: core_leader_id(leader),
-            index: committed.map(|id| self.cover_announced(id)),
+            index,
             membership,
         })
     }
@@ -120,16 +130,66 @@ impl Consensus {
             leader.node_id, self.node.0,
             "a read index is in this leader's term"
         );
-        Some(self.cover_announced(RaftLogId::new(leader, read.index())))
+        Some(
+            self.cover_announced(RaftLogId::new(leader, read.index()))
+                .await,
+        )
     }
 
-    fn cover_announced(&self, committed: RaftLogId) -> ReadIndex {
-        let announced = self.announcements.highest().filter(|id| *id > committed);
-        let announced = announced.filter(|_| !ExtensionBug::ReadMissesFollowerCommit.is_enabled());
-        ReadIndex {
-            index: LogIndex(announced.unwrap_or(committed).index),
-            uncommitted_of: announced.map(|id| core_leader_id(id.leader_id)),
+    /// Records whether a responding voter receives no entries, and returns whether that is a change.
+    pub(crate) fn set_replication_stalled(&self, is_stalled: bool) -> bool {
+        self.announcements.is_stalled.swap(is_stalled, Relaxed) != is_stalled
+    }
+
+    /// Returns a read index, given an entry of this leader's term that covers all that it had
+    /// committed when the read began.
+    async fn cover_announced(&self, committed: RaftLogId) -> ReadIndex {
+        let mut index = committed.index;
+        // A follower may have committed an announced entry, and acknowledged it to a client.
+        if let Some(announced) = self.announcements.highest()
+            && announced > committed
+            && !ExtensionBug::ReadMissesFollowerCommit.is_enabled()
+        {
+            index = announced.index;
+            if self.announcements.is_stalled.load(Relaxed)
+                && let Some(received) = Box::pin(self.last_received(committed)).await
+            {
+                index = index.min(received.0).max(committed.index);
+            }
         }
+        ReadIndex {
+            index: LogIndex(index),
+            uncommitted_of: (index > committed.index).then(|| core_leader_id(committed.leader_id)),
+        }
+    }
+
+    /// Asks the followers with announcements beyond `committed` where their logs end, and returns
+    /// the latest end if all of them respond.
+    ///
+    /// A follower commits only entries that it has synced, and never truncates those. Its response
+    /// follows the start of the read, so it covers whatever it had committed by then.
+    async fn last_received(&self, committed: RaftLogId) -> Option<LogIndex> {
+        let deadline = Instant::now() + self.timing.lease;
+        let ask = |follower| async move {
+            if !self.is_responsive(follower) {
+                return None;
+            }
+            let call = self
+                .rpc
+                .call(follower, kind::STATUS, Bytes::new(), deadline);
+            let report = decode_report(&call.await.ok()?)?;
+            // A member that has lost entries reports no leader.
+            let is_following =
+                report.leader == Some(self.node) && report.term.0 == committed.leader_id.term;
+            is_following.then_some(report.last)
+        };
+        let followers = self.announcements.followers_beyond(committed);
+        let ends = join_all(followers.into_iter().map(ask)).await;
+        if ExtensionBug::SilentFollowerIgnored.is_enabled() {
+            return ends.into_iter().flatten().max().or(Some(LogIndex(0)));
+        }
+        ends.into_iter()
+            .try_fold(LogIndex(0), |latest, end| Some(latest.max(end?)))
     }
 }
 

@@ -32,6 +32,10 @@ use crate::sync::expired;
 /// The delay after a failed round.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
+/// Reads that wait this long for an uncommitted entry, while nothing is applied, get a new index.
+/// The leader may have found that no follower has received that entry.
+const STALLED_RETRY: Duration = Duration::from_secs(1);
+
 /// The maximum number of reads that join a round from each queue. The rest join the next round.
 const ROUND_READS_MAX: usize = 4096;
 
@@ -126,6 +130,7 @@ struct IndexSource {
 pub(crate) struct ApplyWaiter {
     applied: watch::Receiver<AppliedState>,
     rx: mpsc::Receiver<(ReadIndex, Vec<Waiter>)>,
+    retries: mpsc::Sender<Waiter>,
 }
 
 /// Creates the read queue and the two tasks that serve it.
@@ -141,6 +146,7 @@ pub(crate) fn pipeline(
     let apply_waiter = ApplyWaiter {
         applied: consensus.applied(),
         rx,
+        retries: local_tx.clone(),
     };
     let confirmer = Arc::new(Confirmer::new(consensus.clone(), rpc.clone()));
     let rounds = ReadRounds {
@@ -331,6 +337,7 @@ impl ApplyWaiter {
     pub(crate) async fn run(mut self) {
         let mut waiting: BTreeMap<ReadIndex, Vec<Waiter>> = BTreeMap::new();
         let mut since_sweep = 0;
+        let mut retry_at = None;
         loop {
             let applied = self.applied.borrow_and_update().last;
             while let Some(group) = waiting.first_entry()
@@ -340,8 +347,16 @@ impl ApplyWaiter {
                 let (index, waiters) = group.remove_entry();
                 release(waiters, index);
             }
+            let is_uncommitted = |(index, _): (&ReadIndex, _)| index.uncommitted_of.is_some();
+            if waiting.last_key_value().is_some_and(is_uncommitted) {
+                retry_at.get_or_insert_with(|| Instant::now() + STALLED_RETRY);
+            }
             tokio::select! {
                 biased;
+                () = expired(retry_at) => {
+                    retry_at = None;
+                    self.retry_uncommitted(&mut waiting);
+                }
                 arrival = self.rx.recv() => match arrival {
                     Some((index, waiters)) => {
                         since_sweep += waiters.len();
@@ -359,6 +374,7 @@ impl ApplyWaiter {
                     None => std::future::pending().await,
                 },
                 changed = self.applied.changed(), if !waiting.is_empty() => {
+                    retry_at = None;
                     if changed.is_err() {
                         // Raft has stopped, which `Shutdown` reports.
                         std::future::pending::<()>().await;
@@ -366,6 +382,19 @@ impl ApplyWaiter {
                 }
             }
         }
+    }
+
+    fn retry_uncommitted(&self, waiting: &mut BTreeMap<ReadIndex, Vec<Waiter>>) {
+        waiting.retain(|index, waiters| {
+            while index.uncommitted_of.is_some()
+                && !waiters.is_empty()
+                && let Ok(slot) = self.retries.try_reserve()
+                && let Some(waiter) = waiters.pop()
+            {
+                slot.send(waiter);
+            }
+            !waiters.is_empty()
+        });
     }
 }
 

@@ -13,10 +13,12 @@ mod status;
 pub(crate) mod upgrade;
 mod write;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use hstore_core::id::NodeId;
 use hstore_storage::store::{Store, StoreFault};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
@@ -31,6 +33,7 @@ use crate::local_member::LocalMember;
 use crate::membership::leader::Members;
 use crate::membership::prober::Prober;
 use crate::membership::router::LeaderRouter;
+use crate::membership::transfer::Transfers;
 use crate::metadata_files::MetadataFiles;
 use crate::peer::{Directory, Monitor, RpcClient};
 use crate::propose::{InternalProposer, Queue};
@@ -64,12 +67,15 @@ pub(crate) struct Shared {
     pub(crate) monitor: Monitor,
     pub(crate) prober: Arc<Prober>,
     pub(crate) slow_links: Arc<Mutex<Vec<SlowLink>>>,
+    /// The voters whose stalled replication keeps this leader from committing.
+    pub(crate) blocking_voters: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Limits the number of incoming peer connections.
     pub(crate) sessions: Arc<Semaphore>,
     pub(crate) consensus: Consensus,
     pub(crate) snapshot_inbox: SnapshotInbox,
     pub(crate) fast_failover: FastFailover,
     pub(crate) members: Arc<Members>,
+    pub(crate) transfers: Transfers,
     pub(crate) router: Arc<LeaderRouter>,
 
     // Requests.
@@ -77,7 +83,7 @@ pub(crate) struct Shared {
     pub(crate) proposer: InternalProposer,
     pub(crate) reads: ReadQueue,
     pub(crate) barrier: Arc<ReadBarrier>,
-    /// Whether this node is a learner that is catching up or cut off.
+    /// Whether this node is a learner that is catching up or cut off, or is out of memory.
     pub(crate) is_behind: watch::Sender<bool>,
     pub(crate) readers: ReadPool,
     pub(crate) responses: Arc<ResponsePool>,

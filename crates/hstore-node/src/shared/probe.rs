@@ -19,7 +19,7 @@ impl Shared {
         }
         self.monitor.record_inbound(from);
         let mut links = self.monitor.established_links();
-        if self.members.is_leaving() || self.consensus.disk().is_unhealthy() {
+        if self.members.is_leaving() || self.consensus.avoids_leadership() {
             // Such a node must not attract leadership.
             links.clear();
         }
@@ -37,6 +37,14 @@ impl Shared {
             is_replica: self.config.is_replica,
             stores_stamps: true,
             rollback_window,
+            faulty_links: self
+                .monitor
+                .faulty_links()
+                .into_keys()
+                .map(|peer| peer.0)
+                .collect(),
+            has_stalled: self.monitor.has_stalled(),
+            index_bytes: self.store().index_usage().bytes as u64,
             is_caught_up: Some(self.members.is_caught_up()),
             applied: self.consensus.applied().borrow().index().0,
         })

@@ -99,7 +99,7 @@ impl Shared {
             match attempt.unwrap_or(Err(OpError::Unknown)) {
                 Ok(status) => return Ok(status),
                 Err(OpError::Rejected(error)) => break error,
-                Err(OpError::Retry) => {}
+                Err(OpError::Retry | OpError::Waiting(_)) => {}
                 Err(OpError::Unknown) => maybe_applied = op == UpgradeOp::Finish,
             }
             if Instant::now() + RETRY_DELAY >= deadline {
