@@ -89,14 +89,14 @@ impl CatchUp {
             || report.is_some_and(|it| (1..=applied.0).contains(&it.applied))
     }
 
-    /// A learner refuses clients while it is behind.
+    /// A learner refuses clients while it is behind, and so does a voter that has stopped following.
     fn admit_clients(&self, is_caught_up: bool) {
-        let is_behind =
-            !is_caught_up && self.local.config.serves_as_learner && !self.local.is_voter();
+        let is_learner = self.local.config.serves_as_learner && !self.local.is_voter();
+        let is_behind = !is_caught_up && is_learner || self.consensus.is_out_of_memory();
         let update = |was: &mut bool| std::mem::replace(was, is_behind) != is_behind;
         match (self.is_behind.send_if_modified(update), is_behind) {
-            (true, true) => tracing::warn!("this learner is behind or cut off; refusing clients"),
-            (true, false) => tracing::info!("this learner has caught up; serving clients"),
+            (true, true) => tracing::warn!("this member is behind or cut off; refusing clients"),
+            (true, false) => tracing::info!("this member has caught up; serving clients"),
             (false, _) => {}
         }
     }

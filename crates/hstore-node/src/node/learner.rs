@@ -45,10 +45,10 @@ impl Node {
             && (config.is_replica || shared.members.stays_learner(shared.identity.node))
     }
 
-    /// Fails while this node is a learner that is catching up or cut off.
+    /// Fails while this node is a learner that is catching up or cut off, or is out of memory.
     pub fn check_lag(&self) -> Result<(), NodeError> {
         if *self.shared.is_behind.borrow() {
-            return Err(behind());
+            return Err(self.behind());
         }
         Ok(())
     }
@@ -68,9 +68,19 @@ impl Node {
             // Boxed, because every stream holds this future.
             let caught_up = Box::pin(timeout(STREAM_GRACE, is_behind.changed()));
             if caught_up.await.is_err() {
-                return behind();
+                return self.behind();
             }
         }
+    }
+
+    /// With this code, etcd's client sends even a write to another endpoint.
+    fn behind(&self) -> NodeError {
+        let reason = if self.shared.consensus.is_out_of_memory() {
+            "this member has too little memory for the cluster's keys; use another one"
+        } else {
+            "this learner is catching up, or cannot reach a leader"
+        };
+        NodeError::refused(ErrorCode::NotForLearners, reason.to_owned())
     }
 }
 
@@ -90,10 +100,4 @@ pub(super) fn encode_lags(consensus: &Consensus) -> Bytes {
     encode(&LagsWire {
         lags: lags.collect(),
     })
-}
-
-/// With this code, etcd's client sends even a write to another endpoint.
-fn behind() -> NodeError {
-    let reason = "this learner is catching up, or cannot reach a leader";
-    NodeError::refused(ErrorCode::NotForLearners, reason.to_owned())
 }

@@ -180,7 +180,7 @@ fn spawn_storage(shared: &Shared, flusher: Executor) {
     tasks.spawn_critical("auto compaction", retention.run(compactor.clone()));
     let least_memory = task!(shared => LeastMemory(consensus, local, monitor, proposer, renewer));
     tasks.spawn_critical("least memory", least_memory.run());
-    let index = task!(shared => IndexBudget(consensus, local, proposer, capacity));
+    let index = task!(shared => IndexBudget(consensus, local, monitor, proposer, capacity));
     tasks.spawn_critical("index budget", index.run());
     let quota =
         task!(shared => Quota(consensus, local, monitor, proposer, capacity, prober, shutdown));

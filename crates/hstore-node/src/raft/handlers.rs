@@ -149,7 +149,8 @@ impl Consensus {
                     return None;
                 }
             }
-            if this.is_fenced() {
+            if this.is_fenced() || this.is_out_of_memory() {
+                this.sync_deferred();
                 return None;
             }
             this.record_contact(&request.vote);

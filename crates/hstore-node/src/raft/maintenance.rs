@@ -47,6 +47,10 @@ impl Consensus {
         if self.disk.is_stuck() {
             return None;
         }
+        // It would sync none of a new leader's entries.
+        if self.is_out_of_memory() {
+            return Some(Grade::Unhealthy);
+        }
         let started_at = Instant::now();
         self.log.writer().rewrite_vote().await.ok()?.ok()?;
         let is_fast = started_at.elapsed() < 2 * self.timing.disk_sample;
