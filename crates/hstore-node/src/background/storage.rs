@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hstore_core::id::LogId;
 use hstore_storage::store::Progress;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::capacity::Capacity;
 use crate::env::{Executor, ExecutorClosed};
@@ -53,13 +53,20 @@ pub(crate) struct StoreMaintenance {
 }
 
 impl StoreMaintenance {
-    /// Flushes the write buffer whenever it grows too large or too old.
+    /// Flushes the write buffer whenever it grows too large or too old, or the voters change.
     pub(crate) async fn flush(self, executor: Executor) {
         let mut flushed_at = Instant::now();
         let mut flushed: Option<LogId> = None;
         let mut flushed_log_bytes = 0;
+        let mut changes = self.consensus.changes();
+        let mut voters = self.consensus.applied().borrow().membership.voters.clone();
         loop {
-            sleep(FLUSH_POLL).await;
+            let _elapsed = timeout(FLUSH_POLL, changes.next()).await;
+            // A flush raises the watermark. Without that evidence, a former sole voter whose log
+            // loses the change would continue alone.
+            let membership = self.consensus.applied().borrow().membership.clone();
+            let has_new_voters = membership.voters != voters && membership.members.len() > 1;
+            voters.clone_from(&membership.voters);
             let store = self.consensus.store().clone();
             let stats = store.stats();
             let is_large = stats.recent_bytes >= (self.local.config.recent_bytes_max / 4) as u64;
@@ -71,7 +78,7 @@ impl StoreMaintenance {
             let log_bytes = self.consensus.appended_bytes();
             let new_bytes = stats.recent_bytes.max(log_bytes - flushed_log_bytes);
             let is_due = is_old && new_bytes >= store.lease_count() * LEASE_BYTES;
-            if !is_large && !is_due {
+            if !is_large && !is_due && !has_new_voters {
                 continue;
             }
             if let Ok(Err(fault)) = executor.run(move || store.flush()).await {
