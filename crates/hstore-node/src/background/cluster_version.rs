@@ -20,6 +20,9 @@ use crate::rollback_window::RollbackWindow;
 /// A restart of all members lengthens the window by up to this time.
 const SAVE_INTERVAL_MS: u64 = 60_000;
 
+/// A joining member must learn that its cluster is new before it can become the leader.
+const FIRST_COPY_POLL: Duration = Duration::from_millis(20);
+
 pub(crate) struct VersionRaiser {
     pub(crate) consensus: Consensus,
     pub(crate) local: Arc<LocalMember>,
@@ -40,16 +43,16 @@ impl VersionRaiser {
                 .is_some_and(|it| it.since_ms > 0)
         };
         let mut counted_until = Instant::now();
+        let mut wait = FIRST_COPY_POLL;
         while current() < ClusterVersion::SUPPORTED || !is_stamping() {
             // A suspended host, or a jump of its clock, must not use up the window.
             let step = counted_until.elapsed().min(2 * interval);
             counted_until = Instant::now();
             // A new leader first applies its predecessors' entries, which may raise the version.
-            if timeout(interval, consensus.own_term_applied())
-                .await
-                .is_err()
-            {
-                self.copy_window_from_leader().await;
+            if timeout(wait, consensus.own_term_applied()).await.is_err() {
+                if self.copy_window_from_leader().await {
+                    wait = interval;
+                }
                 continue;
             }
             let membership = consensus.membership();
@@ -87,14 +90,16 @@ impl VersionRaiser {
         self.files.history.lock().rollback_window = None;
     }
 
-    /// Lets this node continue the window if it becomes the leader.
-    async fn copy_window_from_leader(&self) {
+    /// Lets this node continue the window if it becomes the leader. Returns false without a leader.
+    async fn copy_window_from_leader(&self) -> bool {
         let leader = self.consensus.leader();
-        if let Some(report) = leader.and_then(|leader| self.monitor.report(leader)) {
-            let window = report.rollback_window.filter(|it| it.is_for_this_release());
-            self.record_window(window.unwrap_or(RollbackWindow::UNSTARTED))
-                .await;
-        }
+        let Some(report) = leader.and_then(|leader| self.monitor.report(leader)) else {
+            return false;
+        };
+        let window = report.rollback_window.filter(|it| it.is_for_this_release());
+        self.record_window(window.unwrap_or(RollbackWindow::UNSTARTED))
+            .await;
+        true
     }
 
     async fn record_window(&self, window: RollbackWindow) {
