@@ -14,7 +14,6 @@ mod codec;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,7 +35,7 @@ use hstore_proto::status;
 use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message as _;
-use tokio::time::{Instant, Sleep, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Code, Request, Status, Streaming};
@@ -52,7 +51,7 @@ use crate::memory::{Charge, Purpose};
 use crate::methods::AccessLevel;
 use crate::pipeline::admit::budget::{MESSAGE_OVERHEAD_BYTES, MessageBody};
 use crate::pipeline::audit::Target;
-use crate::pipeline::authorize::{access_lost, auth_error};
+use crate::pipeline::authorize::{RECHECK_TIMEOUT, access_lost, auth_error};
 use crate::pipeline::call::{
     CallContext, Connection, Credentials, await_leader, connection, leader_lost,
 };
@@ -166,8 +165,9 @@ struct WatchSession {
     credentials: Credentials,
     requests: Streaming<WatchRequest>,
     watches: WatchStream,
-    /// A watch that waits for its user's request rate. No request is read until then.
-    delayed: Option<(Pin<Box<Sleep>>, NodeWatch)>,
+    /// A watch that waits for its user's request rate, or for newer permissions. No request is read
+    /// until then.
+    delayed: Option<(BoxFuture<'static, ()>, NodeWatch)>,
     /// A rejection that waits for `requested`, because clients match responses by their order.
     rejected: Option<WatchResponse>,
     /// The charges and keys of the watches that the node has not confirmed, in order.
@@ -412,11 +412,24 @@ impl WatchSession {
             start: watch.start,
         };
         self.requested.push_back((accounting, range));
-        if delay.is_zero() {
+        // The permission may have been granted in an entry that this node has yet to apply.
+        let is_denied = self
+            .node
+            .auth()
+            .check_read(&watch.author, &watch.keys)
+            .is_err();
+        if delay.is_zero() && !is_denied {
             self.watches.create(watch);
-        } else {
-            self.delayed = Some((Box::pin(sleep(delay)), watch));
+            return;
         }
+        let node = self.node.clone();
+        let wait = async move {
+            sleep(delay).await;
+            if is_denied {
+                let _denial_stands = node.caught_up(Instant::now() + RECHECK_TIMEOUT).await;
+            }
+        };
+        self.delayed = Some((wait.boxed(), watch));
     }
 
     /// Queues the response to a rejected create request.
