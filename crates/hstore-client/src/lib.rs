@@ -24,6 +24,7 @@ mod local_members;
 mod lock;
 mod member;
 mod node_admin;
+mod node_health;
 mod page;
 mod pool;
 mod race;

@@ -57,6 +57,8 @@ pub(crate) struct NodeFacts {
     pub(crate) status: Option<NodeStatusResponse>,
     /// Why the status is missing.
     pub(crate) status_error: Option<String>,
+    /// Why its `/health` fails.
+    pub(crate) health_failure: Option<String>,
     /// The node's own view of the cluster. A learner is asked only if it has no leader.
     pub(crate) view: Option<ClusterDescription>,
     /// Round-trip times of small requests.

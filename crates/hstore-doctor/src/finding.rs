@@ -108,6 +108,10 @@ codes! {
     Elections = "elections", "The leader keeps changing.";
     CredentialExpiring = "credential_expiring", "A user's last credentials expire soon, or just have.";
     RollbackWindow = "rollback_window", "An upgrade can still be rolled back.";
+    CommitStalled = "commit_stalled", "The leader's entries reach no majority, so writes fail.";
+    LinkFaulty = "link_faulty", "A link between two nodes carries heartbeats but not entries.";
+    MemoryShort = "memory_short", "A voter has too little memory for the cluster's keys.";
+    Unhealthy = "unhealthy", "A node fails its health check.";
 }
 
 /// A diagnosed problem and its suggested fix.

@@ -21,8 +21,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The timeout of a request to one node.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Longer than the server's own timeout for the disk probe.
-const DISK_PROBE_TIMEOUT: Duration = Duration::from_secs(6);
+/// Longer than the server's own timeouts for the disk probe and the health check.
+const SLOW_REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 
 const RTT_SAMPLES: usize = 5;
 
@@ -269,10 +269,17 @@ async fn probe_node(
     let leader = status.leader;
     node.status = Some(status);
     measure_rtt(&direct, node).await;
-    if let Examination::Completed(_) = node.examination {
-        let slow = direct.clone().with_timeout(DISK_PROBE_TIMEOUT);
-        node.examination = examination(slow.examine(true).await);
+    let slow = direct.clone().with_timeout(SLOW_REQUEST_TIMEOUT);
+    let may_examine = matches!(node.examination, Examination::Completed(_));
+    let examining = OptionFuture::from(may_examine.then(|| slow.examine(true)));
+    let (examined, health) = join(examining, slow.health_failure()).await;
+    if let Some(response) = examined {
+        node.examination = examination(response);
     }
+    node.health_failure = match health {
+        Err(error) if error.code() == ErrorCode::Unsupported => None,
+        result => result.unwrap_or_else(|error| Some(error.to_string())),
+    };
     // A view costs a connection to every member, and learners need none to each other.
     let needs_view = !node.is_learner || leader == 0;
     let view = OptionFuture::from(needs_view.then(|| direct.describe()));

@@ -25,7 +25,7 @@ pub use checks::slow_link::problem as slow_link_problem;
 #[doc(hidden)]
 pub use checks::upgrade::describe_window;
 #[doc(hidden)]
-pub use checks::{expiry as certificate_expiry, limit_problem, reported};
+pub use checks::{expiry as certificate_expiry, limit_problem, progress, reported};
 pub use facts::Facts;
 use facts::{ClockOffset, DiskFacts, Endpoint, Examination, NodeFacts, Probe, Process, median};
 pub use finding::{Code, Finding, Severity};

@@ -41,6 +41,11 @@ pub const ENROLL_NONCE: &str = "hstore-enroll-nonce";
 /// Probe metadata on the peer port, with which members form a cluster (docs/formats.md).
 pub const FORMATION: &str = "hstore-formation-bin";
 
+/// Metadata of a gRPC health check that asks for the result of `/health`. The response has it, with
+/// the reason, if that fails.
+#[doc(hidden)]
+pub const HEALTH: &str = "hstore-health-bin";
+
 /// Request metadata from etcd clients: fail immediately if there is no leader.
 pub const HAS_LEADER: &str = "hasleader";
 

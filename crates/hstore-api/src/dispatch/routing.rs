@@ -149,7 +149,10 @@ impl Services {
             node: node(),
             sends_etcd_snapshots: options.sends_etcd_snapshots,
         });
-        let health = HealthServer::new(HealthService { node: node() });
+        let health = HealthServer::new(HealthService {
+            node: node(),
+            options: options.clone(),
+        });
         let settings = SettingsServer::new(SettingsService {
             node: node(),
             start: context.settings,

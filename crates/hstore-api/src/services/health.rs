@@ -1,7 +1,8 @@
 //! The standard gRPC health service, which reports whether this node is running.
 //!
 //! It ignores quorum, because a client gains nothing by switching nodes when quorum is lost.
-//! `/readyz` reports whether the cluster is available.
+//! `/readyz` reports whether the cluster is available. A check that carries
+//! [`metadata::HEALTH`] gets the result of `/health` in that metadata, which `doctor` uses.
 
 use futures::{StreamExt as _, stream};
 use hstore_core::error::ErrorCode;
@@ -9,16 +10,20 @@ use hstore_node::Node;
 use hstore_proto::grpc::health::v1::health_check_response::ServingStatus;
 use hstore_proto::grpc::health::v1::health_server::Health;
 use hstore_proto::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse};
-use hstore_proto::status;
+use hstore_proto::{metadata, status};
 use tonic::codegen::BoxStream;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response};
 
+use super::availability::health_failure;
 use crate::methods::DESCRIPTOR_POOL;
+use crate::options::ApiConfig;
 use crate::pipeline::call::RpcResult;
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct HealthService {
     pub(crate) node: Node,
+    pub(crate) options: ApiConfig,
 }
 
 impl HealthService {
@@ -40,6 +45,7 @@ implement!(
             &self,
             request: Request<HealthCheckRequest>,
         ) -> RpcResult<HealthCheckResponse> {
+            let wants_health = request.metadata().contains_key(metadata::HEALTH);
             let service = request.into_inner().service;
             if !is_known(&service) {
                 let detail = format!("unknown service {service}");
@@ -47,7 +53,15 @@ implement!(
                 let code = ErrorCode::NoSuchPath;
                 return Err(status::failure_as(code, Code::NotFound, message, detail));
             }
-            Ok(Response::new(response(self.serving_status())))
+            let mut response = Response::new(response(self.serving_status()));
+            if wants_health
+                && let Some(reason) =
+                    Box::pin(health_failure(&self.node, &self.options, false, |_| false)).await
+            {
+                let reason = MetadataValue::from_bytes(reason.as_bytes());
+                response.metadata_mut().insert_bin(metadata::HEALTH, reason);
+            }
+            Ok(response)
         }
 
         async fn watch(

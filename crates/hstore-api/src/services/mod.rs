@@ -15,6 +15,7 @@
 mod service_macro;
 
 pub(crate) mod auth;
+pub(crate) mod availability;
 pub(crate) mod backup;
 pub(crate) mod catch_up;
 pub(crate) mod chunked;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use hstore_core::id::NodeId;
+use hstore_doctor::progress;
 use hstore_node::{Node, NodeError};
 use hstore_proto::hstore::v1::{
     self, ExamineRequest, ExamineResponse, KillRequest, KillResponse, LogLine, LogsRequest,
@@ -52,6 +53,7 @@ implement!(
                     link.received_bytes_per_second,
                 ));
             }
+            response.problems.extend(progress_problems(&self.node));
             response
                 .problems
                 .extend(self.stats_history.limits.problems());
@@ -145,4 +147,20 @@ pub(crate) fn recent_logs(LogsRequest { after, limit }: LogsRequest) -> LogsResp
         last: page.last,
         missed: page.missed,
     }
+}
+
+/// Lists what keeps this node from making progress although its peers respond.
+fn progress_problems(node: &Node) -> Vec<String> {
+    let links = node.faulty_links().into_iter();
+    let mut problems: Vec<_> = links
+        .map(|(peer, symptom)| progress::link_problem(&peer, &symptom))
+        .collect();
+    let voters = node.blocking_voters();
+    if !voters.is_empty() {
+        problems.push(progress::stall_problem(&voters));
+    }
+    if node.is_short_of_memory() {
+        problems.push(progress::MEMORY_PROBLEM.to_owned());
+    }
+    problems
 }

@@ -3,14 +3,9 @@
 //! Invariant: every check completes within [`CHECK_TIMEOUT`], even without a quorum.
 
 use std::fmt::Write as _;
-use std::time::Duration;
 
-use bytes::Bytes;
 use hstore_core::alarm::AlarmKind;
-use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
-use hstore_core::key::KeyRange;
-use hstore_core::range::Range;
 use hstore_node::{Consistency, Node, Role, StopReason};
 use hstore_proto::status;
 use hstore_telemetry::metrics::Counter;
@@ -22,11 +17,9 @@ use tonic::body::Body;
 use super::query;
 use super::response::{json_response, ok_response};
 use crate::options::{ApiConfig, FORMING};
-
-/// Kept short because probes typically give up within a few seconds.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-
-pub(crate) const NO_REVOCATION_LIST: &str = "the revocation list for clients is unusable";
+use crate::services::availability::{
+    CHECK_TIMEOUT, NO_REVOCATION_LIST, has_quorum, health_failure, read, refuses_clients,
+};
 
 /// The numbers of healthy and of unhealthy responses to `GET /health`.
 pub(super) static SUCCESSES: Counter = Counter::new();
@@ -108,18 +101,6 @@ impl Check {
     }
 }
 
-/// A restart would not help, so this affects only readiness.
-fn refuses_clients(options: &ApiConfig) -> bool {
-    options
-        .security
-        .revocation_error(hstore_tls::Port::Client)
-        .is_some()
-}
-
-fn has_quorum(node: &Node) -> bool {
-    node.leader_state().borrow().quorum
-}
-
 /// Fails if this node is stopped or fenced for corruption, or any member raised a `CORRUPT` alarm.
 fn data_corruption(node: &Node) -> Result<(), String> {
     if let Some(StopReason::DataCorrupt(reason)) = node.end_reason()() {
@@ -142,28 +123,8 @@ pub(super) async fn health(
     params: Option<&str>,
 ) -> Response<Body> {
     let serializable = query::values(params, "serializable").next() == Some("true");
-    let consistency = if serializable {
-        Consistency::Serializable
-    } else {
-        Consistency::Linearizable
-    };
-    let alarms = node.status().alarms;
-    let mut raised = alarms.iter().map(|alarm| alarm.kind.as_str());
-    let raised = raised.find(|alarm| query::values(params, "exclude").all(|name| name != *alarm));
-    let failure = if let Some(alarm) = raised {
-        Some(format!("ALARM {alarm}"))
-    } else if !serializable && options.is_forming() {
-        Some(FORMING.to_owned())
-    } else if !serializable && refuses_clients(options) {
-        Some(NO_REVOCATION_LIST.to_owned())
-    } else if !serializable && let Some(problem) = node.disk_problem() {
-        Some(problem)
-    } else if !serializable && !has_quorum(node) {
-        Some("RAFT NO LEADER".to_owned())
-    } else {
-        let read = read(node, consistency).await;
-        read.err().map(|error| format!("RANGE ERROR:{error}"))
-    };
+    let is_excluded = |alarm: &str| query::values(params, "exclude").any(|name| name == alarm);
+    let failure = health_failure(node, options, serializable, is_excluded).await;
     let body = json!({
         "health": if failure.is_none() { "true" } else { "false" },
         "reason": failure.as_deref().unwrap_or_default(),
@@ -215,24 +176,4 @@ pub(super) async fn checks(
         *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
     }
     response
-}
-
-/// Performs a minimal read through the regular read path.
-async fn read(node: &Node, consistency: Consistency) -> Result<(), String> {
-    if consistency == Consistency::Linearizable {
-        node.check_lag().map_err(|error| error.to_string())?;
-    }
-    let probe = Range {
-        count_only: true,
-        ..Range::new(KeyRange::One(Bytes::from_static(&[0])))
-    };
-    let deadline = Instant::now() + CHECK_TIMEOUT;
-    let read = node.range(&Principal::Node, probe, consistency, deadline);
-    if let Err(error) = read.await {
-        return Err(status::text(error.code()).to_owned());
-    }
-    if consistency == Consistency::Linearizable && !node.is_reachable(deadline).await {
-        return Err("no other member can reach this node's peer address".to_owned());
-    }
-    Ok(())
 }

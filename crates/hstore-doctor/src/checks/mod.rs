@@ -5,6 +5,7 @@ mod backup;
 mod disk_health;
 mod limits;
 mod priority;
+pub mod progress;
 pub mod reported;
 mod resources;
 mod scrub;
@@ -56,12 +57,16 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
     priority::check(facts, &mut findings);
     backup::check(facts, &mut findings);
     upgrade::check(facts, &mut findings);
+    progress::check(facts, &mut findings);
     reported::check(facts, &mut findings);
     security::check(facts, &mut findings);
     if let Some(local) = &facts.local_disk {
         resources::check_local_disk(local, &mut findings);
     }
     takeover::check(facts, &mut findings);
+    for node in &facts.nodes {
+        progress::check_health(node, &mut findings);
+    }
     findings.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), finding.code));
     findings
 }

@@ -555,3 +555,25 @@ fn loopback_address_matters_only_across_hosts() {
         assert_eq!(is_reported, expected);
     }
 }
+
+#[test]
+fn nodes_in_contact_are_reported_if_they_make_no_progress() {
+    let link = progress::link_problem("n1", "large packets are lost");
+    let findings = check("problem link_faulty n3,n1", |it| {
+        it.status().problems = vec![link]
+    });
+    assert_eq!(
+        findings[0].message,
+        "the link from n3 to n1 carries heartbeats, but large packets are lost"
+    );
+    let stall = progress::stall_problem(&["n1".to_owned(), "n2".to_owned()]);
+    check("outage commit_stalled n3", |it| {
+        it.status().problems = vec![stall]
+    });
+    let fail_health = |it: &mut Facts| it.nodes[2].health_failure = Some("RANGE ERROR".to_owned());
+    check("problem unhealthy n3", fail_health);
+    check("problem memory_short n3", |it| {
+        fail_health(it);
+        it.status().problems = vec![progress::MEMORY_PROBLEM.to_owned()];
+    });
+}

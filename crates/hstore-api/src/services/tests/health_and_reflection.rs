@@ -1,6 +1,8 @@
 //! Tests of the standard gRPC health and reflection services.
 
 use futures::{StreamExt as _, stream};
+use hstore_proto::etcdserverpb::alarm_request::AlarmAction;
+use hstore_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use hstore_proto::grpc::health::v1::HealthCheckRequest;
 use hstore_proto::grpc::health::v1::health_check_response::ServingStatus;
 use hstore_proto::grpc::health::v1::health_client::HealthClient;
@@ -10,8 +12,10 @@ use hstore_proto::grpc::reflection::v1::server_reflection_request::MessageReques
 use hstore_proto::grpc::reflection::v1::server_reflection_response::MessageResponse;
 use hstore_proto::grpc::reflection::v1alpha;
 use hstore_proto::grpc::reflection::v1alpha::server_reflection_client::ServerReflectionClient as AlphaClient;
+use hstore_proto::metadata::HEALTH;
 use prost::Message as _;
-use tonic::Code;
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Request};
 
 use crate::testing::*;
 
@@ -40,6 +44,32 @@ async fn health_is_serving_until_node_stops() {
     world.node.abort();
     let response = next_message(&mut updates).await;
     assert_eq!(response.status(), ServingStatus::NotServing);
+}
+
+#[tokio::test]
+async fn health_check_reports_a_failure_of_the_http_endpoint_on_request() {
+    let world = world().await;
+    let failure = async || {
+        let mut request = Request::new(health_request(""));
+        request
+            .metadata_mut()
+            .insert_bin(HEALTH, MetadataValue::from_bytes(&[]));
+        let mut health = HealthClient::new(world.channel.clone());
+        let response = health.check(request).await.unwrap();
+        assert_eq!(response.get_ref().status(), ServingStatus::Serving);
+        response
+            .metadata()
+            .get_bin(HEALTH)
+            .map(|it| it.to_bytes().unwrap())
+    };
+    assert_eq!(failure().await, None);
+    let alarm = AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: 5,
+        alarm: AlarmType::Nospace.into(),
+    };
+    ok(world.maintenance().alarm(alarm).await);
+    assert_eq!(failure().await.unwrap(), "ALARM NOSPACE");
 }
 
 fn query(request: MessageRequest) -> ServerReflectionRequest {

@@ -1,0 +1,64 @@
+//! Reports what keeps nodes from serving although they are in contact. A node lists these among its
+//! problems, as `TOPIC: DETAIL`.
+
+use crate::Severity::{Note, Outage, Problem};
+use crate::{Code, Facts, Finding, NodeFacts};
+
+const LINK_TOPIC: &str = "faulty link to ";
+const STALL_TOPIC: &str = "stalled commit: ";
+
+/// The problem of a voter whose index exceeds a budget that is smaller than that of a majority.
+pub const MEMORY_PROBLEM: &str = "too little memory: the key index exceeds this member's budget";
+
+/// Describes a link that carries heartbeats but not entries.
+pub fn link_problem(peer: &str, symptom: &str) -> String {
+    format!("{LINK_TOPIC}{peer}: {symptom}")
+}
+
+/// Describes a leader that cannot commit.
+pub fn stall_problem(voters: &[String]) -> String {
+    format!("{STALL_TOPIC}no entries reach {}", voters.join(" and "))
+}
+
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+    for node in &facts.nodes {
+        let name = &node.name;
+        for problem in node.status.iter().flat_map(|it| &it.problems) {
+            let link = problem.strip_prefix(LINK_TOPIC);
+            if let Some((peer, symptom)) = link.and_then(|it| it.split_once(": ")) {
+                let message =
+                    format!("the link from {name} to {peer} carries heartbeats, but {symptom}");
+                let help = "compare the MTU of both hosts (`ip link`) with that of the path between them \
+                            (`tracepath HOST`), and check the firewalls and the logs of both nodes";
+                findings.push(Problem.finding(Code::LinkFaulty, &[name, peer], message, help));
+            } else if let Some(detail) = problem.strip_prefix(STALL_TOPIC) {
+                let message =
+                    format!("the leader {name} cannot commit: {detail}, so writes are unavailable");
+                let help = "see the other findings for the links and disks of these nodes";
+                findings.push(Outage.finding(Code::CommitStalled, &[name], message, help));
+            } else if problem == MEMORY_PROBLEM {
+                let message = format!(
+                    "{name} has less memory than the other voters, and too little for the cluster's keys; \
+                     it avoids leadership, and stops following at 150% of its index budget"
+                );
+                let help =
+                    "restart it with as much memory as the other voters (see --memory-bytes)";
+                findings.push(Problem.finding(Code::MemoryShort, &[name], message, help));
+            }
+        }
+    }
+}
+
+/// Reports a failing `/health` that no other finding explains. It must be the last check.
+pub(super) fn check_health(node: &NodeFacts, findings: &mut Vec<Finding>) {
+    let name = &node.name;
+    let explains =
+        |it: &Finding| it.severity == Outage || it.severity != Note && it.nodes.contains(name);
+    if let Some(reason) = &node.health_failure
+        && !findings.iter().any(explains)
+    {
+        let message = format!("{name} fails its health check: {reason}");
+        let help = format!("run `hstore-server logs {name}`");
+        findings.push(Problem.finding(Code::Unhealthy, &[name], message, help));
+    }
+}
