@@ -89,7 +89,7 @@ impl Load {
 }
 
 fn assert_exact_count_across_leader_kills(function: &Function) {
-    let world = World::new();
+    let world = World::with_default_failover();
     let mut nodes = world.cluster(3, "");
     add_function(&world, &nodes[0], "count", COUNTER);
     let addresses: Vec<_> = nodes.iter().map(Node::address).collect();
@@ -128,7 +128,7 @@ fn webassembly_increments_are_exact_across_leader_kills() {
 
 #[test]
 fn idempotency_key_holds_on_every_node_and_after_a_failover_and_a_restore() {
-    let world = World::new();
+    let world = World::with_default_failover();
     let mut nodes = world.cluster(3, "");
     add_function(&world, &nodes[0], "count", COUNTER);
     let assert_results = |node: &Node| {

@@ -60,7 +60,7 @@ fn restore(world: &World, source: &str) -> Node {
 
 #[test]
 fn backup_has_no_gap_after_a_paused_and_a_killed_leader() {
-    let world = World::new();
+    let world = World::with_default_failover();
     let mut nodes = world.cluster(3, "");
     let backup = world.path("backup");
     set(&world, &nodes[0], "backup", backup.to_str().unwrap());

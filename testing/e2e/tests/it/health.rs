@@ -20,7 +20,11 @@ use crate::harness::{
 
 #[test]
 fn an_isolated_leader_reports_no_quorum_and_tools_use_the_view_of_the_majority() {
-    let (world, runtime, mut proxy) = (World::new(), Runtime::new().unwrap(), Proxy::new());
+    let (world, runtime, mut proxy) = (
+        World::with_default_failover(),
+        Runtime::new().unwrap(),
+        Proxy::new(),
+    );
     let mut nodes: Vec<Node> = Vec::new();
     for number in 1..=3 {
         let name = format!("n{number}");
@@ -97,7 +101,7 @@ fn a_follower_whose_peers_were_killed_reports_no_quorum() {
 #[test]
 fn a_leader_with_a_hung_disk_hands_over_and_reports_why() {
     require!(probe(STRACE));
-    let world = World::new();
+    let world = World::with_default_failover();
     let mut nodes = world.cluster(3, "");
     let mut hung = nodes.remove(await_leader(&nodes));
     let fault = "-f -etrace=fdatasync,fsync -einject=fdatasync,fsync:delay_enter=600s";

@@ -174,7 +174,7 @@ fn registration_returns_after_a_delete_and_an_outage_and_ends_with_the_command()
 
 #[test]
 fn watch_runs_its_command_for_every_change_in_order_across_a_failover() {
-    let world = World::new();
+    let world = World::with_default_failover();
     let mut nodes = world.cluster(3, "");
     let script = "echo \"$HSTORE_WATCH_EVENT $HSTORE_WATCH_KEY $(wc -c)\" >> seen";
     let args = [

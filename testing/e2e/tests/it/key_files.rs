@@ -201,7 +201,7 @@ fn no_key_or_link_leads_out_of_the_directory() {
 
 #[test]
 fn watched_directory_follows_bursts_across_a_failover_a_compaction_and_an_outage() {
-    let world = World::new();
+    let world = World::with_default_failover();
     let mut nodes = world.cluster(3, "");
     let deploy = |node: &Node, value: &str| {
         until("the keys are written", || {

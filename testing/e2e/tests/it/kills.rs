@@ -22,7 +22,7 @@ const ROUNDS: usize = 4;
 
 #[test]
 fn killed_leaders_and_killed_clusters_lose_no_acknowledged_write() {
-    let world = World::new();
+    let world = World::with_default_failover();
     let mut nodes = world.cluster(3, "");
     let addresses: Vec<_> = nodes.iter().map(Node::address).collect();
     let journal = Journal::default();
@@ -100,7 +100,7 @@ fn node_raises_its_soft_open_file_limit() {
 
 #[test]
 fn writes_continue_after_graceful_leader_stop() {
-    let world = World::new();
+    let world = World::with_default_failover();
     let mut nodes = world.cluster(3, "");
     let leader = await_leader(&nodes);
     let others: Vec<_> = (0..3)
@@ -120,7 +120,7 @@ fn writes_continue_after_graceful_leader_stop() {
 
 #[test]
 fn write_retried_during_failover_is_applied_once() {
-    let world = World::new();
+    let world = World::with_default_failover();
     let mut nodes = world.cluster(3, "");
     let addresses: Vec<_> = nodes.iter().map(Node::address).collect();
     let stop = Arc::new(AtomicBool::new(false));

@@ -191,7 +191,7 @@ fn add_snapshot(world: &World, node: &Node) {
 fn random_points_under_load_and_leader_kills_match_the_history() {
     let points = std::env::var("HSTORE_TEST_RESTORE_POINTS").map_or(5, |it| it.parse().unwrap());
     let mut rng = StdRng::seed_from_u64(now_us());
-    let world = World::new();
+    let world = World::with_default_failover();
     let mut nodes = world.cluster(3, "");
     enable_backup(&world, &nodes[0]);
     let history = History::default();

@@ -28,7 +28,7 @@ fn real_words_and_documents_survive_a_dead_leader_and_reach_a_new_node() {
         }
     }
     load_documents(Path::new(DOCUMENTS), &mut expected);
-    let world = World::new();
+    let world = World::with_default_failover();
     let mut nodes = world.cluster(3, "");
     let follower = (await_leader(&nodes) + 1) % 3;
     let input = world.path("input.jsonl");

@@ -1,4 +1,5 @@
-//! The two layouts of `docs/guide/sites.md`, with TLS and a round trip of 40 ms between sites.
+//! The two layouts of `docs/guide/sites.md`, with TLS and a round trip of 40 ms between sites,
+//! and a host whose link has a wrong MTU.
 //!
 //! A site is lost by dropping its packets. Its nodes keep running, and no connection is reset.
 #![expect(clippy::many_single_char_names, reason = "the hosts have these names")]
@@ -45,6 +46,36 @@ fn losing_any_of_three_sites_loses_no_acknowledged_write() {
         wait_for("the node serves", || host.cli("set back yes").code == 0);
         assert_has_keys(host, &acknowledged);
     }
+}
+
+#[test]
+fn leader_behind_a_wrong_mtu_gives_way_and_doctor_names_its_links() {
+    let (network, hosts) = require!(Network::with_hosts());
+    let [a, b, c] = &hosts;
+    let mut founder = start(a, START);
+    let join = format!("join --token {}", token_of(&mut founder));
+    let _nodes = [b, c].map(|host| start(host, &join));
+    a.server("config set leader-priority a=10").ok();
+    await_roles(a, "a:leader b:follower c:follower");
+
+    network.set_mtu(&hosts, a, 1200);
+    let write = format!("--timeout 3s set large {}", "v".repeat(3000));
+    for host in [b, c] {
+        wait_for("a large write succeeds", || {
+            host.cli(write.clone()).code == 0
+        });
+    }
+    wait_for("doctor names the link", || {
+        b.cli("doctor")
+            .stdout
+            .contains("the link from b to a carries heartbeats")
+    });
+
+    network.set_mtu(&hosts, a, 1500);
+    await_roles(a, "a:leader b:follower c:follower");
+    wait_for("the report ends", || {
+        !b.cli("doctor").stdout.contains("link_faulty")
+    });
 }
 
 #[test]

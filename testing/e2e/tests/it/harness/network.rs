@@ -70,6 +70,16 @@ impl Network {
         ))
     }
 
+    /// Makes the switch drop the frames from and to `faulty` that exceed `mtu`, without telling a host.
+    pub(crate) fn set_mtu(&self, hosts: &[Host], faulty: &Host, mtu: u32) {
+        for host in hosts {
+            // Otherwise a veth pair passes many segments as one packet, whatever its MTU.
+            host.shell("ip link set eth0 gso_max_segs 1");
+        }
+        self.switch
+            .shell(&format!("ip link set port-{} mtu {mtu}", faulty.name));
+    }
+
     /// Moves each group of hosts to a bridge of its own, `round_trip` away from the others. Open
     /// connections survive. Fails without Python.
     pub(crate) fn split_into_sites(

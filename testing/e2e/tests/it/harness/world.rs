@@ -55,6 +55,7 @@ impl<const N: usize> Args for &[&str; N] {
 pub(crate) struct World {
     dir: Arc<TempDir>,
     addresses: Arc<Mutex<BTreeMap<String, Addresses>>>,
+    has_early_elections: bool,
 }
 
 impl World {
@@ -65,6 +66,16 @@ impl World {
         World {
             dir: Arc::new(TempDir::with_prefix("hstore-it-").unwrap()),
             addresses: Arc::default(),
+            has_early_elections: false,
+        }
+    }
+
+    /// Like `new`, with the early elections that users have. It is for tests of failover, which
+    /// must not depend on which node leads.
+    pub(crate) fn with_default_failover() -> World {
+        World {
+            has_early_elections: true,
+            ..World::new()
         }
     }
 
@@ -98,7 +109,9 @@ impl World {
         let mut command = launch::isolated(program, self.dir());
         // Stating the default disables early elections. A debug build can be busy for longer than
         // they allow, and most tests need a stable leader.
-        command.env("HSTORE_HEARTBEAT", "100ms");
+        if !self.has_early_elections {
+            command.env("HSTORE_HEARTBEAT", "100ms");
+        }
         // Only a `Host` may use multicast, which cannot leave its network.
         command.env("HSTORE_NO_MDNS", "true");
         command.args(args.words());
